@@ -76,8 +76,8 @@ pub struct FilterView<'a> {
 }
 
 /// An application's propagation filter: synchronous and pure. It runs on the path of every
-/// message, so it must be quick; it is asked once per message and never about duplicates, and again
-/// about history that a subscription begins with.
+/// message, so it must be quick. It is asked once per message and not about copies; but again about
+/// history that a subscription begins with, and about a batch that could not be taken whole the first time.
 pub trait Filter: Send {
     /// Decides about one message.
     fn judge(&mut self, message: &FilterView<'_>) -> Verdict;

@@ -210,21 +210,13 @@ impl Node {
             if next {
                 turn = Some(sequence.next());
             }
-            if inbound.has(sequence) {
-                self.stats.duplicates += 1;
-                continue;
-            }
+            let had = inbound.has(sequence);
             // For one that came in pieces there was room before it was fetched.
             let fits = if batch.fits_frame() {
                 inbound.may_hold(payload.len(), room)
             } else {
                 payload.len() <= room
             };
-            if !next && !fits {
-                // The latest waits outside: it is pulled once the earlier ones are here.
-                self.overloaded("hold-back");
-                continue;
-            }
             let key = batch.key(sequence).cloned().unwrap_or_default();
             let view = FilterView {
                 channel: &stream.channel,
@@ -234,13 +226,25 @@ impl Node {
                 hops,
                 origination: Origination::Remote,
             };
+            // Also of what is not taken: the batch is retained and passed on as a whole.
             let verdict = self.filters.judge(&view, &self.bans);
+            if !verdict.propagates() || (had && inbound.barred_through(sequence).is_some()) {
+                barred.push(sequence);
+            }
+            if had {
+                self.stats.duplicates += 1;
+                continue;
+            }
+            if !next && !fits {
+                // The latest waits outside: it is pulled once the earlier ones are here.
+                self.overloaded("hold-back");
+                continue;
+            }
             if verdict != Verdict::LocalAndRemote {
                 let (channel, node) = (stream.channel.as_str(), stream.origin);
                 tracing::trace!(event = "message_filtered", channel, node = %node.short(), ?verdict, "filtered");
             }
             if !verdict.propagates() {
-                barred.push(sequence);
                 inbound.bar(sequence);
             }
             let held = Held {

@@ -5,6 +5,7 @@ mod amplification;
 mod candidates;
 mod failure;
 mod far;
+mod filters;
 mod history;
 mod introductions;
 mod large;
