@@ -45,6 +45,7 @@ impl Job {
     fn origin(&self) -> Option<NodeId> {
         match self {
             Self::VerifyBatch(flood) => Some(flood.stream.origin),
+            Self::VerifyLarge { key, .. } => Some(key.0.origin),
             Self::VerifyLocal { local, .. } => Some(local.message.content().stream.origin),
             Self::VerifyVolatile { volatile, .. } => Some(volatile.message.content().stream.origin),
             _ => None,

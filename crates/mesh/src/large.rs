@@ -73,7 +73,14 @@ impl Node {
         let next = self.baseline == Baseline::Known && key.1 == inbound.contiguous.next();
         // Of one that is too large only the signature is looked at.
         let refused = large.manifest.size() > self.config.hold_back_bytes;
-        if !refused && !self.has_room_for(now, large.manifest.size(), next) {
+        let room = self.config.hold_back_bytes.saturating_sub(self.streams.held_bytes);
+        let fits = if refused {
+            // It waits as a gap for its turn.
+            next || self.streams.get(&key.0).is_some_and(|inbound| inbound.may_hold(0, room))
+        } else {
+            self.has_room_for(now, large.manifest.size(), next)
+        };
+        if !fits || !self.jobs.has_room_of(key.0.origin, large.manifest.encoded_len()) {
             self.stop(from, &key, large.supply);
             self.look_for_missing(now, &key.0);
             return self.overloaded("large messages");

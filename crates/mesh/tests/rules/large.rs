@@ -208,3 +208,16 @@ fn what_is_not_retained_any_more_is_gone() {
     };
     assert!(stage.log.iter().any(gone));
 }
+
+/// Each stands for a gap until its turn comes.
+#[test]
+fn messages_that_are_too_large_take_no_more_than_the_hold_back() {
+    let mut config = Config::default();
+    (config.max_message, config.hold_back_bytes) = (4 * CHUNK_BYTES, 4 * CHUNK_BYTES);
+    let mut stage = stage(2, &config);
+    for sequence in (2..=2000).chain([1]) {
+        data(&mut stage, 1, manifest(&batch(sequence, 5, 9), Supply::Asked));
+    }
+    let waited = stage.node.stats().gaps;
+    assert!((100..=512).contains(&waited), "{waited} of 128 bytes each");
+}
