@@ -111,7 +111,7 @@ impl Node {
         }
         // While messages come, many at the end are on their way: asked for, they would come twice.
         let flows_until = match slowly {
-            Some(_) => inbound.heard + late * 2,
+            Some(_) => (inbound.heard + late * 2).min(inbound.flow.stands_since() + SERVES_NOT),
             None => inbound.flow.until(late, health),
         };
         let flows = !is_wary && now < flows_until;

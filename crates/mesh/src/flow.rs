@@ -99,6 +99,11 @@ impl Flow {
         self.awaited.map(|(_, since)| since + OVERDUE * health)
     }
 
+    /// Since when more is awaited and nothing new came. Copies do not count: anybody can send those.
+    pub(crate) fn stands_since(&self) -> Time {
+        self.awaited.map_or(self.came, |(_, since)| since.max(self.came))
+    }
+
     /// Until when more is on its way if nothing comes before that. `late`: how late messages are here.
     pub(crate) fn until(&self, late: Duration, health: u32) -> Time {
         let until = self.came + late;

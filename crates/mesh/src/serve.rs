@@ -31,6 +31,10 @@ impl Node {
                 link.serving.remove(index);
             }
             if link.serving.len() >= SERVING_MAX {
+                // The oldest is what the neighbor needs next: it goes only if this continues no other.
+                if link.serving.iter_mut().rev().any(|waiting| extend(waiting, &range)) {
+                    continue;
+                }
                 link.serving.pop_front();
             }
             link.serving.push_back(range);
@@ -134,4 +138,13 @@ impl Node {
         let own = stream.origin == self.me.node && stream.epoch == self.me.epoch;
         own || self.streams.get(stream).is_some()
     }
+}
+
+/// Makes a range longer by one that begins where it ends. Tells whether that is so.
+fn extend(range: &mut StreamRange, by: &StreamRange) -> bool {
+    let follows = range.last() == by.first().previous() && range.stream() == by.stream();
+    if follows && let Some(both) = StreamRange::new(by.stream().clone(), range.first(), by.last()) {
+        *range = both;
+    }
+    follows
 }

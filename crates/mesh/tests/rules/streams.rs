@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_mesh::{Config, Event, Input, Time};
+use peerchannel_mesh::{Config, Event, Input, Lane, Time};
 use peerchannel_wire::{
     ChannelName, ControlFrame, DataFrame, DigestContent, DigestRange, DisconnectReason, Epoch, Flood, Member,
     MemberStatus, Position, Route, Sequence, StreamId, StreamRange, Tree, TreeProbe, UnsignedBatch,
 };
 
-use crate::stage::{SECOND, Stage, id};
+use crate::stage::{Did, SECOND, Stage, id};
 
 /// Neighbors say that they had five messages of a stream, and serve none. Returns the gaps.
 fn gaps_of_what_nobody_has(members_max: usize, origin: u16, epoch: u64) -> usize {
@@ -164,7 +164,11 @@ fn fed_by_its_parent() -> Stage {
 }
 
 fn push(stage: &mut Stage, sequence: u64, bytes: usize) {
-    let link = stage.link(1);
+    push_by(stage, 1, sequence, bytes);
+}
+
+fn push_by(stage: &mut Stage, by: u16, sequence: u64, bytes: usize) {
+    let link = stage.link(by);
     let DataFrame::Flood(flood) = stage.flood_of(sequence, vec![Bytes::from(vec![0; bytes])]) else {
         unreachable!()
     };
@@ -180,6 +184,14 @@ fn announce(stage: &mut Stage, by: u16, first: u64, last: u64) {
 
 fn pulls(stage: &Stage) -> usize {
     (1..=3).map(|n| stage.sent(n, |frame| matches!(frame, ControlFrame::Pull(_))).len()).sum()
+}
+
+/// Whether a neighbor was asked for everything up to a message, and not just tried with one.
+fn was_asked_through(stage: &Stage, neighbor: u16, last: u64) -> bool {
+    let reaches = |ranges: &[StreamRange]| ranges.iter().any(|range| range.last().get() == last);
+    stage.log.iter().any(|(_, to, did)| {
+        *to == neighbor && matches!(did, Did::Send(ControlFrame::Pull(ranges)) if reaches(ranges))
+    })
 }
 
 /// Asked for, it would come twice: once from the queue it waits in, and once more.
@@ -224,7 +236,7 @@ fn copies_do_not_make_a_stream_flow() {
         stage.run_for(SECOND / 5);
         push(&mut stage, 1, 4096);
     }
-    assert!(pulls(&stage) > 0);
+    assert!(was_asked_through(&stage, 2, 99));
 }
 
 /// Whoever passes on one message now and then could hold back all others for ever.
@@ -233,11 +245,19 @@ fn another_is_asked_if_messages_come_one_by_one_and_late() {
     let mut stage = fed_by_its_parent();
     push(&mut stage, 1, 4096);
     announce(&mut stage, 2, 2, 99);
-    for sequence in 2..14 {
-        stage.run_for(SECOND / 5);
+    let mut answered = false;
+    for sequence in 2..16 {
+        for _ in 0..40 {
+            stage.run_for(SECOND / 200);
+            // It is tried with one message, and sends that at once.
+            if !answered && was_asked_through(&stage, 2, sequence) {
+                answered = true;
+                push_by(&mut stage, 2, sequence, 4096);
+            }
+        }
         push(&mut stage, sequence, 4096);
     }
-    assert!(!stage.sent(2, |frame| matches!(frame, ControlFrame::Pull(_))).is_empty());
+    assert!(was_asked_through(&stage, 2, 99));
 }
 
 /// Whoever is asked and sends old messages instead is not waited for until they are a gap.
@@ -253,7 +273,7 @@ fn another_is_asked_if_only_copies_come() {
         stage.run_for(SECOND / 5);
         push(&mut stage, 1, 4096);
     }
-    assert!(!stage.sent(2, |frame| matches!(frame, ControlFrame::Pull(_))).is_empty());
+    assert!(was_asked_through(&stage, 2, 99));
 }
 
 /// A position is nobody's word but the neighbor's, and goes with it.
@@ -269,4 +289,36 @@ fn what_a_neighbor_made_up_and_took_along_is_not_waited_for() {
     announce(&mut stage, 2, 3, 30);
     stage.run_for(SECOND / 5);
     assert_eq!(pulls(&stage), before, "it flows as if nothing had been said");
+}
+
+#[test]
+fn a_parent_that_began_a_long_queue_and_sends_only_copies_is_not_waited_for() {
+    let mut stage = fed_by_its_parent();
+    push(&mut stage, 1, 4096);
+    announce(&mut stage, 2, 2, 99);
+    announce(&mut stage, 1, 2, 2);
+    push(&mut stage, 2, 30_000);
+    for _ in 0..30 {
+        stage.run_for(SECOND / 5);
+        push(&mut stage, 1, 4096);
+    }
+    assert!(was_asked_through(&stage, 2, 99));
+}
+
+/// A child asks for each announcement of a parent whose queue is long, every few milliseconds.
+#[test]
+fn many_pulls_in_a_row_are_all_served_once_the_queue_has_room() {
+    let mut stage = fed_by_its_parent();
+    let link = stage.link(2);
+    stage.input(Input::QueueHigh { link, lane: Lane::Data });
+    for sequence in 1..=1000 {
+        push(&mut stage, sequence, 10);
+        let DataFrame::Flood(flood) = stage.flood(sequence, 1) else { unreachable!() };
+        let range = StreamRange::new(flood.stream, flood.batch.first(), flood.batch.last());
+        stage.control(link, ControlFrame::Pull(vec![range.unwrap()]));
+        stage.run_for(SECOND / 200);
+    }
+    stage.input(Input::QueueDrained { link, lane: Lane::Data });
+    stage.run_for(SECOND);
+    assert_eq!(stage.node.stats().served, 1000);
 }
