@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_wire::limits::POSITIONS_MAX;
+use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, POSITIONS_MAX};
 use peerchannel_wire::{
     Batch, Body, ChannelName, Cursor, Epoch, NodeId, Position, Sequence, StreamId, StreamRange,
 };
@@ -30,9 +30,6 @@ const VALUES_MAX: u64 = 16_384;
 
 /// Most ranges asked for in one pull.
 const PULL_RANGES_MAX: usize = 32;
-
-/// What a batch costs beyond its bytes.
-const BATCH_OVERHEAD: usize = 128;
 
 /// What of a channel was asked for.
 #[derive(Debug)]
@@ -147,16 +144,8 @@ impl Fetch {
             self.cut.entry(key).or_insert(position);
         }
         if let Wanted::From(cursor) = &self.wanted {
-            let fresh = |key: &Key| key.1.get() >= cursor.since_ms.saturating_sub(CLOCKS_DIFFER_MS);
-            let unread: Vec<(Key, Sequence)> = self
-                .cut
-                .keys()
-                // One that is not named began after the cursor was stored.
-                .filter_map(|key| {
-                    let read = cursor.positions.get(key).copied();
-                    Some((*key, read.or_else(|| fresh(key).then_some(Sequence::ZERO))?))
-                })
-                .collect();
+            let unread: Vec<(Key, Sequence)> =
+                self.cut.keys().filter_map(|key| Some((*key, read_through(cursor, *key)?))).collect();
             for (key, read) in unread {
                 self.want(key, read.next(), Sequence::ZERO);
             }
@@ -187,7 +176,7 @@ impl Fetch {
             let key = (range.stream().origin, range.stream().epoch);
             listed = listed.saturating_add(range.last().get() - range.first().get() + 1);
             let first = match &self.wanted {
-                Wanted::From(cursor) => cursor.positions.get(&key).map_or(range.first(), |read| read.next()),
+                Wanted::From(cursor) => read_through(cursor, key).map_or(range.first(), Sequence::next),
                 Wanted::Last(_) | Wanted::Since(_) => range.first(),
                 Wanted::Latest => {
                     values.entry(key).or_default().push((range.last(), range.last()));
@@ -285,17 +274,16 @@ impl Fetch {
         if batch.last() < part.first || batch.first() > part.last {
             return;
         }
-        let messages = |bodies: &[Span]| bodies.iter().map(|(a, b)| b.get() - a.get() + 1).sum::<u64>();
         // Values of one batch come each alone.
         let alone = part.values.as_ref().and_then(|_| bodies.first());
         let place = alone.map_or(batch.first(), |(first, _)| *first);
         let old = part.got.get(&place);
-        if old.is_some_and(|old| messages(&old.bodies) >= messages(&bodies)) {
+        if old.is_some_and(|old| count(&old.bodies) >= count(&bodies)) {
             return;
         }
-        let old = old.map_or(0, |old| old.batch.encoded().len() + BATCH_OVERHEAD);
-        self.bytes = self.bytes + batch.encoded().len() + BATCH_OVERHEAD - old;
-        part.got.insert(place, Got { batch: batch.clone(), hops, bodies });
+        let got = Got { batch: batch.clone(), hops, bodies };
+        self.bytes = self.bytes + got.cost() - old.map_or(0, Got::cost);
+        part.got.insert(place, got);
         // Otherwise nothing was let go.
         while (self.bytes > self.bytes_max || self.gone_ms > 0) && self.let_go() {}
     }
@@ -316,9 +304,15 @@ impl Fetch {
         self.gone_ms = self.gone_ms.max(published_ms);
         let Some(part) = self.parts.get_mut(&key) else { return false };
         let Some((_, got)) = part.got.pop_first() else { return false };
-        self.bytes -= got.batch.encoded().len() + BATCH_OVERHEAD;
+        self.bytes -= got.cost();
         match &mut part.values {
-            Some(values) => *values = without(values, &got.bodies),
+            Some(values) => {
+                let others = without(&got.bodies, values);
+                let mut let_go = std::mem::take(&mut part.values_let_go);
+                let_go.extend(without(&got.bodies, &others));
+                part.values_let_go = united(let_go);
+                *values = without(values, &got.bodies);
+            }
             None => part.first = part.first.max(got.batch.last().min(part.last).next()),
         }
         true
@@ -398,13 +392,21 @@ impl Fetch {
     /// What the subscription begins with, in order, and where it stands before that. Messages
     /// that are not for this node are skipped.
     pub(crate) fn assemble(
-        self,
+        mut self,
         mut is_for: impl FnMut(Key, &Bytes, &Bytes, u32) -> bool,
     ) -> (Vec<(Key, Unit)>, Cursor) {
         let keys: Vec<Key> = self.parts.keys().copied().collect();
-        let latest = self.is_latest();
+        if let (Wanted::From(cursor), Some(since_ms)) = (&self.wanted, self.since_ms()) {
+            // One that it does not name may turn out to have begun before it all the same.
+            let unnamed = self.parts.iter_mut().filter(|(key, _)| !cursor.positions.contains_key(key));
+            unnamed.filter(|(key, _)| key.1.get() < since_ms).for_each(|(_, part)| part.begin_at(since_ms));
+        }
+        let (latest, after_cursor) = (self.is_latest(), matches!(self.wanted, Wanted::From(_)));
         let streams = self.parts.iter().map(|(key, part)| {
-            let mut units = if latest { values(part) } else { units(part, self.cut.contains_key(key)) };
+            // Of a stream that only neighbors speak of, nobody knows whether it goes on. After a cursor a gap
+            // too many is better than a loss without a word.
+            let to_the_end = after_cursor || self.cut.contains_key(key);
+            let mut units = if latest { values(part) } else { units(part, to_the_end) };
             units.reverse();
             units.into_iter()
         });
@@ -426,7 +428,7 @@ impl Fetch {
             items.push((keys[stream], unit));
         }
         items.reverse();
-        if !matches!(self.wanted, Wanted::From(_)) {
+        if !after_cursor && !latest {
             // What lies before is history, never a gap.
             let mut begun = BTreeSet::new();
             items.retain(|(key, unit)| {
@@ -467,6 +469,14 @@ impl Fetch {
         let since_ms = self.began.map_or(0, |(_, wall_ms)| wall_ms);
         Cursor { channel: self.channel, since_ms, positions }
     }
+}
+
+/// How far a stream was read. One that the cursor does not name began later, unless it may have been left
+/// out for want of room.
+fn read_through(cursor: &Cursor, key: Key) -> Option<Sequence> {
+    let joined_later = key.1.get() >= cursor.since_ms.saturating_sub(CLOCKS_DIFFER_MS);
+    let began_later = joined_later || cursor.positions.len() < CURSOR_STREAMS_MAX;
+    cursor.positions.get(&key).copied().or(began_later.then_some(Sequence::ZERO))
 }
 
 #[cfg(test)]

@@ -79,7 +79,8 @@ impl Node {
     /// It begins at once, or when the first neighbor has told where the streams stand; and takes
     /// a few round trips as a rule, `repair_limit` at most.
     ///
-    /// `bytes_max`: of more, the oldest messages are left out; after a cursor, a gap tells of them.
+    /// `bytes_max`: of more, the oldest messages are left out; after a cursor and of the latest values, a
+    /// gap tells of them. Each message counts 256 bytes beyond its own.
     pub fn history(&mut self, now: Time, channel: &ChannelName, wanted: History, bytes_max: usize) -> u64 {
         let wanted = match wanted {
             History::Last(count) => Wanted::Last(count),

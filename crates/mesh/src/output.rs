@@ -211,8 +211,8 @@ pub enum GapReason {
     /// It is larger than what this node holds back at most (`Config::hold_back_bytes`): it is
     /// configured for smaller messages than their origin.
     TooLarge,
-    /// They are more than a subscription begins with (8 MiB): of those that came after its
-    /// cursor, these are the oldest.
+    /// They are more than a subscription may begin with: of those that came after its cursor, or of
+    /// the latest values, these are the oldest.
     TooMuch,
 }
 

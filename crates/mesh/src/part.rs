@@ -10,6 +10,12 @@ use crate::input::LinkId;
 use crate::output::GapReason;
 use crate::ranges::{Span, united, without};
 
+/// What a batch costs beyond its bytes.
+const BATCH_OVERHEAD: usize = 128;
+
+/// What each message costs beyond its bytes, as an item of a history and in the queue of a subscription.
+const MESSAGE_OVERHEAD: usize = 256;
+
 /// A batch that is here.
 #[derive(Debug)]
 pub(crate) struct Got {
@@ -19,6 +25,13 @@ pub(crate) struct Got {
     pub(crate) bodies: Vec<Span>,
 }
 
+impl Got {
+    /// Bytes that it takes of what a history may take.
+    pub(crate) fn cost(&self) -> usize {
+        self.batch.encoded().len() + BATCH_OVERHEAD + count(&self.bodies) as usize * MESSAGE_OVERHEAD
+    }
+}
+
 /// What is wanted of one stream.
 #[derive(Debug, Default)]
 pub(crate) struct Part {
@@ -26,6 +39,8 @@ pub(crate) struct Part {
     pub(crate) last: Sequence,
     /// Of the latest values: which messages these are. Nothing between them is wanted.
     pub(crate) values: Option<Vec<Span>>,
+    /// Those of them that were let go for want of room.
+    pub(crate) values_let_go: Vec<Span>,
     /// Where it began before the oldest were let go for want of room.
     pub(crate) began: Sequence,
     // By first sequence.
@@ -47,6 +62,14 @@ impl Part {
     pub(crate) fn missing_for(&self, link: LinkId) -> Vec<Span> {
         let of_link = self.refused.iter().filter(|(other, ..)| *other == link).map(|(_, span, _)| *span);
         without(&self.missing(), &united(of_link.collect()))
+    }
+
+    /// Wants nothing up to the last message that was published before this time, in ms since 1970.
+    pub(crate) fn begin_at(&mut self, since_ms: u64) {
+        if let Some(old) = self.got.values().take_while(|got| got.batch.published_ms() < since_ms).last() {
+            self.first = self.first.max(old.batch.last().next());
+            self.began = self.first;
+        }
     }
 
     /// Why a message of a range that starts here is not there.
@@ -85,7 +108,8 @@ pub(crate) fn count(spans: &[Span]) -> u64 {
     spans.iter().map(|(first, last)| last.get() - first.get() + 1).sum()
 }
 
-/// The latest values that came of a stream, in order, each with its publish time.
+/// The latest values that came of a stream, in order, each with its publish time; before them, those
+/// that did not. One that is gone is no gap: its key has another value by now.
 pub(crate) fn values(part: &Part) -> Vec<(u64, Unit)> {
     let wanted = part.values.iter().flatten().flat_map(|(first, last)| first.get()..=last.get());
     let value = |number| {
@@ -97,11 +121,16 @@ pub(crate) fn values(part: &Part) -> Vec<(u64, Unit)> {
         let payload = got.batch.payload_of(sequence)?.clone();
         Some((published_ms, Unit::Message { sequence, published_ms, hops: got.hops, key, payload }))
     };
-    wanted.filter_map(value).collect()
+    let let_go = part.values_let_go.iter().map(|span| (*span, GapReason::TooMuch));
+    let refused = united(part.refused.iter().map(|(_, span, _)| *span).collect());
+    let late = without(&part.missing(), &refused).into_iter().map(|span| (span, GapReason::TimedOut));
+    let gaps = let_go.chain(late).map(|((first, last), reason)| (0, Unit::Gap { first, last, reason }));
+    gaps.chain(wanted.filter_map(value)).collect()
 }
 
-/// Messages and gaps of a stream in order, each with its publish time.
-pub(crate) fn units(part: &Part, stood: bool) -> Vec<(u64, Unit)> {
+/// Messages and gaps of a stream in order, each with its publish time. `to_the_end`: what is missing after
+/// its last message is a gap, too.
+pub(crate) fn units(part: &Part, to_the_end: bool) -> Vec<(u64, Unit)> {
     let mut units = Vec::new();
     let mut next = part.first;
     let first_published = part.got.values().next().map_or(u64::MAX, |got| got.batch.published_ms());
@@ -126,8 +155,7 @@ pub(crate) fn units(part: &Part, stood: bool) -> Vec<(u64, Unit)> {
             next = sequence.next();
         }
     }
-    // Of a stream that only neighbors speak of, nobody knows whether it goes on.
-    if stood && next <= part.last {
+    if to_the_end && next <= part.last {
         let (first, last) = (next, part.last);
         units.push((u64::MAX, Unit::Gap { first, last, reason: part.reason(first) }));
     }

@@ -19,9 +19,13 @@ struct Subscriber {
 
 impl Subscriber {
     fn new(world: &mut World, member: usize, history: History) -> Self {
+        Self::within(world, member, history, 8 << 20)
+    }
+
+    fn within(world: &mut World, member: usize, history: History, bytes: usize) -> Self {
         let live_from = world.members[member].delivered.len();
         let mut token = 0;
-        world.with(member, |node, now| token = node.history(now, &channel("c"), history, 8 << 20));
+        world.with(member, |node, now| token = node.history(now, &channel("c"), history, bytes));
         Self { member, token, live_from }
     }
 
@@ -190,12 +194,103 @@ fn a_subscriber_goes_on_from_its_cursor_after_a_restart() {
     assert!(numbers.into_iter().eq(7..=10 + 3 * 45), "once each, none missing");
 }
 
-#[test]
-fn what_nobody_retains_after_a_cursor_is_a_gap() {
+/// Of members that retain 64 KiB.
+fn forgetful() -> Config {
     let mut config = Config::default();
     (config.retention_bytes, config.max_message) = (1 << 16, 4000);
     (config.publish_window_bytes, config.held_alone_bytes) = (1 << 15, 1 << 15);
-    let mut world = world(2, &config);
+    config
+}
+
+/// Member 2 joins, subscribes, and crashes. Where it stood.
+fn look_in(world: &mut World) -> Cursor {
+    world.start(2);
+    let subscriber = Subscriber::new(world, 2, History::Last(0));
+    world.run_for(3 * SECOND);
+    let (.., cursor) = subscriber.read(world);
+    world.kill(2, SECOND / 100);
+    cursor
+}
+
+#[test]
+fn the_lost_beginning_of_a_stream_that_the_cursor_does_not_name_is_a_gap() {
+    for (member_for, leaves) in [(0, true), (300, true), (300, false), (0, false)] {
+        let mut world = world(2, &forgetful());
+        world.run_for(member_for * SECOND);
+        let cursor = look_in(&mut world);
+        for _ in 0..40 {
+            world.publish(0, &"x".repeat(3500));
+            world.run_for(SECOND / 20);
+        }
+        if leaves {
+            world.with(0, |node, now| node.leave(now));
+        }
+        world.run_for(200 * SECOND);
+        world.start(2);
+        let subscriber = Subscriber::new(&mut world, 2, History::From(cursor));
+        world.run_for(10 * SECOND);
+        let came = subscriber.read(&world).0.len() as u64;
+        let context = format!("an author since {member_for} s that leaves: {leaves}");
+        assert_eq!(gaps(&world, &subscriber), [(1, 40 - came, GapReason::Gone)], "{context}");
+    }
+}
+
+/// A cursor that names too many streams leaves out the oldest.
+#[test]
+fn of_a_stream_that_the_cursor_does_not_name_what_is_older_than_the_cursor_was_read() {
+    let mut world = world(2, &Config::default());
+    world.publish(0, "old");
+    world.run_for(300 * SECOND);
+    let mut cursor = look_in(&mut world);
+    cursor.positions.clear();
+    world.publish(0, "new");
+    world.run_for(SECOND);
+    world.start(2);
+    let subscriber = Subscriber::new(&mut world, 2, History::From(cursor));
+    world.run_for(5 * SECOND);
+    assert_eq!((subscriber.read(&world).0, gaps(&world, &subscriber)), (vec!["new".to_owned()], vec![]));
+}
+
+/// Whoever takes them keeps more of each than its few bytes.
+#[test]
+fn small_messages_beyond_what_a_history_may_take_are_a_gap() {
+    let mut world = world(2, &Config::default());
+    let cursor = look_in(&mut world);
+    for _ in 0..20 {
+        for _ in 0..100 {
+            world.publish(0, "x");
+        }
+        world.run_for(SECOND / 10);
+    }
+    world.start(2);
+    let subscriber = Subscriber::within(&mut world, 2, History::From(cursor), 256 * 1000);
+    world.run_for(5 * SECOND);
+    let came = subscriber.read(&world).0.len() as u64;
+    assert!((400..1000).contains(&came), "{came}");
+    assert_eq!(gaps(&world, &subscriber), [(1, 2000 - came, GapReason::TooMuch)]);
+}
+
+#[test]
+fn latest_values_beyond_what_a_history_may_take_are_a_gap() {
+    let mut world = world(2, &Config::default());
+    for key in 0..100 {
+        world.with(0, |node, now| {
+            node.publish_keyed(now, &channel("c"), key.to_string().into(), vec![0; 1000].into()).unwrap();
+        });
+        world.run_for(SECOND / 50);
+    }
+    world.start(2);
+    let subscriber = Subscriber::within(&mut world, 2, History::Latest, 50_000);
+    world.run_for(5 * SECOND);
+    let items = &world.members[2].pasts[&subscriber.token].items;
+    let came = items.iter().filter(|item| matches!(item, PastItem::Message(_))).count() as u64;
+    assert!((25..50).contains(&came), "{came}");
+    assert_eq!(gaps(&world, &subscriber), [(1, 100 - came, GapReason::TooMuch)]);
+}
+
+#[test]
+fn what_nobody_retains_after_a_cursor_is_a_gap() {
+    let mut world = world(2, &forgetful());
     world.publish(0, "first");
     world.start(2);
     let subscriber = Subscriber::new(&mut world, 2, History::Last(1));

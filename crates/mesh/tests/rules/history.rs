@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_mesh::{Config, Event, History, Input, Lane, PastItem};
+use peerchannel_mesh::{Config, Event, GapReason, History, Input, Lane, PastItem};
 use peerchannel_wire::{
-    ChannelName, ControlFrame, DataFrame, Epoch, Flood, HistoryAnswer, HistoryAsk, HistoryList, HistoryPart,
-    HistoryPull, Route, Sequence, StreamId, StreamRange, UnsignedBatch,
+    ChannelName, ControlFrame, Cursor, DataFrame, Epoch, Flood, HistoryAnswer, HistoryAsk, HistoryList,
+    HistoryPart, HistoryPull, Route, Sequence, StreamId, StreamRange, UnsignedBatch,
 };
 
 use crate::stage::{Did, SECOND, Stage, id};
@@ -175,4 +175,19 @@ fn a_neighbor_that_lies_can_neither_hide_nor_invent_nor_delay_for_long() {
     });
     assert_eq!(puts_off.0, honest);
     assert!(puts_off.1 <= 3, "{} s", puts_off.1);
+}
+
+/// The next cursor is younger than these messages: nobody would speak of them again.
+#[test]
+fn after_a_cursor_what_is_listed_and_never_sent_is_a_gap() {
+    let mut stage = stage();
+    let cursor = Cursor { channel: channel(), since_ms: 0, positions: [].into() };
+    let nonce = stage.node.history(stage.now, &channel(), History::From(cursor), 8 << 20);
+    stage.drain();
+    let (link, listed) = (stage.link(1), range(60, 1, 9));
+    let list = HistoryList { nonce, ranges: vec![listed.clone()], ends: vec![], last: true };
+    stage.control(link, ControlFrame::HistoryList(list));
+    stage.run_for(31 * SECOND);
+    let (stream, first, last) = (listed.stream().clone(), listed.first(), listed.last());
+    assert_eq!(stage.pasts[0].items, [PastItem::Gap { stream, first, last, reason: GapReason::TimedOut }]);
 }
