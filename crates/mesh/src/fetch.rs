@@ -81,6 +81,8 @@ pub(crate) struct Fetch {
     cut: BTreeMap<Key, Sequence>,
     parts: BTreeMap<Key, Part>,
     bytes: usize,
+    /// Bytes of the batches that neighbors sent.
+    pub(crate) pulled_bytes: usize,
     /// Beyond, the oldest are let go.
     bytes_max: usize,
     /// Everything published up to then was let go, in ms since 1970.
@@ -101,7 +103,7 @@ pub(crate) struct Fetch {
     pub(crate) rests_until: Time,
 }
 
-/// A neighbor that answers so often without sending anything is not asked again.
+/// A neighbor that answers so often in a row without sending anything is not asked again.
 const IDLE_MAX: u32 = 10;
 
 impl Fetch {
@@ -120,6 +122,7 @@ impl Fetch {
             cut: BTreeMap::from([own]),
             parts: BTreeMap::new(),
             bytes: 0,
+            pulled_bytes: 0,
             bytes_max,
             gone_ms: 0,
             values: 0,
@@ -176,7 +179,12 @@ impl Fetch {
             let key = (range.stream().origin, range.stream().epoch);
             listed = listed.saturating_add(range.last().get() - range.first().get() + 1);
             let first = match &self.wanted {
-                Wanted::From(cursor) => read_through(cursor, key).map_or(range.first(), Sequence::next),
+                Wanted::From(cursor) => match read_through(cursor, key) {
+                    Some(read) => read.next(),
+                    // It goes on after the cursor, which would name it if it had begun before.
+                    None if cursor.positions.len() < CURSOR_STREAMS_MAX => Sequence::ZERO.next(),
+                    None => range.first(),
+                },
                 Wanted::Last(_) | Wanted::Since(_) => range.first(),
                 Wanted::Latest => {
                     values.entry(key).or_default().push((range.last(), range.last()));
@@ -281,8 +289,12 @@ impl Fetch {
         if old.is_some_and(|old| count(&old.bodies) >= count(&bodies)) {
             return;
         }
-        let got = Got { batch: batch.clone(), hops, bodies };
-        self.bytes = self.bytes + got.cost() - old.map_or(0, Got::cost);
+        if let Some(pulling) = &self.pulling {
+            self.pulled_bytes = self.pulled_bytes.saturating_add(batch.encoded().len());
+            self.idle.remove(&pulling.link);
+        }
+        let got = Got { cost: part.cost_of(batch, &bodies), batch: batch.clone(), hops, bodies };
+        self.bytes = self.bytes + got.cost - old.map_or(0, |old| old.cost);
         part.got.insert(place, got);
         // Otherwise nothing was let go.
         while (self.bytes > self.bytes_max || self.gone_ms > 0) && self.let_go() {}
@@ -304,7 +316,7 @@ impl Fetch {
         self.gone_ms = self.gone_ms.max(published_ms);
         let Some(part) = self.parts.get_mut(&key) else { return false };
         let Some((_, got)) = part.got.pop_first() else { return false };
-        self.bytes -= got.cost();
+        self.bytes -= got.cost;
         match &mut part.values {
             Some(values) => {
                 let others = without(&got.bodies, values);
@@ -403,10 +415,9 @@ impl Fetch {
         }
         let (latest, after_cursor) = (self.is_latest(), matches!(self.wanted, Wanted::From(_)));
         let streams = self.parts.iter().map(|(key, part)| {
-            // Of a stream that only neighbors speak of, nobody knows whether it goes on. After a cursor a gap
-            // too many is better than a loss without a word.
-            let to_the_end = after_cursor || self.cut.contains_key(key);
-            let mut units = if latest { values(part) } else { units(part, to_the_end) };
+            let mut units = if latest { values(part) } else { units(part, self.cut.contains_key(key)) };
+            // Where nothing may be missing, a gap too many is better than a loss without a word.
+            units.retain(|(_, unit)| after_cursor || latest || !unit.is_hearsay());
             units.reverse();
             units.into_iter()
         });
@@ -463,7 +474,7 @@ impl Fetch {
         }
         // What lies between the latest values of keys counts as read.
         let back = if latest { &[] } else { items };
-        for (key, unit) in back.iter().rev() {
+        for (key, unit) in back.iter().rev().filter(|(_, unit)| !unit.is_hearsay()) {
             positions.insert(*key, unit.first().previous());
         }
         let since_ms = self.began.map_or(0, |(_, wall_ms)| wall_ms);
@@ -471,12 +482,10 @@ impl Fetch {
     }
 }
 
-/// How far a stream was read. One that the cursor does not name began later, unless it may have been left
-/// out for want of room.
+/// How far a stream was read: not at all if its origin joined after the cursor was made.
 fn read_through(cursor: &Cursor, key: Key) -> Option<Sequence> {
     let joined_later = key.1.get() >= cursor.since_ms.saturating_sub(CLOCKS_DIFFER_MS);
-    let began_later = joined_later || cursor.positions.len() < CURSOR_STREAMS_MAX;
-    cursor.positions.get(&key).copied().or(began_later.then_some(Sequence::ZERO))
+    cursor.positions.get(&key).copied().or(joined_later.then_some(Sequence::ZERO))
 }
 
 #[cfg(test)]

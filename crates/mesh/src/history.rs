@@ -44,6 +44,10 @@ const SETTLING_POLL: Duration = Duration::from_millis(50);
 /// How long a neighbor may send nothing of what was pulled (a guess: a message of 1 MiB at 2 Mbit/s).
 const PULL_WAIT: Duration = Duration::from_secs(5);
 
+/// How much longer than a repair a history may take that keeps coming at the least rate. What is published
+/// meanwhile waits for it (a guess: all that is retained by default, at 2 Mbit/s).
+const EARNED_MAX: Duration = Duration::from_secs(270);
+
 /// Pause after an answer that brought nothing but "later".
 const REST: Duration = Duration::from_millis(100);
 
@@ -77,7 +81,7 @@ impl Node {
     /// those after it are delivered as ever, perhaps before it.
     ///
     /// It begins at once, or when the first neighbor has told where the streams stand; and takes
-    /// a few round trips as a rule, `repair_limit` at most.
+    /// a few round trips as a rule, `repair_limit` at most, and up to 270 s more while it comes at `min_rate`.
     ///
     /// `bytes_max`: of more, the oldest messages are left out; after a cursor and of the latest values, a
     /// gap tells of them. Each message counts 256 bytes beyond its own.
@@ -186,7 +190,8 @@ impl Node {
     /// Until when to wait; nothing if the history is as complete as it gets.
     fn next_step(&mut self, now: Time, token: u64, fetch: &mut Fetch) -> Option<Time> {
         let Some((began, _)) = fetch.began else { return Some(now + SETTLING) };
-        let limit = began + self.config.repair_limit;
+        let earned = self.config.time_at_least_rate(fetch.pulled_bytes).min(EARNED_MAX);
+        let limit = began + self.config.repair_limit + earned;
         if now >= limit {
             return None;
         }
@@ -410,7 +415,9 @@ impl Node {
                 payload,
                 own: key.0 == me,
             }),
-            Unit::Gap { first, last, reason } => PastItem::Gap { stream: stream(key), first, last, reason },
+            Unit::Gap { first, last, reason, hearsay } => {
+                PastItem::Gap { stream: stream(key), first, last, reason, hearsay }
+            }
         });
         let past = Past { items: items.collect(), read };
         self.order(Output::History { token, past });

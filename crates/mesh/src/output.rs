@@ -196,6 +196,9 @@ pub enum PastItem {
         last: Sequence,
         /// Why.
         reason: GapReason,
+        /// Only a neighbor's list says that they exist. The application is told, its
+        /// [`Reader`](crate::Reader) is not: a lie would move the cursor past what is still to come.
+        hearsay: bool,
     },
 }
 

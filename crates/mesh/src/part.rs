@@ -23,13 +23,8 @@ pub(crate) struct Got {
     pub(crate) hops: u32,
     /// Which of its messages have their bodies.
     pub(crate) bodies: Vec<Span>,
-}
-
-impl Got {
     /// Bytes that it takes of what a history may take.
-    pub(crate) fn cost(&self) -> usize {
-        self.batch.encoded().len() + BATCH_OVERHEAD + count(&self.bodies) as usize * MESSAGE_OVERHEAD
-    }
+    pub(crate) cost: usize,
 }
 
 /// What is wanted of one stream.
@@ -56,6 +51,14 @@ impl Part {
             None if self.first > self.last => Vec::new(),
             None => without(&[(self.first, self.last)], &united(here)),
         }
+    }
+
+    /// What a batch takes of a history: its bytes, and more for each of these messages that is wanted.
+    pub(crate) fn cost_of(&self, batch: &Batch, bodies: &[Span]) -> usize {
+        let wanted = |(first, last): &Span| {
+            (self.last.min(*last).get() + 1).saturating_sub(self.first.max(*first).get()) as usize
+        };
+        batch.encoded().len() + BATCH_OVERHEAD + bodies.iter().map(wanted).sum::<usize>() * MESSAGE_OVERHEAD
     }
 
     /// What a neighbor may still have.
@@ -92,10 +95,14 @@ impl Part {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Unit {
     Message { sequence: Sequence, published_ms: u64, hops: u32, key: Bytes, payload: Bytes },
-    Gap { first: Sequence, last: Sequence, reason: GapReason },
+    Gap { first: Sequence, last: Sequence, reason: GapReason, hearsay: bool },
 }
 
 impl Unit {
+    pub(crate) const fn is_hearsay(&self) -> bool {
+        matches!(self, Self::Gap { hearsay: true, .. })
+    }
+
     pub(crate) const fn first(&self) -> Sequence {
         match self {
             Self::Message { sequence, .. } => *sequence,
@@ -124,19 +131,21 @@ pub(crate) fn values(part: &Part) -> Vec<(u64, Unit)> {
     let let_go = part.values_let_go.iter().map(|span| (*span, GapReason::TooMuch));
     let refused = united(part.refused.iter().map(|(_, span, _)| *span).collect());
     let late = without(&part.missing(), &refused).into_iter().map(|span| (span, GapReason::TimedOut));
-    let gaps = let_go.chain(late).map(|((first, last), reason)| (0, Unit::Gap { first, last, reason }));
-    gaps.chain(wanted.filter_map(value)).collect()
+    let gap = |((first, last), reason)| {
+        (0, Unit::Gap { first, last, reason, hearsay: reason == GapReason::TimedOut })
+    };
+    let_go.chain(late).map(gap).chain(wanted.filter_map(value)).collect()
 }
 
-/// Messages and gaps of a stream in order, each with its publish time. `to_the_end`: what is missing after
-/// its last message is a gap, too.
-pub(crate) fn units(part: &Part, to_the_end: bool) -> Vec<(u64, Unit)> {
+/// Messages and gaps of a stream in order, each with its publish time. `stood`: it is known how far the
+/// stream goes, and not just listed by a neighbor.
+pub(crate) fn units(part: &Part, stood: bool) -> Vec<(u64, Unit)> {
     let mut units = Vec::new();
     let mut next = part.first;
     let first_published = part.got.values().next().map_or(u64::MAX, |got| got.batch.published_ms());
     if part.began < part.first {
         let (first, last) = (part.began, part.first.previous());
-        units.push((first_published, Unit::Gap { first, last, reason: GapReason::TooMuch }));
+        units.push((first_published, Unit::Gap { first, last, reason: GapReason::TooMuch, hearsay: false }));
     }
     for got in part.got.values() {
         let published_ms = got.batch.published_ms();
@@ -147,7 +156,10 @@ pub(crate) fn units(part: &Part, to_the_end: bool) -> Vec<(u64, Unit)> {
             }
             if sequence > next {
                 let (first, last) = (next, sequence.previous());
-                units.push((published_ms, Unit::Gap { first, last, reason: part.reason(first) }));
+                units.push((
+                    published_ms,
+                    Unit::Gap { first, last, reason: part.reason(first), hearsay: false },
+                ));
             }
             let (hops, payload) = (got.hops, payload.clone());
             let key = got.batch.key(sequence).cloned().unwrap_or_default();
@@ -155,9 +167,9 @@ pub(crate) fn units(part: &Part, to_the_end: bool) -> Vec<(u64, Unit)> {
             next = sequence.next();
         }
     }
-    if to_the_end && next <= part.last {
+    if next <= part.last {
         let (first, last) = (next, part.last);
-        units.push((u64::MAX, Unit::Gap { first, last, reason: part.reason(first) }));
+        units.push((u64::MAX, Unit::Gap { first, last, reason: part.reason(first), hearsay: !stood }));
     }
     units
 }

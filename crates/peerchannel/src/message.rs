@@ -133,6 +133,10 @@ pub struct Gap {
     pub last: Sequence,
     /// Why.
     pub reason: GapReason,
+    /// They are missing from what the subscription began with, as [`Message::history`] says of a message.
+    pub history: bool,
+    // Only a neighbor's list says that they exist: no cursor moves for them.
+    pub(crate) hearsay: bool,
 }
 
 impl Gap {
@@ -144,13 +148,13 @@ impl Gap {
         reason: GapReason,
     ) -> Self {
         let StreamId { origin: from, epoch, channel } = stream;
-        Self { channel, from, name, epoch, first, last, reason }
+        Self { channel, from, name, epoch, first, last, reason, history: false, hearsay: false }
     }
 
     /// One message that is not handed on.
     fn of(message: Message, reason: GapReason) -> Self {
-        let Message { channel, from, name, epoch, sequence, .. } = message;
-        Self { channel, from, name, epoch, first: sequence, last: sequence, reason }
+        let Message { channel, from, name, epoch, sequence, history, .. } = message;
+        Self { channel, from, name, epoch, first: sequence, last: sequence, reason, history, hearsay: false }
     }
 
     /// How many messages are missing.
@@ -168,7 +172,7 @@ impl fmt::Display for Gap {
             GapReason::Filtered => "filters of the neighbors bar them",
             GapReason::TimedOut => "nobody could send them in time",
             GapReason::TooLarge => "larger than is taken here: see max_message and hold_back_bytes",
-            GapReason::TooMuch => "more came since the cursor than fits into half of subscription_bytes",
+            GapReason::TooMuch => "more history than fits into half of subscription_bytes",
         };
         write!(f, "[{} missing from {author}: {why}]", Count(self.count()))
     }
@@ -246,7 +250,7 @@ impl Queued for Incoming {
                 // What a subscription begins with comes once, whatever else counts as read.
                 reader.read(message.from, message.epoch, message.sequence, published_ms) || message.history
             }
-            Self::Gap(gap) => reader.skip(gap.from, gap.epoch, gap.last),
+            Self::Gap(gap) => gap.hearsay || reader.skip(gap.from, gap.epoch, gap.last) || gap.history,
             Self::Message(_) | Self::Lagged(_) => true,
         }
     }

@@ -56,8 +56,15 @@ impl QueueLimits {
 
 /// A queue's two ends.
 pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueReceiver<T>) {
-    let state =
-        State { items: VecDeque::new(), bytes: 0, missed: 0, held: false, closed: false, reader: None };
+    let state = State {
+        items: VecDeque::new(),
+        bytes: 0,
+        missed: 0,
+        held: false,
+        beginning: 0,
+        closed: false,
+        reader: None,
+    };
     let shared = Arc::new(Mutex::new(state));
     (
         QueueSender { shared: shared.clone(), limits },
@@ -74,6 +81,8 @@ struct State<T> {
     missed: u64,
     // Something comes before what is in it: nothing is read until then.
     held: bool,
+    // How many of the first items are those that it began with.
+    beginning: usize,
     // One of the ends is gone.
     closed: bool,
     reader: Option<Waker>,
@@ -127,6 +136,7 @@ impl<T: Queued> State<T> {
         while self.items.len() > 1 && (self.items.len() > limits.entries || self.bytes > limits.bytes) {
             if let Some(oldest) = self.items.pop_front() {
                 self.bytes -= limits.cost(oldest.size());
+                self.beginning = self.beginning.saturating_sub(1);
                 // A gap is as long as others say.
                 self.missed = self.missed.saturating_add(oldest.stands_for());
             }
@@ -150,7 +160,11 @@ impl<T: Queued> Beginning<T> {
             if !state.closed {
                 let held = std::mem::take(&mut state.items);
                 state.bytes = 0;
-                for item in first.into_iter().chain(held) {
+                for item in first {
+                    state.append(item, self.limits);
+                }
+                state.beginning = state.items.len();
+                for item in held {
                     state.append(item, self.limits);
                 }
             }
@@ -209,6 +223,12 @@ impl<T> QueueReceiver<T> {
         self.limits.largest
     }
 
+    /// Whether something of what the queue begins with is still to be read.
+    pub(crate) fn is_in_beginning(&self) -> bool {
+        let state = lock(&self.shared);
+        state.held || state.beginning > 0
+    }
+
     /// See [`Queued::read`].
     pub(crate) fn read(&self, item: &T, reader: &mut Reader) -> bool {
         (self.read)(item, reader)
@@ -223,6 +243,7 @@ impl<T> QueueReceiver<T> {
             return Some((self.lagged)(std::mem::take(&mut state.missed)));
         }
         let item = state.items.pop_front()?;
+        state.beginning = state.beginning.saturating_sub(1);
         state.bytes -= self.limits.cost((self.size)(&item));
         Some(item)
     }

@@ -50,6 +50,8 @@ struct Progress {
     reader: Option<Reader>,
     // What it was to go on from.
     from: Option<Cursor>,
+    // It begins with the latest values. A cursor counts all of them as read, with what lies between them.
+    latest: bool,
 }
 
 impl<T> Subscribed<T> {
@@ -122,15 +124,18 @@ impl Subscribed<Incoming> {
     ///
     /// History is what this node and its neighbors still retain: the youngest 64 MiB of the mesh,
     /// of which a subscription begins with at most half of
-    /// [`subscription_bytes`](crate::Config::subscription_bytes). Its messages say so
+    /// [`subscription_bytes`](crate::Config::subscription_bytes), each message counting 256 bytes
+    /// beyond its own (fewer than 32,768 by default). Its messages say so
     /// ([`Message::history`](crate::Message::history)); this node's own are among them, unless it
     /// goes on from a cursor and has echo off. They come first, in the order of their publish
     /// times and never against that of an author; then, without a hole and without a duplicate,
     /// what is published from now on. As a rule that takes some round trips, and up to 30 s where
-    /// neighbors are slow; before this node found a neighbor, nothing is yielded.
+    /// neighbors are slow, or 5 min while a long one keeps coming;
+    /// before this node found a neighbor, nothing is yielded.
     ///
     /// With [`History::Latest`] it begins with the latest value of each key
-    /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages.
+    /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages:
+    /// of the 8,192 keys that changed last, and with a gap for those that do not fit.
     ///
     /// What lies before the first message is no gap. After a cursor each message that is not to
     /// be had any more is reported by [`Incoming::Gap`].
@@ -152,9 +157,10 @@ impl Subscribed<Incoming> {
             History::From(cursor) => Some(cursor.clone()),
             _ => None,
         };
+        let latest = history == History::Latest;
         let begin = |reply| Command::History { channel: name, largest, history, reply };
         let Begun { receiver, start } = mesh.ask(begin).await?;
-        Ok(Self { receiver, mesh, channel, progress: Some(Progress { start, reader: None, from }) })
+        Ok(Self { receiver, mesh, channel, progress: Some(Progress { start, reader: None, from, latest }) })
     }
 
     /// How far it was read: what to store to go on from here by [`History::From`].
@@ -163,10 +169,14 @@ impl Subscribed<Incoming> {
     /// effect of each message exactly once; whoever stores it after them, at least once.
     ///
     /// `None` for a subscription that did not begin with [`history`](Self::history), or waits for
-    /// it; `History::Last(0)` begins with none and has a cursor.
+    /// it; `History::Last(0)` begins with none and has a cursor. With [`History::Latest`] there is none
+    /// until the last of these values was read: who stops before that begins with all of them again.
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         let progress = self.progress.as_ref()?;
+        if progress.latest && self.receiver.is_in_beginning() {
+            return None;
+        }
         let reader = progress.reader.as_ref().or_else(|| progress.start.get());
         reader.map(|reader| reader.cursor().clone()).or_else(|| progress.from.clone())
     }

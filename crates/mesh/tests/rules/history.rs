@@ -189,5 +189,51 @@ fn after_a_cursor_what_is_listed_and_never_sent_is_a_gap() {
     stage.control(link, ControlFrame::HistoryList(list));
     stage.run_for(31 * SECOND);
     let (stream, first, last) = (listed.stream().clone(), listed.first(), listed.last());
-    assert_eq!(stage.pasts[0].items, [PastItem::Gap { stream, first, last, reason: GapReason::TimedOut }]);
+    assert_eq!(
+        stage.pasts[0].items,
+        [PastItem::Gap { stream, first, last, reason: GapReason::TimedOut, hearsay: true }]
+    );
+    assert!(!stage.pasts[0].read.positions.keys().any(|(origin, _)| *origin == id(60)), "it may be a lie");
+}
+
+#[test]
+fn of_a_full_batch_only_what_is_wanted_counts_against_a_small_history() {
+    let mut stage = stage();
+    let (link, frame) = (stage.link(1), flood(50, 1, vec![Bytes::from_static(b"x"); 200], Route::AllLinks));
+    stage.input(Input::Data { link, frame });
+    stage.node.history(stage.now, &channel(), History::Last(1), 20_000);
+    stage.drain();
+    assert_eq!(stage.pasts[0].items.len(), 1);
+}
+
+/// A busy neighbor sends 300 messages, one in a quarter of a second, and puts off every other pull. How
+/// many the history has.
+fn from_a_busy_neighbor(bytes: usize) -> usize {
+    let mut stage = Stage::without_audits(Config::default());
+    stage.near([1]);
+    stage.run_for(10 * SECOND);
+    let (link, nonce) =
+        (stage.link(1), stage.node.history(stage.now, &channel(), History::Last(300), 16 << 20));
+    stage.drain();
+    let list = HistoryList { nonce, ranges: vec![range(60, 1, 300)], ends: vec![], last: true };
+    stage.control(link, ControlFrame::HistoryList(list));
+    let put_off = |first| {
+        let later = vec![range(60, first, 301)];
+        ControlFrame::HistoryAnswer(HistoryAnswer { nonce, later, ..HistoryAnswer::default() })
+    };
+    for sequence in 1..=300 {
+        stage.control(link, put_off(sequence));
+        stage.run_for(SECOND / 4);
+        let frame = flood(60, sequence, vec![Bytes::from(vec![0; bytes])], Route::History);
+        stage.input(Input::Data { link, frame });
+        stage.control(link, put_off(sequence + 1));
+    }
+    stage.pasts[0].items.len()
+}
+
+#[test]
+fn a_history_is_waited_for_while_it_comes_at_the_least_rate() {
+    assert_eq!(from_a_busy_neighbor(20_000), 300, "75 s at 80 kB/s");
+    let trickled = from_a_busy_neighbor(10);
+    assert!((115..125).contains(&trickled), "{trickled}: those of 30 s");
 }

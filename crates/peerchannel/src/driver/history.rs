@@ -45,9 +45,13 @@ impl Driver {
                     let name = self.name_of(delivery.stream.origin);
                     Incoming::Message(Message { history: true, ..Message::new(delivery, name) })
                 }
-                PastItem::Gap { stream, first, last, reason } => {
+                PastItem::Gap { stream, first, last, reason, hearsay } => {
                     let name = self.name_of(stream.origin);
-                    Incoming::Gap(Gap::new(stream, name, first, last, reason))
+                    Incoming::Gap(Gap {
+                        history: true,
+                        hearsay,
+                        ..Gap::new(stream, name, first, last, reason)
+                    })
                 }
             })
             .collect();

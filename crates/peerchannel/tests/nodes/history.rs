@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerchannel::resolver::{BoxFuture, Found, MeshKey, Resolver, ResolverError};
-use peerchannel::{Cursor, History, HistoryError, Message, Subscription};
+use peerchannel::{Config, Cursor, GapReason, History, HistoryError, Incoming, Message, Subscription};
 use tokio::sync::watch;
 
 use crate::common::{at, join, next_message, pair, within};
@@ -113,4 +113,39 @@ async fn what_cannot_be_is_said() {
     assert!(within(waiting.next()).await.is_none());
     let left = mesh.channel("a").subscribe().history(History::Last(1)).await;
     assert!(matches!(left, Err(HistoryError::Left(_))));
+}
+
+async fn set_values(mesh: &peerchannel::Mesh, count: u32) {
+    for key in 0..count {
+        let published = mesh.channel("log").publish_keyed(key.to_string(), vec![0; 1000]).await.unwrap();
+        within(published.committed()).await.unwrap();
+    }
+}
+
+/// Who went on from there would never get the other values.
+#[tokio::test(flavor = "multi_thread")]
+async fn there_is_no_cursor_in_the_middle_of_the_latest_values() {
+    let (ann, bob) = pair("values").await;
+    set_values(&ann, 3).await;
+    let mut inbox = bob.channel("log").subscribe().history(History::Latest).await.unwrap();
+    for _ in 0..3 {
+        assert_eq!(inbox.cursor(), None);
+        next_message(&mut inbox).await;
+    }
+    assert!(inbox.cursor().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn latest_values_that_do_not_fit_are_a_gap() {
+    let (ann, _bob) = pair("many").await;
+    set_values(&ann, 40).await;
+    let mut config = Config::default();
+    config.subscription_bytes = 40_000;
+    let cid = join("many").resolver(at(&ann)).config(config).await.unwrap();
+    let mut inbox = cid.channel("log").subscribe().history(History::Latest).await.unwrap();
+    let Some(Incoming::Gap(gap)) = within(inbox.next()).await else { panic!("no gap") };
+    assert_eq!((gap.first.get(), gap.reason, gap.history), (1, GapReason::TooMuch, true));
+    for key in gap.count()..40 {
+        assert_eq!(next_message(&mut inbox).await.key_text(), key.to_string());
+    }
 }
