@@ -142,7 +142,8 @@ pub(crate) struct ChatArgs {
 #[command(after_help = "\
 Each line of stdin is one message; --file F publishes the whole file as one.
 Exits 0 when a neighbor has acknowledged all of them, 1 with a list of those that were not.
-With --delivered it exits 0 when every member has them, else 1.
+With --delivered it exits 0 when every member has them, else 1. Use it for messages above 16 MiB: a
+neighbor that takes none so large (hold_back_bytes) acknowledges them, and reports a gap.
 
 Examples:
   echo 'dinner is ready' | peerchannel publish kitchen --channel chat --password-file kitchen.pass
@@ -156,14 +157,14 @@ pub(crate) struct PublishArgs {
     /// Publish this file as one message instead of the lines of stdin
     #[arg(long, value_name = "F")]
     pub(crate) file: Option<PathBuf>,
-    /// Only to nodes within N links (best effort), 0 to 64
+    /// Only to nodes within N links (best effort), up to 64; 0 is this node alone
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=64), conflicts_with = "volatile")]
     pub(crate) hops: Option<u32>,
     /// Best effort, only worth something now: at most 768 bytes, never queued
     #[arg(long)]
     pub(crate) volatile: bool,
     /// The messages are values of this key: members remember the last one, for `subscribe --latest`;
-    /// an empty one deletes it. With --volatile, only the latest is delivered
+    /// an empty line deletes it. With --volatile, one that a later one overtook is dropped
     #[arg(long, value_name = "K", conflicts_with = "hops")]
     pub(crate) keyed: Option<String>,
     /// Behind everything else on every link: for what nobody waits for
@@ -184,8 +185,9 @@ pub(crate) struct PublishArgs {
 #[command(after_help = "\
 Prints `name: text`, after [the key] if the message has one; control characters are shown as
 escapes. --json prints the events `message`, `gap` and `lagged` of `peerchannel node --json` instead.
-What comes faster than it is read waits, up to 16 MiB of it, and 128 with --history, --latest or
---cursor (`--tuning subscription_bytes=BYTES`). Beyond, a line says how many messages were missed.
+What comes faster than it is read waits, up to 16 MiB of it, and 256 with --history, --latest or
+--cursor, each message counting 256 bytes more (--tuning subscription_bytes, subscription_items).
+Beyond, a line says how many messages were missed.
 
 Examples:
   peerchannel subscribe kitchen --channel chat --password-file kitchen.pass
@@ -197,7 +199,7 @@ Examples:
 With --cursor a second run prints what came since the first, though nobody listened meanwhile: as
 much of it as members still keep, and a line for what they do not. The file is written after the
 messages, so that none is lost if the process is killed; up to a tenth of a second of them may
-then come again.")]
+then come again. What was written into a pipe counts as read, also if its reader ends without it.")]
 pub(crate) struct SubscribeArgs {
     /// The mesh's name
     pub(crate) mesh: String,
@@ -211,7 +213,7 @@ pub(crate) struct SubscribeArgs {
     #[arg(long, conflicts_with = "history")]
     pub(crate) latest: bool,
     /// Go on where the last run with this file ended, and keep the place in it; the first run
-    /// creates it and begins as --history or --latest says
+    /// begins as --history or --latest says and creates it, with --latest once all values were printed
     #[arg(long, value_name = "FILE")]
     pub(crate) cursor: Option<PathBuf>,
     /// Stop after N messages; interrupted before, it fails (1)
@@ -231,7 +233,8 @@ pub(crate) struct SubscribeArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Whoever runs `receive-files` fetches it, from this node and from each other. Ends when as many members
-as --count have it and nobody is still fetching.
+as --count have it and nobody is still fetching. Members that do not run `receive-files`, or whose
+--max-size is smaller, do not answer.
 
   peerchannel send-file kitchen film.mp4 --password-file kitchen.pass
   peerchannel send-file ops release.tar --count 20 --timeout 10m --password-env OPS_PASSWORD")]
@@ -267,7 +270,7 @@ overwrites nothing, and passes on to others what it has.
 pub(crate) struct ReceiveFilesArgs {
     /// The mesh's name
     pub(crate) mesh: String,
-    /// The folder to put them into
+    /// The folder to put them into, which must exist
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
     /// Stop after N files; interrupted before, it fails (1)

@@ -24,6 +24,9 @@ const OUTSTANDING_MAX: usize = 4096;
 /// Messages that a failure names one by one; the others are counted.
 const NAMED_MAX: usize = 20;
 
+/// What to do about a reliable message that is too large.
+const LARGER: &str = "`peerchannel send-file` sends any size, `--tuning max_message=SIZE` allows more";
+
 /// Publishes.
 pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     if args.channel == "*" {
@@ -123,7 +126,7 @@ async fn publish_all(
             InputLine::Bytes(bytes) => bytes,
             InputLine::TooLong | InputLine::Failed(_) => {
                 let limit = source.limit();
-                ledger.refuse(format!("longer than {limit} bytes: `peerchannel send-file` sends any size"));
+                ledger.refuse(format!("longer than {limit} bytes: {LARGER}"));
                 continue;
             }
         };
@@ -147,7 +150,7 @@ async fn publish_all(
             Err(PublishError::Left(_)) => return Some("left the mesh".into()),
             Err(PublishError::Rejected(PublishRejection::TooLarge { size, limit })) => {
                 let advice = match lane {
-                    Lane::Reliable => "`peerchannel send-file` sends any size",
+                    Lane::Reliable => LARGER,
                     Lane::Local(_) => "without --hops it may be larger",
                     Lane::Volatile => "without --volatile it may be larger",
                 };
@@ -244,6 +247,9 @@ impl Ledger {
     fn report(self, why: Option<String>, lane: Lane) -> Result<(), Failure> {
         // The last one read may still have waited to be published.
         let open = self.read.saturating_sub(self.committed + self.sent);
+        // The last acknowledgement may come while it leaves: who was told of a failure would publish again.
+        let is_done = self.has_all && self.committed > 0 && open == 0 && !self.delivered;
+        let why = why.filter(|_| !is_done);
         if why.is_none() && self.read == 0 {
             return say("published nothing: the input was empty");
         }

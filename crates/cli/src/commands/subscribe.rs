@@ -10,15 +10,15 @@ use self::place::Place;
 use crate::args::{Settings, SubscribeArgs};
 use crate::failure::Failure;
 use crate::json::Line;
-use crate::output::{Closed, Lines};
+use crate::output::{Closed, Lines, tell};
 use crate::printable::printable;
 use crate::session;
 use crate::signals::Stop;
-use crate::watch::watch;
+use crate::watch::{nobody_text, watch};
 
-/// Twice what members keep by default: all of that can be the history, and a reader that takes its time
-/// misses nothing that it could still get otherwise.
-const WITH_HISTORY: &str = "subscription_bytes=134217728";
+/// Four times what members keep by default. Half of it is for the history, in which a message of 256 bytes
+/// counts twice its size; and there are as many items as fit into the bytes.
+const WITH_HISTORY: [&str; 2] = ["subscription_bytes=268435456", "subscription_items=1048576"];
 
 /// How long the last line may wait for a reader before the place is not kept for it.
 const LAST_LINE: Duration = Duration::from_millis(200);
@@ -39,7 +39,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     if args.history.is_some() || args.latest || place.is_some() {
         options = settings.complete(options);
         // What the user says comes later, and counts.
-        options.tuning.splice(0..0, WITH_HISTORY.parse());
+        options.tuning.splice(0..0, WITH_HISTORY.into_iter().flat_map(str::parse));
     }
     let Some(mesh) = session::join(&args.mesh, options, settings, &mut stop).await? else {
         return args.count.map_or(Ok(()), |count| Err(interrupted(0, count)));
@@ -65,7 +65,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let (mut timed_out, mut stopped, mut refused) = (false, false, None);
     let read = tokio::select! {
         read = printer.print(args.count) => read,
-        () = after(args.timeout) => {
+        () = after(&mesh, args.timeout) => {
             timed_out = true;
             Ok(())
         }
@@ -123,10 +123,12 @@ async fn begin(
     subscription.history(history).await.map_err(|error| Failure::runtime(error.to_string()))
 }
 
-async fn after(time: Option<Duration>) {
-    match time {
-        Some(time) => tokio::time::sleep(time).await,
-        None => std::future::pending().await,
+/// Resolves when the time is up. A mesh that was never found is not to be taken for a silent one.
+async fn after(mesh: &Mesh, time: Option<Duration>) {
+    let Some(time) = time else { return std::future::pending().await };
+    let (found, ()) = tokio::join!(tokio::time::timeout(time, mesh.wait_online()), tokio::time::sleep(time));
+    if found.is_err() {
+        tell(&format!("note: {}", nobody_text(mesh, time).await));
     }
 }
 

@@ -163,3 +163,24 @@ fn subscribe_begins_with_the_latest_value_of_each_key() {
     bob.send(&json!({ "cmd": "subscribe", "channel": "c", "latest": true, "ref": 1 }));
     assert_eq!(messages(&bob, mark, 2), [("2".to_owned(), true), ("2".to_owned(), true)]);
 }
+
+#[test]
+fn a_history_of_more_messages_than_a_subscription_usually_holds_comes_whole() {
+    let place = Place::new();
+    let mut ann = place.node("ann", &[]);
+    let address = ann.addr();
+    ann.send(&json!({ "cmd": "subscribe", "channel": "another" }));
+    let mut publish = peerchannel(["publish", "m", "--channel", "c", "--listen", "127.0.0.1:0"]);
+    publish.args(["--resolver", &format!("static:{address}"), "--password-file"]).arg(place.path("password"));
+    run(publish, &"x\n".repeat(70_000), ONLINE * 6).expect(0, &[]);
+    let ran = run(subscribe(&place, &address, &["--history", "70000", "--count", "70000"]), "", ONLINE * 6);
+    ran.expect(0, &[]);
+    assert_eq!(ran.stdout.lines().count(), 70_000, "and no line of what was missed");
+}
+
+#[test]
+fn subscribe_tells_a_mesh_that_was_not_found_from_a_silent_one() {
+    let mut alone = peerchannel(["subscribe", "m", "--channel", "c", "--latest", "--timeout", "1s"]);
+    alone.args(["--open", "--listen", "127.0.0.1:0", "--resolver", "static:127.0.0.1:9"]);
+    run(alone, "", ONLINE).expect(0, &["nobody of the mesh \"m\" was found within 1s"]);
+}
