@@ -1,6 +1,6 @@
 //! Ten processes publish without a pause while three of them are killed in turn: whoever stayed
-//! has every message of whoever stayed, once and in order. One that only listens is killed, too, and
-//! has the rest from its cursor on, or is told of what it misses.
+//! has every message of whoever stayed, once and in order. Those who come back recover all of them from
+//! history. One that only listens is killed, too, and has the rest from its cursor on.
 
 #![allow(clippy::unwrap_used, clippy::panic)] // Helpers of tests.
 
@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use common::{ONLINE, Place, Proc, peerchannel, timing};
 use serde::Deserialize;
+use serde_json::json;
 
 const STAYING: usize = 7;
 const KILLED: usize = 3;
@@ -25,6 +26,10 @@ const MESSAGES: u64 = 1_000;
 
 /// A thousand messages of each, in debug builds on two processors (measured: a third of it).
 const PER_THOUSAND: Duration = Duration::from_secs(30);
+
+/// For all that is published at full size, as `subscribe --history` has it.
+const ROOM_FOR_HISTORY: [&str; 2] =
+    ["--tuning=subscription_bytes=268435456", "--tuning=subscription_items=1048576"];
 
 /// What of a line of JSON is looked at: two million whole ones would take gigabytes.
 #[derive(Debug, Default, Deserialize)]
@@ -39,6 +44,7 @@ struct Line {
     first: u64,
     last: u64,
     missed: u64,
+    reason: String,
     payload: String,
 }
 
@@ -58,8 +64,6 @@ struct Told {
 struct Account {
     links: usize,
     streams: BTreeMap<Stream, Told>,
-    // Messages it said it was too slow for, as long as it is not known which.
-    lagged: u64,
 }
 
 #[derive(Default)]
@@ -78,26 +82,24 @@ impl Ledger {
                 assert_eq!(number, Ok(line.seq), "a message under another's number");
                 (line.seq, line.seq, 0)
             }
-            "gap" => (line.first, line.last, line.last + 1 - line.first),
-            "lagged" => {
-                told.lagged += line.missed;
-                return;
+            "gap" => {
+                println!("a gap of {} to {} of {:.8}: {}", line.first, line.last, line.from, line.reason);
+                (line.first, line.last, line.last + 1 - line.first)
             }
+            "lagged" => panic!("{} dropped though they were read at once", line.missed),
+            // The answer to `subscribe`: the channel begins anew, with its history.
+            "ok" => return told.streams.clear(),
             "neighbor_up" => {
                 told.links += 1;
                 return self.more.notify_all();
             }
             _ => return,
         };
-        let Account { streams, lagged, .. } = &mut *told;
         let stream =
-            streams.entry((line.from, line.epoch)).or_insert(Told { first, last: first - 1, missed: 0 });
-        assert!(first > stream.last, "message {first} twice or out of order: {stream:?}");
-        let skipped = first - stream.last - 1;
-        assert!(skipped <= *lagged, "{skipped} lost without a word before {first}: {stream:?}");
-        *lagged -= skipped;
+            told.streams.entry((line.from, line.epoch)).or_insert(Told { first, last: first - 1, missed: 0 });
+        assert_eq!(first, stream.last + 1, "twice, out of order, or after a loss without a word");
         stream.last = last;
-        stream.missed += skipped + missed;
+        stream.missed += missed;
         self.more.notify_all();
     }
 
@@ -136,11 +138,11 @@ struct Member {
 }
 
 impl Member {
-    fn start(place: &Place, name: &str, known: &[String]) -> Self {
+    fn start(place: &Place, name: &str, known: &[String], more: &[&str]) -> Self {
         // Somebody has to be first: port 9 discards.
         let resolver = if known.is_empty() { "127.0.0.1:9".to_owned() } else { known.join(",") };
         let mut command = peerchannel(["node", "m", "--json", "--listen", "127.0.0.1:0", "--name", name]);
-        command.args(["--resolver", &format!("static:{resolver}")]);
+        command.args(["--resolver", &format!("static:{resolver}")]).args(more);
         command.arg("--password-file").arg(place.path("password"));
         command.arg("--identity").arg(place.path(&format!("{name}.key")));
         let mut process = Proc::start_unread(name, command);
@@ -227,7 +229,7 @@ fn ten_processes_have_every_message_of_those_that_stayed_while_three_are_killed(
     let place = Place::new();
     let (mut staying, mut known) = (Vec::<Member>::new(), Vec::new());
     for index in 0..STAYING {
-        let member = Member::start(&place, &format!("staying-{index}"), &known);
+        let member = Member::start(&place, &format!("staying-{index}"), &known, &[]);
         known.push(member.addr.clone());
         staying.push(member);
     }
@@ -269,7 +271,11 @@ fn ten_processes_have_every_message_of_those_that_stayed_while_three_are_killed(
     let (mut crashed, mut returned) = (Vec::new(), Vec::new());
     for (index, witness) in staying.iter().take(KILLED).enumerate() {
         for comes_back in [false, true] {
-            let mut member = Member::start(&place, &format!("killed-{index}"), &known);
+            let mut member = Member::start(&place, &format!("killed-{index}"), &known, &ROOM_FOR_HISTORY);
+            if comes_back {
+                let everything = json!({ "cmd": "subscribe", "channel": "c", "history": u32::MAX, "ref": 0 });
+                member.process.send(&everything);
+            }
             let mut stdin = member.process.take_stdin();
             let writer = spawn(move || {
                 write(&mut stdin, 1..=count);
@@ -311,24 +317,17 @@ fn ten_processes_have_every_message_of_those_that_stayed_while_three_are_killed(
         }
     }
     for (member, _) in &returned {
-        // From where the mesh stood when it came back.
         for other in &staying {
-            assert_eq!(
-                member.ledger.wait_for(&other.stream, count, deadline).missed,
-                0,
-                "{:?}",
-                other.stream
-            );
+            let told = member.ledger.wait_for(&other.stream, count, deadline);
+            assert_eq!(told, Told { first: 1, last: count, missed: 0 }, "recovered of {:?}", other.stream);
         }
     }
-    let (before, mut after) = listening.join().unwrap();
-    println!("the listener that came back was told of {} messages that it was too slow for", after.lagged);
+    let (before, after) = listening.join().unwrap();
     for member in &staying {
         let (before, then) = (before.streams[&member.stream], after.streams[&member.stream]);
         // What it printed just before it was killed may come again.
-        let skipped = then.first.saturating_sub(before.last + 1);
-        assert!(skipped <= after.lagged, "{skipped} lost without a word while it was away");
-        after.lagged -= skipped;
+        assert!(then.first <= before.last + 1, "lost without a word between {before:?} and {then:?}");
+        assert_eq!((before.missed, then.missed), (0, 0), "members retain all of it");
     }
     let inputs: Vec<ChildStdin> = writers.into_iter().map(|writer| writer.join().unwrap()).collect();
     for member in staying.into_iter().chain(returned.into_iter().map(|(member, _)| member)) {
