@@ -116,8 +116,11 @@ fn table(recorded: &Value) -> String {
             let _ = writeln!(text, "| {title} |{cells} {} |", wanted.join(", unsigned "));
         }
         let void = array(&by["void"]).iter().any(|void| void == name);
-        let slow =
-            if void { "; raw QUIC was slower than on the machine the wanted numbers come from" } else { "" };
+        let slow = if void {
+            "; **void** for the wanted numbers: raw QUIC had less than 70 % of the rate that they assume"
+        } else {
+            ""
+        };
         let _ = writeln!(
             text,
             "\n`{}`, commit {}, {}, {}{slow}.",

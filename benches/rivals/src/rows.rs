@@ -110,6 +110,7 @@ pub(crate) const ROWS: &[Row] = &[
         64,
         &[both(DelayP50Ms, MostOfRaw(1.5)), both(DelayP99Ms, MostOfRaw(2.0)), ALL],
     ),
+    row("lone-10", Workload::Lone, 10, 64, &[ALL]),
     quick(row(
         "lone-50",
         Workload::Lone,
@@ -122,6 +123,7 @@ pub(crate) const ROWS: &[Row] = &[
             ALL,
         ],
     )),
+    row("lone-100", Workload::Lone, 100, 64, &[ALL]),
     row("lone-200", Workload::Lone, 200, 64, &[both(LastP50Ms, MostOfRaw(3.0)), ALL]),
     quick(row(
         "chat-50",
@@ -265,6 +267,6 @@ mod tests {
     #[test]
     fn a_whole_name_is_that_row_alone() {
         let called = |name: &str| ROWS.iter().filter(|row| row.is_called(name)).count();
-        assert_eq!((called("lone"), called("lone-2"), called("join-10"), called("nothing")), (3, 1, 1, 0));
+        assert_eq!((called("lone"), called("lone-2"), called("join-10"), called("nothing")), (5, 1, 1, 0));
     }
 }

@@ -11,6 +11,9 @@ use super::{array, text_of};
 /// How much worse all of the middle half of the goes must be.
 const TOLERATED: f64 = 0.10;
 
+/// Below this share of its recorded rate raw QUIC is no measure: the machine is busy, or another kind.
+const VOID_BELOW: f64 = 0.7;
+
 /// What is worse when it is less. Of everything else more is worse.
 const MORE_IS_BETTER: [&str; 1] = ["deliveries_per_second"];
 
@@ -35,12 +38,11 @@ impl Comparison {
         let mut comparison = Self::default();
         for name in rows {
             let now = array(&run["rows"]).iter().find(|row| row["row"] == **name);
-            let void = array(&run["void"]).iter().any(|void| void == name);
             match now {
                 None => comparison.faults.push(format!("{name}: it was not measured")),
-                Some(_) if void => comparison
+                Some(now) if is_void(now, &recorded[name]["row"]) => comparison
                     .faults
-                    .push(format!("{name}: void, raw QUIC itself is too slow on this machine now")),
+                    .push(format!("{name}: void, raw QUIC itself is much slower than when it was recorded")),
                 Some(now) => comparison.row(name, now, &recorded[name]["row"]),
             }
         }
@@ -63,6 +65,13 @@ impl Comparison {
             }
         }
     }
+}
+
+/// Whether a row cannot be compared with its record. How fast the machine of the wanted numbers was has no
+/// part in that.
+fn is_void(now: &Value, before: &Value) -> bool {
+    let rate = |row| quartiles(figures(row, "raw", "deliveries_per_second")).map(|[_, median, _]| median);
+    rate(now).zip(rate(before)).is_some_and(|(now, before)| now < before * VOID_BELOW)
 }
 
 /// What is wrong with a metric of a system, of which this median is recorded.
@@ -210,8 +219,14 @@ mod tests {
         goes[3] = json!({ "figures": { RATE: 5.0, "lost": 2 } });
         assert!(faults(&run(&goes)).contains("wanted is <= 0"), "one loss in five goes is one");
         assert_eq!(faults(&json!({ "rows": [] })), "r: it was not measured");
-        let void = json!({ "rows": [row(&rates([5.0; 5]))], "void": ["r"] });
-        assert!(faults(&void).contains("void"));
+    }
+
+    #[test]
+    fn a_row_is_void_by_its_own_record() {
+        let mut run = json!({ "rows": [row(&rates([5.0; 5]))], "void": ["r"] });
+        assert_eq!(faults(&run), "", "slower than the machine of the wanted numbers, as it was then");
+        run["rows"][0]["systems"][0]["goes"] = rates([6.0; 5]).into();
+        assert!(faults(&run).contains("void"));
     }
 
     #[test]
