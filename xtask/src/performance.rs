@@ -206,7 +206,7 @@ mod tests {
             "{page}"
         );
         assert!(page.contains("| deliveries/s | **4** | **4** (1 of 2) | – | >= 0.5x raw |"), "{page}");
-        assert!(page.contains("commit abc") && page.contains("slower than on the machine"), "{page}");
+        assert!(page.contains("commit abc") && page.contains("**void** for the wanted"), "{page}");
     }
 
     #[test]
