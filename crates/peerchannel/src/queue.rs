@@ -235,8 +235,8 @@ impl<T> QueueReceiver<T> {
     }
 
     fn take(&self, state: &mut State<T>) -> Option<T> {
-        // After the end nothing more comes before it.
-        if state.held && !state.closed {
+        // Also after the end: what was held back would follow a hole that no gap and no cursor knows of.
+        if state.held {
             return None;
         }
         if state.missed > 0 {
@@ -372,6 +372,6 @@ mod tests {
         let _beginning = sender.hold();
         sender.push([Item::Bytes(9)]);
         drop(sender);
-        assert_eq!(read(&receiver), [Item::Bytes(9)]);
+        assert_eq!(receiver.poll_next(&mut Context::from_waker(Waker::noop())), Poll::Ready(None));
     }
 }

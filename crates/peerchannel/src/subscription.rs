@@ -131,7 +131,9 @@ impl Subscribed<Incoming> {
     /// times and never against that of an author; then, without a hole and without a duplicate,
     /// what is published from now on. As a rule that takes some round trips, and up to 30 s where
     /// neighbors are slow, or 5 min while a long one keeps coming;
-    /// before this node found a neighbor, nothing is yielded.
+    /// before this node found a neighbor, nothing is yielded, nor if it leaves before the history is there.
+    /// History and what is published meanwhile share the subscription's queue: beyond its bytes or its
+    /// [`subscription_items`](crate::Config::subscription_items) the oldest are a lag, so raise both.
     ///
     /// With [`History::Latest`] it begins with the latest value of each key
     /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages:
