@@ -2,11 +2,12 @@
 //!
 //! Pure bookkeeping; whom to ask and when is in `history`.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, POSITIONS_MAX};
+use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
 use peerchannel_wire::{
     Batch, Body, ChannelName, Cursor, Epoch, NodeId, Position, Sequence, StreamId, StreamRange,
 };
@@ -31,6 +32,13 @@ const VALUES_MAX: u64 = 16_384;
 /// Most ranges asked for in one pull.
 const PULL_RANGES_MAX: usize = 32;
 
+/// The same of latest values, a range each: as many as an answer has room to put off.
+const PULL_VALUES_MAX: usize = 128;
+
+/// Most streams that a cursor goes on naming though no neighbor knows them. As a rule they are over, and
+/// must not crowd out the others.
+const UNKNOWN_KEPT_MAX: usize = CURSOR_STREAMS_MAX / 4;
+
 /// What of a channel was asked for.
 #[derive(Debug)]
 pub(crate) enum Wanted {
@@ -40,6 +48,15 @@ pub(crate) enum Wanted {
     From(Cursor),
     /// The latest value of each key.
     Latest,
+}
+
+/// How far it got with asking neighbors what they retain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Listing {
+    Unasked,
+    Asked,
+    /// By one of them at least.
+    Answered,
 }
 
 /// Ranges pulled from a neighbor.
@@ -89,8 +106,9 @@ pub(crate) struct Fetch {
     gone_ms: u64,
     /// How many single messages are wanted.
     values: u64,
-    /// Neighbors that were asked what they retain, and until when they may answer.
+    /// Neighbors that were asked what they retain, and until when their answers are waited for.
     pub(crate) asked: BTreeMap<LinkId, Time>,
+    pub(crate) listing: Listing,
     /// Somebody named as many messages as are wanted.
     pub(crate) enough: bool,
     unnamed_wanted: bool,
@@ -127,6 +145,7 @@ impl Fetch {
             gone_ms: 0,
             values: 0,
             asked: BTreeMap::new(),
+            listing: Listing::Unasked,
             enough: false,
             unnamed_wanted: false,
             silent,
@@ -159,6 +178,17 @@ impl Fetch {
         matches!(self.wanted, Wanted::Latest)
     }
 
+    /// Whether nothing may be missing without a gap. Such a history rather takes longer than do without a
+    /// neighbor; the others are as good when they begin a little later.
+    pub(crate) const fn is_exhaustive(&self) -> bool {
+        matches!(self.wanted, Wanted::From(_) | Wanted::Latest)
+    }
+
+    /// Whether it cannot know yet what it lacks, as nobody of those who were asked has answered.
+    pub(crate) fn needs_a_list(&self) -> bool {
+        self.is_exhaustive() && self.listing == Listing::Asked
+    }
+
     /// Since when it is about, by wall clocks.
     pub(crate) const fn since_ms(&self) -> Option<u64> {
         match &self.wanted {
@@ -169,7 +199,7 @@ impl Fetch {
     }
 
     /// Somebody retains these, this node itself or a neighbor.
-    pub(crate) fn take_list(&mut self, ranges: &[StreamRange], ends: &[Position]) {
+    pub(crate) fn take_list(&mut self, neighbor: Option<LinkId>, ranges: &[StreamRange], ends: &[Position]) {
         let mut listed = 0_u64;
         let mut values: BTreeMap<Key, Vec<Span>> = BTreeMap::new();
         for range in ranges {
@@ -194,7 +224,7 @@ impl Fetch {
             self.want(key, first, range.last());
         }
         for (key, named) in values {
-            self.want_values(key, named);
+            self.want_values(neighbor, key, named);
         }
         for end in ends {
             let key = (end.stream.origin, end.stream.epoch);
@@ -209,11 +239,11 @@ impl Fetch {
     }
 
     /// Wants single messages of a stream, as far as they are not delivered as they come.
-    fn want_values(&mut self, key: Key, mut named: Vec<Span>) {
+    fn want_values(&mut self, neighbor: Option<LinkId>, key: Key, mut named: Vec<Span>) {
         let cut = self.cut.get(&key).copied();
         named.retain(|(first, _)| cut.is_none_or(|cut| *first <= cut));
         let old = self.parts.get(&key).and_then(|part| part.values.clone()).unwrap_or_default();
-        let (had, values) = (count(&old), united([old, named].concat()));
+        let (had, values) = (count(&old), united([&old[..], &named].concat()));
         let total = self.values - had + count(&values);
         let (Some((first, _)), Some((_, last))) = (values.first().copied(), values.last().copied()) else {
             return;
@@ -223,6 +253,11 @@ impl Fetch {
         }
         self.values = total;
         let part = self.parts.entry(key).or_default();
+        if let Some(link) = neighbor {
+            let offered = part.offered.entry(link).or_default();
+            named.append(offered);
+            *offered = united(named);
+        }
         (part.first, part.began, part.last, part.values) = (first, first, last, Some(values));
     }
 
@@ -340,7 +375,8 @@ impl Fetch {
         let of = |(key, part): (&Key, &Part)| {
             part.missing_for(link).into_iter().map(|span| (*key, span)).collect::<Vec<_>>()
         };
-        let awaited: Vec<(Key, Span)> = self.parts.iter().flat_map(of).take(PULL_RANGES_MAX).collect();
+        let most = if self.is_latest() { PULL_VALUES_MAX } else { PULL_RANGES_MAX };
+        let awaited: Vec<(Key, Span)> = self.parts.iter().flat_map(of).take(most).collect();
         let range = |(key, (first, last)): &(Key, Span)| StreamRange::new(self.stream(*key), *first, *last);
         let ranges: Vec<StreamRange> = awaited.iter().filter_map(range).collect();
         if !ranges.is_empty() {
@@ -364,11 +400,7 @@ impl Fetch {
             let (key, span) = ((range.stream().origin, range.stream().epoch), (range.first(), range.last()));
             pulling.came(key, &[span]);
             if let (Some(reason), Some(part)) = (reason, self.parts.get_mut(&key)) {
-                // One that refuses bit by bit is as good as one that refuses all.
-                let all = part.refused.len() >= POSITIONS_MAX;
-                let span = if all { (part.first, part.last) } else { span };
-                part.refused.push((pulling.link, span, reason));
-                part.refused.truncate(2 * POSITIONS_MAX);
+                part.refuse(pulling.link, span, reason);
             }
         }
     }
@@ -379,6 +411,11 @@ impl Fetch {
             let times = self.idle.entry(pulling.link).or_default();
             *times = times.saturating_add(weight);
         }
+    }
+
+    /// Gives those who were busy or silent another turn, where nothing may be missing. Whether there are any.
+    pub(crate) fn forgive_idle(&mut self) -> bool {
+        self.is_exhaustive() && !std::mem::take(&mut self.idle).is_empty()
     }
 
     /// A neighbor is one no longer.
@@ -456,15 +493,25 @@ impl Fetch {
     fn stands_before(self, items: &[(Key, Unit)]) -> Cursor {
         let latest = self.is_latest();
         let mut positions = self.cut;
+        let mut since_ms = self.began.map_or(0, |(_, wall_ms)| wall_ms);
         if let Wanted::From(cursor) = self.wanted {
+            if !self.enough && self.listing != Listing::Answered {
+                since_ms = cursor.since_ms; // the next run asks again for what was said since
+            }
+            let mut unknown = Vec::new();
             // The neighbor that told the baseline may be behind what was read.
             for (key, read) in cursor.positions {
                 match positions.get_mut(&key) {
                     Some(position) => *position = read.max(*position),
                     None if self.parts.contains_key(&key) => _ = positions.insert(key, read),
+                    None if read > Sequence::ZERO => unknown.push((key, read)),
                     None => {}
                 }
             }
+            // Their authors may be met later, and what was read of them must not come again.
+            unknown.sort_unstable_by_key(|((_, epoch), _)| Reverse(*epoch));
+            let room = (CURSOR_STREAMS_MAX / 2).saturating_sub(positions.len());
+            positions.extend(unknown.into_iter().take(room.min(UNKNOWN_KEPT_MAX)));
         }
         for (key, part) in &self.parts {
             // What came is proven; how far a neighbor says that a stream goes is not.
@@ -477,7 +524,6 @@ impl Fetch {
         for (key, unit) in back.iter().rev().filter(|(_, unit)| !unit.is_hearsay()) {
             positions.insert(*key, unit.first().previous());
         }
-        let since_ms = self.began.map_or(0, |(_, wall_ms)| wall_ms);
         Cursor { channel: self.channel, since_ms, positions }
     }
 }
@@ -504,7 +550,7 @@ mod tests {
                 StreamRange::new(fetch.stream(key(1)), sequence, sequence).unwrap()
             };
             let named: Vec<StreamRange> = (0..256).map(value).collect();
-            fetch.take_list(&named, &[]);
+            fetch.take_list(None, &named, &[]);
         }
         assert_eq!(fetch.missing().len() as u64, VALUES_MAX);
     }

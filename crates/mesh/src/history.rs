@@ -20,7 +20,7 @@ use peerchannel_wire::{
 };
 
 use crate::baseline::Baseline;
-use crate::fetch::{Fetch, Key, Wanted};
+use crate::fetch::{Fetch, Key, Listing, Wanted};
 use crate::filter::{FilterView, Origination, Verdict};
 use crate::input::LinkId;
 use crate::jobs::Job;
@@ -34,6 +34,9 @@ use crate::timers::Timer;
 
 /// How long neighbors have to say what they retain (a guess: some round trips).
 const LIST_WAIT: Duration = Duration::from_secs(1);
+
+/// The same where nothing may be missing: by then one that paused is back, or its link is lost.
+const LIST_WAIT_EXHAUSTIVE: Duration = Duration::from_secs(10);
 
 /// While a node finds more neighbors, it waits so long for some that know more (a guess).
 const SETTLING: Duration = Duration::from_secs(1);
@@ -128,12 +131,12 @@ impl Node {
         let all = !self.histories.passed_over;
         let complete = self.histories.complete_since_ms.saturating_add(CLOCKS_DIFFER_MS);
         let Some(fetch) = self.histories.fetches.get_mut(&token) else { return };
-        fetch.take_list(&ranges, &ends);
+        fetch.take_list(None, &ranges, &ends);
         fetch.enough |= fetch.since_ms().is_some_and(|since| since > complete);
         fetch.enough &= all;
         if !fetch.enough {
             for link in self.links.flooding_ids() {
-                self.ask_for_history(now, link);
+                self.ask_for_list(now, link, token);
             }
         }
         self.pursue_history(now, token);
@@ -141,20 +144,24 @@ impl Node {
 
     /// Asks a neighbor what it retains, for every history that is still being looked for.
     pub(crate) fn ask_for_history(&mut self, now: Time, id: LinkId) {
-        if !self.speaks(id, Features::HISTORY) {
-            return;
+        let tokens: Vec<u64> = self.histories.fetches.keys().copied().collect();
+        for token in tokens {
+            self.ask_for_list(now, id, token);
         }
-        let interest = self.speaks(id, Features::INTEREST);
-        let mut asks = Vec::new();
-        for (token, fetch) in &mut self.histories.fetches {
-            let looks = fetch.began.is_some_and(|(began, _)| now.since(began) < SETTLING);
-            let spoken = !fetch.is_latest() || interest;
-            if looks && !fetch.enough && spoken {
-                fetch.asked.insert(id, now + LIST_WAIT);
-                asks.push(HistoryAsk { nonce: *token, channel: fetch.channel.clone(), part: part_of(fetch) });
-            }
-        }
-        for ask in asks {
+    }
+
+    fn ask_for_list(&mut self, now: Time, id: LinkId, token: u64) {
+        let (history, interest) = (self.speaks(id, Features::HISTORY), self.speaks(id, Features::INTEREST));
+        let Some(fetch) = self.histories.fetches.get_mut(&token) else { return };
+        let Some((began, _)) = fetch.began else { return };
+        let looks = now.since(began) < SETTLING && !fetch.enough;
+        // Values are pulled only from those who list them, and the first may not stay.
+        let wanted = if fetch.is_latest() { interest } else { looks || fetch.needs_a_list() };
+        if history && wanted {
+            let wait = if fetch.is_exhaustive() { LIST_WAIT_EXHAUSTIVE } else { LIST_WAIT };
+            fetch.asked.insert(id, now + wait);
+            fetch.listing = fetch.listing.max(Listing::Asked);
+            let ask = HistoryAsk { nonce: token, channel: fetch.channel.clone(), part: part_of(fetch) };
             self.control(id, ControlFrame::HistoryAsk(ask));
         }
     }
@@ -163,9 +170,10 @@ impl Node {
         let asked =
             self.histories.fetches.get_mut(&list.nonce).filter(|fetch| fetch.asked.contains_key(&from));
         let Some(fetch) = asked else { return };
-        fetch.take_list(&list.ranges, &list.ends);
+        fetch.take_list(Some(from), &list.ranges, &list.ends);
         if list.last {
             fetch.asked.remove(&from);
+            fetch.listing = Listing::Answered;
             fetch.enough |= fetch.is_latest();
             self.pursue_history(now, list.nonce);
         }
@@ -195,9 +203,15 @@ impl Node {
         if now >= limit {
             return None;
         }
-        fetch.asked.retain(|_, until| now < *until);
-        if let Some(until) = fetch.asked.values().min() {
-            return Some(*until);
+        self.step_in_time(now, began, token, fetch).map(|until| until.min(limit))
+    }
+
+    /// The same while there is time left.
+    fn step_in_time(&mut self, now: Time, began: Time, token: u64, fetch: &mut Fetch) -> Option<Time> {
+        let lists_until = fetch.asked.values().copied().filter(|until| now < *until).min();
+        // Those that take longer are waited for while what the others listed is pulled.
+        if lists_until.is_some() && now < began + LIST_WAIT {
+            return Some(began + LIST_WAIT);
         }
         if !fetch.enough && now < began + SETTLING && self.may_meet_more() {
             return Some(now + SETTLING_POLL);
@@ -229,13 +243,13 @@ impl Node {
                 return Some(until);
             }
         }
-        if fetch.want_unnamed() {
+        if (lists_until.is_none() && fetch.want_unnamed()) || fetch.forgive_idle() {
             return Some(now);
         }
         // Who was read up to a cursor misses what nobody can be asked for now.
         let alone =
             neighbors.is_empty() && matches!(fetch.wanted, Wanted::From(_)) && !fetch.missing().is_empty();
-        alone.then(|| limit.min(now + SETTLING))
+        (alone || fetch.needs_a_list()).then(|| now + SETTLING).or(lists_until)
     }
 
     /// Whether neighbors are still to come that may retain more than the present ones.
@@ -398,7 +412,17 @@ impl Node {
 
     fn tell_history(&mut self, token: u64, mut fetch: Fetch) {
         let channel = fetch.channel.clone();
-        fetch.leave_out(|stream| self.streams.get(stream).is_some_and(|inbound| inbound.proven));
+        if fetch.needs_a_list() {
+            let channel = channel.as_str();
+            tracing::warn!(
+                event = "history_unanswered",
+                channel,
+                "no neighbor said what it retains: the history may lack more than its gaps tell"
+            );
+        }
+        fetch.leave_out(|stream| {
+            self.streams.get(stream).is_some_and(|inbound| inbound.proven && !inbound.is_past)
+        });
         let stream = |(origin, epoch): Key| StreamId { origin, epoch, channel: channel.clone() };
         let (units, read) = fetch.assemble(|of: Key, key, payload, hops| {
             self.judge_past(&stream(of), key, payload, hops).delivers()

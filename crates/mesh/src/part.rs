@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use peerchannel_wire::limits::POSITIONS_MAX;
 use peerchannel_wire::{Batch, Body, Sequence};
 
 use crate::input::LinkId;
@@ -36,6 +37,8 @@ pub(crate) struct Part {
     pub(crate) values: Option<Vec<Span>>,
     /// Those of them that were let go for want of room.
     pub(crate) values_let_go: Vec<Span>,
+    /// Those of them that each neighbor listed, and has not refused since.
+    pub(crate) offered: BTreeMap<LinkId, Vec<Span>>,
     /// Where it began before the oldest were let go for want of room.
     pub(crate) began: Sequence,
     // By first sequence.
@@ -47,7 +50,8 @@ impl Part {
     pub(crate) fn missing(&self) -> Vec<Span> {
         let here: Vec<Span> = self.got.values().flat_map(|got| got.bodies.iter().copied()).collect();
         match &self.values {
-            Some(values) => without(values, &united(here)),
+            // Each alone: only a range of one message is looked for among values, which outlive their batches.
+            Some(values) => singly(&without(values, &united(here))),
             None if self.first > self.last => Vec::new(),
             None => without(&[(self.first, self.last)], &united(here)),
         }
@@ -63,8 +67,29 @@ impl Part {
 
     /// What a neighbor may still have.
     pub(crate) fn missing_for(&self, link: LinkId) -> Vec<Span> {
+        if self.values.is_some() {
+            return self.missing_of(self.offered.get(&link).map_or(&[], Vec::as_slice));
+        }
         let of_link = self.refused.iter().filter(|(other, ..)| *other == link).map(|(_, span, _)| *span);
         without(&self.missing(), &united(of_link.collect()))
+    }
+
+    /// Those of some values that are missing, each alone.
+    fn missing_of(&self, values: &[Span]) -> Vec<Span> {
+        let missing = self.missing();
+        without(&missing, &united(without(&missing, values)))
+    }
+
+    /// A neighbor does not send these.
+    pub(crate) fn refuse(&mut self, link: LinkId, span: Span, reason: GapReason) {
+        if let Some(offered) = self.offered.get_mut(&link) {
+            *offered = without(offered, &[span]);
+            return;
+        }
+        // One that refuses bit by bit is as good as one that refuses all.
+        let all = self.refused.len() >= POSITIONS_MAX;
+        self.refused.push((link, if all { (self.first, self.last) } else { span }, reason));
+        self.refused.truncate(2 * POSITIONS_MAX);
     }
 
     /// Wants nothing up to the last message that was published before this time, in ms since 1970.
@@ -115,8 +140,13 @@ pub(crate) fn count(spans: &[Span]) -> u64 {
     spans.iter().map(|(first, last)| last.get() - first.get() + 1).sum()
 }
 
+fn singly(spans: &[Span]) -> Vec<Span> {
+    let numbers = spans.iter().flat_map(|(first, last)| first.get()..=last.get());
+    numbers.filter_map(Sequence::new).map(|sequence| (sequence, sequence)).collect()
+}
+
 /// The latest values that came of a stream, in order, each with its publish time; before them, those
-/// that did not. One that is gone is no gap: its key has another value by now.
+/// that did not. One that all refuse who listed it is no gap: its key has another value by now.
 pub(crate) fn values(part: &Part) -> Vec<(u64, Unit)> {
     let wanted = part.values.iter().flatten().flat_map(|(first, last)| first.get()..=last.get());
     let value = |number| {
@@ -129,8 +159,8 @@ pub(crate) fn values(part: &Part) -> Vec<(u64, Unit)> {
         Some((published_ms, Unit::Message { sequence, published_ms, hops: got.hops, key, payload }))
     };
     let let_go = part.values_let_go.iter().map(|span| (*span, GapReason::TooMuch));
-    let refused = united(part.refused.iter().map(|(_, span, _)| *span).collect());
-    let late = without(&part.missing(), &refused).into_iter().map(|span| (span, GapReason::TimedOut));
+    let offered = united(part.offered.values().flatten().copied().collect());
+    let late = united(part.missing_of(&offered)).into_iter().map(|span| (span, GapReason::TimedOut));
     let gap = |((first, last), reason)| {
         (0, Unit::Gap { first, last, reason, hearsay: reason == GapReason::TimedOut })
     };

@@ -403,3 +403,30 @@ fn who_comes_late_begins_with_the_latest_value_of_each_key() {
     assert_eq!(live.iter().map(|of| of.key.clone()).collect::<Vec<_>>(), ["b"]);
     assert_eq!(world.gaps(), 0);
 }
+
+#[test]
+fn values_that_follow_each_other_are_handed_on_by_who_has_nothing_else() {
+    let mut world = world(1, &Config::default());
+    world.with(0, |node, now| {
+        for key in 0..500 {
+            node.publish_keyed(now, &channel("c"), key.to_string().into(), "x".into()).unwrap();
+        }
+    });
+    // The first is sent what was held; each of the others has the values from the one before.
+    for member in 1..=3 {
+        world.add(&Config::default(), vec![member]);
+        world.start(member);
+        world.run_for(5 * SECOND);
+        for from in ["its neighbor", "itself"] {
+            let subscriber = Subscriber::new(&mut world, member, History::Latest);
+            world.run_until(5 * SECOND, "values", |world| subscriber.has_history(world));
+            let items = &world.members[member].pasts[&subscriber.token].items;
+            let values = items.iter().filter(|item| matches!(item, PastItem::Message(_))).count();
+            assert_eq!((values, items.len()), (500, 500), "member {member}, from {from}");
+            if from != "itself" {
+                world.with(member - 1, |node, now| node.leave(now));
+                world.run_for(5 * SECOND);
+            }
+        }
+    }
+}

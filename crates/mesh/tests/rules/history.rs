@@ -6,7 +6,7 @@ use bytes::Bytes;
 use peerchannel_mesh::{Config, Event, GapReason, History, Input, Lane, PastItem};
 use peerchannel_wire::{
     ChannelName, ControlFrame, Cursor, DataFrame, Epoch, Flood, HistoryAnswer, HistoryAsk, HistoryList,
-    HistoryPart, HistoryPull, Route, Sequence, StreamId, StreamRange, UnsignedBatch,
+    HistoryPart, HistoryPull, Member, MemberStatus, Route, Sequence, StreamId, StreamRange, UnsignedBatch,
 };
 
 use crate::stage::{Did, SECOND, Stage, id};
@@ -236,4 +236,137 @@ fn a_history_is_waited_for_while_it_comes_at_the_least_rate() {
     assert_eq!(from_a_busy_neighbor(20_000), 300, "75 s at 80 kB/s");
     let trickled = from_a_busy_neighbor(10);
     assert!((115..125).contains(&trickled), "{trickled}: those of 30 s");
+}
+
+fn from_the_start() -> History {
+    History::From(Cursor { channel: channel(), since_ms: 0, positions: [].into() })
+}
+
+fn begin(stage: &mut Stage, wanted: History) -> u64 {
+    let nonce = stage.node.history(stage.now, &channel(), wanted, 8 << 20);
+    stage.drain();
+    nonce
+}
+
+fn lists(stage: &mut Stage, neighbor: u16, nonce: u64, ranges: Vec<StreamRange>) {
+    let list = HistoryList { nonce, ranges, ends: vec![], last: true };
+    stage.control(stage.link(neighbor), ControlFrame::HistoryList(list));
+}
+
+#[test]
+fn where_nothing_may_be_missing_a_list_that_comes_after_a_pause_counts() {
+    for wanted in [from_the_start(), History::Latest] {
+        let mut stage = stage();
+        let nonce = begin(&mut stage, wanted.clone());
+        lists(&mut stage, 1, nonce, vec![]);
+        stage.run_for(6 * SECOND);
+        lists(&mut stage, 2, nonce, vec![range(60, 1, 1)]);
+        stage.run_for(6 * SECOND);
+        assert!(!pulls(&stage, 2).is_empty(), "{wanted:?}");
+    }
+}
+
+#[test]
+fn where_no_neighbor_has_answered_the_next_one_is_asked() {
+    for wanted in [from_the_start(), History::Latest] {
+        let mut stage = stage();
+        let nonce = begin(&mut stage, wanted.clone());
+        stage.run_for(12 * SECOND);
+        stage.near([3]);
+        lists(&mut stage, 3, nonce, vec![range(60, 1, 1)]);
+        stage.run_for(11 * SECOND);
+        assert!(!pulls(&stage, 3).is_empty(), "{wanted:?}");
+    }
+}
+
+#[test]
+fn a_cursor_about_which_nobody_answered_keeps_its_time() {
+    let mut stage = stage();
+    begin(&mut stage, from_the_start());
+    stage.run_for(31 * SECOND);
+    assert_eq!(stage.pasts[0].read.since_ms, 0);
+}
+
+#[test]
+fn after_a_cursor_the_only_neighbor_is_waited_for_while_it_is_busy() {
+    let mut stage = Stage::without_audits(Config::default());
+    stage.near([1]);
+    stage.run_for(10 * SECOND);
+    let (link, nonce) = (stage.link(1), begin(&mut stage, from_the_start()));
+    lists(&mut stage, 1, nonce, vec![range(60, 1, 1)]);
+    let answer =
+        |later| ControlFrame::HistoryAnswer(HistoryAnswer { nonce, later, ..HistoryAnswer::default() });
+    for _ in 0..40 {
+        stage.control(link, answer(vec![range(60, 1, 1)]));
+        stage.run_for(SECOND / 4);
+    }
+    stage.input(Input::Data { link, frame: flood(60, 1, vec![Bytes::from_static(b"x")], Route::History) });
+    stage.control(link, answer(vec![]));
+    assert!(matches!(stage.pasts[0].items[..], [PastItem::Message(_)]), "{:?}", stage.pasts);
+}
+
+#[test]
+fn a_value_that_does_not_come_is_a_gap_unless_who_listed_it_takes_it_back() {
+    for (refuses, gaps) in [(1, 1), (2, 0)] {
+        let mut stage = stage();
+        let nonce = begin(&mut stage, History::Latest);
+        lists(&mut stage, 1, nonce, vec![]);
+        lists(&mut stage, 2, nonce, vec![range(60, 1, 1)]);
+        for _ in 0..31 {
+            let answer = HistoryAnswer { nonce, gone: vec![range(60, 1, 1)], ..HistoryAnswer::default() };
+            stage.control(stage.link(refuses), ControlFrame::HistoryAnswer(answer));
+            stage.run_for(SECOND);
+        }
+        assert_eq!(stage.pasts[0].items.len(), gaps, "neighbor {refuses} refuses");
+    }
+}
+
+/// Two restarted nodes may meet each other before they meet the author.
+#[test]
+fn a_cursor_keeps_the_youngest_streams_that_no_neighbor_knows() {
+    let mut stage = stage();
+    let key = |epoch| (id(60), Epoch::new(epoch).unwrap());
+    let positions = (1..=300).map(|epoch| (key(epoch), Sequence::new(10).unwrap())).collect();
+    let nonce = begin(&mut stage, History::From(Cursor { channel: channel(), since_ms: 0, positions }));
+    lists(&mut stage, 1, nonce, vec![]);
+    lists(&mut stage, 2, nonce, vec![]);
+    stage.run_for(2 * SECOND);
+    let kept = stage.pasts[0].read.positions.keys().filter(|(origin, _)| *origin == id(60));
+    assert!(kept.copied().eq((45..=300).map(key)));
+}
+
+#[test]
+fn what_comes_meanwhile_and_is_too_old_to_be_delivered_stays_in_the_history() {
+    let mut stage = Stage::with(&Config::default(), 1, |me| me.wall_ms = 1_000_000);
+    stage.near([1]);
+    stage.run_for(10 * SECOND);
+    let (link, restarted) =
+        (stage.link(1), Member { status: MemberStatus::Alive, record: stage.record(60, 2) });
+    stage.control(link, ControlFrame::Members(vec![restarted]));
+    let nonce = begin(&mut stage, from_the_start());
+    stage.input(Input::Data { link, frame: flood(60, 1, vec![Bytes::from_static(b"x")], Route::AllLinks) });
+    lists(&mut stage, 1, nonce, vec![range(60, 1, 1)]);
+    stage.run_for(31 * SECOND);
+    assert!(matches!(stage.pasts[0].items[..], [PastItem::Message(_)]), "{:?}", stage.pasts);
+}
+
+#[test]
+fn many_histories_at_once_ask_each_neighbor_once_each() {
+    let mut stage = stage();
+    (0..100).for_each(|_| _ = begin(&mut stage, History::Latest));
+    assert_eq!(stage.sent(1, |frame| matches!(frame, ControlFrame::HistoryAsk(_))).len(), 100);
+}
+
+#[test]
+fn values_are_pulled_while_a_list_is_late_and_from_who_takes_over() {
+    let mut stage = stage();
+    let nonce = begin(&mut stage, History::Latest);
+    lists(&mut stage, 1, nonce, vec![range(60, 1, 1)]);
+    stage.run_for(2 * SECOND);
+    assert_eq!(pulls(&stage, 1).len(), 1);
+    stage.near([3]);
+    lists(&mut stage, 3, nonce, vec![range(60, 1, 1)]);
+    stage.lose(1);
+    stage.run_for(SECOND);
+    assert_eq!(pulls(&stage, 3).len(), 1);
 }
