@@ -174,7 +174,8 @@ impl Pace {
     pub(crate) const fn limit(self) -> Duration {
         match self {
             Self::Full => Duration::from_secs(120),
-            Self::Quick => Duration::from_secs(10),
+            // Fifty nodes of zenoh take half of it to join.
+            Self::Quick => Duration::from_secs(20),
         }
     }
 }

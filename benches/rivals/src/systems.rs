@@ -70,8 +70,8 @@ impl System {
             // A password costs something at the join only: each node stretches it, 0.2 s of a core.
             // More nodes than cores measure nothing but that.
             Self::Password => matches!(workload, Workload::Join) && nodes <= 10,
-            // Each node links to every other: 200 do not come up.
-            Self::Zenoh => nodes <= 100,
+            // Each node links to every other: fifty take seconds to come up, a hundred have four times the links.
+            Self::Zenoh => nodes <= 50,
         }
     }
 

@@ -26,7 +26,16 @@ pub(crate) struct Zenoh;
 pub(crate) struct Peer {
     publisher: Publisher<'static>,
     _subscriber: Subscriber<()>,
-    _session: Session,
+    session: Option<Session>,
+}
+
+impl Drop for Peer {
+    /// Closing a session blocks for seconds: a go would not tell its result in time, and the publisher would
+    /// stand still while others are killed.
+    fn drop(&mut self) {
+        let session = self.session.take();
+        std::thread::spawn(move || drop(session));
+    }
 }
 
 impl Contender for Zenoh {
@@ -49,7 +58,7 @@ impl Contender for Zenoh {
                 .await?;
             let publisher =
                 session.declare_publisher(KEY).congestion_control(CongestionControl::Block).await?;
-            peers.push(Peer { publisher, _subscriber: subscriber, _session: session });
+            peers.push(Peer { publisher, _subscriber: subscriber, session: Some(session) });
             addresses.push(address);
         }
         Ok(peers)

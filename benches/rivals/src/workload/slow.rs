@@ -28,6 +28,9 @@ pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
     while tally.accounted(slow) < published && begun.elapsed() < stage.job.patience {
         sleep(LOOK).await;
     }
+    if tally.heard_by(slow) == published {
+        return Err("the queue of the slow member never filled: leave --quick out".into());
+    }
     let silent = published.abs_diff(tally.accounted(slow));
     let waited = (tally.heard_by(slow) - read) * stage.job.size as u64;
     Ok(Figures::from([
