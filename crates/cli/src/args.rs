@@ -164,7 +164,8 @@ pub(crate) struct PublishArgs {
     #[arg(long)]
     pub(crate) volatile: bool,
     /// The messages are values of this key: members remember the last one, for `subscribe --latest`;
-    /// an empty line deletes it. With --volatile, one that a later one overtook is dropped
+    /// an empty line deletes it. With --volatile, one that a later one overtook is dropped. For
+    /// many keys at once there is `node --json`
     #[arg(long, value_name = "K", conflicts_with = "hops")]
     pub(crate) keyed: Option<String>,
     /// Behind everything else on every link: for what nobody waits for
@@ -195,6 +196,10 @@ Examples:
   peerchannel subscribe ops --channel done --count 1 --timeout 5m --open
   peerchannel subscribe kitchen --channel chat --history 50 --password-file kitchen.pass
   peerchannel subscribe ops --channel orders --cursor orders.cursor --json --open | ./handle-orders
+
+Members keep the youngest 64 MiB, in memory: what came while they were there, and what they asked
+for. One that joins without --latest has no earlier values to hand on. Of an author of whom no
+neighbor knows anything any more, no line can say what was missed.
 
 With --cursor a second run prints what came since the first, though nobody listened meanwhile: as
 much of it as members still keep, and a line for what they do not. The file is written after the
