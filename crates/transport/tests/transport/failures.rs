@@ -10,8 +10,9 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::support::*;
 
+/// One worker: a second could still send the goodbye of what the first drops when they are killed.
 fn runtime() -> Runtime {
-    Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
+    Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
 }
 
 /// Ends a runtime with everything in it, as the end of a process would.
@@ -82,7 +83,9 @@ async fn a_restarted_peer_resets_the_stale_connection_at_once() {
     same.listen = address;
     let _second_life = Endpoint::bind(&b_identity, same).unwrap();
     let restarted = Instant::now();
-    link.push(Lane::Control, frame(b"are you there?")).unwrap();
+    // QUIC may have sent the hello again, and got the reset for that already.
+    let pushed = link.push(Lane::Control, frame(b"are you there?"));
+    assert!(matches!(pushed, Ok(_) | Err(PushError::Closed)), "{pushed:?}");
     assert_eq!(within("reset", connection.closed()).await, ConnectionLost::Reset);
     timing("a restarted peer resets a stale connection", Duration::from_secs(1), restarted.elapsed());
     let event = next(&mut reader).await;
