@@ -83,6 +83,7 @@ mod counts;
 mod direct;
 mod disconnect;
 mod disproof;
+mod extension;
 mod fetch;
 mod filter;
 mod flood;

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    ChannelName, ControlFrame, DataFrame, Disconnect, DisconnectReason, Epoch, LinkKind, LinkPurpose,
-    MemberName, MemberRecord, MeshId, NodeId, RefuseReason, Route, limits,
+    ChannelName, ControlFrame, DataFrame, Disconnect, DisconnectReason, Epoch, Extension, LinkKind,
+    LinkPurpose, MemberName, MemberRecord, MeshId, NodeId, RefuseReason, Route, limits,
 };
 
 use crate::aside::Asides;
@@ -448,6 +448,7 @@ impl Node {
             ControlFrame::MemberDigest(digest) => self.on_member_digest(now, id, digest),
             ControlFrame::MemberPull(nodes) => self.on_member_pull(now, id, nodes),
             ControlFrame::MemberDoubt(marks) => self.on_member_doubt(now, id, marks),
+            ControlFrame::Direct { nonce: Extension::NONCE, payload } => self.on_extension(now, id, payload),
             ControlFrame::Direct { nonce, payload } => self.on_direct(now, id, nonce, payload),
             ControlFrame::DirectAck { nonce } => self.on_direct_ack(id, nonce),
             ControlFrame::Shuffle(shuffle) => self.on_shuffle(now, id, &shuffle),

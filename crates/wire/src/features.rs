@@ -56,6 +56,10 @@ impl Features {
     /// (docs/protocol.md section 5.11).
     pub const INTRODUCTIONS: Self = Self(1 << 9);
 
+    /// Custody: only members that stay commit a message, and a joining node learns the age of
+    /// messages (docs/protocol.md sections 4.15 and 4.16).
+    pub const CUSTODY: Self = Self(1 << 10);
+
     /// Every feature this release knows.
     pub const SUPPORTED: Self = Self(
         Self::NEIGHBORHOOD.0
@@ -67,7 +71,8 @@ impl Features {
             | Self::LARGE_MESSAGES.0
             | Self::INTEREST.0
             | Self::GRANTS.0
-            | Self::INTRODUCTIONS.0,
+            | Self::INTRODUCTIONS.0
+            | Self::CUSTODY.0,
     );
 
     /// The set with these bits.

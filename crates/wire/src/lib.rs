@@ -64,6 +64,7 @@ mod data;
 mod dht;
 mod digest;
 mod error;
+mod extension;
 mod features;
 mod frame;
 mod generated;
@@ -104,6 +105,7 @@ pub use data::{
 pub use dht::{DhtEntry, DhtSlot};
 pub use digest::{DigestContent, DigestRange, Fingerprint};
 pub use error::DecodeError;
+pub use extension::{Checkpoint, CustodyRequest, Extension, PeerStatus, StreamTimeline};
 pub use features::Features;
 pub use frame::FrameDecoder;
 pub use grant::{Grant, GrantId, GrantTerms, Revocation};

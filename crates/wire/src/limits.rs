@@ -89,6 +89,13 @@ pub const TICKET_TEXT_MAX: usize = 8 * 1024;
 /// Most positions, ranges or members in one control frame: so many of ordinary size fit.
 pub const POSITIONS_MAX: usize = 256;
 
+/// Most streams that one [`Extension`](crate::Extension) names: the longest timelines then fit into
+/// [`DIRECT_PAYLOAD_MAX`].
+pub const EXTENSION_STREAMS_MAX: usize = 64;
+
+/// Most checkpoints of one stream: enough to space them geometrically from milliseconds to days.
+pub const CHECKPOINTS_MAX: usize = 16;
+
 /// Most streams a cursor names: 50 KiB. A channel has as many as it has authors that were
 /// there lately.
 pub const CURSOR_STREAMS_MAX: usize = 1024;

@@ -1176,6 +1176,94 @@ pub struct DhtEntry {
     #[prost(uint32, tag = "2")]
     pub written_min: u32,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Extension {
+    #[prost(oneof = "extension::Kind", tags = "1, 2, 3, 4, 5, 6")]
+    pub kind: ::core::option::Option<extension::Kind>,
+}
+/// Nested message and enum types in `Extension`.
+pub mod extension {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        /// Feature *custody* (features bit 10).
+        #[prost(message, tag = "1")]
+        Status(super::PeerStatus),
+        #[prost(message, tag = "2")]
+        Timelines(super::Timelines),
+        #[prost(message, tag = "3")]
+        TimelineRequest(super::Stream),
+        #[prost(message, tag = "4")]
+        CustodyRequest(super::CustodyRequest),
+        #[prost(message, tag = "5")]
+        CustodyReply(super::CustodyReply),
+        /// The nonce of a HistoryAsk whose HistoryList, which follows, omits entries.
+        #[prost(uint64, tag = "6")]
+        HistoryTruncated(u64),
+    }
+}
+/// Sent when a link comes up, and whenever `custodian` or `leaving` changes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerStatus {
+    /// The sender's acknowledgements commit.
+    #[prost(bool, tag = "1")]
+    pub custodian: bool,
+    #[prost(bool, tag = "2")]
+    pub leaving: bool,
+    /// The sender had no neighbor before this link.
+    #[prost(bool, tag = "3")]
+    pub was_offline: bool,
+    /// Time since the sender joined.
+    #[prost(uint64, tag = "4")]
+    pub uptime_us: u64,
+    /// Age of the newest message of any stream that the sender has forgotten.
+    #[prost(uint64, optional, tag = "5")]
+    pub forgotten_age_us: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Timelines {
+    /// At most 64.
+    #[prost(message, repeated, tag = "1")]
+    pub streams: ::prost::alloc::vec::Vec<StreamTimeline>,
+    /// Completes the baseline of a joining receiver.
+    #[prost(bool, tag = "2")]
+    pub ends_baseline: bool,
+}
+/// Checkpoint i: the messages up to sequences\[i\] are at least ages_us\[i\] old.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamTimeline {
+    #[prost(message, optional, tag = "1")]
+    pub stream: ::core::option::Option<Stream>,
+    #[prost(uint64, tag = "2")]
+    pub contiguous: u64,
+    /// Of equal length, at most 16. No sequence exceeds `contiguous`.
+    #[prost(uint64, repeated, tag = "3")]
+    pub sequences: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub ages_us: ::prost::alloc::vec::Vec<u64>,
+}
+/// Asks for a custodian that holds these messages. Other nodes forward it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CustodyRequest {
+    #[prost(uint64, tag = "1")]
+    pub nonce: u64,
+    /// At most 64.
+    #[prost(message, repeated, tag = "2")]
+    pub ranges: ::prost::alloc::vec::Vec<StreamRange>,
+    #[prost(uint32, tag = "3")]
+    pub hops_left: u32,
+    /// The receiver should pull what it lacks from the sender.
+    #[prost(bool, tag = "4")]
+    pub transfer: bool,
+}
+/// A custodian took the requested messages up to these positions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CustodyReply {
+    #[prost(uint64, tag = "1")]
+    pub nonce: u64,
+    /// At most 64.
+    #[prost(message, repeated, tag = "2")]
+    pub positions: ::prost::alloc::vec::Vec<Position>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LaneHeader {
     #[prost(uint32, tag = "1")]

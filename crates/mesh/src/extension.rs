@@ -1,0 +1,32 @@
+//! Routing of extension frames.
+
+use bytes::Bytes;
+use peerchannel_wire::Extension;
+
+use crate::input::LinkId;
+use crate::node::Node;
+use crate::time::Time;
+
+impl Node {
+    /// Sends a frame, unless the link lacks its feature.
+    pub(crate) fn send_extension(&mut self, link: LinkId, extension: &Extension) {
+        if self.speaks(link, extension.feature()) {
+            self.control(link, extension.to_frame());
+        }
+    }
+
+    pub(crate) fn on_extension(&mut self, now: Time, from: LinkId, payload: Bytes) {
+        let extension = match Extension::decode(payload) {
+            Ok(Some(extension)) => extension,
+            Ok(None) => return,
+            Err(_) => return self.violation(now, from, "a malformed extension frame"),
+        };
+        let allowed = self
+            .links
+            .get(from)
+            .is_some_and(|link| link.carries_floods() && link.features.contains(extension.feature()));
+        if !allowed {
+            return self.violation(now, from, "an extension frame on a link without its feature");
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Extension frames: control frames that can be added without changing [`ControlFrame`].
+//!
+//! Drivers match [`ControlFrame`] exhaustively, so a new variant would break them. An extension
+//! travels as a [`ControlFrame::Direct`] with a reserved nonce, which every driver already carries.
+//! It is sent only on links with the [feature](Extension::feature) that it belongs to.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::control::ControlFrame;
+use crate::error::{DecodeError, limit};
+use crate::features::Features;
+use crate::generated as proto;
+use crate::generated::extension::Kind;
+use crate::id::Sequence;
+use crate::limits::{CHECKPOINTS_MAX, EXTENSION_STREAMS_MAX};
+use crate::stream::{
+    Position, StreamId, StreamRange, positions_from_proto, positions_to_proto, ranges_from_proto,
+    ranges_to_proto,
+};
+
+/// A control frame of an optional feature. Lists name at most [`EXTENSION_STREAMS_MAX`] streams.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Extension {
+    /// The sender's role and uptime.
+    Status(PeerStatus),
+    /// Where streams stand at the sender, and since when.
+    Timelines {
+        /// The streams.
+        streams: Vec<StreamTimeline>,
+        /// This frame completes the baseline of a joining receiver.
+        ends_baseline: bool,
+    },
+    /// Asks for the timeline of one stream.
+    TimelineRequest(StreamId),
+    /// Asks for a custodian.
+    CustodyRequest(CustodyRequest),
+    /// A custodian took the requested messages.
+    CustodyReply {
+        /// The request's nonce.
+        nonce: u64,
+        /// The last message taken of each range.
+        positions: Vec<Position>,
+    },
+    /// The [`HistoryList`](crate::HistoryList) with this nonce, which follows, omits entries.
+    HistoryTruncated(u64),
+}
+
+/// A neighbor's role and uptime.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct PeerStatus {
+    /// Its acknowledgements commit.
+    pub custodian: bool,
+    /// It is leaving the mesh.
+    pub leaving: bool,
+    /// It had no neighbor before this link.
+    pub was_offline: bool,
+    /// Time since it joined.
+    pub uptime: Duration,
+    /// Age of the newest message of any stream that it has forgotten.
+    pub forgotten_age: Option<Duration>,
+}
+
+/// The position of a stream, with the age of some of its messages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StreamTimeline {
+    /// Where the stream stands at the sender.
+    pub position: Position,
+    /// At most [`CHECKPOINTS_MAX`], none beyond the position.
+    pub checkpoints: Vec<Checkpoint>,
+}
+
+/// A lower bound on the age of messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The last message that it covers.
+    pub through: Sequence,
+    /// Their least age when the frame was sent, in whole microseconds.
+    pub age: Duration,
+}
+
+/// Asks for a custodian that holds some messages. Other nodes forward it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CustodyRequest {
+    /// Chosen at random; replies follow it back.
+    pub nonce: u64,
+    /// The messages.
+    pub ranges: Vec<StreamRange>,
+    /// How often it may still be forwarded.
+    pub hops_left: u32,
+    /// The receiver should pull what it lacks from the sender.
+    pub transfer: bool,
+}
+
+impl Extension {
+    /// The nonce that marks a [`ControlFrame::Direct`] as an extension.
+    pub const NONCE: u64 = u64::MAX;
+
+    /// The feature that a link needs to carry this frame.
+    #[must_use]
+    pub const fn feature(&self) -> Features {
+        match self {
+            Self::Status(_)
+            | Self::Timelines { .. }
+            | Self::TimelineRequest(_)
+            | Self::CustodyRequest(_)
+            | Self::CustodyReply { .. }
+            | Self::HistoryTruncated(_) => Features::CUSTODY,
+        }
+    }
+
+    /// The control frame that carries it.
+    #[must_use]
+    pub fn to_frame(&self) -> ControlFrame {
+        let kind = match self {
+            Self::Status(status) => Kind::Status(proto::PeerStatus {
+                custodian: status.custodian,
+                leaving: status.leaving,
+                was_offline: status.was_offline,
+                uptime_us: micros(status.uptime),
+                forgotten_age_us: status.forgotten_age.map(micros),
+            }),
+            Self::Timelines { streams, ends_baseline } => Kind::Timelines(proto::Timelines {
+                streams: streams.iter().map(StreamTimeline::to_proto).collect(),
+                ends_baseline: *ends_baseline,
+            }),
+            Self::TimelineRequest(stream) => Kind::TimelineRequest(stream.to_proto()),
+            Self::CustodyRequest(request) => Kind::CustodyRequest(proto::CustodyRequest {
+                nonce: request.nonce,
+                ranges: ranges_to_proto(&request.ranges),
+                hops_left: request.hops_left,
+                transfer: request.transfer,
+            }),
+            Self::CustodyReply { nonce, positions } => Kind::CustodyReply(proto::CustodyReply {
+                nonce: *nonce,
+                positions: positions_to_proto(positions),
+            }),
+            Self::HistoryTruncated(nonce) => Kind::HistoryTruncated(*nonce),
+        };
+        let payload = proto::Extension { kind: Some(kind) }.encode_to_vec().into();
+        ControlFrame::Direct { nonce: Self::NONCE, payload }
+    }
+
+    /// Decodes the payload of a frame with [`NONCE`](Self::NONCE). `None` for an unknown kind.
+    ///
+    /// # Errors
+    /// [`DecodeError`] if it is malformed or exceeds a limit.
+    pub fn decode(payload: Bytes) -> Result<Option<Self>, DecodeError> {
+        let Some(kind) = proto::Extension::decode(payload)?.kind else { return Ok(None) };
+        Ok(Some(match kind {
+            Kind::Status(status) => Self::Status(PeerStatus {
+                custodian: status.custodian,
+                leaving: status.leaving,
+                was_offline: status.was_offline,
+                uptime: Duration::from_micros(status.uptime_us),
+                forgotten_age: status.forgotten_age_us.map(Duration::from_micros),
+            }),
+            Kind::Timelines(list) => {
+                limit("timelines", list.streams.len(), EXTENSION_STREAMS_MAX)?;
+                let streams =
+                    list.streams.iter().map(StreamTimeline::from_proto).collect::<Result<_, _>>()?;
+                Self::Timelines { streams, ends_baseline: list.ends_baseline }
+            }
+            Kind::TimelineRequest(stream) => Self::TimelineRequest(StreamId::from_proto(&stream)?),
+            Kind::CustodyRequest(proto::CustodyRequest { nonce, ranges, hops_left, transfer }) => {
+                limit("ranges", ranges.len(), EXTENSION_STREAMS_MAX)?;
+                Self::CustodyRequest(CustodyRequest {
+                    nonce,
+                    ranges: ranges_from_proto(&ranges)?,
+                    hops_left,
+                    transfer,
+                })
+            }
+            Kind::CustodyReply(reply) => {
+                limit("positions", reply.positions.len(), EXTENSION_STREAMS_MAX)?;
+                Self::CustodyReply { nonce: reply.nonce, positions: positions_from_proto(&reply.positions)? }
+            }
+            Kind::HistoryTruncated(nonce) => Self::HistoryTruncated(nonce),
+        }))
+    }
+}
+
+impl StreamTimeline {
+    fn to_proto(&self) -> proto::StreamTimeline {
+        proto::StreamTimeline {
+            stream: Some(self.position.stream.to_proto()),
+            contiguous: self.position.contiguous.get(),
+            sequences: self.checkpoints.iter().map(|checkpoint| checkpoint.through.get()).collect(),
+            ages_us: self.checkpoints.iter().map(|checkpoint| micros(checkpoint.age)).collect(),
+        }
+    }
+
+    fn from_proto(message: &proto::StreamTimeline) -> Result<Self, DecodeError> {
+        let proto::StreamTimeline { stream, contiguous, sequences, ages_us } = message;
+        limit("checkpoints", sequences.len(), CHECKPOINTS_MAX)?;
+        if sequences.len() != ages_us.len() || sequences.iter().any(|sequence| sequence > contiguous) {
+            return Err(DecodeError::Invalid {
+                field: "checkpoints",
+                why: "unpaired or beyond the position",
+            });
+        }
+        let checkpoint = |(through, age): (&u64, &u64)| {
+            Ok(Checkpoint {
+                through: Sequence::decode("checkpoint", *through)?,
+                age: Duration::from_micros(*age),
+            })
+        };
+        Ok(Self {
+            position: Position {
+                stream: StreamId::from_field(stream.as_ref())?,
+                contiguous: Sequence::decode("contiguous", *contiguous)?,
+            },
+            checkpoints: sequences.iter().zip(ages_us).map(checkpoint).collect::<Result<_, DecodeError>>()?,
+        })
+    }
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::{CHANNEL_NAME_MAX, DIRECT_PAYLOAD_MAX, SEQUENCE_MAX};
+    use crate::{ChannelName, Epoch, NodeId};
+
+    fn position(channel: &str, sequence: u64) -> Position {
+        let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1 << 50).unwrap());
+        let stream = StreamId { origin, epoch, channel: ChannelName::new(channel).unwrap() };
+        Position { stream, contiguous: Sequence::new(sequence).unwrap() }
+    }
+
+    fn timelines(streams: usize, checkpoints: usize, contiguous: u64) -> Extension {
+        let checkpoint = Checkpoint {
+            through: Sequence::new(SEQUENCE_MAX).unwrap(),
+            age: Duration::from_micros(u64::MAX >> 1),
+        };
+        let position = position(&"c".repeat(CHANNEL_NAME_MAX), contiguous);
+        let timeline = StreamTimeline { position, checkpoints: vec![checkpoint; checkpoints] };
+        Extension::Timelines { streams: vec![timeline; streams], ends_baseline: true }
+    }
+
+    fn payload(extension: &Extension) -> Bytes {
+        let ControlFrame::Direct { nonce: Extension::NONCE, payload } = extension.to_frame() else {
+            unreachable!()
+        };
+        payload
+    }
+
+    #[test]
+    fn every_kind_round_trips_and_fits_its_carrier() {
+        let Position { stream, contiguous } = position("c", 7);
+        let ranges = vec![StreamRange::new(stream.clone(), contiguous, contiguous).unwrap()];
+        for extension in [
+            Extension::Status(PeerStatus {
+                leaving: true,
+                forgotten_age: Some(Duration::ZERO),
+                ..PeerStatus::default()
+            }),
+            timelines(EXTENSION_STREAMS_MAX, CHECKPOINTS_MAX, SEQUENCE_MAX),
+            Extension::TimelineRequest(stream),
+            Extension::CustodyRequest(CustodyRequest { nonce: 1, ranges, hops_left: 2, transfer: true }),
+            Extension::CustodyReply { nonce: 1, positions: vec![position("c", 7)] },
+            Extension::HistoryTruncated(0),
+        ] {
+            assert!(payload(&extension).len() <= DIRECT_PAYLOAD_MAX);
+            assert_eq!(Extension::decode(payload(&extension)), Ok(Some(extension)));
+        }
+    }
+
+    #[test]
+    fn invalid_timelines_are_rejected_and_unknown_kinds_ignored() {
+        for invalid in [timelines(65, 1, SEQUENCE_MAX), timelines(1, 17, SEQUENCE_MAX), timelines(1, 1, 5)] {
+            assert!(Extension::decode(payload(&invalid)).is_err());
+        }
+        assert_eq!(Extension::decode(Bytes::from_static(&[0xf8, 0x07, 1])), Ok(None));
+    }
+}
