@@ -5,6 +5,7 @@ use std::time::Duration;
 use peerchannel_wire::limits::BATCH_BYTES_MAX;
 use peerchannel_wire::{ControlFrame, Sequence, StreamId, StreamRange};
 
+use crate::incomplete::IncompleteReason;
 use crate::input::LinkId;
 use crate::node::Node;
 use crate::output::GapReason;
@@ -34,6 +35,7 @@ struct Lack {
 impl Node {
     /// Waits for the missing messages of a stream, asks a neighbor for them, or gives them up.
     pub(crate) fn repair(&mut self, now: Time, stream: &StreamId) {
+        self.report_lost_source(now, stream);
         self.try_another(now, stream);
         let Some(holes) = self.open_holes(now, stream) else { return };
         let Some(lack) = self.due_now(now, stream, holes) else { return };
@@ -45,6 +47,18 @@ impl Node {
         if all_asked {
             // Messages come by one neighbor only: what that one lacks too, others may have.
             self.compare_with_all(now);
+        }
+    }
+
+    /// Reports messages that were announced only on links that are gone. No gap would ever name them.
+    fn report_lost_source(&mut self, now: Time, stream: &StreamId) {
+        let absent = self.is_suspended() || now.since(self.woke) < self.config.repair_limit;
+        let Some(inbound) = self.streams.get_mut(stream) else { return };
+        let unoffered = inbound.first_missing().is_none() && inbound.stood() == inbound.contiguous;
+        let Some(repair) = inbound.repair.as_mut().filter(|_| unoffered && !absent) else { return };
+        if now.since(repair.asked_at) >= self.config.repair_limit {
+            inbound.repair = None;
+            self.report_incomplete(now, Some(&stream.channel), IncompleteReason::SourceLost);
         }
     }
 

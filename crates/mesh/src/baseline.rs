@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerchannel_wire::limits::POSITIONS_MAX;
-use peerchannel_wire::{Batch, ChannelName, ControlFrame, Position, Sequence, StreamId};
+use peerchannel_wire::{Batch, ChannelName, ControlFrame, Features, Position, Sequence, StreamId};
 
 use crate::inbound::Repair;
 use crate::input::LinkId;
@@ -64,6 +64,20 @@ impl Node {
         self.baseline == Baseline::Unknown && self.baseline_wanted.is_some()
     }
 
+    /// A neighbor has sent all of its baseline. A transient neighbor dates messages late, so a
+    /// custodian waits briefly for a better one.
+    pub(crate) fn on_baseline_end(&mut self, now: Time, id: LinkId) {
+        let Some(link) = self.links.get_mut(id).filter(|_| self.baseline == Baseline::Unknown) else {
+            return;
+        };
+        if link.status.is_custodian() || !self.custody.is_custodian() {
+            return self.baseline_known(now);
+        }
+        link.provisional_baseline = true;
+        self.baseline_wanted.get_or_insert(now);
+        self.timers.set_by(Timer::Baseline, now + BASELINE_POLL);
+    }
+
     /// Without anyone who knows, there is nothing to know.
     pub(crate) fn on_baseline_deadline(&mut self, now: Time) {
         let Some(since) = self.baseline_wanted else { return };
@@ -71,8 +85,8 @@ impl Node {
             return;
         }
         // A neighbor that does not join itself tells first of all.
-        if self.links.flooding().any(|link| link.owed_baseline.is_none()) {
-            return;
+        if self.links.flooding().any(|link| link.owed_baseline.is_none() && !link.provisional_baseline) {
+            return self.timers.set(Timer::Baseline, now + BASELINE_POLL);
         }
         let waited = now.since(since);
         let dialing = !self.dials.is_empty() || self.links.iter().any(|l| l.counts() && !l.is_up());
@@ -104,6 +118,9 @@ impl Node {
     }
 
     fn send_baseline(&mut self, now: Time, id: LinkId, own: Vec<Position>) {
+        if self.speaks(id, Features::CUSTODY) {
+            return self.send_dated_baseline(now, id);
+        }
         // Of those that ended before that nobody tells who joined since.
         let old = |at: Time| now.since(at) >= ENDED_STREAM_LIFETIME_CROWDED;
         let others = self
@@ -141,6 +158,11 @@ impl Node {
                     inbound.progress = now;
                     self.summed = None;
                     inbound.sources.note(id, position.contiguous);
+                    // An undated baseline counts as history for the nodes that join along with this one.
+                    inbound.timeline.record(
+                        self.reach.joined().minus(Duration::from_millis(HISTORY_AFTER_MS)),
+                        position.contiguous,
+                    );
                     self.streams.held_bytes -= dropped;
                 }
                 Err(Unfollowed::Full) => self.overloaded("streams"),
@@ -158,7 +180,12 @@ impl Node {
     /// Where tables of members are samples, a neighbor that knows that an origin is gone forgets
     /// its streams long before others stop comparing them.
     pub(crate) fn take_as_history(&mut self, stream: &StreamId, batch: &Batch, sources: &[LinkId]) -> bool {
-        let old = batch.published_ms().saturating_add(HISTORY_AFTER_MS) < self.me.wall_ms;
+        // Wall clocks decide only where no timeline can.
+        let old = batch.published_ms().saturating_add(HISTORY_AFTER_MS) < self.me.wall_ms
+            && sources
+                .iter()
+                .filter_map(|id| self.links.get(*id))
+                .any(|link| !link.features.contains(Features::CUSTODY));
         // Of an earlier join of a member that is there again: whoever passes it on now says it anew.
         let is_over =
             self.members.get(stream.origin).is_some_and(|member| member.record.facts().epoch > stream.epoch);
@@ -194,7 +221,7 @@ impl Node {
             && self
                 .streams
                 .get(stream)
-                .is_some_and(|inbound| !inbound.proven && inbound.hearsay > Sequence::ZERO)
+                .is_some_and(|inbound| !inbound.dated && !inbound.proven && inbound.hearsay > Sequence::ZERO)
     }
 
     /// Delivers what arrived meanwhile and begins to compare positions.

@@ -105,6 +105,9 @@ impl Node {
             since: now,
             verdict: None,
             owed_baseline: None,
+            provisional_baseline: false,
+            status: Default::default(),
+            timelines: Default::default(),
             lanes_finished: 0,
             replaced: false,
             level: Level::Low,
@@ -373,8 +376,10 @@ impl Node {
     /// Both ends have accepted each other.
     fn accepted(&mut self, now: Time, id: LinkId, member: MemberRecord, joining: bool) {
         let apart = self.was_apart(now, id, member.facts().node, joining);
+        let status = self.status_on_arrival(now, member.facts().node, joining, apart);
         if let Some(link) = self.links.get_mut(id) {
             link.debt.newcomer = joining;
+            link.status = status;
         }
         self.on_member_statement(now, id, member, MemberStatus::Alive);
         self.link_up(now, id, joining);
@@ -408,6 +413,9 @@ impl Node {
         if !known {
             self.tell(Event::NeighborUp { node: peer, address });
         }
+        self.send_status(now, id);
+        self.reach.came_online();
+        self.custodians_changed(now);
         if joining {
             self.tell_or_owe_baseline(now, id);
         }

@@ -53,6 +53,11 @@ struct Count {
     most: usize,
     /// The most that had it at a time.
     have: usize,
+    /// The same since the number of members last changed.
+    confirmed: usize,
+    /// That number, and whether it has changed.
+    members: Option<usize>,
+    churned: bool,
     /// The last call for it.
     call: Option<u64>,
     /// It came to its end.
@@ -60,6 +65,13 @@ struct Count {
     /// When the next one is due, and the pause after that.
     again: Time,
     pause: Duration,
+}
+
+impl Count {
+    fn note(&mut self, have: usize) {
+        self.have = self.have.max(have);
+        self.confirmed = self.confirmed.max(have);
+    }
 }
 
 /// All of them.
@@ -102,6 +114,9 @@ impl Node {
             of: None,
             most: 0,
             have: 0,
+            confirmed: 0,
+            members: None,
+            churned: false,
             call: None,
             answered: false,
             again: now,
@@ -135,17 +150,38 @@ impl Node {
         let others = self.size_estimate().saturating_sub(1);
         let mut waiting = std::mem::take(&mut self.counts.waiting);
         waiting.retain_mut(|count| {
+            if count.members.is_some_and(|before| before != others) && complete {
+                // A member that left or joined must not stand in for one that lacks the message.
+                (count.confirmed, count.answered, count.churned) = (0, false, true);
+                (count.call, count.again) = (None, count.again.min(now + PAUSE));
+            }
+            count.members = informed.then_some(others);
             count.most = count.most.max(others);
             // Who joins later does not get it; who goes meanwhile need not.
             let of = if informed { *count.of.insert(count.of.unwrap_or(others).min(others)) } else { others };
             let over = now >= count.until;
             if let Some(call) = count.call.and_then(|nonce| self.roll_calls.get(nonce)) {
-                count.have = count.have.max(self.members_with(call));
+                count.note(self.members_with(call));
             }
             // Of more members than are known their number is an estimate: one full round is all.
-            let done = informed && (count.have >= of || (!complete && count.answered));
+            let everybody = count.confirmed >= of.max(1) && (count.answered || !count.churned);
+            let committed = self
+                .publishing
+                .channels
+                .get(&count.channel)
+                .is_some_and(|own| own.committed >= count.sequence);
+
+            let done = committed && informed && (everybody || (!complete && count.answered));
             if over || done {
-                let members = if complete { count.have.min(count.most) } else { count.have };
+                // Earlier answers may include members that are gone, so they never prove that all have it.
+                let have = count.confirmed.max(count.have.min(of.checked_sub(1).unwrap_or(usize::MAX)));
+                let members = if !committed {
+                    0
+                } else if complete {
+                    have.min(count.most)
+                } else {
+                    have
+                };
                 self.tell(Event::Reached { token: count.token, members, of: of.max(members) });
             }
             !over && !done
@@ -250,7 +286,7 @@ impl Node {
         }
         let have = self.members_with(call);
         for count in self.counts.waiting.iter_mut().filter(|count| count.call == Some(call.nonce)) {
-            count.have = count.have.max(have);
+            count.note(have);
             count.answered = true;
             count.again = count.again.min(now + count.pause);
             count.pause = (count.pause * 2).min(PAUSE_MAX);

@@ -272,6 +272,7 @@ impl Node {
         }
         if !self.links.has_neighbors() && self.leaving == Leaving::No {
             self.tell(Event::Offline);
+            self.reach.went_offline(now);
             self.candidates.hurry(now);
             self.avoided.forgive_all(now);
             self.resolve_soon(now);
@@ -281,6 +282,7 @@ impl Node {
         self.lose_calls(now, id);
         self.lose_chunks(now, id);
         self.recompute_confirmed();
+        self.custodians_changed(now);
         self.timers.set_by(Timer::Maintain, now);
     }
 }

@@ -29,6 +29,7 @@ impl Inbound {
         self.forget_passed_over(position);
         self.hearsay = Sequence::ZERO;
         self.repair = None;
+        self.timeline.truncate(position);
         self.sources.limit(position);
         for link in from {
             self.sources.note(*link, last);

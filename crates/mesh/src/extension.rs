@@ -28,5 +28,17 @@ impl Node {
         if !allowed {
             return self.violation(now, from, "an extension frame on a link without its feature");
         }
+        match extension {
+            Extension::Status(status) => self.on_peer_status(now, from, status),
+            Extension::Timelines { streams, ends_baseline } => {
+                self.on_timelines(now, from, &streams, ends_baseline)
+            }
+            Extension::TimelineRequest(stream) => self.send_timelines(now, from, [stream]),
+            Extension::CustodyRequest(request) => self.on_custody_request(now, from, request),
+            Extension::CustodyReply { nonce, positions } => self.on_custody_reply(now, nonce, positions),
+            Extension::HistoryTruncated(token) => self.on_history_truncated(from, token),
+            Extension::PartitionLoss(age) => self.report_absence(now, age),
+            _ => {}
+        }
     }
 }

@@ -112,6 +112,8 @@ pub(crate) struct Fetch {
     /// Somebody named as many messages as are wanted.
     pub(crate) enough: bool,
     unnamed_wanted: bool,
+    /// A limit left out streams or keys, here or at a neighbor.
+    pub(crate) truncated: bool,
     /// Whose messages are not for the subscription: this node's, where they would not come
     /// as they are published either.
     silent: Option<NodeId>,
@@ -148,6 +150,7 @@ impl Fetch {
             listing: Listing::Unasked,
             enough: false,
             unnamed_wanted: false,
+            truncated: false,
             silent,
             pulling: None,
             idle: BTreeMap::new(),
@@ -187,6 +190,15 @@ impl Fetch {
     /// Whether it cannot know yet what it lacks, as nobody of those who were asked has answered.
     pub(crate) fn needs_a_list(&self) -> bool {
         self.is_exhaustive() && self.listing == Listing::Asked
+    }
+
+    /// Whether the silence of neighbors may have cost messages that no gap names.
+    pub(crate) fn is_unanswered(&self, others_exist: bool) -> bool {
+        let unheard = self.listing == Listing::Asked || (self.listing == Listing::Unasked && others_exist);
+        let unlisted = (unheard || !self.asked.is_empty()) && (!self.enough || self.is_latest());
+        // An exhaustive history reports these as gaps.
+        let unsent = !self.is_exhaustive() && self.parts.values().any(Part::has_timed_out);
+        unlisted || unsent
     }
 
     /// Since when it is about, by wall clocks.
@@ -249,6 +261,7 @@ impl Fetch {
             return;
         };
         if total > VALUES_MAX || (self.parts.len() >= PARTS_MAX && !self.parts.contains_key(&key)) {
+            self.truncated = true;
             return;
         }
         self.values = total;
@@ -268,6 +281,7 @@ impl Fetch {
         let none = matches!(self.wanted, Wanted::Last(0));
         let unwanted = none || first > last || Some(key.0) == self.silent;
         if unwanted || (self.parts.len() >= PARTS_MAX && !self.parts.contains_key(&key)) {
+            self.truncated |= !unwanted;
             return;
         }
         let part = self.parts.entry(key).or_insert_with(|| Part { first, began: first, ..Part::default() });

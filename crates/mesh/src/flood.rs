@@ -59,7 +59,7 @@ impl Node {
             Err(Unfollowed::Stale) => {
                 return self.had_already(now, from, &flood);
             }
-            Err(Unfollowed::Full) => return self.overloaded("streams"),
+            Err(Unfollowed::Full) => return self.refuse_stream(now, &flood.stream),
         };
         inbound.sources.note(from, last);
         inbound.route = flood.route;
@@ -132,7 +132,7 @@ impl Node {
                 self.summed = None;
             }
             Ok(inbound) if !inbound.has_all(batch.first(), batch.last()) => {}
-            Err(Unfollowed::Full) => return self.overloaded("streams"),
+            Err(Unfollowed::Full) => return self.refuse_stream(now, &stream),
             Ok(_) | Err(Unfollowed::Stale) => return,
         }
         if !self.parcels.is_empty() {
@@ -169,7 +169,7 @@ impl Node {
             self.retention.keep(&stream, Retained { batch: batch.clone(), hops, route });
             // What brought nothing new was passed on before: without this, copies of a batch
             // with a withheld body would circle for as long as that body is missing.
-            if fresh > 0 {
+            if fresh > 0 && !self.is_handoff(&stream, batch.last()) {
                 let have = [sources, told].concat();
                 let flood = Flood { stream: stream.clone(), hops, route, batch };
                 waits = self.pass_on(now, &flood, &have) || !told.is_empty();
@@ -314,6 +314,10 @@ impl Node {
     pub(crate) fn acknowledge(&mut self, now: Time, stream: &StreamId) {
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         inbound.progress = now;
+        // What only transient nodes hold is history to nobody.
+        if self.custody.is_custodian() {
+            inbound.checkpoint(now);
+        }
         let position = Position { stream: stream.clone(), contiguous: inbound.contiguous };
         let to = self
             .links
@@ -321,7 +325,7 @@ impl Node {
             .find(|link| link.peer == stream.origin && link.epoch == Some(stream.epoch))
             .map(|link| link.id);
         if let Some(link) = to {
-            self.control(link, ControlFrame::Ack(vec![position]));
+            self.send_ack(link, vec![position]);
         }
         self.answer_calls(now, stream);
     }
@@ -336,7 +340,7 @@ impl Node {
             .map(|(stream, inbound)| Position { stream: stream.clone(), contiguous: inbound.contiguous })
             .collect();
         for chunk in positions.chunks(peerchannel_wire::limits::POSITIONS_MAX) {
-            self.control(id, ControlFrame::Ack(chunk.to_vec()));
+            self.send_ack(id, chunk.to_vec());
         }
     }
 

@@ -16,20 +16,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::{
     ChannelName, ControlFrame, Cursor, Features, Flood, HistoryAnswer, HistoryAsk, HistoryList, HistoryPart,
-    HistoryPull, NodeId, Sequence, StreamId,
+    HistoryPull, MemberStatus, NodeId, Sequence, StreamId,
 };
 
 use crate::baseline::Baseline;
 use crate::fetch::{Fetch, Key, Listing, Wanted};
 use crate::filter::{FilterView, Origination, Verdict};
+use crate::incomplete::IncompleteReason;
 use crate::input::LinkId;
 use crate::jobs::Job;
 use crate::node::Node;
-use crate::output::{Delivery, DeliveryLane, GapReason, Output, Past, PastItem};
+use crate::output::{Delivery, DeliveryLane, Event, GapReason, Output, Past, PastItem};
 use crate::part::Unit;
 use crate::reader::CLOCKS_DIFFER_MS;
 use crate::retention::Retained;
 use crate::time::Time;
+use crate::timeline::Moment;
 use crate::timers::Timer;
 
 /// How long neighbors have to say what they retain (a guess: some round trips).
@@ -76,6 +78,15 @@ pub(crate) struct Histories {
     complete_since_ms: u64,
     /// It did without some: what it retains is not all there was.
     pub(crate) passed_over: bool,
+    /// By channel, the earliest time from which a subscription needs every message.
+    wanted_since: BTreeMap<ChannelName, Moment>,
+}
+
+impl Histories {
+    /// Streams of this channel that turn up late are not history if they advanced after this.
+    pub(crate) fn wanted_since(&self, channel: &ChannelName) -> Option<Moment> {
+        self.wanted_since.get(channel).copied()
+    }
 }
 
 impl Node {
@@ -103,11 +114,21 @@ impl Node {
         let token = self.histories.next;
         self.histories.next += 1;
         let fetch = Fetch::new(channel.clone(), wanted, own, self.config.echo, bytes_max);
+        if fetch.is_exhaustive() {
+            let since = self.moment_of(now, fetch.since_ms().unwrap_or(0));
+            let earliest = self.histories.wanted_since.entry(channel.clone()).or_insert(since);
+            *earliest = since.min(*earliest);
+        }
         self.histories.fetches.insert(token, fetch);
         if self.baseline == Baseline::Known {
             self.begin_history(now, token);
         }
         token
+    }
+
+    /// When this node's wall clock showed a time.
+    pub(crate) fn moment_of(&self, now: Time, wall_ms: u64) -> Moment {
+        Moment::at(now).minus(Duration::from_millis(self.wall_ms(now).saturating_sub(wall_ms)))
     }
 
     /// The baseline is known, and nothing was delivered yet.
@@ -176,6 +197,12 @@ impl Node {
             fetch.listing = Listing::Answered;
             fetch.enough |= fetch.is_latest();
             self.pursue_history(now, list.nonce);
+        }
+    }
+
+    pub(crate) fn on_history_truncated(&mut self, from: LinkId, token: u64) {
+        if let Some(fetch) = self.histories.fetches.get_mut(&token) {
+            fetch.truncated |= fetch.asked.contains_key(&from);
         }
     }
 
@@ -412,12 +439,19 @@ impl Node {
 
     fn tell_history(&mut self, token: u64, mut fetch: Fetch) {
         let channel = fetch.channel.clone();
-        if fetch.needs_a_list() {
+        // The last member of a mesh has nobody to ask: what it retains is all there is.
+        let others = self.links.has_neighbors()
+            || self.members.iter().any(|member| member.status != MemberStatus::Left);
+        if fetch.truncated {
+            self.tell(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryTruncated });
+        }
+        if fetch.is_unanswered(others) {
+            self.tell(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryUnanswered });
             let channel = channel.as_str();
             tracing::warn!(
                 event = "history_unanswered",
                 channel,
-                "no neighbor said what it retains: the history may lack more than its gaps tell"
+                "a history request was not answered: the history may be incomplete"
             );
         }
         fetch.leave_out(|stream| {

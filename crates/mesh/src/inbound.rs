@@ -11,6 +11,7 @@ use crate::interest::Sparing;
 use crate::output::GapReason;
 use crate::sources::Sources;
 use crate::time::Time;
+use crate::timeline::{Moment, Timeline};
 
 /// Most separate ranges a stream remembers as barred by the filter. Beyond, the oldest is
 /// answered as gone instead.
@@ -154,6 +155,11 @@ pub(crate) struct Inbound {
     pub(crate) vain: u8,
     /// What this node does without, or did.
     pub(crate) sparing: Option<Box<Sparing>>,
+    pub(crate) timeline: Timeline,
+    /// A neighbor has sent its timeline.
+    pub(crate) dated: bool,
+    /// The last message that the application has taken, while it is behind.
+    pub(crate) consumed: Option<Sequence>,
 }
 
 impl Inbound {
@@ -178,7 +184,20 @@ impl Inbound {
             hearsay: Sequence::ZERO,
             vain: 0,
             sparing: None,
+            timeline: Timeline::default(),
+            dated: false,
+            consumed: None,
         }
+    }
+
+    /// Dates the messages received so far.
+    pub(crate) fn checkpoint(&mut self, now: Time) {
+        self.timeline.record(Moment::at(now), self.stood());
+    }
+
+    /// Whether some of its messages may have been published at or after `moment`.
+    pub(crate) fn advanced_since(&self, moment: Moment) -> bool {
+        self.timeline.before(moment) < self.stood()
     }
 
     /// A neighbor says that it has the stream up to here.

@@ -201,6 +201,7 @@ impl Node {
         }
         let dropped = inbound.pass_over(through);
         (inbound.progress, inbound.heard) = (now, now);
+        inbound.checkpoint(now);
         let route = inbound.route;
         self.streams.held_bytes -= dropped;
         self.summed = None;

@@ -51,7 +51,7 @@ impl Node {
         let inbound = match self.streams.follow(&key.0, Sequence::ZERO, Evidence::Carried, now) {
             Ok(inbound) => inbound,
             Err(Unfollowed::Stale) => return self.not_wanted(now, from, &large),
-            Err(Unfollowed::Full) => return self.overloaded("streams"),
+            Err(Unfollowed::Full) => return self.refuse_stream(now, &large.stream),
         };
         inbound.sources.note(from, key.1);
         inbound.route = large.route;

@@ -1,24 +1,56 @@
 //! Leaving: commit, say goodbye with referrals, close.
 
+use std::time::Duration;
+
 use peerchannel_wire::{DisconnectReason, LinkPurpose};
 
 use crate::input::LinkId;
 use crate::link::{Link, LinkState};
-use crate::node::{Leaving, Node};
+use crate::node::Node;
 use crate::output::{CloseCause, DirectError, Event, NeighborLoss, Output};
 use crate::time::Time;
 use crate::timers::Timer;
 
+/// How far leaving has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Leaving {
+    No,
+    /// Messages wait for a custodian.
+    Committing(Handoff),
+    /// The farewells are on their way.
+    Closing,
+    Done,
+}
+
+/// How long a leaving node tries to hand off the messages in its custody.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Handoff {
+    /// Not once it knows of no member that stays.
+    WhileOthersStay,
+    UntilTimeout,
+}
+
 impl Node {
-    /// Leaves the mesh in good order: waits (bounded) until own messages are committed, says
-    /// goodbye to every neighbor, closes the links. [`Event::Left`] tells when it is done,
-    /// within twice the configured time, after one [`Event::Uncommitted`] for each channel
-    /// with messages that nobody acknowledged.
+    /// Leaves the mesh gracefully: waits up to `leave_timeout` for a custodian to take its own
+    /// messages and those in its custody, then says goodbye and closes the links. For the latter
+    /// messages it does not wait if it knows of no member that stays.
+    ///
+    /// [`Event::Left`] follows within twice `leave_timeout`, after [`Event::Uncommitted`] and
+    /// [`Event::HandoffFailed`] for whatever no custodian took.
     pub fn leave(&mut self, now: Time) {
+        self.begin_leaving(now, self.config.leave_timeout, Handoff::WhileOthersStay);
+    }
+
+    /// Like [`leave`](Self::leave), but keeps looking for a custodian for up to `timeout`.
+    pub fn leave_within(&mut self, now: Time, timeout: Duration) {
+        self.begin_leaving(now, timeout, Handoff::UntilTimeout);
+    }
+
+    fn begin_leaving(&mut self, now: Time, timeout: Duration, handoff: Handoff) {
         if self.leaving != Leaving::No {
             return;
         }
-        self.leaving = Leaving::Committing;
+        self.leaving = Leaving::Committing(handoff);
         self.fail_all_directs(DirectError::Leaving);
         if self.is_suspended() {
             self.resume(now);
@@ -28,7 +60,9 @@ impl Node {
         if self.all_said() {
             self.say_goodbye(now);
         } else {
-            self.timers.set(Timer::Leave, now + self.config.leave_timeout);
+            self.timers.set(Timer::Leave, now + timeout);
+            self.begin_handoff(now);
+            self.goodbye_when_all_said(now);
         }
         self.check_invariants();
     }
@@ -42,12 +76,22 @@ impl Node {
     /// Whether what this node published is committed, or at least on its way where nobody
     /// acknowledges it.
     fn all_said(&self) -> bool {
-        self.publishing.all_committed() && !self.jobs.sign_asides() && !self.goodbye_wants_link
+        self.publishing.all_committed()
+            && !self.jobs.sign_asides()
+            && !self.goodbye_wants_link
+            && !self.awaits_handoff()
+    }
+
+    fn awaits_handoff(&self) -> bool {
+        let leavers = self.links.flooding().filter(|link| link.status.is_leaving()).count();
+        let others_stay = self.members.alive().max(self.links.flooding().count()) > leavers;
+        let patient = self.leaving == Leaving::Committing(Handoff::UntilTimeout);
+        (others_stay || patient) && self.unplaced().next().is_some()
     }
 
     /// Goes on leaving once nothing keeps it any more.
     pub(crate) fn goodbye_when_all_said(&mut self, now: Time) {
-        if self.leaving == Leaving::Committing && self.all_said() {
+        if matches!(self.leaving, Leaving::Committing(_)) && self.all_said() {
             self.say_goodbye(now);
         }
     }
@@ -61,6 +105,7 @@ impl Node {
 
     pub(crate) fn say_goodbye(&mut self, now: Time) {
         self.leaving = Leaving::Closing;
+        self.report_left_behind();
         self.timers.set(Timer::Leave, now + self.config.leave_timeout);
         // Who was asked to be a neighbor may have accepted already, and would take this node for dead:
         // its Welcome is answered with the goodbye.
@@ -90,7 +135,7 @@ impl Node {
 
     pub(crate) fn on_leave_deadline(&mut self, now: Time) {
         match self.leaving {
-            Leaving::Committing => self.say_goodbye(now),
+            Leaving::Committing(_) => self.say_goodbye(now),
             Leaving::Closing => {
                 let links: Vec<LinkId> = self.links.iter().map(|link| link.id).collect();
                 for link in links {
@@ -107,7 +152,12 @@ impl Node {
             return;
         }
         self.timers = crate::timers::Timers::default();
-        let uncommitted: Vec<Event> = self
+        self.tell(Event::Left);
+    }
+
+    /// Names what no custodian took. That is final at the goodbye, however long links take to close.
+    fn report_left_behind(&mut self) {
+        let events: Vec<Event> = self
             .publishing
             .channels
             .iter()
@@ -117,10 +167,10 @@ impl Node {
                 first: outgoing.committed.next(),
                 last: outgoing.accepted,
             })
+            .chain(self.unplaced().map(Event::HandoffFailed))
             .collect();
-        for event in uncommitted {
+        for event in events {
             self.tell(event);
         }
-        self.tell(Event::Left);
     }
 }

@@ -37,11 +37,13 @@ use peerchannel_wire::{
 
 use crate::allowance::Allowance;
 use crate::coordinate::RoundTrips;
+use crate::custody::NeighborStatus;
 use crate::gossip::Debt;
 use crate::input::{DialId, LinkId};
 use crate::output::NeighborLoss;
 use crate::shuffle::Credit;
 use crate::time::Time;
+use crate::timeline::TimelineQueue;
 use crate::unhelpful::Ignored;
 
 /// Most ranges a neighbor's pulls may leave waiting. A pull beyond drops the oldest: the
@@ -141,6 +143,10 @@ pub(crate) struct Link {
     /// It joined knowing as little as we: it is owed a baseline, with our own streams as they
     /// stood when the link came up.
     pub(crate) owed_baseline: Option<Vec<Position>>,
+    /// It sent a baseline as a transient node, whose timelines lag behind.
+    pub(crate) provisional_baseline: bool,
+    pub(crate) status: NeighborStatus,
+    pub(crate) timelines: TimelineQueue,
     /// Ranges accepted while the level was not low, to be announced.
     pub(crate) announce: BTreeMap<StreamId, (Sequence, Sequence)>,
     /// Ranges the neighbor pulled and that are still to be served.

@@ -54,7 +54,7 @@ const LACKING: Duration = Duration::from_secs(5);
 const ALONE_FOR_LONG: Duration = Duration::from_secs(5);
 
 /// Most dials at once.
-const DIALS_MAX: usize = 16;
+pub(crate) const DIALS_MAX: usize = 16;
 
 impl Node {
     pub(crate) fn start_maintaining(&mut self, now: Time) {

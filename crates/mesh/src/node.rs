@@ -26,21 +26,25 @@ use crate::chance::Chance;
 use crate::config::{Config, ConfigError};
 use crate::coordinate::Place;
 use crate::counts::Counts;
+use crate::custody::Custody;
 use crate::direct::Directs;
 use crate::filter::{Filter, Filters};
 use crate::health::Health;
 use crate::history::Histories;
+use crate::incomplete::RecentReports;
 use crate::input::{DialId, Input, Lane, LinkId};
 use crate::interest::Interest;
 use crate::introduce::Introductions;
 use crate::jobs::{Job, Jobs};
 use crate::kinds::Neighborhood;
+pub(crate) use crate::leave::Leaving;
 use crate::link::{Level, Link, LinkState, Links};
 use crate::members::Members;
 use crate::outgoing::Publishing;
 use crate::output::{Event, NeighborLoss, Output};
 use crate::parcel::Parcels;
 use crate::presence::{Refuting, Withheld};
+use crate::reach::Reach;
 use crate::reconcile::Summed;
 use crate::reservoir::Reservoir;
 use crate::retention::Retention;
@@ -72,17 +76,6 @@ pub struct Me {
     pub addresses: Vec<SocketAddr>,
     /// The wall clock in ms since 1970 at the moment given as `now`: advisory, for messages.
     pub wall_ms: u64,
-}
-
-/// How far leaving has come.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Leaving {
-    No,
-    /// Own messages wait to be committed.
-    Committing,
-    /// The farewells are on their way.
-    Closing,
-    Done,
 }
 
 /// What a node is dialed for.
@@ -182,6 +175,9 @@ pub struct Node {
     pub(crate) roll_calls: Calls,
     /// Questions of the application about own messages.
     pub(crate) counts: Counts,
+    pub(crate) custody: Custody,
+    pub(crate) reach: Reach,
+    pub(crate) reports: RecentReports,
     pub(crate) asides: Asides,
     pub(crate) directs: Directs,
     pub(crate) jobs: Jobs,
@@ -269,6 +265,9 @@ impl Node {
             publishing: Publishing::default(),
             roll_calls: Calls::default(),
             counts: Counts::default(),
+            custody: Custody::default(),
+            reach: Reach::new(now),
+            reports: RecentReports::default(),
             asides: Asides::default(),
             directs: Directs::default(),
             introductions: Introductions::default(),
@@ -500,7 +499,7 @@ impl Node {
             Lane::Control if level == Level::Full => {
                 self.drop_link(now, id, DisconnectReason::NodeTooSlow);
             }
-            Lane::Control => {}
+            Lane::Control => self.on_control_level(now, id, level),
             Lane::Data => self.on_data_level(now, id, level),
             Lane::Bulk => self.on_bulk_level(now, id, level),
         }
@@ -551,6 +550,8 @@ impl Node {
                 Timer::Direct(token) => self.on_direct_deadline(token),
                 Timer::JustFailed(node) => self.on_failed_for_a_while(node),
                 Timer::Introduce(node) => self.on_head_start_over(now, node),
+                Timer::Custody => self.after_acknowledgement(now),
+                Timer::Timelines(link) => self.flush_timelines(now, link),
             }
         }
     }

@@ -10,6 +10,7 @@ use peerchannel_wire::{Batch, Body, ChannelName, Sequence, UnsignedBatch};
 use crate::orders::Ahead;
 use crate::sharers::Sharers;
 use crate::time::Time;
+use crate::timeline::Timeline;
 use crate::window::{Priority, TurnedAway};
 
 /// Batches of one stream that are signed at once; after that many, one in [`PACE`], or when a
@@ -33,8 +34,10 @@ pub(crate) struct Outgoing {
     pub(crate) accepted: Sequence,
     /// The last message whose batch is signed, retained and sent.
     pub(crate) flooded: Sequence,
-    /// The last message some neighbor acknowledged.
+    /// The last message that a custodian has.
     pub(crate) committed: Sequence,
+    /// When messages were committed.
+    pub(crate) timeline: Timeline,
     /// The last message every neighbor that keeps up acknowledged.
     confirmed: Sequence,
     // Accepted, not yet in a batch: keys and payloads.

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use peerchannel_wire::{
     ChannelName, ControlFrame, Cursor, DataFrame, Disconnect, DisconnectReason, Epoch, LinkNumber,
     MemberName, MemberRecord, NodeId, Refuse, RefuseReason, Revocation, Sequence, Signature, StreamId,
-    Transcript,
+    StreamRange, Transcript,
 };
 
+use crate::incomplete::IncompleteReason;
 use crate::input::{Candidate, DialFailure, DialId, JobId, LinkId, LinkLoss};
 
 /// An order to the driver. `Node::poll_output` hands them out in the order they arose.
@@ -376,7 +377,7 @@ pub enum Event {
         /// Why.
         reason: GapReason,
     },
-    /// Own messages of a channel are committed up to a sequence: a neighbor has them.
+    /// Own messages of a channel are committed up to a sequence: a custodian has them.
     Committed {
         /// The channel.
         channel: ChannelName,
@@ -394,7 +395,7 @@ pub enum Event {
         /// are still. An estimate if not all are known.
         of: usize,
     },
-    /// This node has left, and nobody acknowledged these of its messages: they are lost unless
+    /// This node has left, and no custodian acknowledged these of its messages: they are lost unless
     /// somebody received them without saying so.
     Uncommitted {
         /// The channel.
@@ -433,6 +434,23 @@ pub enum Event {
     Overloaded(&'static str),
     /// The node has left: all links are closed.
     Left,
+    /// This node has left without finding another custodian for these messages. A member that lacks
+    /// them may never get them.
+    HandoffFailed(StreamRange),
+    /// Messages may be missing that no [`Gap`](Self::Gap) names.
+    Incomplete {
+        /// The channel; `None` if it may be any.
+        channel: Option<ChannelName>,
+        /// Why.
+        reason: IncompleteReason,
+    },
+    /// The [`Output::History`] that follows may lack more than its gaps name.
+    HistoryIncomplete {
+        /// The number that `Node::history` returned.
+        token: u64,
+        /// Why.
+        reason: IncompleteReason,
+    },
 }
 
 /// How long a volatile message is worth forwarding if the application does not say: a guess,

@@ -100,6 +100,11 @@ impl Part {
         }
     }
 
+    /// Whether messages are missing that no neighbor sent or refused.
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.missing().iter().any(|(first, _)| self.reason(*first) == GapReason::TimedOut)
+    }
+
     /// Why a message of a range that starts here is not there.
     pub(crate) fn reason(&self, first: Sequence) -> GapReason {
         let said = |wanted: GapReason| {

@@ -274,6 +274,9 @@ impl Node {
                 if told {
                     self.tell(Event::MemberDown { node, name: facts.name.clone(), loss });
                 }
+                if !left {
+                    self.reach.member_failed(now, node);
+                }
                 if !left && self.reservoir.lost_member(now, self.members.alive()) {
                     self.split_suspected(now);
                 }

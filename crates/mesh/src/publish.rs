@@ -19,6 +19,7 @@ use crate::output::{Delivery, DeliveryLane, Event, Output};
 use crate::publish_error::{PublishError, Published};
 use crate::retention::Retained;
 use crate::time::Time;
+use crate::timeline::Moment;
 use crate::timers::Timer;
 
 /// Largest payload of a volatile message: what surely fits a QUIC datagram of 1200 bytes with
@@ -30,7 +31,7 @@ const SLOW_CHECK: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Accepts a reliable message: it is numbered, kept, and sent as soon as its batch is
-    /// signed. [`Event::Committed`] tells when a neighbor has it.
+    /// signed. [`Event::Committed`] tells when a custodian has it.
     ///
     /// Without a neighbor the message is held for the first one.
     ///
@@ -153,6 +154,11 @@ impl Node {
         StreamId { origin: self.me.node, epoch: self.me.epoch, channel: channel.clone() }
     }
 
+    /// Whether a stream belongs to this join of this node.
+    pub(crate) fn is_own(&self, stream: &StreamId) -> bool {
+        stream.origin == self.me.node && stream.epoch == self.me.epoch
+    }
+
     fn check_publish(&self, channel: &ChannelName, size: usize, limit: usize) -> Result<(), PublishError> {
         if self.leaving != Leaving::No {
             return Err(PublishError::Leaving);
@@ -271,6 +277,7 @@ impl Node {
         self.watch_slow(now);
         self.ask_how_far(now);
         self.tend_counts(now);
+        self.update_custody(now);
         self.sign_next(now, channel);
     }
 
@@ -285,17 +292,16 @@ impl Node {
         self.timers.set(Timer::Slow, now + SLOW_CHECK);
     }
 
-    /// Sends own messages that nobody has acknowledged, as if the new neighbor had pulled them.
+    /// Sends uncommitted own messages, as if the new neighbor had pulled them.
     pub(crate) fn send_unconfirmed(&mut self, now: Time, id: LinkId) {
-        let ranges: Vec<StreamRange> = self
-            .publishing
-            .channels
-            .iter()
-            .filter_map(|(channel, outgoing)| {
-                StreamRange::new(self.own_stream(channel), outgoing.committed.next(), outgoing.flooded)
-            })
-            .collect();
-        self.on_pull(now, id, ranges);
+        self.on_pull(now, id, self.uncommitted().collect());
+    }
+
+    /// Own messages that were sent and that no custodian is known to have.
+    pub(crate) fn uncommitted(&self) -> impl Iterator<Item = StreamRange> {
+        self.publishing.channels.iter().filter_map(|(channel, outgoing)| {
+            StreamRange::new(self.own_stream(channel), outgoing.committed.next(), outgoing.flooded)
+        })
     }
 
     pub(crate) fn on_ack(&mut self, now: Time, id: LinkId, positions: &[Position]) {
@@ -319,17 +325,36 @@ impl Node {
                 // One that does not read still stands in the way.
                 link.slow &= link.level != Level::Low;
             }
-            if through > outgoing.committed {
-                outgoing.committed = through;
-                committed.push((channel.clone(), through));
+            if link.status.is_custodian() {
+                committed.push((channel, through));
             }
         }
         for (channel, through) in committed {
-            // What gathered meanwhile may go.
-            self.sign_next(now, &channel);
-            self.tell(Event::Committed { channel, through });
+            self.commit(now, channel, through);
         }
+        self.after_acknowledgement(now);
+    }
+
+    /// A custodian has own messages up to this one. Returns whether that is news.
+    pub(crate) fn commit(&mut self, now: Time, channel: &ChannelName, through: Sequence) -> bool {
+        let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return false };
+        let through = through.min(outgoing.flooded);
+        if through <= outgoing.committed {
+            return false;
+        }
+        outgoing.committed = through;
+        outgoing.timeline.record(Moment::at(now), through);
+        // What gathered meanwhile may go.
+        self.sign_next(now, channel);
+        self.tell(Event::Committed { channel: channel.clone(), through });
+        self.tend_counts(now);
+        true
+    }
+
+    /// Goes on with everything that waits for a custodian.
+    pub(crate) fn after_acknowledgement(&mut self, now: Time) {
         self.recompute_confirmed();
+        self.update_custody(now);
         self.goodbye_when_all_said(now);
     }
 
@@ -345,7 +370,8 @@ impl Node {
                 .filter(|link| !link.slow && link.keeps_up)
                 .map(|link| link.acked.get(channel).copied().unwrap_or_default())
                 .min();
-            let confirmed = acked.unwrap_or(outgoing.committed).min(outgoing.flooded);
+            // Uncommitted messages stay in the window, so that retention keeps them.
+            let confirmed = acked.map_or(outgoing.committed, |acked| acked.min(outgoing.committed));
             outgoing.confirm(confirmed);
         }
         self.tell_ready();

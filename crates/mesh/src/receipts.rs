@@ -94,7 +94,7 @@ impl Node {
     }
 
     /// Up to where this node has a stream, and after which message nothing of it is missing.
-    fn stands_at(&self, stream: &StreamId) -> (Sequence, Sequence) {
+    pub(crate) fn stands_at(&self, stream: &StreamId) -> (Sequence, Sequence) {
         if stream.origin == self.me.node && stream.epoch == self.me.epoch {
             let flooded = self.publishing.channels.get(&stream.channel).map(|outgoing| outgoing.flooded);
             return (flooded.unwrap_or_default(), Sequence::ZERO);
@@ -109,6 +109,13 @@ impl Node {
         let position = self.stands_at(messages.stream()).0;
         let kept = asker.is_some_and(|asker| self.is_spared_by(messages.stream(), asker));
         if kept { position.max(messages.last()) } else { position }
+    }
+
+    /// The position that answers a call. One that paces the publisher waits for the application too.
+    fn position_for(&self, call: &Call) -> Sequence {
+        let position = self.comes_to(call.asker, &call.messages);
+        let consumed = self.streams.get(call.messages.stream()).and_then(|inbound| inbound.consumed);
+        consumed.filter(|_| !call.count).map_or(position, |consumed| consumed.min(position))
     }
 
     fn does_without(&self, stream: &StreamId) -> bool {
@@ -152,7 +159,7 @@ impl Node {
         let Some(call) = self.roll_calls.get(nonce) else { return };
         let patient = call.count && now.since(call.since) < GRACE;
         let waits = |id| patient || self.links.get(id).is_some_and(|link| link.keeps_up);
-        let here = self.comes_to(call.asker, &call.messages) >= call.messages.last();
+        let here = self.position_for(call) >= call.messages.last();
         if here && !call.owing().any(waits) || now.since(call.since) >= LIFETIME {
             self.end_call(now, nonce);
         }
@@ -174,7 +181,7 @@ impl Node {
     /// those behind it.
     fn count(&self, call: &Call) -> (Sequence, u32) {
         let (stream, last) = (call.messages.stream(), call.messages.last());
-        let (position, whole_after) = (self.comes_to(call.asker, &call.messages), self.stands_at(stream).1);
+        let (position, whole_after) = (self.position_for(call), self.stands_at(stream).1);
         let here = last <= position;
         let whole = whole_after < call.messages.first() || self.does_without(stream);
         // Those that do without have what this node keeps for them, and nothing before.

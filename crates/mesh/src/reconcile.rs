@@ -134,6 +134,11 @@ impl Node {
         if self.baseline != Baseline::Known {
             return;
         }
+        // A transient node dates messages when it knows that a custodian is there to receive them.
+        if !self.custody.is_custodian() && self.links.get(link).is_some_and(|link| link.status.is_custodian())
+        {
+            self.checkpoint_streams(now);
+        }
         let mut answer = Vec::new();
         for range in ranges {
             match range.content {

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Batch, Member, MemberStatus, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{Batch, Extension, Member, MemberStatus, Sequence, StreamId, StreamRange};
 
 use crate::baseline::Baseline;
 use crate::inbound::Repair;
@@ -92,7 +92,7 @@ impl Node {
                     repair.shown.insert(from);
                 }
             }
-            Err(Unfollowed::Full) => self.overloaded("streams"),
+            Err(Unfollowed::Full) => self.refuse_stream(now, stream),
             Err(Unfollowed::Stale) => {}
         }
     }
@@ -156,6 +156,18 @@ impl Node {
                     inbound.sources.iter().filter_map(|(id, _)| self.links.get(id)).map(|l| l.rtt).min();
                 let wait = patience.max(rtt.unwrap_or_default() * 3 / 2);
                 self.timers.set(Timer::Repair(stream.clone()), now + wait);
+                if inbound.stood() == Sequence::ZERO && !inbound.dated {
+                    // It may predate this node's join. The answer arrives before the first pull is due.
+                    let sources: Vec<LinkId> = inbound
+                        .sources
+                        .iter()
+                        .map(|(id, _)| id)
+                        .filter(|id| self.links.get(*id).is_some_and(|link| link.is_up()))
+                        .collect();
+                    for id in sources {
+                        self.send_extension(id, &Extension::TimelineRequest(stream.clone()));
+                    }
+                }
             }
         }
     }
@@ -225,6 +237,10 @@ impl Node {
         self.note_activity(now);
         // It is done with here, as what is delivered is.
         self.acknowledge(now, stream);
+        // Digests omit an ended stream of which nothing arrived.
+        if !past && self.streams.get(stream).is_some_and(|inbound| inbound.dated && !inbound.proven) {
+            self.relay_timeline(now, stream);
+        }
         self.advance(now, stream);
     }
 
@@ -265,6 +281,9 @@ impl Node {
         for (stream, inbound) in self.streams.iter_mut() {
             if let Some(member) = self.members.get(stream.origin) {
                 inbound.over = is_over(member, stream);
+            } else if inbound.proven && self.certified.own().is_some() {
+                // Without its publisher's certificate nobody could verify it.
+                self.reach.forgot(inbound.timeline.newest());
             }
         }
         let ended: Vec<(StreamId, bool)> = self
@@ -278,6 +297,7 @@ impl Node {
             .collect();
         for (stream, over) in ended {
             self.summed = None;
+            self.reach.forgot(self.streams.get(&stream).and_then(|inbound| inbound.timeline.newest()));
             if over {
                 self.streams.retire(&stream);
             } else {
@@ -285,6 +305,7 @@ impl Node {
             }
             self.timers.cancel(&Timer::Repair(stream));
         }
+        self.custody.retain(|stream| stream.origin == self.me.node || self.streams.get(stream).is_some());
         // What they said stays as history for as long as there is room.
         self.retention.trim(self.config.streams_max);
         self.timers.set(Timer::Forget, now + FORGET_INTERVAL);

@@ -7,8 +7,9 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{ControlFrame, Member, MemberStatus, NodeId, Sequence, StreamId};
+use peerchannel_wire::{ControlFrame, Features, Member, MemberStatus, NodeId, Sequence, StreamId};
 
+use crate::custody::{Arrival, NeighborStatus};
 use crate::input::LinkId;
 use crate::node::Node;
 use crate::reconcile::{COMPARED_AFTER_END, by_weight, listed};
@@ -45,9 +46,33 @@ impl Node {
         }
     }
 
-    /// Tells a neighbor where streams stand that ended while it was gone. What ended before it joined is
-    /// history to it.
+    /// What is known of a new neighbor before it sends its status. Call before its record is taken.
+    pub(crate) fn status_on_arrival(
+        &self,
+        now: Time,
+        peer: NodeId,
+        joining: bool,
+        apart: bool,
+    ) -> NeighborStatus {
+        let arrival = match (joining, apart) {
+            (true, _) => Arrival::Joining,
+            (false, true) => Arrival::Returning,
+            (false, false) => Arrival::Connected,
+        };
+        let unseen = self
+            .members
+            .get(peer)
+            .map_or(self.members.is_complete(), |member| member.status == MemberStatus::Failed);
+        let partitioned = self.reach.failed_since(peer).filter(|_| unseen && !joining);
+        NeighborStatus::new(arrival, self.reach.absent_since(now).or(partitioned))
+    }
+
+    /// Tells a neighbor without timelines where streams stand that ended while it was gone. Wall clocks
+    /// decide which of them ended before it joined.
     pub(crate) fn tell_ended(&mut self, now: Time, id: LinkId) {
+        if self.speaks(id, Features::CUSTODY) {
+            return;
+        }
         let Some(joined) = self.links.get(id).and_then(|link| link.epoch) else { return };
         let is_news = |at: Time| self.wall_ms(at + CLOCKS_APART) >= joined.get();
         // Nobody could verify the others.

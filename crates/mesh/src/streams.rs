@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
 
 use crate::inbound::Inbound;
+use crate::members::TOMBSTONE_LIFETIME;
 use crate::stream_list::StreamList;
 use crate::time::Time;
+use crate::timeline::Moment;
 
 /// What a stream is followed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,6 +142,8 @@ impl Streams {
                 self.turns.remove(&turn);
                 let mut inbound = Inbound::new(baseline.max(stood), now);
                 inbound.seen = stood;
+                // A stream becomes dormant after at least this much silence.
+                inbound.timeline.record(Moment::at(now).minus(TOMBSTONE_LIFETIME), stood);
                 self.table.insert(id.clone(), inbound)
             }
         };

@@ -87,6 +87,10 @@ pub(crate) enum Timer {
     Waiting,
     /// To have a member that does not answer a dial brought together with this node.
     Introduce(NodeId),
+    /// To re-evaluate this node's role, or to ask for a custodian again.
+    Custody,
+    /// To send the next frame of timelines.
+    Timelines(LinkId),
 }
 
 /// No deadline.
@@ -168,6 +172,8 @@ impl Timer {
             | Self::JustFailed(_)
             | Self::Direct(_)
             | Self::Introduce(_)
+            | Self::Custody
+            | Self::Timelines(_)
             | Self::History(_) => {
                 return Slot::Ordered;
             }

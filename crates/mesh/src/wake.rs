@@ -48,6 +48,8 @@ impl Node {
 
     /// The driver says that the node did not run for a while.
     pub(crate) fn on_resumed(&mut self, now: Time, paused: Duration) {
+        let counted = self.timers.next().map_or(paused, |due| now.since(due));
+        self.reach.resumed(now, paused, counted);
         if self.health.late(now, paused) {
             self.stats.health_raised += 1;
         }

@@ -47,6 +47,8 @@ pub enum Extension {
     },
     /// The [`HistoryList`](crate::HistoryList) with this nonce, which follows, omits entries.
     HistoryTruncated(u64),
+    /// A partition healed, and its other side has forgotten messages, the newest of this age.
+    PartitionLoss(Duration),
 }
 
 /// A neighbor's role and uptime.
@@ -109,6 +111,7 @@ impl Extension {
             | Self::TimelineRequest(_)
             | Self::CustodyRequest(_)
             | Self::CustodyReply { .. }
+            | Self::PartitionLoss(_)
             | Self::HistoryTruncated(_) => Features::CUSTODY,
         }
     }
@@ -140,6 +143,7 @@ impl Extension {
                 positions: positions_to_proto(positions),
             }),
             Self::HistoryTruncated(nonce) => Kind::HistoryTruncated(*nonce),
+            Self::PartitionLoss(age) => Kind::PartitionLossAgeUs(micros(*age)),
         };
         let payload = proto::Extension { kind: Some(kind) }.encode_to_vec().into();
         ControlFrame::Direct { nonce: Self::NONCE, payload }
@@ -180,6 +184,7 @@ impl Extension {
                 Self::CustodyReply { nonce: reply.nonce, positions: positions_from_proto(&reply.positions)? }
             }
             Kind::HistoryTruncated(nonce) => Self::HistoryTruncated(nonce),
+            Kind::PartitionLossAgeUs(age) => Self::PartitionLoss(Duration::from_micros(age)),
         }))
     }
 }
@@ -267,6 +272,7 @@ mod tests {
             Extension::CustodyRequest(CustodyRequest { nonce: 1, ranges, hops_left: 2, transfer: true }),
             Extension::CustodyReply { nonce: 1, positions: vec![position("c", 7)] },
             Extension::HistoryTruncated(0),
+            Extension::PartitionLoss(Duration::from_secs(1)),
         ] {
             assert!(payload(&extension).len() <= DIRECT_PAYLOAD_MAX);
             assert_eq!(Extension::decode(payload(&extension)), Ok(Some(extension)));

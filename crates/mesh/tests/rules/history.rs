@@ -338,6 +338,8 @@ fn a_cursor_keeps_the_youngest_streams_that_no_neighbor_knows() {
 #[test]
 fn what_comes_meanwhile_and_is_too_old_to_be_delivered_stays_in_the_history() {
     let mut stage = Stage::with(&Config::default(), 1, |me| me.wall_ms = 1_000_000);
+    // Wall clocks decide only for neighbors that send no timelines.
+    stage.features = stage.features & !peerchannel_wire::Features::CUSTODY;
     stage.near([1]);
     stage.run_for(10 * SECOND);
     let (link, restarted) =

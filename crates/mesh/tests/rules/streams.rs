@@ -64,6 +64,8 @@ fn messages_of_an_earlier_join_are_history_to_who_came_after_them() {
         let mut config = Config::default();
         config.origin_auth = false;
         let mut stage = Stage::with(&config, 1, |me| me.wall_ms = joined_ms);
+        // Wall clocks decide only for neighbors that send no timelines.
+        stage.features = stage.features & !peerchannel_wire::Features::CUSTODY;
         stage.near([1, 2]);
         let member = Member { status: MemberStatus::Alive, record: stage.record(50, 2) };
         let link = stage.link(1);

@@ -1178,7 +1178,7 @@ pub struct DhtEntry {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Extension {
-    #[prost(oneof = "extension::Kind", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "extension::Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub kind: ::core::option::Option<extension::Kind>,
 }
 /// Nested message and enum types in `Extension`.
@@ -1199,6 +1199,9 @@ pub mod extension {
         /// The nonce of a HistoryAsk whose HistoryList, which follows, omits entries.
         #[prost(uint64, tag = "6")]
         HistoryTruncated(u64),
+        /// A partition healed, and its other side has forgotten messages. The age of the newest.
+        #[prost(uint64, tag = "7")]
+        PartitionLossAgeUs(u64),
     }
 }
 /// Sent when a link comes up, and whenever `custodian` or `leaving` changes.

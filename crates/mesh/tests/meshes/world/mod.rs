@@ -99,6 +99,8 @@ pub struct Member {
     pub pasts: BTreeMap<u64, Past>,
     /// Whom the resolver names to it.
     pub knows: Vec<usize>,
+    /// What its wall clock shows at time zero.
+    pub clock_ms: u64,
 }
 
 pub struct World {
@@ -221,6 +223,7 @@ impl World {
             events: Vec::new(),
             pasts: BTreeMap::new(),
             knows,
+            clock_ms: 1_000_000,
         });
     }
 
@@ -271,7 +274,7 @@ impl World {
             epoch: Epoch::new(member.epoch).unwrap(),
             name: MemberName::new(&format!("n{index}")).unwrap(),
             addresses: vec![address(index)],
-            wall_ms: 1_000_000 + self.now.as_nanos() / 1_000_000,
+            wall_ms: member.clock_ms + self.now.as_nanos() / 1_000_000,
         };
         let mut node = Node::new(member.config.clone(), me, seed, self.now).unwrap();
         if self.certified {

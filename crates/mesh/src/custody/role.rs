@@ -1,0 +1,62 @@
+//! Whether this node is a custodian.
+
+use std::time::Duration;
+
+use crate::time::Time;
+
+/// A one-shot publisher publishes within this time of its first link, and leaves within this time of
+/// its last commit (a guess). Half of the default `leave_timeout`, so an idle node commits in time.
+const IDLE: Duration = Duration::from_millis(500);
+
+/// A node that has run this long is not a one-shot: twice the command line's publish timeout.
+const ESTABLISHED: Duration = Duration::from_secs(60);
+
+/// Whether other members may rely on a node to keep their messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Role {
+    /// The node stays. Its acknowledgement commits a message, which it hands off when it leaves.
+    Custodian,
+    /// The node is short-lived. It forwards messages, but its acknowledgement commits nothing.
+    Transient,
+    /// Transient while it behaves like a one-shot publisher: in its first minute, until it has had a
+    /// neighbor and no uncommitted message for 500 ms. A custodian otherwise.
+    Auto,
+}
+
+#[derive(Debug)]
+pub(super) struct RoleState {
+    role: Role,
+    /// Since when the node has been linked and without uncommitted messages.
+    idle_since: Option<Time>,
+    custodian: bool,
+}
+
+impl Default for RoleState {
+    fn default() -> Self {
+        Self { role: Role::Custodian, idle_since: None, custodian: true }
+    }
+}
+
+impl RoleState {
+    pub(super) const fn set(&mut self, role: Role) {
+        self.role = role;
+    }
+
+    /// Re-evaluates the role. Returns when time alone will make the node a custodian.
+    pub(super) fn update(&mut self, now: Time, started: Time, linked: bool, committed: bool) -> Option<Time> {
+        self.idle_since = self.idle_since.or(linked.then_some(now)).filter(|_| committed);
+        let established = started + ESTABLISHED;
+        let from = match self.role {
+            Role::Custodian => Some(now),
+            Role::Transient => None,
+            Role::Auto => Some(self.idle_since.map_or(established, |since| established.min(since + IDLE))),
+        };
+        self.custodian = from.is_some_and(|from| from <= now);
+        from.filter(|from| *from > now)
+    }
+
+    pub(super) const fn is_custodian(&self) -> bool {
+        self.custodian
+    }
+}

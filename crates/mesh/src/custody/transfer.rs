@@ -1,0 +1,283 @@
+//! The custody protocol: announcing the role, asking for a custodian, and answering as one.
+
+use std::time::Duration;
+
+use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
+use peerchannel_wire::{
+    ControlFrame, CustodyRequest, Extension, Features, LinkKind, PeerStatus, Position, Sequence, StreamId,
+    StreamRange,
+};
+
+use super::Role;
+use super::search::{Requester, Retry};
+use crate::baseline::Baseline;
+
+use crate::input::LinkId;
+use crate::link::Link;
+use crate::maintain::DIALS_MAX;
+use crate::node::{Leaving, Node};
+use crate::reconcile::{COMPARED_AFTER_END, listed};
+use crate::time::Time;
+use crate::timers::Timer;
+
+/// Transient nodes that a request may cross: more than the diameter of a mesh of 10,000.
+const HOPS_MAX: u32 = 8;
+
+/// Streams asked about in one attempt: at most 100 KiB, under half of a control lane's queue.
+const STREAMS_PER_ATTEMPT: usize = 512;
+
+/// Strangers dialed per attempt at discovery (a guess).
+const DISCOVERY_DIALS: usize = 2;
+
+impl Node {
+    /// Sets whether other members may rely on this node to keep their messages. The default is
+    /// [`Role::Custodian`]. Has no effect once the node is leaving.
+    pub fn set_role(&mut self, now: Time, role: Role) {
+        if self.leaving == Leaving::No {
+            self.custody.role.set(role);
+            self.update_custody(now);
+        }
+    }
+
+    /// The node is leaving: it takes no more messages into custody and hands off those it has.
+    pub(crate) fn begin_handoff(&mut self, now: Time) {
+        self.custody.role.set(Role::Transient);
+        self.custody.retry = None;
+        if !self.custody.is_custodian() {
+            self.announce_status(now);
+        }
+        self.update_custody(now);
+    }
+
+    /// Re-evaluates the role, and asks for a custodian if one is needed and an attempt is due.
+    pub(crate) fn update_custody(&mut self, now: Time) {
+        if self.is_closing() {
+            return;
+        }
+        let was_custodian = self.custody.is_custodian();
+        let (linked, committed) = (self.links.has_neighbors(), self.publishing.all_committed());
+        if let Some(at) = self.custody.role.update(now, self.started, linked, committed) {
+            self.timers.set_by(Timer::Custody, at);
+        }
+        if self.custody.is_custodian() != was_custodian {
+            self.announce_status(now);
+        }
+        let stranded = !committed && linked && !self.links.flooding().any(|link| link.status.is_custodian());
+        if stranded || self.unplaced().next().is_some() {
+            self.search_custodian(now);
+        } else {
+            self.custody.retry = None;
+        }
+    }
+
+    fn announce_status(&mut self, now: Time) {
+        let custodian = self.custody.is_custodian();
+        if custodian {
+            self.checkpoint_streams(now);
+        }
+        for id in self.links.flooding_ids() {
+            self.send_status(now, id);
+            if custodian {
+                // Earlier acknowledgements committed nothing.
+                self.send_acks(id);
+            }
+        }
+    }
+
+    pub(crate) fn send_status(&mut self, now: Time, id: LinkId) {
+        let mut status = self.reach.status(now);
+        status.custodian = self.custody.is_custodian();
+        status.leaving = self.leaving != Leaving::No;
+        self.send_extension(id, &Extension::Status(status));
+    }
+
+    pub(crate) fn on_peer_status(&mut self, now: Time, from: LinkId, status: PeerStatus) {
+        let Some(link) = self.links.get_mut(from) else { return };
+        let forgot = link.status.forgot_while_apart(now, status);
+        if link.status.update(now, status) {
+            self.send_missed_timelines(now, from);
+        }
+        if let Some(age) = status.forgotten_age.filter(|_| forgot) {
+            self.report_absence(now, age);
+        }
+        self.custodians_changed(now);
+    }
+
+    /// A neighbor came, went or changed its role.
+    pub(crate) fn custodians_changed(&mut self, now: Time) {
+        if let Some(retry) = &mut self.custody.retry {
+            retry.hurry(now);
+        }
+        if !self.is_closing() {
+            self.timers.set_by(Timer::Custody, now);
+        }
+    }
+
+    /// Acknowledges messages to their publisher, and takes custody if that commits them.
+    pub(crate) fn send_ack(&mut self, to: LinkId, positions: Vec<Position>) {
+        // A publisher without the feature takes every acknowledgement for a commit.
+        if self.custody.is_custodian() || !self.speaks(to, Features::CUSTODY) {
+            positions.iter().for_each(|position| self.custody.take(position));
+        }
+        self.control(to, ControlFrame::Ack(positions));
+    }
+
+    /// The retained messages for which this leaving node has not found another custodian yet.
+    pub(crate) fn unplaced(&self) -> impl Iterator<Item = StreamRange> {
+        let held = self.custody.held.iter().take_while(|_| self.leaving != Leaving::No);
+        held.filter_map(|(stream, last)| {
+            let first = self.retention.next_after(stream, Sequence::ZERO)?;
+            StreamRange::new(stream.clone(), first, *last)
+        })
+    }
+
+    fn search_custodian(&mut self, now: Time) {
+        let rtt = self.links.flooding().map(|link| link.rtt).min().unwrap_or_default();
+        let retry = self.custody.retry.get_or_insert(Retry::new(now));
+        let attempt = retry.attempt(now, rtt);
+        self.timers.set_by(Timer::Custody, retry.due());
+        let Some(elapsed) = attempt else { return };
+        if retry.discover(now) {
+            self.discover_custodians(now);
+        }
+        let ranges: Vec<StreamRange> =
+            self.uncommitted().chain(self.unplaced()).take(STREAMS_PER_ATTEMPT).collect();
+        // Messages are copied only if the first attempt found nobody who has them.
+        let transfer = self.leaving != Leaving::No && elapsed > Duration::ZERO;
+        for ranges in ranges.chunks(EXTENSION_STREAMS_MAX) {
+            let nonce = self.chance.number();
+            self.custody.routes.insert(nonce, Requester::Local);
+            let request = CustodyRequest { nonce, ranges: ranges.to_vec(), hops_left: HOPS_MAX, transfer };
+            for position in self.ask_neighbors(now, request, None) {
+                self.custody.release(&position);
+            }
+        }
+    }
+
+    /// Transient nodes can satisfy each other's need for neighbors: look for members outside of them.
+    fn discover_custodians(&mut self, now: Time) {
+        if self.is_suspended() {
+            return;
+        }
+        if !self.resolving {
+            self.resolve(now);
+        }
+        self.candidates.hurry(now);
+        let (links, members, bans, avoided) = (&self.links, &self.members, &self.bans, &self.avoided);
+        let skip =
+            |node| links.reaches(node) || members.is_alive(node) || bans.has(node) || avoided.has(node);
+        let count = DIALS_MAX.saturating_sub(self.candidates.dialing()).min(DISCOVERY_DIALS);
+        for key in self.candidates.eligible(count, now, &mut self.chance, skip) {
+            self.dial(now, key, LinkKind::Near);
+        }
+    }
+
+    /// Sends a request to all neighbors but one. Those without the feature are asked for their positions
+    /// instead, in time for the next attempt; returns what they are known to have by now.
+    fn ask_neighbors(&mut self, now: Time, request: CustodyRequest, except: Option<LinkId>) -> Vec<Position> {
+        let is_legacy = |link: &&Link| !link.features.contains(Features::CUSTODY);
+        let placed = |range: &&StreamRange| {
+            self.links.flooding().filter(is_legacy).any(|link| self.has_shown(now, link, range))
+        };
+        let end = |range: &StreamRange| Position { stream: range.stream().clone(), contiguous: range.last() };
+        let placed: Vec<Position> = request.ranges.iter().filter(placed).map(end).collect();
+        let probe = placed.len() < request.ranges.len();
+        let frame = Extension::CustodyRequest(request);
+        for id in self.links.flooding_ids().into_iter().filter(|id| Some(*id) != except) {
+            if self.speaks(id, Features::CUSTODY) {
+                self.send_extension(id, &frame);
+            } else if probe && self.links.get_mut(id).is_some_and(|link| link.status.admit_probe(now)) {
+                self.control(id, ControlFrame::Digest(listed(Vec::new(), None, None, true)));
+            }
+        }
+        placed
+    }
+
+    /// Whether a neighbor without the feature has these messages, as far as its frames show.
+    fn has_shown(&self, now: Time, link: &Link, range: &StreamRange) -> bool {
+        if self.is_own(range.stream()) {
+            return link.acked.get(&range.stream().channel).is_some_and(|acked| *acked >= range.last());
+        }
+        self.streams.get(range.stream()).is_some_and(|inbound| {
+            // Digests no longer list such a stream, but were compared for as long as they did.
+            let compared =
+                link.since <= inbound.progress && now.since(inbound.progress) >= COMPARED_AFTER_END;
+            compared || inbound.sources.has(link.id, range.last())
+        })
+    }
+
+    pub(crate) fn on_custody_request(&mut self, now: Time, from: LinkId, request: CustodyRequest) {
+        if !self.links.get_mut(from).is_some_and(|link| link.status.admit_request(now)) {
+            return self.overloaded("custody requests of a neighbor");
+        }
+        let nonce = request.nonce;
+        let positions = if self.custody.is_custodian() {
+            let positions: Vec<Position> =
+                request.ranges.iter().filter_map(|range| self.received(range)).collect();
+            positions.iter().for_each(|position| self.custody.take(position));
+            if request.transfer {
+                request.ranges.iter().for_each(|range| self.pull_for_custody(now, from, range));
+            }
+            positions
+        } else if request.hops_left > 0 && self.custody.routes.insert(nonce, Requester::Neighbor(from)) {
+            let hops_left = request.hops_left.min(HOPS_MAX) - 1;
+            self.ask_neighbors(now, CustodyRequest { hops_left, transfer: false, ..request }, Some(from))
+        } else {
+            return;
+        };
+        if !positions.is_empty() {
+            self.send_extension(from, &Extension::CustodyReply { nonce, positions });
+        }
+    }
+
+    /// How much of a range this node has received, from its first message on.
+    fn received(&self, range: &StreamRange) -> Option<Position> {
+        let (stream, first) = (range.stream(), range.first());
+        let (position, whole_after) = self.stands_at(stream);
+        let begun = whole_after < first || self.retention.find(stream, first).is_some();
+        (begun && position >= first)
+            .then(|| Position { stream: stream.clone(), contiguous: position.min(range.last()) })
+    }
+
+    /// Pulls messages from a leaving neighbor, also those that predate this node's join.
+    fn pull_for_custody(&mut self, now: Time, from: LinkId, range: &StreamRange) {
+        let stream = range.stream();
+        if self.baseline != Baseline::Known || self.may_be_forgotten(stream) {
+            return;
+        }
+        self.note_source(now, from, stream, (range.first(), range.last()), true);
+        // Going back would stall a live stream, whose publisher still has these messages.
+        let ended =
+            self.has_ended(stream) || self.links.get(from).is_some_and(|link| link.peer == stream.origin);
+        let skipped = self.streams.get(stream).is_some_and(|inbound| inbound.contiguous >= range.last());
+        if ended && skipped && self.received(range).is_none() {
+            self.fetch_for_another(now, stream, range.first());
+        }
+    }
+
+    /// Whether a message was pulled only to be kept. Forwarded, it would look new to recent members.
+    pub(crate) fn is_handoff(&self, stream: &StreamId, sequence: Sequence) -> bool {
+        self.streams.get(stream).is_some_and(|inbound| sequence <= inbound.stood()) && self.has_ended(stream)
+    }
+
+    pub(crate) fn on_custody_reply(&mut self, now: Time, nonce: u64, positions: Vec<Position>) {
+        match self.custody.routes.route(nonce) {
+            Some(Requester::Local) => {
+                let mut progress = false;
+                for position in &positions {
+                    progress |= self.leaving != Leaving::No && self.custody.release(position);
+                    progress |= self.is_own(&position.stream)
+                        && self.commit(now, &position.stream.channel, position.contiguous);
+                }
+                if progress && let Some(retry) = &mut self.custody.retry {
+                    retry.progress(now);
+                }
+                self.after_acknowledgement(now);
+            }
+            Some(Requester::Neighbor(id)) if self.links.get(id).is_some_and(Link::is_up) => {
+                self.send_extension(id, &Extension::CustodyReply { nonce, positions });
+            }
+            _ => {}
+        }
+    }
+}

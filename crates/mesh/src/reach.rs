@@ -1,0 +1,109 @@
+//! How far back this node's knowledge of the mesh reaches: its join, its absences, what it forgot.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use peerchannel_wire::{NodeId, PeerStatus};
+
+use crate::allowance::Allowance;
+use crate::time::Time;
+use crate::timeline::Moment;
+
+/// Links are noticed to be dead this long after their last frame at most (the idle timeout, rounded up).
+pub(crate) const DETECTION: Duration = Duration::from_secs(10);
+
+/// Failed members that are remembered: as many as are dialed to heal a partition.
+const FAILURES_MAX: usize = 256;
+
+/// One absence is reported once: a partition heals within this time.
+const HEALING: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(crate) struct Reach {
+    joined: Moment,
+    offline_since: Option<Moment>,
+    /// The latest pause of the process: when it began and ended.
+    pause: Option<(Moment, Time)>,
+    /// The time of the newest message of any forgotten stream.
+    forgotten: Option<Moment>,
+    /// When members were last declared failed, oldest first. They may be across a partition.
+    failures: VecDeque<(NodeId, Moment)>,
+    /// Stands for the failures that no longer fit.
+    evicted_failure: Option<Moment>,
+    reports: Allowance,
+}
+
+impl Reach {
+    pub(crate) fn new(now: Time) -> Self {
+        let joined = Moment::at(now);
+        Self {
+            joined,
+            offline_since: Some(joined),
+            pause: None,
+            forgotten: None,
+            failures: VecDeque::new(),
+            evicted_failure: None,
+            reports: Allowance::default(),
+        }
+    }
+
+    /// The process did not run for `paused`, of which the monotonic clock counted `counted`.
+    pub(crate) fn resumed(&mut self, now: Time, paused: Duration, counted: Duration) {
+        let uncounted = paused.saturating_sub(counted);
+        self.joined = self.joined.minus(uncounted);
+        self.offline_since = self.offline_since.map(|since| since.minus(uncounted));
+        self.pause = Some((Moment::at(now).minus(paused), now));
+    }
+
+    pub(crate) fn went_offline(&mut self, now: Time) {
+        let since = self.absent_since(now).unwrap_or(Moment::at(now).minus(DETECTION));
+        self.offline_since = Some(since.max(self.joined));
+    }
+
+    pub(crate) const fn came_online(&mut self) {
+        self.offline_since = None;
+    }
+
+    /// A stream whose newest message dates from `newest` was forgotten.
+    pub(crate) fn forgot(&mut self, newest: Option<Moment>) {
+        self.forgotten = self.forgotten.max(newest);
+    }
+
+    pub(crate) fn member_failed(&mut self, now: Time, node: NodeId) {
+        self.failures.retain(|(other, _)| *other != node);
+        if self.failures.len() == FAILURES_MAX {
+            self.evicted_failure = self.failures.pop_front().map(|(_, at)| at);
+        }
+        self.failures.push_back((node, Moment::at(now)));
+    }
+
+    /// Since when a member that is not known to be alive may have been across a partition.
+    pub(crate) fn failed_since(&self, node: NodeId) -> Option<Moment> {
+        self.failures.iter().find(|(other, _)| *other == node).map(|(_, at)| *at).or(self.evicted_failure)
+    }
+
+    /// Whether a long absence is not reported yet.
+    pub(crate) fn admit_report(&mut self, now: Time) -> bool {
+        self.reports.take(now, 1, HEALING)
+    }
+
+    /// Messages published before this are history to this node.
+    pub(crate) const fn joined(&self) -> Moment {
+        self.joined
+    }
+
+    /// Since when this node has had no neighbor, or only links that may have died in a pause.
+    pub(crate) fn absent_since(&self, now: Time) -> Option<Moment> {
+        let pause = self.pause.filter(|(_, ended)| now.since(*ended) < DETECTION);
+        self.offline_since.or(pause.map(|(began, _)| began))
+    }
+
+    /// This node's status, without its role.
+    pub(crate) fn status(&self, now: Time) -> PeerStatus {
+        let mut status = PeerStatus::default();
+        status.was_offline = self.absent_since(now).is_some();
+        status.uptime = Moment::at(now).since(self.joined);
+        status.forgotten_age = self.forgotten.map(|at| Moment::at(now).since(at));
+        status
+    }
+}

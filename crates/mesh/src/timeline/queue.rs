@@ -1,0 +1,48 @@
+//! The timelines that wait to be sent on one link, so that they never overflow its control lane.
+
+use std::collections::BTreeSet;
+
+use peerchannel_wire::StreamId;
+use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
+
+/// Streams whose timelines a neighbor is owed.
+#[derive(Debug, Default)]
+pub(crate) struct TimelineQueue {
+    streams: BTreeSet<StreamId>,
+    ends_baseline: bool,
+    congested: bool,
+}
+
+impl TimelineQueue {
+    /// Queues streams, up to `limit` in all.
+    pub(crate) fn extend(&mut self, streams: Vec<StreamId>, limit: usize) {
+        for stream in streams {
+            if self.streams.len() < limit {
+                self.streams.insert(stream);
+            }
+        }
+    }
+
+    /// The frame that empties the queue will complete the neighbor's baseline.
+    pub(crate) const fn end_with_baseline(&mut self) {
+        self.ends_baseline = true;
+    }
+
+    pub(crate) const fn set_congested(&mut self, congested: bool) {
+        self.congested = congested;
+    }
+
+    /// Whether a frame can be sent now.
+    pub(crate) fn is_ready(&self) -> bool {
+        !self.congested && (self.ends_baseline || !self.streams.is_empty())
+    }
+
+    /// The streams of the next frame, and whether it completes the baseline.
+    pub(crate) fn next_frame(&mut self) -> (Vec<StreamId>, bool) {
+        let streams = std::iter::from_fn(|| self.streams.pop_first()).take(EXTENSION_STREAMS_MAX).collect();
+        if !self.streams.is_empty() {
+            return (streams, false);
+        }
+        (streams, std::mem::take(self).ends_baseline)
+    }
+}

@@ -1,0 +1,131 @@
+//! Who commits a message, and what becomes of it when they leave.
+
+use std::time::Duration;
+
+use peerchannel_mesh::{Config, Event, Node, Role};
+use peerchannel_wire::{Features, Sequence};
+
+use crate::world::{World, channel};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn committed(world: &World, index: usize) -> bool {
+    world.saw(index, |event| matches!(event, Event::Committed { .. }))
+}
+
+fn handoff_failed(world: &World, index: usize) -> bool {
+    assert!(world.saw(index, |event| *event == Event::Left));
+    world.saw(index, |event| matches!(event, Event::HandoffFailed(_)))
+}
+
+fn set_role(world: &mut World, nodes: std::ops::Range<usize>, role: Role) {
+    nodes.for_each(|index| world.with(index, |node, now| node.set_role(now, role)));
+}
+
+fn leave(world: &mut World, nodes: &[usize]) {
+    nodes.iter().for_each(|index| world.with(*index, Node::leave));
+    world.run_for(3 * SECOND);
+}
+
+#[test]
+fn one_shot_publishers_wait_for_a_custodian_even_if_they_have_enough_neighbors() {
+    for (count, role) in [(2, Role::Transient), (2, Role::Auto), (20, Role::Transient)] {
+        let mut world = World::full(count, &Config::default());
+        set_role(&mut world, 0..count, role);
+        (0..count).for_each(|index| world.publish(index, "x"));
+        world.run_for(20 * SECOND);
+        assert!((0..count).all(|index| world.neighbors(index) > 0 && !committed(&world, index)));
+        world.members.iter_mut().for_each(|member| member.knows.push(count));
+        world.add(&Config::default(), Vec::new());
+        world.start(count);
+        world.run_until(15 * SECOND, "committed", |w| (0..count).all(|index| committed(w, index)));
+        assert_eq!(world.texts(count).len(), count, "uncommitted messages are not history");
+    }
+}
+
+#[test]
+fn a_commit_crosses_transient_nodes_also_from_a_node_without_the_feature() {
+    let legacy = |index| if index == 3 { !Features::CUSTODY } else { Features::SUPPORTED };
+    for features in [|_| Features::SUPPORTED, legacy] {
+        let mut world = World::line(4, false);
+        world.features = features;
+        set_role(&mut world, 0..3, Role::Transient);
+        world.run_for(5 * SECOND);
+        world.publish(0, "x");
+        world.run_until(SECOND, "committed", |w| committed(w, 0));
+        assert_eq!(world.texts(3), ["x"]);
+    }
+}
+
+#[test]
+fn an_idle_or_long_running_node_becomes_a_custodian() {
+    for (publishers, within) in [(1, SECOND), (2, 61 * SECOND)] {
+        let mut world = World::full(2, &Config::default());
+        set_role(&mut world, 0..2, Role::Auto);
+        (0..publishers).for_each(|index| world.publish(index, "x"));
+        world.run_until(within, "committed", |w| committed(w, 0));
+    }
+}
+
+#[test]
+fn a_leaving_custodian_hands_off_to_a_member_that_joined_after_the_message() {
+    for pause in [SECOND, 300 * SECOND] {
+        let mut world = World::full(3, &Config::default());
+        world.run_for(3 * SECOND);
+        world.with(0, Node::suspend);
+        world.run_for(SECOND);
+        world.publish(1, "x");
+        leave(&mut world, &[1]);
+        world.run_for(pause);
+        world.add(&Config::default(), vec![2]);
+        world.start(3);
+        world.run_for(3 * SECOND);
+        leave(&mut world, &[2]);
+        assert!(!handoff_failed(&world, 2));
+        world.members[0].knows = vec![3];
+        world.with(0, Node::resume);
+        world.run_for(10 * SECOND);
+        assert_eq!((world.texts(0), world.texts(3), world.gaps()), (vec!["x".to_owned()], vec![], 0));
+    }
+}
+
+#[test]
+fn custodians_that_leave_together_do_not_rely_on_each_other() {
+    let mut world = World::full(3, &Config::default());
+    world.run_for(3 * SECOND);
+    world.publish(0, "x");
+    leave(&mut world, &[0]);
+    leave(&mut world, &[1, 2]);
+    assert_eq!([0, 1, 2].map(|index| handoff_failed(&world, index)), [false, true, true]);
+}
+
+/// Publishes at node 0, lets `meanwhile` happen, and returns how many of how many were reached.
+fn reached(world: &mut World, meanwhile: impl FnOnce(&mut World)) -> Option<(usize, usize)> {
+    world.publish(0, "x");
+    world.with(0, |node, now| {
+        _ = node.count_members_with(now, &channel("c"), Sequence::ZERO.next(), 3 * SECOND)
+    });
+    world.run_for(SECOND);
+    meanwhile(world);
+    world.run_for(3 * SECOND);
+    world.members[0].events.iter().find_map(|event| match event {
+        Event::Reached { members, of, .. } => Some((*members, *of)),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_message_that_only_transient_nodes_have_has_reached_nobody() {
+    let mut world = World::full(2, &Config::default());
+    set_role(&mut world, 0..2, Role::Transient);
+    world.run_for(3 * SECOND);
+    assert_eq!(reached(&mut world, |_| ()), Some((0, 1)));
+}
+
+#[test]
+fn a_member_that_left_is_not_counted_for_one_that_is_stopped() {
+    let mut world = World::full(4, &Config::default());
+    world.run_for(3 * SECOND);
+    world.stop(3);
+    assert_eq!(reached(&mut world, |world| leave(world, &[1])), Some((1, 2)));
+}

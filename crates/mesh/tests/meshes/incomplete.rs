@@ -1,0 +1,88 @@
+//! Possible loss that no gap can name is reported too.
+
+use std::time::Duration;
+
+use peerchannel_mesh::{Config, Event, History, IncompleteReason, Input, Node};
+use peerchannel_wire::{ControlFrame, Epoch, Sequence, StreamId, StreamRange};
+
+use crate::world::{World, channel, node_id};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn reports(world: &World, index: usize) -> Vec<IncompleteReason> {
+    let reason = |event: &Event| match event {
+        Event::Incomplete { reason, .. } | Event::HistoryIncomplete { reason, .. } => Some(*reason),
+        _ => None,
+    };
+    world.members[index].events.iter().filter_map(reason).collect()
+}
+
+fn mesh(count: usize, config: &Config) -> World {
+    let mut world = World::full(count, config);
+    world.run_for(3 * SECOND);
+    world
+}
+
+#[test]
+fn a_stream_beyond_the_limit_is_reported_to_its_channel() {
+    let mut config = Config::default();
+    config.channels_per_origin_max = 1;
+    let mut world = mesh(1, &config);
+    world.add(&Config::default(), vec![0]);
+    world.start(1);
+    for name in ["followed", "refused"] {
+        world.with(1, |node, now| _ = node.publish(now, &channel(name), "x".into()).unwrap());
+        world.run_for(SECOND);
+    }
+    let report =
+        Event::Incomplete { channel: Some(channel("refused")), reason: IncompleteReason::StreamLimit };
+    assert!(world.saw(0, |event| *event == report));
+}
+
+#[test]
+fn unanswered_history_differs_from_empty_history() {
+    for history in [History::Last(5), History::Since(100 * SECOND), History::Latest] {
+        for silent in 0..=2 {
+            let mut world = mesh(3, &Config::default());
+            (1..=silent).for_each(|index| world.stop(index));
+            world.with(0, |node, now| _ = node.history(now, &channel("c"), history.clone(), 1 << 20));
+            world.run_until(40 * SECOND, "history", |w| !w.members[0].pasts.is_empty());
+            assert_eq!(
+                reports(&world, 0),
+                vec![IncompleteReason::HistoryUnanswered; silent.min(1)],
+                "{history:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn messages_whose_only_source_crashed_are_reported() {
+    let mut world = mesh(3, &Config::default());
+    let stream = StreamId { origin: node_id(1), epoch: Epoch::new(1).unwrap(), channel: channel("c") };
+    let range = StreamRange::new(stream, Sequence::ZERO.next(), Sequence::ZERO.next()).unwrap();
+    world.input(0, Input::Control { link: world.link(0, 1), frame: ControlFrame::Announce(vec![range]) });
+    world.kill(1, SECOND);
+    world.run_for(100 * SECOND);
+    assert_eq!(reports(&world, 0), [IncompleteReason::SourceLost]);
+}
+
+#[test]
+fn a_long_absence_is_reported_only_if_messages_of_that_time_were_forgotten() {
+    for during in [false, true] {
+        let mut world = mesh(3, &Config::default());
+        world.publish(2, "before");
+        world.run_for(20 * SECOND);
+        world.with(0, Node::suspend);
+        world.run_for(SECOND);
+        if during {
+            world.publish(2, "during");
+        }
+        world.with(2, Node::leave);
+        world.run_for(4000 * SECOND);
+        world.with(0, Node::resume);
+        world.run_for(40 * SECOND);
+        assert_eq!(reports(&world, 0), vec![IncompleteReason::LongAbsence; usize::from(during)]);
+        assert_eq!(reports(&world, 1), []);
+    }
+}

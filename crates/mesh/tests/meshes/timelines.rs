@@ -1,0 +1,80 @@
+//! Which messages are history to a joining node, whatever the link order and the wall clocks.
+
+use std::time::Duration;
+
+use peerchannel_mesh::{Config, Event, Input, Node};
+
+use crate::world::World;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Nodes 0 and 1 are linked. Nodes 2 and up start between two messages of node 0, and know nobody.
+fn late_link(count: usize, publisher_clock_ms: u64) -> World {
+    let mut world = World::new(count, &Config::default());
+    world.members[0].clock_ms = publisher_clock_ms;
+    world.members[0].knows = vec![1];
+    (0..2).for_each(|index| world.start(index));
+    world.publish(0, "before");
+    world.run_for(3 * SECOND);
+    (2..count).for_each(|index| world.start(index));
+    world.publish(0, "after");
+    world.run_for(SECOND);
+    world
+}
+
+fn introduce(world: &mut World, node: usize, to: usize) {
+    world.members[node].knows = vec![to];
+    world.with(node, Node::refresh);
+    world.run_for(10 * SECOND);
+}
+
+#[test]
+fn a_node_gets_exactly_what_was_published_since_its_join() {
+    for clock_ms in [1, 1_000_000, 100_000_000] {
+        for (publisher_leaves, pause) in [(false, SECOND), (true, SECOND), (true, 900 * SECOND)] {
+            for own_mesh_first in [false, true] {
+                let mut world = late_link(4, clock_ms);
+                if publisher_leaves {
+                    world.with(0, Node::leave);
+                }
+                world.run_for(pause);
+                if own_mesh_first {
+                    introduce(&mut world, 2, 3);
+                }
+                introduce(&mut world, 2, 1);
+                assert_eq!(
+                    world.texts(2),
+                    ["after"],
+                    "{clock_ms} {publisher_leaves} {pause:?} {own_mesh_first}"
+                );
+                assert_eq!(world.gaps(), 0);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_younger_neighbor_that_never_had_the_message_still_causes_a_gap() {
+    let mut world = late_link(3, 1);
+    world.add(&Config::default(), vec![1]);
+    world.start(3);
+    world.run_for(3 * SECOND);
+    (0..2).for_each(|index| world.kill(index, SECOND));
+    world.run_for(30 * SECOND);
+    introduce(&mut world, 2, 3);
+    assert!(world.saw(
+        2,
+        |event| matches!(event, Event::Gap { first, last, .. } if (first.get(), last.get()) == (2, 2))
+    ));
+    assert_eq!(world.gaps(), 1);
+}
+
+#[test]
+fn time_in_which_the_monotonic_clock_stood_still_counts() {
+    let mut world = late_link(2, 1);
+    world.add(&Config::default(), Vec::new());
+    world.start(2);
+    world.input(2, Input::Resumed { paused: 2 * SECOND });
+    introduce(&mut world, 2, 1);
+    assert_eq!(world.texts(2), ["after"]);
+}
