@@ -12,6 +12,7 @@ use tokio::task::coop::consume_budget;
 use crate::approach::approach;
 use crate::command::{Accepted, Command, Patience, PublishLane, PublishOrder};
 use crate::error::{CommitError, DeliveryError, Left, PublishError, StreamError};
+use crate::incomplete::Incomplete;
 use crate::mesh::Mesh;
 use crate::publisher::Publisher;
 use crate::request::{Question, Request, RequestAll, RequestAny, Requests, answering};
@@ -22,7 +23,8 @@ use crate::subscription::Subscription;
 ///
 /// Channels need no set-up: whoever publishes or subscribes under a name uses it. Names are
 /// 1 to 127 bytes of UTF-8, case-sensitive. A channel of a name that cannot be used fails at
-/// every publish, and its subscriptions end at once; [`Mesh::try_channel`] tells before.
+/// every publish, and its subscriptions yield the cause as [`Incomplete`] and end.
+/// [`Mesh::try_channel`] checks the name first.
 #[derive(Debug, Clone)]
 pub struct Channel {
     mesh: Mesh,
@@ -276,7 +278,7 @@ impl Channel {
         let registry = self.mesh.registry();
         let receiver = match &self.name {
             Ok(name) => registry.messages(Some(name), self.largest),
-            Err(_) => registry.ended(),
+            Err(error) => registry.failed(Incomplete::invalid_channel(error.clone())),
         };
         Subscription::new(receiver, self.mesh.clone(), Some(self.name.clone()))
     }
@@ -454,9 +456,10 @@ pub struct Published {
 const DELIVERED_WITHIN: Duration = Duration::from_secs(10);
 
 impl Published {
-    /// Waits until the message is *committed*: a neighbor's node has it, so that it reaches
-    /// every member even if this node is gone the next moment. Returns at once for a message
-    /// that the propagation filter kept on this node. Cancel safe.
+    /// Waits until the message is *committed*: a custodian, which is another member that stays
+    /// ([`Join::role`](crate::Join::role)), has it, so this node may exit. While there is none this
+    /// keeps waiting; add a timeout if needed. Returns at once for a message that the propagation
+    /// filter kept on this node. Cancel safe.
     ///
     /// # Errors
     /// [`CommitError::Left`] if the mesh was left before.
@@ -513,7 +516,7 @@ impl Published {
 #[non_exhaustive]
 pub struct Reached {
     /// Members whose nodes have it, the publisher not counted: never more than really do, if all
-    /// of them are honest.
+    /// of them are honest. Zero while the message is not committed.
     pub members: usize,
     /// Members that should, the publisher not counted: those that take part since before it was
     /// asked for. An estimate in a mesh of more than `members_max`.
@@ -521,10 +524,10 @@ pub struct Reached {
 }
 
 impl Reached {
-    /// Whether everybody has it.
+    /// Whether every other member has it, and there is at least one: `reached 0 of 0` is not success.
     #[must_use]
     pub const fn is_everybody(&self) -> bool {
-        self.members >= self.of
+        self.members > 0 && self.members >= self.of
     }
 }
 

@@ -27,6 +27,7 @@ pub(crate) enum Command {
         channel: ChannelName,
         /// Bytes of the largest message it takes.
         largest: usize,
+        lossless: bool,
         history: History,
         reply: oneshot::Sender<Begun>,
     },
@@ -53,8 +54,8 @@ pub(crate) enum Command {
     Resume,
     /// Say something of this node to all members.
     SetMetadata { metadata: Bytes, reply: oneshot::Sender<Result<(), MetadataTooLong>> },
-    /// Say goodbye; the driver ends when that is done.
-    Leave,
+    /// Say goodbye; the driver ends when that is done. With a timeout, look for a custodian that long.
+    Leave(Option<Duration>),
     /// Who is there?
     Members(oneshot::Sender<Vec<MemberInfo>>),
     /// How many are there?

@@ -72,6 +72,9 @@ pub enum Error {
     /// The program's own input and output, so that one `Result` serves it all.
     #[error(transparent)]
     Io(#[from] std::io::Error),
+    /// Leaving with messages that no custodian took.
+    #[error(transparent)]
+    Leave(#[from] crate::leave::LeaveError),
 }
 
 impl fmt::Debug for Error {
@@ -235,8 +238,8 @@ pub enum PublishError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CommitError {
-    /// The mesh was left before a neighbor acknowledged the message.
-    #[error("the mesh was left before a neighbor acknowledged the message: it may be lost")]
+    /// The mesh was left before a member that stays acknowledged the message.
+    #[error("the mesh was left before a member that stays acknowledged the message: it may be lost")]
     Left,
 }
 

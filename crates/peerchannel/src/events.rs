@@ -85,7 +85,7 @@ pub enum MeshEvent {
         /// Whether it said goodbye.
         reason: MemberLoss,
     },
-    /// The mesh was left, and nobody acknowledged these of this node's messages: they are lost
+    /// The mesh was left, and no custodian acknowledged these of this node's messages: they are lost
     /// unless somebody received them without saying so. One event per channel, the last.
     Uncommitted {
         /// The channel.
@@ -210,6 +210,20 @@ pub enum MeshEvent {
     Left,
     /// This subscription was read too slowly: so many of its oldest events were dropped.
     Lagged(u64),
+    /// The mesh was left, and no other custodian took these messages from this node. Members that
+    /// lack them may never get them. The last member of a mesh reports all that it had in custody.
+    HandoffFailed {
+        /// The channel.
+        channel: ChannelName,
+        /// Their publisher.
+        from: NodeId,
+        /// The publisher's join.
+        epoch: Epoch,
+        /// The first of them.
+        first: Sequence,
+        /// The last of them.
+        last: Sequence,
+    },
 }
 
 impl MeshEvent {
@@ -303,6 +317,13 @@ impl fmt::Display for MeshEvent {
                     MemberLoss::Failed => write!(f, "{author} is gone without a goodbye"),
                     MemberLoss::Expelled => write!(f, "{author} is no member any more"),
                 }
+            }
+            Self::HandoffFailed { channel, from, first, last, .. } => {
+                let (channel, from) = (Printable(channel.as_str()), from.short());
+                write!(
+                    f,
+                    "left before another member took over messages {first} to {last} of {from} in {channel}"
+                )
             }
             Self::Uncommitted { channel, first, last } => {
                 write!(f, "left before anybody acknowledged messages {first} to {last} in {channel}")

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use peerchannel_mesh::Filter;
+use peerchannel_mesh::{Filter, Role};
 use peerchannel_resolver::Resolver;
 use peerchannel_security::{AdmissionRule, Applicant, Identity, Password};
 use peerchannel_transport::DatagramSocket;
@@ -60,6 +60,7 @@ pub struct Join {
     filter: Option<Box<dyn Filter>>,
     config: Config,
     echo: Option<bool>,
+    role: Role,
 }
 
 impl Join {
@@ -79,6 +80,7 @@ impl Join {
             filter: None,
             config: Config::default(),
             echo: None,
+            role: Role::Auto,
         }
     }
 
@@ -239,6 +241,14 @@ impl Join {
         self
     }
 
+    /// Whether other members may rely on this node to keep their messages. A short-lived program that
+    /// also subscribes should choose [`Role::Transient`]. Default: [`Role::Auto`], and a custodian
+    /// while it has a subscription.
+    pub fn role(mut self, role: Role) -> Self {
+        self.role = role;
+        self
+    }
+
     fn of_node(mut self, option: &'static str) -> Self {
         self.option_of_node.get_or_insert(option);
         self
@@ -285,6 +295,7 @@ impl Join {
             filter,
             config,
             private,
+            role: self.role,
         };
         driver::start(node, plan).await
     }

@@ -54,9 +54,13 @@
 //!
 //! # What to rely on
 //! * **Loss is visible.** A subscription yields [`Incoming::Gap`] for messages that no longer
-//!   exist anywhere near, and [`Incoming::Lagged`] for those it was too slow to take.
+//!   exist anywhere near, and [`Incoming::Lagged`] for those it was too slow to take. Where the node
+//!   cannot name the messages, it yields [`Incoming::Incomplete`].
+//! * **Committed means a member that stays has it.** Await [`Published::committed`] or
+//!   [`Mesh::leave_within`] before a short-lived program exits.
 //! * **Nobody waits for a slow reader or neighbor.** Each queue is bounded in bytes: between
-//!   nodes the slow one is served later, between the mesh and the program the oldest items go.
+//!   nodes the slow one is served later, between the mesh and the program the oldest items go,
+//!   unless the subscription is [`lossless`](Subscription::lossless).
 //!   Only [`publish`](Channel::publish) waits, while members that keep up have not yet taken
 //!   what this node published before: whoever takes 64 KiB/s misses nothing.
 //! * **Members are proven.** Every link is encrypted and both its ends know the password, or have a
@@ -75,6 +79,7 @@ mod addresses;
 mod admit;
 mod anchors;
 mod approach;
+mod backlog;
 mod certificates;
 mod channel;
 mod command;
@@ -83,10 +88,13 @@ mod contacts;
 mod driver;
 mod error;
 mod events;
+mod feed;
 mod filter;
+mod incomplete;
 mod introduction;
 mod invite;
 mod join;
+mod leave;
 mod log;
 mod mesh;
 mod message;
@@ -116,7 +124,9 @@ pub use error::{
     StartError, StreamError,
 };
 pub use events::{MeshEvent, neighbor_loss_text};
+pub use incomplete::Incomplete;
 pub use join::Join;
+pub use leave::LeaveError;
 pub use mesh::Mesh;
 pub use message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Printable};
 pub use node::{Node, NodeOptions};
@@ -131,8 +141,8 @@ pub use typed::{TypedChannel, TypedIncoming, TypedSubscription};
 pub use bytes::Bytes;
 pub use peerchannel_mesh::{
     BanError as BanRejection, Config as MeshConfig, ConfigError, DirectError as DirectFailure, Filter,
-    FilterView, GapReason, History, LinkLoss, MemberLoss, MetadataTooLong, NeighborLoss, Origination,
-    Priority, PublishError as PublishRejection, Stats, TooManyCounts, Verdict,
+    FilterView, GapReason, History, IncompleteReason, LinkLoss, MemberLoss, MetadataTooLong, NeighborLoss,
+    Origination, Priority, PublishError as PublishRejection, Role, Stats, TooManyCounts, Verdict,
 };
 pub use peerchannel_security::{
     Applicant, CertificateError, CertificateFault, GrantError, Identity, IdentityError, PasswordError,

@@ -25,6 +25,7 @@ impl MeshEvent {
             Self::MembersKnown { .. } => "members_known",
             Self::MemberDown { .. } => "member_down",
             Self::Uncommitted { .. } => "uncommitted",
+            Self::HandoffFailed { .. } => "handoff_failed",
             Self::Refused { .. } => "refused",
             Self::TurnedAway { .. } => "turned_away",
             Self::AdmittedByTicket { .. } => "admitted_by_ticket",

@@ -23,6 +23,7 @@ use crate::error::{
 };
 use crate::invite::Invitation;
 use crate::join::Join;
+use crate::leave::LeaveError;
 use crate::registry::Registry;
 use crate::request::Turns;
 use crate::status::{Ban, MemberInfo, MeshSize, MeshStats, Status};
@@ -64,6 +65,8 @@ pub(crate) struct Standing {
     pub(crate) online: bool,
     /// The first neighbor told of the members it knows.
     pub(crate) members_known: bool,
+    /// What no custodian had taken when the mesh was left.
+    pub(crate) left_behind: LeaveError,
 }
 
 pub(crate) struct Inner {
@@ -455,13 +458,25 @@ impl Mesh {
         Ok(self.ask(|reply| Command::Revoke { revocation, reply }).await?)
     }
 
-    /// Says goodbye and waits until that is done: at most 2 s, of which up to one for own
-    /// messages to be committed. Every handle, channel and subscription ends with it. Leaving
-    /// twice does no harm. Dropping the future does not stop the leaving.
+    /// Leaves the mesh within 2 s. Up to one second (`leave_timeout`) goes to finding a custodian for
+    /// this node's messages and those in its custody; [`events`](Self::events) name what none took.
+    /// Every handle, channel and subscription ends with it. Leaving twice does no harm. Dropping the
+    /// future does not stop the leaving.
     pub async fn leave(&self) {
         // A mesh that is left already has nobody to take the command.
-        let _ = self.command(Command::Leave).await;
+        let _ = self.command(Command::Leave(None)).await;
         self.inner.commands.closed().await;
+    }
+
+    /// Like [`leave`](Self::leave), but looks for a custodian for up to `timeout`, even if no other
+    /// member is known, and returns the outcome. Dropping the future does not stop the leaving.
+    ///
+    /// # Errors
+    /// [`LeaveError`] if no custodian took some messages. The mesh is left all the same.
+    pub async fn leave_within(&self, timeout: Duration) -> Result<(), LeaveError> {
+        let _ = self.command(Command::Leave(Some(timeout.min(peerchannel_mesh::TIME_MAX)))).await;
+        self.inner.commands.closed().await;
+        self.inner.standing.borrow().left_behind.into_result()
     }
 
     /// The mesh's name.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use peerchannel_mesh::{Delivery, DeliveryLane, GapReason, Reader};
 use peerchannel_wire::{ChannelName, Epoch, MemberName, NodeId, Sequence, StreamId};
 
+use crate::incomplete::Incomplete;
 use crate::queue::Queued;
 
 /// What a queued item costs beside its payload: the struct, its queue slot, shared names.
@@ -168,7 +169,7 @@ impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let author = Author { name: &self.name, node: self.from };
         let why = match self.reason {
-            GapReason::Gone => "no neighbor has them any more",
+            GapReason::Gone => "no longer retained",
             GapReason::Filtered => "filters of the neighbors bar them",
             GapReason::TimedOut => "nobody could send them in time",
             GapReason::TooLarge => "larger than is taken here: see max_message and hold_back_bytes",
@@ -188,6 +189,8 @@ pub enum Incoming {
     Gap(Gap),
     /// This subscription was read too slowly: so many of its oldest items were dropped.
     Lagged(u64),
+    /// Messages may be missing that no gap names.
+    Incomplete(Incomplete),
 }
 
 impl Incoming {
@@ -196,7 +199,7 @@ impl Incoming {
     pub fn message(self) -> Option<Message> {
         match self {
             Self::Message(message) => Some(message),
-            Self::Gap(_) | Self::Lagged(_) => None,
+            Self::Gap(_) | Self::Lagged(_) | Self::Incomplete(_) => None,
         }
     }
 }
@@ -206,6 +209,7 @@ impl fmt::Display for Incoming {
         match self {
             Self::Message(message) => message.fmt(f),
             Self::Gap(gap) => gap.fmt(f),
+            Self::Incomplete(report) => report.fmt(f),
             Self::Lagged(missed) => write!(f, "[{} missed: read too slowly]", Count(*missed)),
         }
     }
@@ -220,13 +224,13 @@ impl Queued for Incoming {
         ITEM_OVERHEAD
             + match self {
                 Self::Message(message) => message.payload.len() + message.key.len(),
-                Self::Gap(_) | Self::Lagged(_) => 0,
+                Self::Gap(_) | Self::Lagged(_) | Self::Incomplete(_) => 0,
             }
     }
 
     fn stands_for(&self) -> u64 {
         match self {
-            Self::Message(_) => 1,
+            Self::Message(_) | Self::Incomplete(_) => 1,
             Self::Gap(gap) => gap.count(),
             Self::Lagged(missed) => *missed,
         }
@@ -251,7 +255,7 @@ impl Queued for Incoming {
                 reader.read(message.from, message.epoch, message.sequence, published_ms) || message.history
             }
             Self::Gap(gap) => gap.hearsay || reader.skip(gap.from, gap.epoch, gap.last) || gap.history,
-            Self::Message(_) | Self::Lagged(_) => true,
+            Self::Message(_) | Self::Lagged(_) | Self::Incomplete(_) => true,
         }
     }
 }

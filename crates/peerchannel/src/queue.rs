@@ -3,12 +3,15 @@
 //! The driver never waits for an application, so a full queue drops its oldest items and says
 //! how many ([`Queued::lagged`]): loss is visible, never silent. One producer side (the driver
 //! holds it), one consumer side (the subscription). Dropping either end ends the other.
+//!
+//! A lossless queue drops nothing. It refuses what does not fit, and wakes the driver when it has room.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use peerchannel_mesh::Reader;
+use tokio::sync::Notify;
 
 /// What can wait in a subscription's queue.
 pub(crate) trait Queued: Send + 'static {
@@ -63,6 +66,10 @@ pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueRec
         held: false,
         beginning: 0,
         closed: false,
+        lossless: None,
+        behind: false,
+        draining: false,
+        fallback: None,
         reader: None,
     };
     let shared = Arc::new(Mutex::new(state));
@@ -86,6 +93,14 @@ struct State<T> {
     // One of the ends is gone.
     closed: bool,
     reader: Option<Waker>,
+    // Set on a lossless queue: wakes the driver to catch up.
+    lossless: Option<Arc<Notify>>,
+    // Items were refused, and come before any that are offered now.
+    behind: bool,
+    // The reader wants no new items, only those from before.
+    draining: bool,
+    // Yielded if the queue ends while it is held.
+    fallback: Option<T>,
 }
 
 /// The driver's end.
@@ -96,24 +111,52 @@ pub(crate) struct QueueSender<T: Queued> {
 }
 
 impl<T: Queued> QueueSender<T> {
-    /// Appends items and drops the oldest while the limits are exceeded.
+    /// Appends items and, unless the queue is lossless, drops the oldest while the limits are exceeded.
     ///
     /// Returns whether anyone still reads.
     pub(crate) fn push(&self, items: impl IntoIterator<Item = T>) -> bool {
-        let waker = {
-            let mut state = lock(&self.shared);
-            if state.closed {
-                return false;
-            }
-            for item in items {
+        self.update(|state| items.into_iter().for_each(|item| state.append(item, self.limits))).is_some()
+    }
+
+    /// Appends new items, and returns those that a lossless queue has no room for. From then on it
+    /// refuses all until [`caught_up`](Self::caught_up). `None` if nobody reads.
+    pub(crate) fn offer(&self, items: Vec<T>) -> Option<std::vec::IntoIter<T>> {
+        self.update(|state| {
+            let mut items = if state.draining { Vec::new() } else { items }.into_iter();
+            while (state.lossless.is_none() || (!state.behind && state.has_room(self.limits)))
+                && let Some(item) = items.next()
+            {
                 state.append(item, self.limits);
             }
-            state.reader.take()
-        };
+            state.behind |= items.len() > 0;
+            items
+        })
+    }
+
+    /// Everything that was refused has been pushed.
+    pub(crate) fn caught_up(&self) {
+        self.update(|state| state.behind = false);
+    }
+
+    pub(crate) fn request_catch_up(&self) {
+        lock(&self.shared).request_catch_up();
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        let state = lock(&self.shared);
+        !state.closed && state.has_room(self.limits)
+    }
+
+    /// Changes an open queue and wakes its reader.
+    fn update<R>(&self, change: impl FnOnce(&mut State<T>) -> R) -> Option<R> {
+        let mut state = lock(&self.shared);
+        let result = (!state.closed).then(|| change(&mut state));
+        let waker = state.reader.take();
+        drop(state);
         if let Some(waker) = waker {
             waker.wake();
         }
-        true
+        result
     }
 
     /// Whether anyone still reads.
@@ -128,12 +171,27 @@ impl<T: Queued> QueueSender<T> {
     }
 }
 
+impl<T> State<T> {
+    fn has_room(&self, limits: QueueLimits) -> bool {
+        self.items.len() < limits.entries && self.bytes < limits.bytes
+    }
+
+    fn request_catch_up(&self) {
+        if let Some(driver) = self.lossless.as_ref().filter(|_| self.behind) {
+            driver.notify_one();
+        }
+    }
+}
+
 impl<T: Queued> State<T> {
     fn append(&mut self, item: T, limits: QueueLimits) {
         let Some(item) = item.within(limits.largest) else { return };
         self.bytes += limits.cost(item.size());
         self.items.push_back(item);
-        while self.items.len() > 1 && (self.items.len() > limits.entries || self.bytes > limits.bytes) {
+        while self.lossless.is_none()
+            && self.items.len() > 1
+            && (self.items.len() > limits.entries || self.bytes > limits.bytes)
+        {
             if let Some(oldest) = self.items.pop_front() {
                 self.bytes -= limits.cost(oldest.size());
                 self.beginning = self.beginning.saturating_sub(1);
@@ -152,12 +210,17 @@ pub(crate) struct Beginning<T: Queued> {
 }
 
 impl<T: Queued> Beginning<T> {
+    /// Sets what the reader gets instead if the queue ends before it begins.
+    pub(crate) fn set_fallback(&self, item: T) {
+        lock(&self.shared).fallback = Some(item);
+    }
+
     /// The queue begins with these, and goes on with what was held back.
     pub(crate) fn begin_with(self, first: impl IntoIterator<Item = T>) {
         let waker = {
             let mut state = lock(&self.shared);
-            state.held = false;
             if !state.closed {
+                state.held = false;
                 let held = std::mem::take(&mut state.items);
                 state.bytes = 0;
                 for item in first {
@@ -205,7 +268,7 @@ impl<T> QueueReceiver<T> {
         let mut state = lock(&self.shared);
         match self.take(&mut state) {
             Some(item) => Poll::Ready(Some(item)),
-            None if state.closed => Poll::Ready(None),
+            None if state.closed || (state.draining && !state.behind) => Poll::Ready(None),
             None => {
                 state.reader = Some(context.waker().clone());
                 Poll::Pending
@@ -223,6 +286,23 @@ impl<T> QueueReceiver<T> {
         self.limits.largest
     }
 
+    /// Makes the queue lossless. `driver` is notified when it can catch up.
+    pub(crate) fn set_lossless(&self, driver: Arc<Notify>) {
+        lock(&self.shared).lossless = Some(driver);
+    }
+
+    pub(crate) fn is_lossless(&self) -> bool {
+        lock(&self.shared).lossless.is_some()
+    }
+
+    /// Ends the queue after what was offered so far.
+    pub(crate) fn drain(&self) {
+        let mut state = lock(&self.shared);
+        state.draining = true;
+        state.closed |= state.held;
+        state.request_catch_up();
+    }
+
     /// Whether something of what the queue begins with is still to be read.
     pub(crate) fn is_in_beginning(&self) -> bool {
         let state = lock(&self.shared);
@@ -237,7 +317,7 @@ impl<T> QueueReceiver<T> {
     fn take(&self, state: &mut State<T>) -> Option<T> {
         // Also after the end: what was held back would follow a hole that no gap and no cursor knows of.
         if state.held {
-            return None;
+            return state.fallback.take_if(|_| state.closed);
         }
         if state.missed > 0 {
             return Some((self.lagged)(std::mem::take(&mut state.missed)));
@@ -245,6 +325,9 @@ impl<T> QueueReceiver<T> {
         let item = state.items.pop_front()?;
         state.beginning = state.beginning.saturating_sub(1);
         state.bytes -= self.limits.cost((self.size)(&item));
+        if state.has_room(self.limits) {
+            state.request_catch_up();
+        }
         Some(item)
     }
 }
@@ -254,6 +337,7 @@ impl<T> Drop for QueueReceiver<T> {
         let mut state = lock(&self.shared);
         state.closed = true;
         state.items.clear();
+        state.request_catch_up();
         state.bytes = 0;
     }
 }

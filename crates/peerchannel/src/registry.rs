@@ -6,15 +6,17 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use peerchannel_mesh::Interest;
-use peerchannel_wire::{ChannelName, NodeId};
+use peerchannel_mesh::{Interest, PastItem};
+use peerchannel_wire::{ChannelName, NodeId, Sequence, StreamId, StreamRange};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use crate::events::MeshEvent;
+use crate::feed::{Feed, Sink};
+use crate::incomplete::Incomplete;
 use crate::message::{Incoming, IncomingDirect};
 use crate::queue::{Beginning, QueueLimits, QueueReceiver, QueueSender, Queued, queue};
 use crate::refusal::Refusal;
@@ -44,6 +46,8 @@ pub(crate) struct Registry {
     interest_changed: AtomicBool,
     // Wakes the driver then.
     interest: Notify,
+    // Wakes the driver when a lossless subscription fell behind or has room again.
+    catch_up: Arc<Notify>,
     // For want of a place.
     pub(crate) requests_refused: AtomicU64,
 }
@@ -52,8 +56,8 @@ pub(crate) struct Registry {
 struct Subscribers {
     // The mesh was left: later subscriptions end at once.
     closed: bool,
-    channels: HashMap<ChannelName, Vec<QueueSender<Incoming>>>,
-    all: Vec<QueueSender<Incoming>>,
+    channels: HashMap<ChannelName, Vec<Feed>>,
+    all: Vec<Feed>,
     events: Vec<QueueSender<MeshEvent>>,
     directs: Vec<QueueSender<IncomingDirect>>,
     // Who takes the streams of others: one for each channel, as a stream cannot be shared.
@@ -80,7 +84,14 @@ impl Registry {
         let interest_changed = AtomicBool::new(false);
         let subscribed = Mutex::new(subscribed);
         let requests_refused = AtomicU64::new(0);
-        Self { limits, subscribed, interest_changed, interest: Notify::new(), requests_refused }
+        Self {
+            limits,
+            subscribed,
+            interest_changed,
+            interest: Notify::new(),
+            catch_up: Arc::default(),
+            requests_refused,
+        }
     }
 
     /// Messages of one channel; without a channel, those of all. Of at most `largest` bytes each.
@@ -95,7 +106,7 @@ impl Registry {
                 Some(channel) => subscribed.channels.entry(channel.clone()).or_default(),
                 None => &mut subscribed.all,
             };
-            add(list, sender);
+            add(list, Feed::new(sender));
             self.interest_may_differ();
         }
         receiver
@@ -116,7 +127,7 @@ impl Registry {
         let beginning = sender.hold();
         let mut subscribed = self.lock();
         if !subscribed.closed {
-            add(subscribed.channels.entry(channel.clone()).or_default(), sender);
+            add(subscribed.channels.entry(channel.clone()).or_default(), Feed::new(sender));
             self.interest_may_differ();
         }
         (beginning, receiver)
@@ -175,9 +186,52 @@ impl Registry {
         self.lock().requests.get(channel).filter(|answering| answering.is_open()).cloned()
     }
 
-    /// A subscription that has ended before it began.
-    pub(crate) fn ended(&self) -> QueueReceiver<Incoming> {
-        queue(self.limits).1
+    /// A subscription that yields why it cannot work, and ends.
+    pub(crate) fn failed(&self, why: Incomplete) -> QueueReceiver<Incoming> {
+        let (sender, receiver) = queue(self.limits);
+        sender.push([Incoming::Incomplete(why)]);
+        receiver
+    }
+
+    pub(crate) fn make_lossless(&self, receiver: &QueueReceiver<Incoming>) {
+        receiver.set_lossless(self.catch_up.clone());
+    }
+
+    /// Waits until [`catch_up`](Self::catch_up) has something to do. Cancel safe.
+    pub(crate) async fn catch_up_wanted(&self) {
+        self.catch_up.notified().await;
+    }
+
+    /// Refills lossless subscriptions. Returns the position of the slowest in each stream that one is
+    /// still behind in.
+    pub(crate) fn catch_up(
+        &self,
+        replay: impl Fn(&StreamRange) -> Vec<PastItem>,
+    ) -> HashMap<StreamId, Sequence> {
+        let mut behind = HashMap::new();
+        for feed in self.lock().feeds() {
+            feed.catch_up(&replay);
+            for (stream, position) in feed.positions() {
+                let slowest = behind.entry(stream.clone()).or_insert(position);
+                *slowest = position.min(*slowest);
+            }
+        }
+        behind
+    }
+
+    /// Whether anybody subscribes to messages.
+    pub(crate) fn has_subscribers(&self) -> bool {
+        self.lock().feeds().any(|feed| feed.is_open())
+    }
+
+    /// Tells the subscriptions that it concerns of a possible loss.
+    pub(crate) fn incomplete(&self, report: Incomplete) {
+        let channel = report.channel.clone();
+        let items = vec![Incoming::Incomplete(report)];
+        match channel {
+            Some(channel) => self.deliver(&channel, items),
+            None => self.lock().feeds().for_each(|feed| _ = feed.send(items.clone())),
+        }
     }
 
     /// The channels that somebody takes; all of them in the first moments, as who will is not known.
@@ -252,10 +306,14 @@ impl Registry {
 }
 
 impl Subscribers {
+    fn feeds(&mut self) -> impl Iterator<Item = &mut Feed> {
+        self.channels.values_mut().flatten().chain(&mut self.all)
+    }
+
     fn deliver(&mut self, channel: &ChannelName, items: Vec<Incoming>) {
         if let Some(list) = self.channels.get_mut(channel) {
             // The usual case, without a copy.
-            if self.all.is_empty() && list.iter().any(QueueSender::is_open) {
+            if self.all.is_empty() && list.iter().any(Sink::is_open) {
                 return push(list, items);
             }
             push(list, items.clone());
@@ -331,21 +389,21 @@ impl Early {
 
 /// Appends a subscription and forgets those nobody reads any more, so that a channel without
 /// traffic does not collect them.
-fn add<T: Queued>(list: &mut Vec<QueueSender<T>>, sender: QueueSender<T>) {
-    list.retain(QueueSender::is_open);
+fn add<T, S: Sink<T>>(list: &mut Vec<S>, sender: S) {
+    list.retain(Sink::is_open);
     list.push(sender);
 }
 
-fn push<T: Queued + Clone>(list: &mut Vec<QueueSender<T>>, items: Vec<T>) {
-    match list.as_slice() {
+fn push<T: Clone>(list: &mut Vec<impl Sink<T>>, items: Vec<T>) {
+    match list.as_mut_slice() {
         [] => {}
         // The usual case, without a copy.
         [only] => {
-            if !only.push(items) {
+            if !only.send(items) {
                 list.clear();
             }
         }
-        _ => list.retain(|sender| sender.push(items.clone())),
+        _ => list.retain_mut(|sender| sender.send(items.clone())),
     }
 }
 

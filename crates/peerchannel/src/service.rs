@@ -37,6 +37,7 @@ use tokio::task::JoinSet;
 
 use crate::channel::{Channel, Published};
 use crate::error::PublishError;
+use crate::incomplete::Incomplete;
 use crate::introduction::Patience;
 use crate::mesh::Mesh;
 use crate::message::{Author, Gap, Incoming};
@@ -120,13 +121,18 @@ pub enum Missed {
         /// What is wrong.
         error: prost::DecodeError,
     },
+    /// Calls may be missing that no gap names.
+    #[error("{0}")]
+    Incomplete(Incomplete),
 }
 
 impl Missed {
     /// Writes it to the log: lost calls as a warning, those of other releases for debugging.
     pub fn log(&self) {
         match self {
-            Self::Gap(_) | Self::Lagged(_) => tracing::warn!(missed = %self, "calls of a service are lost"),
+            Self::Gap(_) | Self::Lagged(_) | Self::Incomplete(_) => {
+                tracing::warn!(missed = %self, "calls of a service are lost")
+            }
             Self::Unknown { .. } | Self::Invalid { .. } => {
                 tracing::debug!(missed = %self, "a call is ignored");
             }
@@ -284,6 +290,7 @@ async fn be_told<S: Service>(service: &S, mut told: Subscription, mesh: &Mesh) {
             }
             Incoming::Gap(gap) => Err(Missed::Gap(gap)),
             Incoming::Lagged(missed) => Err(Missed::Lagged(missed)),
+            Incoming::Incomplete(report) => Err(Missed::Incomplete(report)),
         };
         let handled = match call {
             Ok(call) => service.told(call).await,

@@ -21,7 +21,8 @@ use crate::queue::QueueReceiver;
 ///
 /// It yields what comes after it was made, and `None` once the mesh was left and everything
 /// was read. It holds at most what [`Config`](crate::Config) says; whoever reads too slowly
-/// loses the oldest items and is told how many (`Lagged`). A subscription counts as a handle
+/// loses the oldest items and is told how many (`Lagged`), unless it is
+/// [`lossless`](Subscription::lossless). A subscription counts as a handle
 /// of the mesh: the mesh is not left while it lives.
 #[must_use = "a subscription that is dropped receives nothing"]
 pub struct Subscribed<T> {
@@ -99,6 +100,37 @@ impl<T> Subscribed<T> {
 }
 
 impl Subscribed<Incoming> {
+    /// Applies backpressure instead of dropping messages when the reader is slow.
+    ///
+    /// What does not fit into the queue is read back from this node's retention, in order. Publishers
+    /// wait for the reader as they do for a slow member: while it takes `min_rate` (64 KiB/s), and for
+    /// `slow_after` (10 s) if it stalls. After that they go on, and messages that leave retention
+    /// unread are reported as a [`Gap`](crate::Gap).
+    ///
+    /// Retention holds no best-effort messages: 4 MiB of them can wait, the rest is `Lagged`. Nor does
+    /// it hold messages that this node's filter does not propagate, which become gaps.
+    /// [`try_next`](Self::try_next) may return `None` while the queue is being refilled.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) {
+    /// let mut orders = mesh.channel("orders").subscribe().lossless();
+    /// while let Some(order) = orders.next().await {
+    ///     println!("{order}");
+    /// }
+    /// # }
+    /// ```
+    pub fn lossless(self) -> Self {
+        self.mesh.registry().make_lossless(&self.receiver);
+        self
+    }
+
+    /// Takes no new messages: the subscription yields those that arrived so far, then ends.
+    ///
+    /// Drain a lossless subscription this way before leaving the mesh, which frees retention.
+    pub fn close(&mut self) {
+        self.receiver.drain();
+    }
+
     /// Lets a subscription to a channel begin earlier: with its last messages, with those of a
     /// while, or after those that an earlier subscription read, in another life of the program
     /// too.
@@ -131,9 +163,11 @@ impl Subscribed<Incoming> {
     /// times and never against that of an author; then, without a hole and without a duplicate,
     /// what is published from now on. As a rule that takes some round trips, and up to 30 s where
     /// neighbors are slow, or 5 min while a long one keeps coming;
-    /// before this node found a neighbor, nothing is yielded, nor if it leaves before the history is there.
+    /// before this node found a neighbor, nothing is yielded. If the request is not answered, or the
+    /// subscription ends first, it yields [`Incoming::Incomplete`].
     /// History and what is published meanwhile share the subscription's queue: beyond its bytes or its
-    /// [`subscription_items`](crate::Config::subscription_items) the oldest are a lag, so raise both.
+    /// [`subscription_items`](crate::Config::subscription_items) the oldest are a lag, unless the
+    /// subscription is [`lossless`](Self::lossless).
     ///
     /// With [`History::Latest`] it begins with the latest value of each key
     /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages:
@@ -149,7 +183,7 @@ impl Subscribed<Incoming> {
     /// [`HistoryError`].
     pub async fn history(self, history: History) -> Result<Self, HistoryError> {
         let Self { receiver: before, mesh, channel, .. } = self;
-        let largest = before.largest();
+        let (largest, lossless) = (before.largest(), before.is_lossless());
         let name = channel.clone().ok_or(HistoryError::AllChannels)??;
         let from = match &history {
             History::From(cursor) if cursor.channel != name => {
@@ -160,7 +194,7 @@ impl Subscribed<Incoming> {
             _ => None,
         };
         let latest = history == History::Latest;
-        let begin = |reply| Command::History { channel: name, largest, history, reply };
+        let begin = |reply| Command::History { channel: name, largest, lossless, history, reply };
         let Begun { receiver, start } = mesh.ask(begin).await?;
         Ok(Self { receiver, mesh, channel, progress: Some(Progress { start, reader: None, from, latest }) })
     }

@@ -12,6 +12,7 @@ use peerchannel_wire::Cursor;
 
 use crate::channel::{Channel, Published};
 use crate::error::{HistoryError, PublishError};
+use crate::incomplete::Incomplete;
 use crate::message::{Gap, Incoming, Message};
 use crate::subscription::Subscription;
 
@@ -84,6 +85,8 @@ pub enum TypedIncoming<T> {
     Gap(Gap),
     /// This subscription was read too slowly: so many of its oldest items were dropped.
     Lagged(u64),
+    /// Messages may be missing that no gap names.
+    Incomplete(Incomplete),
 }
 
 /// A subscription to a typed channel.
@@ -99,6 +102,16 @@ impl<T: prost::Message + Default> TypedSubscription<T> {
     /// Cancel safe: dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<TypedIncoming<T>> {
         self.subscription.next().await.map(typed)
+    }
+
+    /// Applies backpressure instead of dropping messages; see [`Subscription::lossless`].
+    pub fn lossless(self) -> Self {
+        Self { subscription: self.subscription.lossless(), of: PhantomData }
+    }
+
+    /// Takes no new messages; see [`Subscription::close`].
+    pub fn close(&mut self) {
+        self.subscription.close();
     }
 
     /// Lets it begin earlier; see [`Subscription::history`].
@@ -139,5 +152,6 @@ fn typed<T: prost::Message + Default>(item: Incoming) -> TypedIncoming<T> {
         },
         Incoming::Gap(gap) => TypedIncoming::Gap(gap),
         Incoming::Lagged(missed) => TypedIncoming::Lagged(missed),
+        Incoming::Incomplete(report) => TypedIncoming::Incomplete(report),
     }
 }

@@ -16,8 +16,8 @@ impl Driver {
                 let limit = self.links.datagram_limit();
                 self.publishing.publish(&self.core, &self.facts, limit, order);
             }
-            Command::History { channel, largest, history, reply } => {
-                self.begin_history(&channel, largest, history, reply);
+            Command::History { channel, largest, lossless, history, reply } => {
+                self.begin_history(&channel, largest, lossless, history, reply);
             }
             Command::CountMembersWith { channel, sequence, within, reply } => {
                 let counted =
@@ -76,7 +76,7 @@ impl Driver {
             Command::SetMetadata { metadata, reply } => {
                 let _ = reply.send(self.core.with(|core, now| core.set_metadata(now, metadata)));
             }
-            Command::Leave => self.leave(),
+            Command::Leave(timeout) => self.leave(timeout),
             Command::Size(reply) => {
                 let _ = reply.send(self.size());
             }

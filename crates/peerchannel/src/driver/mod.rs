@@ -7,12 +7,13 @@
 //!  clock   ──deadline──▶ └────────┘ ──orders──▶ signatures, done here
 //! ```
 //!
-//! It wakes up, reads the clock once, takes what is there (so many at most), carries out the
+//! It wakes up, reads the clock, takes what is there (so many at most), carries out the
 //! core's orders, does the signature work that arose, and sleeps until the next deadline.
 //! It decides nothing about the mesh: an `if` about neighbors or messages belongs in the core.
 
 mod access;
 mod anchors;
+mod catch_up;
 mod certificates;
 mod clock;
 mod commands;
@@ -36,7 +37,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use peerchannel_mesh::{
-    DialFailure, DirectError as DirectFailure, Input, LinkId, LinkLoss, LinkOpened, Output,
+    DialFailure, DirectError as DirectFailure, Input, LinkId, LinkLoss, LinkOpened, Output, Role,
 };
 use peerchannel_resolver::{Announcement, CompositeResolver, MeshKey, Resolver as _};
 use peerchannel_security::ResolverSecret;
@@ -61,6 +62,7 @@ use crate::stream::Way;
 
 use self::access::PasswordChange;
 use self::anchors::Anchors;
+use self::catch_up::Consumers;
 use self::certificates::Certificates;
 use self::crypto::Job;
 use self::history::Beginnings;
@@ -90,12 +92,12 @@ const TAKEN_PER_WAKE: usize = 256;
 /// Signature orders carried out per wake: about 5 ms of work (a guess).
 const JOBS_PER_WAKE: usize = 128;
 
-/// How long leaving may take in all: a process that is told to end does so within 2 s. The core
-/// waits up to one second of it for own messages to be committed.
-const LEAVE_MAX: Duration = Duration::from_secs(2);
+/// How long leaving may take beyond the wait for a custodian. With the default `leave_timeout`, a
+/// process that is told to end does so within 2 s.
+const GOODBYE_MAX: Duration = Duration::from_millis(800);
 
 /// What of it is kept for closing the node's connections.
-const LEAVE_CLOSING: Duration = Duration::from_millis(300);
+const LEAVE_CLOSING: Duration = Duration::from_millis(200);
 
 /// How long leaving waits for registrations to be taken back. A directory that is down must
 /// not hold anyone up: what is not taken back ends with its lease.
@@ -155,6 +157,9 @@ struct Driver {
     filter_panics: Arc<AtomicU64>,
     filter_panics_told: u64,
     recording: Recording,
+    role: Role,
+    consumers: Consumers,
+    leave_timeout: Duration,
     // Since when.
     leaving: Option<Instant>,
     left: bool,
@@ -187,6 +192,9 @@ impl Driver {
                 self.feed(Input::Timeout);
             }
             self.carry_out_jobs();
+            if self.consumers.awaits_own() {
+                self.catch_up();
+            }
             self.judge_some_again();
             self.pursue_password_change();
             self.keep_anchors_if_due();
@@ -201,7 +209,7 @@ impl Driver {
     fn is_over(&self) -> bool {
         let Some(since) = self.leaving else { return self.abandoned || self.left };
         let registered = !self.registrars.is_empty() && since.elapsed() < UNREGISTER_MAX;
-        (self.left && !registered) || since.elapsed() >= LEAVE_MAX - LEAVE_CLOSING
+        (self.left && !registered) || since.elapsed() >= self.leave_timeout + GOODBYE_MAX - LEAVE_CLOSING
     }
 
     /// Waits until there is something to do. Cancel safe, as each of its parts is.
@@ -219,6 +227,7 @@ impl Driver {
             Ok(()) = self.network.changed() => Wake::NetworkChanged,
             () = Certificates::changed(&mut self.certificates) => Wake::CertificatesChanged,
             () = self.registry.interest_changes() => Wake::InterestChanged,
+            () = self.registry.catch_up_wanted() => Wake::CatchUp,
             // After whatever else is ready; a timer would be a millisecond late.
             () = yield_now(), if !self.jobs.is_empty() => Wake::Jobs,
             () = sleep_until(deadline) => Wake::Deadline,
@@ -227,9 +236,9 @@ impl Driver {
 
     fn deadline(&self) -> Instant {
         let core = self.core.with(|core, _| core.poll_timeout()).map(|at| self.core.clock().instant(at));
-        let leave = self
-            .leaving
-            .map(|since| since + if self.left { UNREGISTER_MAX } else { LEAVE_MAX - LEAVE_CLOSING });
+        let leave = self.leaving.map(|since| {
+            since + if self.left { UNREGISTER_MAX } else { self.leave_timeout + GOODBYE_MAX - LEAVE_CLOSING }
+        });
         let far = || Instant::now() + Duration::from_secs(3600);
         let anchors = self.anchors.as_ref().map(|anchors| anchors.due);
         let certificates = self.certificates.as_ref().map(Certificates::due);
@@ -282,6 +291,7 @@ impl Driver {
             }
             Wake::NetworkChanged => self.network_changed(),
             Wake::Published => self.drain(),
+            Wake::CatchUp => self.catch_up(),
             // What a burst needed once is not kept for ever.
             Wake::Deadline => self.orders.shrink_to_fit(),
             Wake::RegistrarDone | Wake::Jobs => {}
@@ -293,7 +303,7 @@ impl Driver {
         }
     }
 
-    fn leave(&mut self) {
+    fn leave(&mut self, timeout: Option<Duration>) {
         if self.leaving.is_none() {
             tracing::debug!(event = "leaving", "leaving");
             self.leaving = Some(Instant::now());
@@ -302,7 +312,11 @@ impl Driver {
             self.anchors = None;
             // Ends the registrations, while the core says goodbye.
             self.announced = None;
-            self.core.with(peerchannel_mesh::Node::leave);
+            self.leave_timeout = timeout.unwrap_or(self.leave_timeout);
+            self.core.with(|core, now| match timeout {
+                Some(timeout) => core.leave_within(now, timeout),
+                None => core.leave(now),
+            });
         }
     }
 
@@ -320,6 +334,8 @@ impl Driver {
     }
 
     fn news(&mut self, link: LinkId, news: News) {
+        // Timelines rely on a frame never being dated before its arrival.
+        self.core.wake();
         match news {
             News::Control { frames, permit } => {
                 // Others are about to be told where these are.
@@ -405,8 +421,17 @@ impl Driver {
     fn heed_interest(&mut self) {
         if self.registry.take_interest_change() {
             let interest = self.registry.interest();
-            self.core.with(|core, now| core.set_interest(now, interest));
+            let subscribes = self.role == Role::Auto && self.registry.has_subscribers();
+            self.core.with(|core, now| {
+                core.set_interest(now, interest);
+                core.set_role(now, if subscribes { Role::Custodian } else { self.role });
+            });
         }
+    }
+
+    fn catch_up(&mut self) {
+        self.core.with(|core, now| self.consumers.catch_up(&self.registry, core, now));
+        self.drain();
     }
 
     /// Carries out orders, and feeds the facts that arise from them, until there are none.
@@ -466,7 +491,8 @@ impl Driver {
         self.registry.close();
         drop(reservation);
         self.standing.send_modify(|standing| standing.online = false);
-        let until = leaving.map_or_else(|| Instant::now() + LEAVE_CLOSING, |since| since + LEAVE_MAX);
+        let until = leaving
+            .map_or_else(|| Instant::now() + LEAVE_CLOSING, |since| since + self.leave_timeout + GOODBYE_MAX);
         if self.private {
             let _ = timeout_at(until, node.close()).await;
         }

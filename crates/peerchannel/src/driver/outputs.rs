@@ -5,7 +5,7 @@ use std::time::Duration;
 use peerchannel_mesh::{CloseCause, Delivery, DirectError as DirectFailure, Event, Output};
 use peerchannel_resolver::Resolver as _;
 use peerchannel_transport::CloseReason;
-use peerchannel_wire::{MemberName, NodeId};
+use peerchannel_wire::{MemberName, NodeId, StreamId};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::field::display;
@@ -16,6 +16,7 @@ use super::wake::{Done, Purpose};
 use super::{Driver, wake};
 use crate::channel::Reached;
 use crate::events::MeshEvent;
+use crate::incomplete::Incomplete;
 use crate::invite::wall_ms;
 use crate::message::{Direct, Gap, Incoming, IncomingDirect, Message};
 use crate::refusal::Refusal;
@@ -156,7 +157,20 @@ impl Driver {
                 return self.registry.deliver(&channel, vec![Incoming::Gap(gap)]);
             }
             Event::Committed { channel, through } => return self.core.committed(&channel, through),
-            Event::Uncommitted { channel, first, last } => MeshEvent::Uncommitted { channel, first, last },
+            Event::Uncommitted { channel, first, last } => {
+                self.standing.send_modify(|standing| standing.left_behind.add_uncommitted(first, last));
+                MeshEvent::Uncommitted { channel, first, last }
+            }
+            Event::HandoffFailed(range) => {
+                let (StreamId { origin: from, epoch, channel }, first, last) =
+                    (range.stream().clone(), range.first(), range.last());
+                self.standing.send_modify(|standing| standing.left_behind.add_unplaced(first, last));
+                MeshEvent::HandoffFailed { channel, from, epoch, first, last }
+            }
+            Event::Incomplete { channel, reason } => {
+                return self.registry.incomplete(Incomplete::new(channel, reason));
+            }
+            Event::HistoryIncomplete { token, reason } => return self.beginnings.incomplete(token, reason),
             Event::PublishReady => {
                 self.publish_ready = true;
                 return;

@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use peerchannel_mesh::{Filter, Me};
+use peerchannel_mesh::{Filter, Me, Role};
 use peerchannel_resolver::{Announcement, CompositeResolver, MeshKey, Registration, keep_registered};
 use peerchannel_security::{
     Admission, AdmissionRule, Password, StretchError, StretchedPassword, mesh_id, resolver_key,
@@ -50,6 +50,7 @@ pub(crate) struct Plan {
     pub(crate) resolvers: Vec<CheckedChoice>,
     pub(crate) filter: Option<Box<dyn Filter>>,
     pub(crate) config: Config,
+    pub(crate) role: Role,
     /// The node closes with the mesh.
     pub(crate) private: bool,
 }
@@ -134,7 +135,9 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
     };
     let clock = Clock::new();
     let now = clock.now();
+    let leave_timeout = plan.config.mesh.leave_timeout;
     let mut core = peerchannel_mesh::Node::new(plan.config.mesh, me, rand::random(), now)?;
+    core.set_role(now, plan.role);
     let certificates = reloader.map(Certificates::new);
     if let Some(certificates) = &certificates {
         core.set_certificate(now, certificates.own());
@@ -226,6 +229,9 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
         filter_panics,
         filter_panics_told: 0,
         recording: Recording::new(&facts),
+        role: plan.role,
+        consumers: super::Consumers::default(),
+        leave_timeout,
         leaving: None,
         left: false,
     };

@@ -30,6 +30,8 @@ pub(super) enum Wake {
     CertificatesChanged,
     /// Somebody subscribed.
     InterestChanged,
+    /// A lossless subscription fell behind or has room again.
+    CatchUp,
     /// Signature work waits.
     Jobs,
     /// The core's deadline, or the end of a leave.

@@ -110,6 +110,8 @@ async fn what_cannot_be_is_said() {
     let mut waiting = mesh.channel("a").subscribe().history(History::Last(1)).await.unwrap();
     assert!(waiting.try_next().is_none());
     mesh.leave().await;
+    let Some(Incoming::Incomplete(report)) = within(waiting.next()).await else { panic!("not told") };
+    assert_eq!(report.reason, peerchannel::IncompleteReason::HistoryUnanswered);
     assert!(within(waiting.next()).await.is_none());
     let left = mesh.channel("a").subscribe().history(History::Last(1)).await;
     assert!(matches!(left, Err(HistoryError::Left(_))));

@@ -1,0 +1,40 @@
+//! Refilling lossless subscriptions from retention, and telling the core how far behind they are.
+
+use std::collections::HashMap;
+
+use peerchannel_mesh::{Node, Time};
+use peerchannel_wire::{Sequence, StreamId};
+
+use crate::registry::Registry;
+
+/// The position of the slowest subscription in each stream, as the core knows it.
+#[derive(Debug, Default)]
+pub(super) struct Consumers {
+    behind: HashMap<StreamId, Sequence>,
+    /// A backlog holds own messages, which reach retention only once they are signed.
+    awaits_own: bool,
+}
+
+impl Consumers {
+    pub(super) fn catch_up(&mut self, registry: &Registry, core: &mut Node, now: Time) {
+        let unsigned = std::cell::Cell::new(false);
+        let behind = registry.catch_up(|range| {
+            let items = core.replay(range);
+            unsigned.set(unsigned.get() || items.is_empty());
+            items
+        });
+        for (stream, position) in &behind {
+            if self.behind.remove(stream) != Some(*position) {
+                core.set_consumed(now, stream, Some(*position));
+            }
+        }
+        for stream in std::mem::replace(&mut self.behind, behind).keys() {
+            core.set_consumed(now, stream, None);
+        }
+        self.awaits_own = unsigned.get();
+    }
+
+    pub(super) const fn awaits_own(&self) -> bool {
+        self.awaits_own
+    }
+}

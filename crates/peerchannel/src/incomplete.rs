@@ -1,0 +1,37 @@
+//! The report that a subscription may lack messages which no gap can name.
+
+use std::fmt;
+
+use peerchannel_mesh::IncompleteReason;
+use peerchannel_wire::{ChannelName, NameError};
+
+/// Messages may be missing, and the node cannot tell which. Unlike a [`Gap`](crate::Gap), this moves
+/// no cursor, and the messages may still arrive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Incomplete {
+    /// The channel; `None` if it may be any, or its name is invalid.
+    pub channel: Option<ChannelName>,
+    /// Why.
+    pub reason: IncompleteReason,
+    name_error: Option<NameError>,
+}
+
+impl Incomplete {
+    pub(crate) const fn new(channel: Option<ChannelName>, reason: IncompleteReason) -> Self {
+        Self { channel, reason, name_error: None }
+    }
+
+    pub(crate) const fn invalid_channel(error: NameError) -> Self {
+        Self { channel: None, reason: IncompleteReason::InvalidChannel, name_error: Some(error) }
+    }
+}
+
+impl fmt::Display for Incomplete {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.name_error {
+            Some(error) => write!(f, "[cannot subscribe: {error}]"),
+            None => write!(f, "[messages may be missing: {}]", self.reason),
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! The outcome of leaving a mesh.
+
+use peerchannel_wire::Sequence;
+use thiserror::Error;
+
+/// The mesh was left, but no custodian took some messages. Members that lack them may never get them.
+///
+/// [`MeshEvent::Uncommitted`](crate::MeshEvent::Uncommitted) and
+/// [`MeshEvent::HandoffFailed`](crate::MeshEvent::HandoffFailed) name the messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Error)]
+#[error(
+    "no member that stays took {uncommitted} of this node's messages and {not_handed_off} in its custody"
+)]
+#[non_exhaustive]
+pub struct LeaveError {
+    /// Own messages that were never committed.
+    pub uncommitted: u64,
+    /// Committed messages for which this node was a custodian.
+    pub not_handed_off: u64,
+}
+
+impl LeaveError {
+    pub(crate) const fn add_uncommitted(&mut self, first: Sequence, last: Sequence) {
+        self.uncommitted = self.uncommitted.saturating_add(last.get() - first.get() + 1);
+    }
+
+    pub(crate) const fn add_unplaced(&mut self, first: Sequence, last: Sequence) {
+        self.not_handed_off = self.not_handed_off.saturating_add(last.get() - first.get() + 1);
+    }
+
+    pub(crate) fn into_result(self) -> Result<(), Self> {
+        if self == Self::default() { Ok(()) } else { Err(self) }
+    }
+}

@@ -1,0 +1,31 @@
+//! Whole nodes that come and go, on a simulated network in virtual time.
+//!
+//! `PEERCHANNEL_SEEDS=FIRST..END` chooses the random schedules. A seed fixes the schedule and the
+//! network; keys and the nodes' own random choices differ from run to run.
+#![allow(missing_docs, clippy::unwrap_used, clippy::panic, reason = "tests")]
+
+mod consumers;
+mod oracle;
+mod outcomes;
+mod schedule;
+mod world;
+
+#[test]
+fn successful_publishes_reach_every_earlier_subscription_or_are_gaps() {
+    let seeds = std::env::var("PEERCHANNEL_SEEDS").unwrap_or_else(|_| "0..16".to_owned());
+    let (first, end) = seeds.split_once("..").expect("PEERCHANNEL_SEEDS is FIRST..END");
+    let (mut delivered, mut gaps, mut failed) = (0, 0, Vec::new());
+    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+        let verdict = runtime.block_on(schedule::run(seed));
+        (delivered, gaps) = (delivered + verdict.delivered, gaps + verdict.gaps);
+        if !verdict.violations.is_empty() {
+            println!("PEERCHANNEL_SEEDS={seed}..{}: {:#?}", seed + 1, verdict.violations);
+            failed.push(seed);
+        }
+    }
+    println!("seeds {seeds}: {delivered} due messages delivered, {gaps} covered by gaps");
+    assert!(failed.is_empty(), "seeds {failed:?} failed");
+    assert!(delivered > gaps * 10, "gaps are the exception");
+}

@@ -1,0 +1,43 @@
+//! Calls that did not do their job say so.
+
+use peerchannel::{Incoming, IncompleteReason};
+use tokio::time::timeout;
+
+use crate::world::{World, ms};
+
+#[tokio::test(start_paused = true)]
+async fn publishers_with_default_options_do_not_commit_each_other() {
+    let world = World::new(0, 0.0, ms(0));
+    let (ann, bob) = (world.join(0).await.unwrap(), world.join(1).await.unwrap());
+    let published = ann.channel("c").publish("x").await.unwrap();
+    bob.channel("c").publish("y").await.unwrap();
+    assert!(timeout(ms(30_000), published.committed()).await.is_err() && ann.is_online());
+    assert_eq!(ann.leave_within(ms(5000)).await.unwrap_err().uncommitted, 1);
+    assert!(published.committed().await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_custodian_reports_what_it_could_not_hand_off() {
+    let world = World::new(0, 0.0, ms(0));
+    let (ann, bob) = (world.join(0).await.unwrap(), world.join(1).await.unwrap());
+    ann.channel("c").publish("x").await.unwrap();
+    assert_eq!(ann.leave_within(ms(5000)).await, Ok(()));
+    assert_eq!(bob.leave_within(ms(5000)).await.unwrap_err().not_handed_off, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reaching_nobody_is_not_reaching_everybody() {
+    let mesh = World::new(0, 0.0, ms(0)).join(0).await.unwrap();
+    let reached = mesh.channel("c").publish("x").await.unwrap().delivered().await.unwrap();
+    assert_eq!((reached.members, reached.of, reached.is_everybody()), (0, 0, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscription_to_an_invalid_name_yields_the_cause() {
+    let mesh = World::new(0, 0.0, ms(0)).join(0).await.unwrap();
+    let mut subscription = mesh.channel("").subscribe();
+    let Some(Incoming::Incomplete(report)) = subscription.next().await else { panic!("not told") };
+    assert_eq!(report.reason, IncompleteReason::InvalidChannel);
+    assert!(report.to_string().contains(&mesh.try_channel("").unwrap_err().to_string()));
+    assert_eq!(subscription.next().await, None);
+}

@@ -1,0 +1,151 @@
+//! One random schedule: subscribers that pause, members that restart, and waves of one-shot publishers.
+
+use std::time::Duration;
+
+use peerchannel::{Identity, Mesh, Role};
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::oracle::{CHANNEL, Oracle, Publish, Verdict};
+use crate::world::{World, address, ms};
+
+/// How long a publisher waits for a commit, as on the command line.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Longer than all pauses of a subscriber together, so that a handoff can always succeed.
+const HANDOFF_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Seconds to wait for the last deliveries: two rounds of the slowest resolver queries.
+const SETTLE_MAX: u64 = 750;
+
+pub(crate) async fn run(seed: u64) -> Verdict {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let world = World::new(seed, if rng.random_bool(0.25) { 0.02 } else { 0.0 }, ms(5000));
+    let (oracle, mut tasks, mut hosts) = (Oracle::default(), JoinSet::new(), 0..);
+    let mut actor = |rng: &mut ChaCha8Rng| Actor {
+        world: world.clone(),
+        oracle: oracle.clone(),
+        host: hosts.next().unwrap(),
+        rng: ChaCha8Rng::seed_from_u64(rng.random()),
+    };
+    for index in 0..rng.random_range(1..=3) {
+        tasks.spawn(actor(&mut rng).subscriber(index * 8000));
+    }
+    for _ in 0..rng.random_range(0..=2) {
+        tasks.spawn(actor(&mut rng).restarting_member());
+    }
+    for _ in 0..rng.random_range(2..=3) {
+        let at = ms(rng.random_range(0..20_000));
+        for _ in 0..if rng.random_bool(0.03) { 12 } else { rng.random_range(1..=4) } {
+            tasks.spawn(actor(&mut rng).one_shot(at));
+        }
+    }
+    tasks.join_all().await;
+    for _ in 0..SETTLE_MAX {
+        if oracle.verdict().violations.is_empty() {
+            break;
+        }
+        sleep(ms(1000)).await;
+    }
+    // Duplicates may still be on their way.
+    sleep(ms(5000)).await;
+    oracle.verdict()
+}
+
+struct Actor {
+    world: World,
+    oracle: Oracle,
+    host: u16,
+    rng: ChaCha8Rng,
+}
+
+impl Actor {
+    async fn subscriber(mut self, starts_within: u64) {
+        self.wait(starts_within).await;
+        let mesh = self.world.join(self.host).await.unwrap();
+        self.oracle.subscribe(self.host, &mesh);
+        for _ in 0..self.rng.random_range(0..=3) {
+            self.wait(6000).await;
+            match self.rng.random_range(0..4) {
+                0 => self.world.network.hold(address(self.host)),
+                1 => self.world.network.silence(address(self.host)),
+                2 => mesh.suspend().await.unwrap(),
+                _ => self.publish_and_commit(&mesh).await,
+            }
+            // A long pause outlasts the time for which digests list an ended stream.
+            let longest = if self.rng.random_bool(0.1) { 150_000 } else { 12_000 };
+            self.wait(longest).await;
+            self.world.network.restore(address(self.host));
+            mesh.resume().await.unwrap();
+        }
+    }
+
+    async fn restarting_member(mut self) {
+        let key = self.rng.random();
+        for life in (0..self.rng.random_range(1..=3)).rev() {
+            self.wait(5000).await;
+            let mesh = self.world.join(self.host).identity_key(Identity::from_seed(&key)).await.unwrap();
+            let subscribes = self.rng.random_bool(0.7);
+            if subscribes {
+                self.oracle.subscribe(self.host, &mesh);
+            }
+            self.wait(4000).await;
+            if self.rng.random() {
+                self.publish_and_commit(&mesh).await;
+            }
+            self.wait(4000).await;
+            if life > 0 || !subscribes || self.rng.random() {
+                let _ = mesh.leave_within(HANDOFF_TIMEOUT).await;
+            }
+        }
+    }
+
+    async fn one_shot(mut self, at: Duration) {
+        sleep(at).await;
+        self.wait(200).await;
+        let join = self.world.join(self.host);
+        let join = if self.rng.random() { join.role(Role::Transient) } else { join };
+        let mesh = join.await.unwrap();
+        if self.rng.random() {
+            let _ = timeout(COMMIT_TIMEOUT, mesh.wait_online()).await;
+        }
+        if self.rng.random_bool(0.25) {
+            let publishes = self.publish(&mesh).await;
+            if mesh.leave_within(COMMIT_TIMEOUT).await.is_ok() {
+                self.oracle.succeeded(publishes);
+            }
+            return;
+        }
+        self.publish_and_commit(&mesh).await;
+        if self.rng.random_bool(0.2) {
+            // It crashes.
+            self.world.network.silence(address(self.host));
+        } else {
+            mesh.leave().await;
+        }
+    }
+
+    async fn publish_and_commit(&mut self, mesh: &Mesh) {
+        let publishes = self.publish(mesh).await;
+        if timeout(COMMIT_TIMEOUT, publishes.last().unwrap().published.committed()).await == Ok(Ok(())) {
+            self.oracle.succeeded(publishes);
+        }
+    }
+
+    async fn publish(&mut self, mesh: &Mesh) -> Vec<Publish> {
+        let mut publishes = Vec::new();
+        for number in 0..self.rng.random_range(1..=3) {
+            self.wait(100).await;
+            let (at, payload) = (Instant::now(), format!("message {number} of host {}", self.host));
+            let published = mesh.channel(CHANNEL).publish(payload.clone()).await.unwrap();
+            publishes.push(Publish { host: self.host, from: mesh.node_id(), at, payload, published });
+        }
+        publishes
+    }
+
+    async fn wait(&mut self, most_ms: u64) {
+        sleep(ms(self.rng.random_range(0..=most_ms))).await;
+    }
+}

@@ -1,0 +1,96 @@
+//! A simulated network whose hosts discover each other in a seeded order.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use peerchannel::resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError};
+use peerchannel::{Join, Mesh, NodeId};
+use peerchannel_simnet::{Conditions, Network};
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use tokio::time::Instant;
+
+pub(crate) const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+pub(crate) fn address(host: u16) -> SocketAddr {
+    ([192, 0, 2, u8::try_from(host + 1).unwrap()], 4000 + host).into()
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct World {
+    pub(crate) network: Network,
+    seed: u64,
+    discovery_max: Duration,
+    registered: Arc<Mutex<BTreeMap<SocketAddr, (NodeId, Instant)>>>,
+}
+
+impl World {
+    /// Half of the pairs of hosts discover each other at once, the others within `discovery_max`.
+    pub(crate) fn new(seed: u64, loss: f64, discovery_max: Duration) -> Self {
+        let conditions = Conditions { loss, jitter: 0.2, ..Conditions::default() };
+        let delay =
+            move |a: SocketAddr, b: SocketAddr| ms(1 + (seed + u64::from(a.port() ^ b.port()) * 7) % 20);
+        Self {
+            network: Network::new(seed, conditions, delay),
+            seed,
+            discovery_max,
+            registered: Arc::default(),
+        }
+    }
+
+    /// A join with default options.
+    pub(crate) fn join(&self, host: u16) -> Join {
+        let resolver = Discovery { world: self.clone(), host, since: Instant::now() };
+        Mesh::join("lifecycle").open().socket(self.network.socket(address(host))).custom_resolver(resolver)
+    }
+}
+
+#[derive(Debug)]
+struct Discovery {
+    world: World,
+    host: u16,
+    since: Instant,
+}
+
+impl Discovery {
+    fn delay(&self, other: SocketAddr) -> Duration {
+        let pair = u64::from(self.host) << 16 | u64::from(other.port());
+        let share: f64 = ChaCha8Rng::seed_from_u64(self.world.seed << 32 | pair).random_range(-1.0..1.0);
+        self.world.discovery_max.mul_f64(share.max(0.0))
+    }
+}
+
+impl Resolver for Discovery {
+    fn resolve(&self, _: MeshKey, _: usize) -> BoxFuture<'_, Result<Vec<Found>, ResolverError>> {
+        Box::pin(async move {
+            tokio::time::sleep(ms(50)).await;
+            let registered = self.world.registered.lock().unwrap();
+            let visible = registered
+                .iter()
+                .filter(|(at, (_, since))| self.since.max(*since).elapsed() >= self.delay(**at));
+            Ok(visible.map(|(at, (node, _))| Found { node: Some(*node), addresses: vec![*at] }).collect())
+        })
+    }
+
+    fn describe(&self) -> String {
+        "seeded discovery".to_owned()
+    }
+
+    fn answers_in_parts(&self) -> bool {
+        self.world.seed % 2 == 1
+    }
+
+    fn register<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
+        self.world.registered.lock().unwrap().insert(address(self.host), (registration.node, Instant::now()));
+        Box::pin(async { Ok(Lease::PERMANENT) })
+    }
+
+    fn unregister<'a>(&'a self, _: &'a Registration) -> BoxFuture<'a, Result<(), ResolverError>> {
+        self.world.registered.lock().unwrap().remove(&address(self.host));
+        Box::pin(async { Ok(()) })
+    }
+}
