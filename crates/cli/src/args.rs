@@ -141,7 +141,8 @@ pub(crate) struct ChatArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Each line of stdin is one message; --file F publishes the whole file as one.
-Exits 0 when a neighbor has acknowledged all of them, 1 with a list of those that were not.
+Exits 0 when a member that stays (such as `subscribe` or `node`, but no other `publish`) has
+acknowledged all of them, 1 with a list of those that were not.
 With --delivered it exits 0 when every member has them, else 1. Use it for messages above 16 MiB: a
 neighbor that takes none so large (hold_back_bytes) acknowledges them, and reports a gap.
 
@@ -174,7 +175,7 @@ pub(crate) struct PublishArgs {
     /// Wait until every member has them, not just a neighbor, and say how many do
     #[arg(long, conflicts_with_all = ["hops", "volatile"])]
     pub(crate) delivered: bool,
-    /// How long to wait for a first link, and at the end for acknowledgements
+    /// How long to wait for a first link, and for each acknowledgement
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -185,10 +186,10 @@ pub(crate) struct PublishArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Prints `name: text`, after [the key] if the message has one; control characters are shown as
-escapes. --json prints the events `message`, `gap` and `lagged` of `peerchannel node --json` instead.
-What comes faster than it is read waits, up to 16 MiB of it, and 256 with --history, --latest or
---cursor, each message counting 256 bytes more (--tuning subscription_bytes, subscription_items).
-Beyond, a line says how many messages were missed.
+escapes. --json prints the events `message`, `gap`, `lagged` and `incomplete` of `peerchannel node`.
+A slow reader catches up from this node's retention (64 MiB). Publishers wait for it while it takes
+64 KiB/s, and for 10 s if it stalls. Any loss, and a history request that nobody answered, is also
+reported on stderr and makes the exit status 1.
 
 Examples:
   peerchannel subscribe kitchen --channel chat --password-file kitchen.pass
@@ -224,7 +225,7 @@ pub(crate) struct SubscribeArgs {
     /// Stop after N messages; interrupted before, it fails (1)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,
-    /// Stop after this time: with --count unreached that is a failure (1)
+    /// Print only what arrives within this time: with --count unreached that is a failure (1)
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
     /// JSON lines instead of text
@@ -320,6 +321,12 @@ pub(crate) struct NodeArgs {
     /// JSON lines: the only form there is, so this may be left out
     #[arg(long)]
     pub(crate) json: bool,
+    /// If stdout is read slowly, slow publishers down and catch up from retention instead of `lagged`
+    #[arg(long)]
+    pub(crate) lossless: bool,
+    /// This node is short-lived: its acknowledgements do not commit other members' messages
+    #[arg(long)]
+    pub(crate) transient: bool,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
 }

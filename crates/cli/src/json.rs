@@ -151,6 +151,10 @@ pub(crate) enum Line {
     },
     /// Own messages that no neighbor acknowledged before the mesh was left: they may be lost.
     Uncommitted { channel: String, epoch: u64, first: u64, last: u64 },
+    /// Messages in this node's custody that no other member took before it left.
+    HandoffFailed { channel: String, from: String, epoch: u64, first: u64, last: u64 },
+    /// Messages may be missing that no gap names.
+    Incomplete { channel: Option<String>, reason: &'static str, detail: String },
     /// Read too slowly.
     Lagged { missed: u64, what: &'static str },
     /// So many members have an own message.
@@ -431,6 +435,13 @@ impl Line {
             MeshEvent::ListenAddressLost { address } => {
                 Self::ListenAddressLost { addr: address, detail: event.to_string() }
             }
+            MeshEvent::HandoffFailed { channel, from, epoch, first, last } => Self::HandoffFailed {
+                channel: channel.as_str().to_owned(),
+                from: from.to_string(),
+                epoch: epoch.get(),
+                first: first.get(),
+                last: last.get(),
+            },
             MeshEvent::Uncommitted { channel, first, last } => Self::Uncommitted {
                 channel: channel.as_str().to_owned(),
                 epoch: epoch.get(),
@@ -469,6 +480,11 @@ impl Line {
         match incoming {
             Incoming::Message(message) => Self::Message(MessageLine::new(&message)),
             Incoming::Gap(gap) => Self::from_gap(&gap),
+            Incoming::Incomplete(report) => Self::Incomplete {
+                channel: report.channel.map(|channel| channel.as_str().to_owned()),
+                reason: report.reason.name(),
+                detail: report.reason.to_string(),
+            },
             Incoming::Lagged(missed) => Self::Lagged { missed, what: "messages" },
             other => Self::error(None, "unknown", &other),
         }

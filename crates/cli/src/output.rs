@@ -1,7 +1,7 @@
 //! Lines to stdout, from a thread of their own: bounded, flushed one by one.
 //!
 //! Whoever writes waits for a place, never the mesh: a reader that is too slow fills first
-//! this queue, then the subscription, which then says how much it dropped.
+//! this queue, then the subscription, which applies backpressure or says how much it dropped.
 
 use std::io::{self, Write as _};
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use peerchannel::{ChannelName, Config, Join, Mesh};
-use tokio::time::{sleep, timeout};
+use peerchannel::{ChannelName, Config, Join, MemberStatus, Mesh, MeshEvent, Role};
+use tokio::time::sleep;
 
 use crate::args::{MeshOptions, Preset, Settings};
 use crate::credential::{self, Credential, Secret};
@@ -18,19 +18,27 @@ use crate::tuning;
 /// second, and many times that in a debug build.
 const SILENT_TIME: Duration = Duration::from_millis(1500);
 
-/// How long a goodbye may take: leaving is promised within 2 s, and the process ends after it.
-const LEAVE_TIME: Duration = Duration::from_millis(1800);
-
 /// The channel that `--channel` names. To be checked before joining: nobody should see a
 /// member come and go for a mistyped option.
 pub(crate) fn channel_name(text: &str) -> Result<ChannelName, Failure> {
     ChannelName::new(text).map_err(|error| Failure::usage(format!("--channel {text:?}: {error}")))
 }
 
+/// Joins a mesh as a member that stays; see [`join_as`].
+pub(crate) async fn join(
+    mesh: &str,
+    options: MeshOptions,
+    settings: &Settings,
+    stop: &mut Stop,
+) -> Result<Option<Mesh>, Failure> {
+    join_as(Role::Custodian, mesh, options, settings, stop).await
+}
+
 /// Joins a mesh. `Ok(None)` if the process was told to stop meanwhile.
 ///
 /// A mesh that nobody answers for is joined all the same: the node goes on looking.
-pub(crate) async fn join(
+pub(crate) async fn join_as(
+    role: Role,
     mesh: &str,
     options: MeshOptions,
     settings: &Settings,
@@ -44,7 +52,7 @@ pub(crate) async fn join(
     }
     // Before it is read: what is written meanwhile is read again.
     let password_file = PasswordFile::of(&options);
-    let join = prepare(mesh, options, stop).await?;
+    let join = prepare(mesh, options, stop).await?.role(role);
     let slow = async {
         sleep(SILENT_TIME).await;
         tell("note: making the key of the password, which takes a while on purpose");
@@ -131,11 +139,31 @@ pub(crate) fn config(options: &MeshOptions) -> Config {
     config
 }
 
-/// Says goodbye, within 2 s.
+/// Leaves, and warns of messages that this node had in custody and could not hand off.
 pub(crate) async fn leave(mesh: &Mesh) {
-    if timeout(LEAVE_TIME, mesh.leave()).await.is_err() {
-        // As where all leave at once: nobody is left to say goodbye to. What may be lost is told
-        // by the mesh, message by message.
-        tracing::info!("nobody answered the goodbye in time: the others notice by themselves");
+    leave_as_consumer(mesh, |_| false).await;
+}
+
+/// Like [`leave`], without a warning for the channels that this process `consumed` unless a member
+/// that may lack them is known: the last subscriber of a mesh has done its job.
+pub(crate) async fn leave_as_consumer(mesh: &Mesh, consumed: impl Fn(&ChannelName) -> bool) {
+    let members = mesh.members().await.unwrap_or_default();
+    let absent = members
+        .iter()
+        .any(|member| !member.own && (member.suspended || member.status == MemberStatus::Failed));
+    let mut events = mesh.events();
+    mesh.leave().await;
+    let mut unplaced = 0_u64;
+    while let Some(event) = events.try_next() {
+        if let MeshEvent::HandoffFailed { channel, first, last, .. } = event
+            && (absent || !consumed(&channel))
+        {
+            unplaced = unplaced.saturating_add(last.get() - first.get() + 1);
+        }
+    }
+    if unplaced > 0 {
+        tell(&format!(
+            "warning: no other member took over the messages that this node kept ({unplaced}); members that are offline may miss them"
+        ));
     }
 }

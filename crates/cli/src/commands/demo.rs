@@ -24,7 +24,6 @@ use crate::commands::key::random_passphrase;
 use crate::failure::{Failure, with_causes};
 use crate::loopback;
 use crate::output::say;
-use crate::session;
 use crate::signals::Stop;
 
 /// A demo of a few nodes that takes longer has failed.
@@ -135,7 +134,7 @@ async fn demo(args: &DemoArgs) -> Result<(), Failure> {
     }
     let mut leaving = JoinSet::new();
     for mesh in members {
-        leaving.spawn(async move { session::leave(&mesh).await });
+        leaving.spawn(async move { mesh.leave().await });
     }
     leaving.join_all().await;
     report(&want, &verdicts, &stats, busy)

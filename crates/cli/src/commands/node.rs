@@ -47,14 +47,15 @@ const PUBLISH_DRAIN: Duration = Duration::from_secs(1);
 
 /// Runs the node until it is told to leave, by a command or a signal.
 pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let Some(mesh) = session::join(&args.mesh, args.options, settings, &mut stop).await? else {
+    let role = if args.transient { peerchannel::Role::Transient } else { peerchannel::Role::Custodian };
+    let Some(mesh) = session::join_as(role, &args.mesh, args.options, settings, &mut stop).await? else {
         return Ok(());
     };
     let (lines, written) = Lines::stdout();
     let (publish, publisher) = publisher::start(mesh.clone(), lines.clone());
     let mut node = Node {
         events: mesh.events(),
-        inbox: Inbox::all(&mesh),
+        inbox: Inbox::all(&mesh, args.lossless),
         directs: mesh.directs(),
         input: input::lines(COMMAND_BYTES_MAX),
         input_ended: false,
@@ -309,7 +310,7 @@ impl Node {
         if ended.is_ok() && timeout(PUBLISH_DRAIN, drain).await.is_err() {
             tracing::warn!("the neighbors are busy: not everything was published before leaving");
         }
-        session::leave(&mesh).await;
+        mesh.leave().await;
         sending.shutdown().await;
         let (mut lost, mut writable) = (0u64, true);
         while let Some(event) = events.try_next() {

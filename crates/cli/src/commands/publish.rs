@@ -1,4 +1,4 @@
-//! `publish`: stdin's lines, or a file, into a channel, until a neighbor has acknowledged
+//! `publish`: stdin's lines, or a file, into a channel, until a custodian has acknowledged
 //! every one of them.
 
 use std::collections::VecDeque;
@@ -44,7 +44,9 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
             Source::Lines(input::lines(limit), limit)
         }
     };
-    let Some(mesh) = session::join(&args.mesh, args.options, settings, &mut stop).await? else {
+    let Some(mesh) =
+        session::join_as(peerchannel::Role::Transient, &args.mesh, args.options, settings, &mut stop).await?
+    else {
         return Err(Failure::runtime("stopped before anything was published"));
     };
     let channel = mesh.channel(channel.as_str());
@@ -130,7 +132,12 @@ async fn publish_all(
                 continue;
             }
         };
-        match publish(mesh, channel, payload, (lane, key)).await {
+        let published = tokio::select! {
+            biased;
+            published = publish(mesh, channel, payload, (lane, key)) => published,
+            () = ledger.stalled(mesh, patience) => return Some(unacknowledged(patience)),
+        };
+        match published {
             Ok(None) => ledger.sent += 1,
             Ok(Some(published)) => {
                 ledger.last = Some(published.clone());
@@ -142,7 +149,7 @@ async fn publish_all(
                 {
                     let oldest = oldest.clone();
                     if !ledger.is_committed_within(mesh, &oldest, patience).await {
-                        return Some(format!("no neighbor acknowledged anything for {patience:?}"));
+                        return Some(unacknowledged(patience));
                     }
                     ledger.settle();
                 }
@@ -163,7 +170,7 @@ async fn publish_all(
     // With nothing published nothing went wrong.
     let last = ledger.last.clone()?;
     if !ledger.is_committed_within(mesh, &last, patience).await {
-        return Some(format!("no neighbor acknowledged them within {patience:?}"));
+        return Some(unacknowledged(patience));
     }
     if ledger.delivered {
         // Members have them in order: who has the last one has all.
@@ -173,6 +180,10 @@ async fn publish_all(
         }
     }
     None
+}
+
+fn unacknowledged(patience: Duration) -> String {
+    format!("no neighbor acknowledged them within {patience:?} (other `publish` commands do not count)")
 }
 
 /// Publishes one message, waiting for a first link where nothing more can be held for it.
@@ -233,7 +244,19 @@ impl Ledger {
         if !self.met {
             self.met = matches!(timeout(patience * 2, mesh.wait_online()).await, Ok(Ok(())));
         }
-        timeout(patience, published.committed()).await.is_ok()
+        matches!(timeout(patience, published.committed()).await, Ok(Ok(())))
+    }
+
+    /// Resolves when an outstanding message is not committed in time. Cancel safe.
+    async fn stalled(&mut self, mesh: &Mesh, patience: Duration) {
+        while let Some((_, oldest)) = self.outstanding.front().cloned() {
+            if !self.is_committed_within(mesh, &oldest, patience).await {
+                return;
+            }
+            self.settle();
+        }
+        // Everything is committed: the publisher only waits for a slow member.
+        std::future::pending().await
     }
 
     /// Takes note of what was committed meanwhile.

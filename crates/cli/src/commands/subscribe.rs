@@ -1,11 +1,13 @@
 //! `subscribe`: messages on stdout as they come.
 
+mod losses;
 mod place;
 
 use std::time::Duration;
 
 use peerchannel::{History, Incoming, Mesh, Subscription};
 
+use self::losses::Losses;
 use self::place::Place;
 use crate::args::{Settings, SubscribeArgs};
 use crate::failure::Failure;
@@ -20,7 +22,7 @@ use crate::watch::{nobody_text, watch};
 /// counts twice its size; and there are as many items as fit into the bytes.
 const WITH_HISTORY: [&str; 2] = ["subscription_bytes=268435456", "subscription_items=1048576"];
 
-/// How long the last line may wait for a reader before the place is not kept for it.
+/// How long received messages may wait for the reader after a signal.
 const LAST_LINE: Duration = Duration::from_millis(200);
 
 /// Prints until the count, the time or a signal ends it.
@@ -50,7 +52,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
             let history = args.history.map(History::Last).or(latest);
             begin(&mesh, channel.as_str(), history, place.as_ref()).await?
         }
-        None => mesh.subscribe_all(),
+        None => mesh.subscribe_all().lossless(),
     };
     let (lines, written) = Lines::stdout();
     let mut printer = Printer {
@@ -61,43 +63,49 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         subscription,
         place,
         unwritten: None,
+        count: args.count,
+        losses: Losses::default(),
     };
     let (mut timed_out, mut stopped, mut refused) = (false, false, None);
-    let read = tokio::select! {
-        read = printer.print(args.count) => read,
-        () = after(&mesh, args.timeout) => {
-            timed_out = true;
-            Ok(())
+    let work = async {
+        tokio::select! {
+            read = printer.print() => read?,
+            () = after(&mesh, args.timeout) => timed_out = true,
         }
-        () = stop.requested() => {
-            stopped = true;
-            Ok(())
-        }
-        failure = watch(&mesh, mesh.events(), None) => {
-            refused = Some(failure);
-            Ok(())
-        }
+        printer.finish().await
+    };
+    let mut read = tokio::select! {
+        read = work => read,
+        () = stop.requested() => { stopped = true; Ok(()) }
+        failure = watch(&mesh, mesh.events(), None) => { refused = Some(failure); Ok(()) }
         () = lines.closed() => Err(Ended::Closed),
     };
-    let printed = printer.printed;
-    let kept = if read.is_ok() { printer.end().await } else { Ok(()) };
+    if stopped {
+        match tokio::time::timeout(LAST_LINE, printer.finish()).await {
+            Ok(finished) => read = finished,
+            // With a cursor, the next run prints the rest.
+            Err(_) if printer.place.is_some() => {}
+            Err(_) => printer.losses.note_unprinted(),
+        }
+    }
+    let (printed, complete) = (printer.printed, printer.losses.verdict());
     drop((lines, printer));
-    session::leave(&mesh).await;
+    session::leave_as_consumer(&mesh, |other| channel.as_ref().is_none_or(|channel| channel == other)).await;
     let written = written.wait().await;
     if let Some(failure) = refused {
         return Err(failure);
     }
     written?;
-    match (args.count, read.and(kept)) {
+    match (args.count, read) {
         // As `head` does it: the reader has enough.
-        (_, Err(Ended::Closed)) => Ok(()),
+        (_, Err(Ended::Closed)) => complete,
         (_, Err(Ended::Place(failure))) => Err(failure),
         (Some(count), Ok(())) if timed_out && printed < count => Err(Failure::runtime(format!(
             "{printed} of {count} messages came within {:?}",
             args.timeout.unwrap_or_default()
         ))),
         (Some(count), Ok(())) if stopped && printed < count => Err(interrupted(printed, count)),
-        _ => Ok(()),
+        _ => complete,
     }
 }
 
@@ -112,7 +120,7 @@ async fn begin(
     history: Option<History>,
     place: Option<&Place>,
 ) -> Result<Subscription, Failure> {
-    let subscription = mesh.channel(channel).subscribe();
+    let subscription = mesh.channel(channel).subscribe().lossless();
     let history = match (place.and_then(Place::cursor), history) {
         (Some(cursor), _) => History::From(cursor),
         (None, Some(history)) => history,
@@ -155,23 +163,26 @@ struct Printer {
     place: Option<Place>,
     // Taken from the subscription and not yet given to stdout.
     unwritten: Option<String>,
+    count: Option<u64>,
+    losses: Losses,
 }
 
 impl Printer {
-    async fn print(&mut self, count: Option<u64>) -> Result<(), Ended> {
-        while let Some(incoming) = self.next().await? {
-            let is_message = matches!(incoming, Incoming::Message(_));
-            let text = self.text(incoming);
-            // Only a place is kept for what was not written.
-            self.unwritten = self.place.is_some().then(|| text.clone());
-            self.lines.line(text).await?;
-            self.unwritten = None;
-            self.printed += u64::from(is_message);
-            if count.is_some_and(|count| self.printed >= count) {
-                break;
+    /// Prints until the count is reached or the subscription ends. Cancel safe.
+    async fn print(&mut self) -> Result<(), Ended> {
+        loop {
+            if let Some(text) = &self.unwritten {
+                self.lines.line(text.clone()).await?;
+                self.unwritten = None;
             }
+            if self.count.is_some_and(|count| self.printed >= count) {
+                return Ok(());
+            }
+            let Some(incoming) = self.next().await? else { return Ok(()) };
+            self.printed += u64::from(matches!(incoming, Incoming::Message(_)));
+            self.losses.note(&incoming);
+            self.unwritten = Some(self.text(incoming));
         }
-        Ok(())
     }
 
     /// The next item. Meanwhile the place is kept when that is due.
@@ -197,19 +208,12 @@ impl Printer {
         place.keep(cursor).await.map_err(Ended::Place)
     }
 
-    /// Writes what was taken already, and keeps the place.
-    async fn end(&mut self) -> Result<(), Ended> {
-        if self.place.is_none() {
-            return Ok(());
-        }
-        let last = async {
-            if let Some(text) = self.unwritten.take() {
-                self.lines.line(text).await?;
-            }
-            self.keep_place().await
-        };
-        // A reader that does not read gets the rest again, from the next run.
-        tokio::time::timeout(LAST_LINE, last).await.unwrap_or(Ok(()))
+    /// Writes everything received so far, however long the reader takes, and keeps the place.
+    async fn finish(&mut self) -> Result<(), Ended> {
+        self.subscription.close();
+        self.print().await?;
+        self.lines.flushed().await?;
+        self.keep_place().await
     }
 
     fn text(&self, incoming: Incoming) -> String {

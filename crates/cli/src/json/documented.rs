@@ -131,6 +131,8 @@ fn lines() -> Vec<Line> {
         Line::Gap { channel: text(), from: text(), name: text(), epoch: 1, first: 1, last: 1, reason: "x" },
         Line::Uncommitted { channel: text(), epoch: 1, first: 1, last: 1 },
         Line::Lagged { missed: 1, what: "x" },
+        Line::HandoffFailed { channel: text(), from: text(), epoch: 1, first: 1, last: 1 },
+        Line::Incomplete { channel: Some(text()), reason: "x", detail: text() },
         Line::Published {
             reference: reference(),
             channel: text(),
@@ -202,9 +204,11 @@ fn kinds() -> usize {
         Line::Bans { .. } => 36,
         Line::AdmittedByTicket { .. } => 37,
         Line::TicketRevoked => 38,
+        Line::HandoffFailed { .. } => 39,
+        Line::Incomplete { .. } => 40,
     };
     let numbers: BTreeSet<i32> = lines().iter().map(number).collect();
-    assert!(numbers.iter().copied().eq(0..39), "a kind of line is missing in `lines`: {numbers:?}");
+    assert!(numbers.iter().copied().eq(0..41), "a kind of line is missing in `lines`: {numbers:?}");
     numbers.len()
 }
 

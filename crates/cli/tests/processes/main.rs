@@ -11,6 +11,7 @@ mod commands;
 #[path = "../common/mod.rs"]
 mod common;
 mod config;
+mod delivery;
 mod directory;
 mod failures;
 mod finding;

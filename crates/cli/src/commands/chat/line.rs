@@ -43,7 +43,7 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
         () = stop.requested() => Ok(None),
         () = lines.closed() => Err(Closed),
     };
-    session::leave(mesh).await;
+    session::leave_as_consumer(mesh, |_| true).await;
     drop(lines);
     written.wait().await?;
     // Nobody reads: there is nobody to complain to either.

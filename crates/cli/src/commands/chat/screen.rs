@@ -63,7 +63,7 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
         Some(published) => !is_safe_soon(&published, &mut stop).await,
         None => false,
     };
-    session::leave(mesh).await;
+    session::leave_as_consumer(mesh, |_| true).await;
     result.map_err(|error| {
         Failure::runtime(format!("cannot use the terminal: {error} (--plain needs none)"))
     })?;

@@ -34,7 +34,7 @@ pub(super) async fn examine(
             "{name:?} was not joined: give its --password-file, --password-env, --ask-password, certificates, --ticket-file or --open"
         ))]);
     }
-    let mesh = match session::join(name, options, settings, stop).await {
+    let mesh = match session::join_as(peerchannel::Role::Transient, name, options, settings, stop).await {
         Ok(Some(mesh)) => mesh,
         Ok(None) => return Ok(Vec::new()),
         Err(Failure::Runtime(why)) => return Ok(vec![Finding::Fail(why)]),

@@ -27,12 +27,19 @@ pub(super) struct Inbox {
     begun: Vec<(String, Subscription)>,
     // Which of these is looked at first, so that a busy channel does not silence others.
     turn: usize,
+    lossless: bool,
 }
 
 impl Inbox {
     /// Everything.
-    pub(super) fn all(mesh: &Mesh) -> Self {
-        Self { subscription: mesh.subscribe_all(), chosen: Chosen::Initial, begun: Vec::new(), turn: 0 }
+    pub(super) fn all(mesh: &Mesh, lossless: bool) -> Self {
+        Self {
+            subscription: in_mode(mesh.subscribe_all(), lossless),
+            lossless,
+            chosen: Chosen::Initial,
+            begun: Vec::new(),
+            turn: 0,
+        }
     }
 
     /// The next item that was asked for. Waits for ever once the mesh is left. Cancel safe.
@@ -74,7 +81,7 @@ impl Inbox {
 
     /// Begins a channel with history, anew if it was subscribed to.
     pub(super) async fn begin(&mut self, mesh: &Mesh, channel: &str, history: History) -> Result<(), String> {
-        let subscription = mesh.channel(channel).subscribe().history(history);
+        let subscription = in_mode(mesh.channel(channel).subscribe(), self.lossless).history(history);
         let subscription = subscription.await.map_err(|error| error.to_string())?;
         self.chosen.subscribe(channel)?;
         self.begun.retain(|(other, _)| other != channel);
@@ -144,10 +151,15 @@ fn add(channels: &mut BTreeSet<String>, channel: &str) -> Result<(), String> {
     Ok(())
 }
 
+fn in_mode(subscription: Subscription, lossless: bool) -> Subscription {
+    if lossless { subscription.lossless() } else { subscription }
+}
+
 fn channel_of(incoming: &Incoming) -> Option<&str> {
     match incoming {
         Incoming::Message(message) => Some(message.channel.as_str()),
         Incoming::Gap(gap) => Some(gap.channel.as_str()),
+        Incoming::Incomplete(report) => report.channel.as_ref().map(|channel| channel.as_str()),
         _ => None,
     }
 }

@@ -1,0 +1,52 @@
+//! What `subscribe` did not print: warnings on stderr as it happens, and the exit status.
+
+use std::time::{Duration, Instant};
+
+use peerchannel::{Incoming, IncompleteReason};
+
+use crate::failure::Failure;
+use crate::output::tell;
+
+/// Least pause between two warnings. Stdout has every report, and the final error their sum.
+const WARNING_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    lost: u64,
+    incomplete: Option<IncompleteReason>,
+    unprinted: bool,
+    warned: Option<Instant>,
+}
+
+impl Losses {
+    pub(super) fn note(&mut self, incoming: &Incoming) {
+        match incoming {
+            Incoming::Gap(gap) => self.lost = self.lost.saturating_add(gap.count()),
+            Incoming::Lagged(missed) => self.lost = self.lost.saturating_add(*missed),
+            Incoming::Incomplete(report) => self.incomplete = Some(report.reason),
+            _ => return,
+        }
+        if self.warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
+            self.warned = Some(Instant::now());
+            tell(&format!("warning: {incoming}"));
+        }
+    }
+
+    /// The process is stopping with received messages that the reader has not taken.
+    pub(super) const fn note_unprinted(&mut self) {
+        self.unprinted = true;
+    }
+
+    pub(super) fn verdict(&self) -> Result<(), Failure> {
+        let lost = match self.lost {
+            0 => None,
+            1 => Some("1 message was lost".to_owned()),
+            lost => Some(format!("{lost} messages were lost")),
+        };
+        let incomplete = self.incomplete.map(|reason| format!("messages may be missing: {reason}"));
+        let unprinted =
+            self.unprinted.then(|| "stopped before all received messages were written to stdout".to_owned());
+        let causes: Vec<String> = [lost, incomplete, unprinted].into_iter().flatten().collect();
+        if causes.is_empty() { Ok(()) } else { Err(Failure::runtime(causes.join("; "))) }
+    }
+}
