@@ -14,9 +14,9 @@ mod tls;
 use std::fmt;
 use std::path::Path;
 
+use peerchannel_security::X509File;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode};
 
@@ -94,7 +94,7 @@ impl PostgresStore {
     }
 
     /// Speaks TLS with the database alone, which must have a certificate for its host's name by
-    /// one of the authorities in this file (PEM). Without this there is no TLS: good for a
+    /// one of the authorities in this file (PEM or DER). Without this there is no TLS: good for a
     /// database on the same machine.
     ///
     /// # Errors
@@ -104,10 +104,15 @@ impl PostgresStore {
         let pem = std::fs::read(&path)
             .map_err(|error| StoreError::Io { path: path.clone(), detail: error.to_string() })?;
         let unusable = |detail: String| StoreError::Authority { path: path.clone(), detail };
+        let file = X509File::parse(&pem).map_err(|error| unusable(error.to_string()))?;
+        if file.crls().next().is_some() {
+            return Err(unusable(
+                "it contains a CRL, and CRLs are not supported for the database".to_owned(),
+            ));
+        }
         let mut authorities = RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(&pem) {
-            let certificate = certificate.map_err(|error| unusable(error.to_string()))?;
-            authorities.add(certificate).map_err(|error| unusable(error.to_string()))?;
+        for der in file.certificates() {
+            authorities.add(CertificateDer::from(der)).map_err(|error| unusable(error.to_string()))?;
         }
         if authorities.is_empty() {
             return Err(unusable("it has no certificate".to_owned()));

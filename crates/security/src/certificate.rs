@@ -6,8 +6,13 @@
 //! that somebody copied is worth nothing to another node. docs/protocol.md section 2.6.
 
 mod authorities;
+mod crl;
+mod file;
+mod hierarchy;
 mod holder;
+mod revocation;
 mod shared;
+mod store;
 mod subject;
 
 use std::time::Duration;
@@ -15,9 +20,12 @@ use std::time::Duration;
 use peerchannel_wire::{AdmissionRefusal, DecodeError, MemberName, MeshId};
 use thiserror::Error;
 
-pub use authorities::{Authorities, Revocations};
+pub use authorities::Authorities;
+pub use crl::Revocations;
+pub use file::X509File;
 pub use holder::CertificateHolder;
 pub use shared::Certification;
+pub use store::{TrustStore, TrustUpdate};
 
 /// How far the clocks of two members may be apart: a certificate is taken so much before it begins
 /// and after it ended. Kerberos' value (RFC 4120 section 8.2).
@@ -81,6 +89,9 @@ pub enum CertificateFault {
     /// Anything else, in words.
     #[error("the certificate cannot be used: {0}")]
     Invalid(String),
+    /// The configured CRLs are out of scope or unverifiable for a certificate of the chain.
+    #[error("the certificate's revocation status is unknown: no configured CRL covers it")]
+    RevocationUnknown,
 }
 
 impl CertificateFault {
@@ -99,6 +110,7 @@ impl CertificateFault {
             | Self::BadDelegation
             | Self::Missing
             | Self::OtherName
+            | Self::RevocationUnknown
             | Self::Invalid(_) => AdmissionRefusal::BadCertificate,
         }
     }
@@ -120,6 +132,7 @@ impl From<webpki::Error> for CertificateFault {
             E::CertExpired { .. } => Self::Expired,
             E::CertNotValidYet { .. } => Self::NotYetValid,
             E::CertRevoked => Self::Revoked,
+            E::UnknownRevocationStatus => Self::RevocationUnknown,
             E::CaUsedAsEndEntity | E::EndEntityUsedAsCa | E::RequiredEkuNotFoundContext(_) => {
                 Self::WrongUsage
             }
@@ -159,4 +172,33 @@ pub enum CertificateError {
     /// A certificate that no member would accept.
     #[error(transparent)]
     Fault(#[from] CertificateFault),
+    /// A CRL names a known CA, whose key does not verify it.
+    #[error("the CRL of {0} has a bad or unsupported signature, or is from another CA of that name")]
+    CrlSignature(String),
+    /// A CRL cannot be verified without the certificate of the named issuer.
+    #[error(
+        "the CRL is from {0}, which is not a known CA: use the CRL of this mesh's CA, or, if that issuer \
+         is part of its chain, append the issuer's certificate to this file"
+    )]
+    CrlIssuerUnknown(String),
+    /// No CRL of an issuer covers a configured certificate.
+    #[error(
+        "the CRL of {issuer} does not cover {subject}: it is for another distribution point or type of \
+         certificate; add the CRL that the certificate names"
+    )]
+    CrlOutOfScope {
+        /// The issuer of the CRL.
+        issuer: String,
+        /// The subject of the certificate.
+        subject: String,
+    },
+    /// A CRL of the named issuer was replaced by an older one. Both stay in force.
+    #[error("the CRL of {0} is older than the one loaded before: restore the latest CRL")]
+    CrlRollback(String),
+    /// A CRL of the named issuer was removed without a successor. It stays in force.
+    #[error("the CRL of {0} that was loaded before is missing: restore it, or restart to drop it")]
+    CrlRemoved(String),
+    /// A CRL is in a certificate or key file, where it would have no effect.
+    #[error("it contains a CRL, which has no effect here: move that to a CRL file")]
+    CrlMisplaced,
 }

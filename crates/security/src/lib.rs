@@ -117,7 +117,7 @@ pub use admission::{
 };
 pub use certificate::{
     Authorities, CLOCK_SKEW, CertificateError, CertificateFault, CertificateHolder, Certification, Certified,
-    Revocations,
+    Revocations, TrustStore, TrustUpdate, X509File,
 };
 pub use identity::{Identity, IdentityError};
 pub use identity_file::{EphemeralEpochs, EpochSource, IdentityFile};

@@ -1,21 +1,18 @@
 //! The authorities of a mesh, and what they revoked: judging the certificates of others.
 
 use std::fmt;
-use std::slice;
 use std::time::Duration;
 
 use peerchannel_wire::{MemberCertificate, MemberRecord, MeshId, NodeId};
 use rustls::SignatureScheme;
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, TrustAnchor, UnixTime};
-use webpki::{
-    CertRevocationList, EndEntityCert, KeyUsage, OwnedCertRevocationList, RevocationOptions,
-    RevocationOptionsBuilder, UnknownStatusPolicy, VerifiedPath,
-};
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
+use super::hierarchy::{Certificate, Hierarchy};
+use super::revocation::RevocationChecker;
 use super::subject::{self, Subject};
-use super::{CLOCK_SKEW, CertificateError, CertificateFault, Certified, DIRECTORY};
+use super::{CLOCK_SKEW, CertificateError, CertificateFault, Certified, DIRECTORY, Revocations, X509File};
 use crate::tls::provider;
 
 /// How a delegation may be signed: what TLS 1.3 allows in a handshake (RFC 8446 section 4.2.3).
@@ -29,101 +26,85 @@ pub(super) const SCHEMES: &[SignatureScheme] = &[
     SignatureScheme::RSA_PSS_SHA512,
 ];
 
-/// What every revocation list in DER begins with; text never does.
-const DER_SEQUENCE: u8 = 0x30;
-
-/// Revocation lists that can be used, apart from the authorities they are of: to keep them while a new
-/// one is damaged.
-#[derive(Debug, Clone)]
-pub struct Revocations(Vec<OwnedCertRevocationList>);
-
-impl Revocations {
-    /// Reads any number of lists in PEM, or one in DER.
-    ///
-    /// # Errors
-    /// [`CertificateError::Damaged`] if that is not what they are.
-    pub fn read(lists: &[u8]) -> Result<Self, CertificateError> {
-        let read = |der: &[u8]| OwnedCertRevocationList::from_der(der).map_err(|error| damaged(&error));
-        if lists.first() == Some(&DER_SEQUENCE) {
-            return Ok(Self(vec![read(lists)?]));
-        }
-        let mut all = Vec::new();
-        for list in CertificateRevocationListDer::pem_slice_iter(lists) {
-            all.push(read(list.map_err(|error| damaged_pem(&error))?.as_ref())?);
-        }
-        if all.is_empty() {
-            return Err(damaged(&"there is no revocation list in it (`-----BEGIN X509 CRL-----`)"));
-        }
-        Ok(Self(all))
-    }
-}
-
 /// The authorities whose certificates make a node a member, with their revocation lists.
 ///
 /// The public authorities of the web are none of them: only who is named here counts.
 pub struct Authorities {
     roots: Vec<TrustAnchor<'static>>,
-    // Their public keys, as they stand in the certificates.
-    keys: Vec<Vec<u8>>,
-    revoked: Vec<CertRevocationList<'static>>,
+    revocations: Revocations,
+    // Invariant: its hierarchy starts with the certificates of `roots`, in the same order.
+    checker: RevocationChecker,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Authorities {
-    /// Reads the certificates of authorities (PEM, one or more). Each of them is trusted, whoever
-    /// issued it.
+    /// Reads one or more CA certificates, in any form that [`X509File::parse`] accepts. Each is a trust
+    /// anchor unless a CRL of its issuer revokes it. CRLs in the same input are applied.
     ///
     /// # Errors
     /// [`CertificateError`] if there is none, or one that cannot be an authority.
     pub fn from_pem(certificates: &[u8]) -> Result<Self, CertificateError> {
-        let (mut roots, mut keys) = (Vec::new(), Vec::new());
-        for der in CertificateDer::pem_slice_iter(certificates) {
-            let der = der.map_err(|error| damaged_pem(&error))?;
-            keys.push(subject::key_of_authority(&der)?);
-            let anchor = webpki::anchor_from_trusted_cert(&der).map_err(|error| damaged(&error))?;
-            roots.push(anchor.to_owned());
+        let file = X509File::parse(certificates)?;
+        let revocations = Revocations::from_file(&file)?;
+        let mut roots = Vec::new();
+        for (der, certificate) in file.certificates.iter().zip(&revocations.certificates) {
+            if !certificate.is_ca {
+                return Err(CertificateError::NoAuthority(certificate.subject.0.clone()));
+            }
+            let anchor = webpki::anchor_from_trusted_cert(der);
+            roots.push(anchor.map_err(|error| CertificateError::Damaged(error.to_string()))?.to_owned());
         }
         if roots.is_empty() {
             return Err(CertificateError::NoCertificate);
         }
-        let algorithms = provider().signature_verification_algorithms;
-        Ok(Self { roots, keys, revoked: Vec::new(), algorithms })
+        let hierarchy = Hierarchy::new(&revocations.certificates, &[], &[]);
+        let checker = RevocationChecker::new(hierarchy, revocations.crls.clone());
+        Ok(Self { roots, revocations, checker, algorithms: provider().signature_verification_algorithms })
     }
 
-    /// Adds revocation lists: any number in PEM, or one in DER. A list counts even if it is older
-    /// than it says it should be: an authority that is away for a while must not end the mesh. Of
-    /// several lists of one authority each counts, and none for another of the same name.
+    /// Adds CRLs, as [`Revocations::read`] accepts them. A CRL applies even after its `nextUpdate`, so
+    /// that an unavailable CA does not stop the mesh. To reload CRLs, use a
+    /// [`TrustStore`](super::TrustStore).
     ///
     /// # Errors
-    /// [`CertificateError::Damaged`] if that is not what they are.
+    /// [`CertificateError`] if a CRL is malformed, has a bad signature, or can never be verified.
     pub fn with_revocations(self, lists: &[u8]) -> Result<Self, CertificateError> {
-        Ok(self.revoke(&Revocations::read(lists)?))
+        let authorities = self.revoke(&Revocations::read(lists)?);
+        authorities.checker.crls.iter().try_for_each(|crl| authorities.checker.check_issuer(crl))?;
+        Ok(authorities)
     }
 
-    /// Adds revocation lists that were [read](Revocations::read) before. Default: none.
+    /// Adds CRLs that were [read](Revocations::read) before. While one of them is unverified, chains
+    /// with an issuer that has no verified CRL are refused. Default: none.
     #[must_use]
     pub fn revoke(mut self, lists: &Revocations) -> Self {
-        self.revoked.extend(lists.0.iter().cloned().map(CertRevocationList::from));
+        self.revocations.crls.extend_from_slice(&lists.crls);
+        self.revocations.certificates.extend_from_slice(&lists.certificates);
+        let hierarchy = Hierarchy::new(self.anchors(), &self.revocations.certificates, &[]);
+        self.checker = RevocationChecker::new(hierarchy, self.revocations.crls.clone());
         self
     }
 
-    /// Whether one of these authorities itself signed one of these revocation lists (as for
-    /// [`with_revocations`](Self::with_revocations)). Others exclude nobody whom it admits, unless they are
-    /// of issuers that it appointed.
+    /// Whether one of the trust anchors itself issued one of these CRLs.
     #[must_use]
     pub fn issued_any(&self, lists: &[u8]) -> bool {
-        let accepts = |text: &[u8], signature: &[u8]| {
-            let by = |key: &Vec<u8>| {
-                let mut algorithms = self.algorithms.all.iter();
-                algorithms.any(|algorithm| algorithm.verify_signature(key, text, signature).is_ok())
-            };
-            self.keys.iter().any(by)
-        };
-        let signed = |der: &[u8]| subject::is_list_signed(der, accepts);
-        if lists.first() == Some(&DER_SEQUENCE) {
-            return signed(lists);
-        }
-        CertificateRevocationListDer::pem_slice_iter(lists).flatten().any(|list| signed(&list))
+        let crls = Revocations::read(lists).map(|lists| lists.crls).unwrap_or_default();
+        crls.iter().any(|crl| self.anchors().iter().any(|anchor| crl.is_issued_by(anchor)))
+    }
+
+    /// The same anchors with other CRLs. The hierarchy must be built on [`anchors`](Self::anchors).
+    pub(super) fn with_checker(&self, checker: RevocationChecker) -> Self {
+        let (crls, certificates) = (checker.crls.clone(), checker.hierarchy.certificates.clone());
+        let revocations = Revocations { crls, certificates };
+        Self { roots: self.roots.clone(), revocations, checker, algorithms: self.algorithms }
+    }
+
+    pub(super) fn anchors(&self) -> &[Certificate] {
+        &self.checker.hierarchy.certificates[..self.roots.len()]
+    }
+
+    pub(super) const fn revocations(&self) -> &Revocations {
+        &self.revocations
     }
 
     /// Judges what a node showed. `now` is the time since 1970. Costs 0.1 to 0.5 ms, most of it
@@ -216,42 +197,27 @@ impl Authorities {
             UnixTime::since_unix_epoch(at),
             KeyUsage::client_auth(),
             None,
-            Some(&|path| self.check_revocation(path, at)),
+            Some(&|path| self.check_revocation(path)),
         )
     }
 
-    /// Asks the lists one by one. Of several that bear an issuer's name `webpki` asks the first
-    /// alone: it may be the older one, or that of another authority which is called the same, as
-    /// after a change of keys.
-    fn check_revocation(&self, path: &VerifiedPath<'_>, at: Duration) -> Result<(), webpki::Error> {
-        let own = path.end_entity();
-        let issuers: Vec<CertificateDer<'_>> =
-            path.intermediate_certificates().map(|issuer| issuer.der()).collect();
-        let concerns = |list: &&CertRevocationList<'_>| {
-            let mut issuers = path.intermediate_certificates().map(|issuer| issuer.issuer());
-            own.issuer() == list.issuer() || issuers.any(|issuer| issuer == list.issuer())
-        };
-        for list in self.revoked.iter().filter(concerns) {
-            let judged = own.verify_for_usage(
-                self.algorithms.all,
-                slice::from_ref(path.anchor()),
-                &issuers,
-                UnixTime::since_unix_epoch(at),
-                KeyUsage::client_auth(),
-                revocation(&[list]),
-                None,
-            );
-            match judged {
-                // Signed by another authority of that name: this one has revoked nothing by it.
-                Ok(_)
-                | Err(
-                    webpki::Error::InvalidCrlSignatureForPublicKey
-                    | webpki::Error::UnsupportedCrlSignatureAlgorithmForPublicKeyContext(_),
-                ) => {}
-                Err(error) => return Err(error),
-            }
+    /// Replaces the check of `webpki`, which consults only the first matching CRL and exempts anchors.
+    fn check_revocation(&self, path: &VerifiedPath<'_>) -> Result<(), webpki::Error> {
+        if self.checker.crls.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        // By address: a revoked CA certificate and its reissue are equal as anchors.
+        let anchor = self.roots.iter().position(|root| std::ptr::eq(root, path.anchor()));
+        let anchor = anchor.ok_or(webpki::Error::UnknownIssuer)?;
+        let issuers = path.intermediate_certificates().map(|issuer| issuer.der());
+        let chain: Result<Vec<_>, _> = std::iter::once(path.end_entity().der())
+            .chain(issuers)
+            .map(|der| Certificate::parse(&der))
+            .collect();
+        chain.and_then(|chain| self.checker.check(&chain, anchor)).map_err(|fault| match fault {
+            CertificateFault::Revoked => webpki::Error::CertRevoked,
+            _ => webpki::Error::UnknownRevocationStatus,
+        })
     }
 
     fn check_delegation(
@@ -281,32 +247,11 @@ impl Authorities {
     }
 }
 
-/// An authority without a list has revoked nothing.
-fn revocation<'a>(lists: &'a [&'a CertRevocationList<'a>]) -> Option<RevocationOptions<'a>> {
-    let options = RevocationOptionsBuilder::new(lists).ok()?;
-    Some(options.with_status_policy(UnknownStatusPolicy::Allow).build())
-}
-
-fn damaged(error: &dyn fmt::Display) -> CertificateError {
-    CertificateError::Damaged(error.to_string())
-}
-
-/// What is wrong with a text in PEM. Of a missing end the error has the bytes.
-pub(super) fn damaged_pem(error: &pem::Error) -> CertificateError {
-    match error {
-        pem::Error::MissingSectionEnd { end_marker } => CertificateError::Damaged(format!(
-            "the line -----END {}----- is missing: was it cut off?",
-            String::from_utf8_lossy(end_marker).trim_end()
-        )),
-        error => damaged(error),
-    }
-}
-
 impl fmt::Debug for Authorities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authorities")
             .field("roots", &self.roots.len())
-            .field("revocation_lists", &self.revoked.len())
+            .field("revocation_lists", &self.checker.crls.len())
             .finish_non_exhaustive()
     }
 }

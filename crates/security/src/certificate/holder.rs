@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use peerchannel_wire::{Delegation, Epoch, MemberCertificate, MemberName, MeshId, NodeId};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{Error, InconsistentKeys};
 
-use super::authorities::{SCHEMES, damaged_pem};
+use super::authorities::SCHEMES;
+use super::hierarchy::Certificate;
 use super::subject::Subject;
-use super::{CertificateError, DIRECTORY};
+use super::{CertificateError, DIRECTORY, X509File};
 use crate::tls::provider;
 
 /// A certificate with its private key: what its holder keeps, to let a node speak for it.
@@ -20,23 +19,34 @@ use crate::tls::provider;
 /// The key is in the hands of the TLS provider, and `Debug` does not show it.
 pub struct CertificateHolder {
     chain: Vec<Bytes>,
+    pub(super) certificates: Vec<Certificate>,
     key: Arc<dyn SigningKey>,
     subject: Subject,
 }
 
 impl CertificateHolder {
     /// Reads a certificate, perhaps followed by those of its issuers, and its private key: both in
-    /// PEM, the key without a password (PKCS#8, PKCS#1 or SEC1).
+    /// PEM or DER ([`X509File::parse`]), the key without a password (PKCS#8, PKCS#1 or SEC1).
     ///
     /// # Errors
     /// [`CertificateError`]. Whether the certificate is valid now, and for whom, is for others to
     /// judge.
     pub fn from_pem(certificates: &[u8], key: &[u8]) -> Result<Self, CertificateError> {
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificates).collect();
-        let chain = chain.map_err(|error| damaged_pem(&error))?;
+        let X509File { certificates: chain, crls, .. } = X509File::parse(certificates)?;
+        if !crls.is_empty() {
+            return Err(CertificateError::CrlMisplaced);
+        }
+        let certificates = chain.iter().map(|der| Certificate::parse(der)).collect::<Result<_, _>>()?;
         let subject = Subject::read(chain.first().ok_or(CertificateError::NoCertificate)?)?;
         let unusable = |error: &dyn fmt::Display| CertificateError::Key(error.to_string());
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| unusable(&error))?;
+        let file = X509File::parse(key).map_err(|error| match error {
+            CertificateError::Damaged(why) => CertificateError::Key(why),
+            other => other,
+        })?;
+        if !file.crls.is_empty() {
+            return Err(unusable(&CertificateError::CrlMisplaced));
+        }
+        let key = file.key.ok_or_else(|| unusable(&"none was found"))?.clone_key();
         let key = provider().key_provider.load_private_key(key).map_err(|error| unusable(&error))?;
         match CertifiedKey::new(chain.clone(), key.clone()).keys_match() {
             // A provider that cannot compare them: members would refuse the first signature.
@@ -44,7 +54,7 @@ impl CertificateHolder {
             Err(_) => return Err(CertificateError::OtherKey),
         }
         let chain = chain.iter().map(|der| Bytes::copy_from_slice(der)).collect();
-        Ok(Self { chain, key, subject })
+        Ok(Self { chain, certificates, key, subject })
     }
 
     /// The name that the certificate gives its holder.

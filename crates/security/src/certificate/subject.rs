@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use peerchannel_wire::MemberName;
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate, X509Version};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::{CertificateError, CertificateFault};
+use super::CertificateFault;
 
 /// What is read of a certificate beside what webpki verifies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,22 +48,7 @@ pub(super) fn is_constrained(der: &[u8]) -> Result<bool, CertificateFault> {
     Ok(parse(der)?.name_constraints().map_err(|error| invalid(&error))?.is_some())
 }
 
-/// The public key of an authority. Certificates of the first version do not say whether they are of one.
-pub(super) fn key_of_authority(der: &[u8]) -> Result<Vec<u8>, CertificateError> {
-    let certificate = parse(der)?;
-    if certificate.version() == X509Version::V3 && !certificate.is_ca() {
-        return Err(CertificateError::NoAuthority(certificate.subject().to_string()));
-    }
-    Ok(certificate.public_key().subject_public_key.data.to_vec())
-}
-
-/// Whether `accepts` what the issuer of a revocation list signed, and its signature.
-pub(super) fn is_list_signed(der: &[u8], accepts: impl Fn(&[u8], &[u8]) -> bool) -> bool {
-    CertificateRevocationList::from_der(der)
-        .is_ok_and(|(_, list)| accepts(list.tbs_cert_list.as_ref(), &list.signature_value.data))
-}
-
-fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateFault> {
+pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateFault> {
     let (_, certificate) = X509Certificate::from_der(der).map_err(|error| invalid(&error))?;
     Ok(certificate)
 }

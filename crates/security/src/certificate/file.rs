@@ -1,0 +1,194 @@
+//! The reader for files with certificates, CRLs and private keys, in PEM (RFC 7468) or DER.
+//!
+//! PEM libraries skip whatever they do not recognize as a block, and a skipped CRL admits revoked
+//! members. This module therefore accounts for every line, and leaves only the decoding of single
+//! blocks to `rustls-pki-types`.
+
+use std::fmt;
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use x509_parser::asn1_rs::Any;
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+use zeroize::Zeroizing;
+
+use super::CertificateError;
+
+const BEGIN: &str = "-----BEGIN ";
+const DASHES: &str = "-----";
+
+/// Characters in a full line of base64 (RFC 7468 section 2).
+const BASE64_LINE: usize = 64;
+
+/// The start of an X.500 object identifier, which every certificate and CRL in DER contains.
+const DER_X500_OID: &str = "\x06\x03\x55";
+
+/// More consecutive zero bytes than any Unicode encoding produces: the file has a hole.
+const HOLE: [u8; 8] = [0; 8];
+
+/// The certificates, CRLs and private key in a file.
+#[derive(Default)]
+pub struct X509File {
+    pub(super) certificates: Vec<CertificateDer<'static>>,
+    pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
+    pub(super) key: Option<Zeroizing<PrivateKeyDer<'static>>>,
+}
+
+impl X509File {
+    /// Parses concatenated DER objects, or concatenated PEM files in any mix of UTF-8 and UTF-16.
+    /// Byte order marks, indentation and explanatory text between blocks are allowed.
+    ///
+    /// # Errors
+    /// [`CertificateError::Damaged`] for a truncated, malformed or unknown block, and
+    /// [`CertificateError::Key`] for a file that holds only an encrypted key.
+    pub fn parse(bytes: &[u8]) -> Result<Self, CertificateError> {
+        match bytes {
+            // A SEQUENCE with a long-form length, or a short one that starts with an INTEGER.
+            [0x30, 0x81..=0x84, ..] | [0x30, _, 0x02, ..] => Self::parse_der(bytes),
+            _ => Self::parse_pem(&ascii_text(bytes)?),
+        }
+    }
+
+    /// The certificates in DER, in file order.
+    pub fn certificates(&self) -> impl Iterator<Item = &[u8]> {
+        self.certificates.iter().map(AsRef::as_ref)
+    }
+
+    /// The CRLs in DER, in file order.
+    pub fn crls(&self) -> impl Iterator<Item = &[u8]> {
+        self.crls.iter().map(AsRef::as_ref)
+    }
+
+    /// The first private key, in DER.
+    #[must_use]
+    pub fn private_key(&self) -> Option<&[u8]> {
+        self.key.as_ref().map(|key| key.secret_der())
+    }
+
+    fn parse_der(bytes: &[u8]) -> Result<Self, CertificateError> {
+        let (mut file, mut rest) = (Self::default(), bytes);
+        while !rest.trim_ascii().is_empty() {
+            let offset = bytes.len() - rest.len();
+            let damaged = || {
+                CertificateError::Damaged(format!(
+                    "byte {offset}: expected a complete certificate, CRL or private key in DER"
+                ))
+            };
+            let (after, _) = Any::from_der(rest).map_err(|_| damaged())?;
+            let der = &rest[..rest.len() - after.len()];
+            if X509Certificate::from_der(der).is_ok() {
+                file.certificates.push(der.to_vec().into());
+            } else if CertificateRevocationList::from_der(der).is_ok() {
+                file.crls.push(der.to_vec().into());
+            } else {
+                let key = PrivateKeyDer::try_from(der).map_err(|_| damaged())?;
+                file.key.get_or_insert_with(|| Zeroizing::new(key.clone_key()));
+            }
+            rest = after;
+        }
+        Ok(file)
+    }
+
+    fn parse_pem(text: &str) -> Result<Self, CertificateError> {
+        let (mut file, mut rest) = (Self::default(), text.trim_start());
+        let mut encrypted = false;
+        while !rest.is_empty() {
+            let before = &text[..text.len() - rest.len()];
+            let damaged = |why: &str| {
+                CertificateError::Damaged(format!("line {}: {why}", before.matches('\n').count() + 1))
+            };
+            let (line, after) = rest.split_once(['\n', '\r']).unwrap_or((rest, ""));
+            let Some((label, _)) = line.strip_prefix(BEGIN).and_then(|line| line.split_once(DASHES)) else {
+                if BEGIN.starts_with(rest) || !is_explanatory(line.trim_end()) {
+                    return Err(damaged("encoded data or a broken boundary outside of a PEM block"));
+                }
+                rest = after.trim_start();
+                continue;
+            };
+            let inside = &rest[BEGIN.len() + label.len() + DASHES.len()..];
+            let (body, after) = inside.split_at(inside.find(DASHES).unwrap_or(0));
+            let end = format!("-----END {}-----", label.escape_debug());
+            let after = after.strip_prefix(&end);
+            let after =
+                after.ok_or_else(|| damaged(&format!("the line {end} is missing: was it cut off?")))?;
+            if label == "ENCRYPTED PRIVATE KEY" || label.ends_with("KEY") && body.contains(",ENCRYPTED") {
+                encrypted = true;
+            } else {
+                file.add_block(label, body).map_err(|why| damaged(&why))?;
+            }
+            rest = after.trim_start();
+        }
+        if encrypted && file.key.is_none() && file.certificates.is_empty() {
+            return Err(CertificateError::Key("the key is encrypted".to_owned()));
+        }
+        Ok(file)
+    }
+
+    fn add_block(&mut self, label: &str, body: &str) -> Result<(), String> {
+        let block = Zeroizing::new([BEGIN, label, "-----\n", body, "\n-----END ", label, DASHES].concat());
+        let block = block.as_bytes();
+        let invalid = |_| format!("the {label} block is not valid base64");
+        match label {
+            "CERTIFICATE" => self.certificates.push(CertificateDer::from_pem_slice(block).map_err(invalid)?),
+            "X509 CRL" => {
+                self.crls.push(CertificateRevocationListDer::from_pem_slice(block).map_err(invalid)?)
+            }
+            "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => {
+                self.key
+                    .get_or_insert(Zeroizing::new(PrivateKeyDer::from_pem_slice(block).map_err(invalid)?));
+            }
+            // Tools write these next to keys. They neither grant nor revoke trust.
+            "EC PARAMETERS" | "DH PARAMETERS" | "PUBLIC KEY" | "CERTIFICATE REQUEST" => {}
+            _ => {
+                return Err(format!(
+                    "unsupported PEM block {label:?}: expected CERTIFICATE, X509 CRL or PRIVATE KEY"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for X509File {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("X509File")
+            .field("certificates", &self.certificates.len())
+            .field("crls", &self.crls.len())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Reduces text to ASCII, which is all that PEM uses. Unlike a decoder, this also works where the
+/// encoding changes in the middle of a concatenated file.
+fn ascii_text(mut bytes: &[u8]) -> Result<Zeroizing<String>, CertificateError> {
+    if bytes.windows(HOLE.len()).any(|window| window == HOLE) {
+        return Err(CertificateError::Damaged("it contains a run of zero bytes".to_owned()));
+    }
+    let mut text = Zeroizing::new(String::with_capacity(bytes.len()));
+    loop {
+        bytes = match bytes {
+            [] => return Ok(text),
+            // Byte order marks, and the high byte of a UTF-16 code unit.
+            [0xef, 0xbb, 0xbf, rest @ ..]
+            | [0xff, 0xfe, rest @ ..]
+            | [0xfe, 0xff, rest @ ..]
+            | [0, rest @ ..] => rest,
+            [byte, rest @ ..] => {
+                text.push(if byte.is_ascii() { char::from(*byte) } else { '?' });
+                rest
+            }
+        };
+    }
+}
+
+/// Whether a line outside of all blocks is text for people, rather than the remains of a block.
+fn is_explanatory(line: &str) -> bool {
+    let is_boundary = ["--BEGIN", "--END"].iter().any(|marker| line.contains(marker));
+    let is_base64 = line.len() >= BASE64_LINE
+        && line
+            .trim_end_matches('=')
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(&byte))
+        && !line.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'=');
+    !line.contains(DER_X500_OID) && (line.starts_with('#') || !(is_boundary || is_base64))
+}

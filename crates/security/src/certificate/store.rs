@@ -1,0 +1,102 @@
+//! Trust material across reloads.
+//!
+//! One bad file never delays what the others revoke, and a CRL stays in force until a newer one of the
+//! same issuer supersedes it. The caller reads the files.
+
+use std::path::{Path, PathBuf};
+
+use super::crl::Crl;
+use super::hierarchy::{Certificate, Hierarchy};
+use super::revocation::RevocationChecker;
+use super::{Authorities, CertificateError, CertificateHolder, Revocations};
+
+/// The trust anchors and the CRLs in force, which protects against CRL rollback.
+#[derive(Debug)]
+pub struct TrustStore {
+    path: PathBuf,
+    // The last usable content of the CA file.
+    configured: Authorities,
+    own_chain: Vec<Certificate>,
+    // Removing a root from the files must not reinstate an anchor that it revoked.
+    former: Vec<Certificate>,
+    in_force: Vec<Crl>,
+}
+
+/// The result of [`TrustStore::update`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct TrustUpdate {
+    /// Everything that is usable, including earlier CRLs that were not superseded.
+    pub authorities: Authorities,
+    /// The files with CRLs that are unverifiable, out of scope, rolled back or missing.
+    pub errors: Vec<(PathBuf, CertificateError)>,
+    /// The files with CRLs that can only be verified once a peer presents their issuer.
+    pub deferred: Vec<PathBuf>,
+}
+
+impl TrustStore {
+    /// Starts with the content of the CA file at `path`.
+    #[must_use]
+    pub const fn new(path: PathBuf, configured: Authorities) -> Self {
+        Self { path, configured, own_chain: Vec::new(), former: Vec::new(), in_force: Vec::new() }
+    }
+
+    /// Replaces the content of the CA file, from the next update on.
+    pub fn set_authorities(&mut self, configured: Authorities) {
+        self.configured = configured;
+    }
+
+    /// Sets this node's chain. Its CAs verify CRLs, and the CRLs of its issuers must cover it.
+    pub fn set_holder(&mut self, holder: &CertificateHolder) {
+        self.own_chain.clone_from(&holder.certificates);
+    }
+
+    /// Applies the content of all CRL files that are readable now.
+    #[must_use]
+    pub fn update(&mut self, files: &[(&Path, Revocations)]) -> TrustUpdate {
+        let (mut others, mut crls) = (self.own_chain.clone(), Vec::new());
+        let files = files.iter().map(|(path, content)| (*path, content));
+        for (path, content) in files.chain([(self.path.as_path(), self.configured.revocations())]) {
+            others.extend_from_slice(&content.certificates);
+            crls.extend(content.crls.iter().map(|crl| crl.clone().with_path(path)));
+        }
+        let hierarchy = Hierarchy::new(self.configured.anchors(), &others, &self.former);
+        let fresh = RevocationChecker::new(hierarchy, crls);
+
+        let (mut errors, mut deferred, mut accepted) = (Vec::new(), Vec::new(), Vec::new());
+        for crl in &fresh.crls {
+            match fresh.check_issuer(crl) {
+                Err(error) => errors.push((crl.path.clone(), error)),
+                Ok(()) if crl.signer.is_some() => accepted.push(crl.clone()),
+                Ok(()) if fresh.has_crl_of_every_ca() => {
+                    deferred.push(crl.path.clone());
+                    accepted.push(crl.clone());
+                }
+                Ok(()) => errors.push((crl.path.clone(), CertificateError::CrlIssuerUnknown(crl.issuer()))),
+            }
+        }
+        deferred.dedup();
+        errors.extend(fresh.out_of_scope().map(|(certificate, crl)| {
+            let (issuer, subject) = (crl.issuer(), certificate.subject.0.clone());
+            (crl.path.clone(), CertificateError::CrlOutOfScope { issuer, subject })
+        }));
+
+        // The issuer of a deferred CRL may be known by now.
+        let RevocationChecker { hierarchy, crls: mut retained, .. } =
+            RevocationChecker::new(fresh.hierarchy, std::mem::take(&mut self.in_force));
+        retained.retain(|old| !accepted.iter().any(|new| new.supersedes(old)));
+        for old in &retained {
+            if let Some(new) = accepted.iter().find(|new| new.is_version_of(old)) {
+                errors.push((new.path.clone(), CertificateError::CrlRollback(old.issuer())));
+            } else if old.signer.is_none() || hierarchy.cas().any(|ca| old.is_issued_by(ca)) {
+                errors.push((old.path.clone(), CertificateError::CrlRemoved(old.issuer())));
+            }
+        }
+
+        self.former.clone_from(&hierarchy.certificates);
+        self.in_force = [accepted, retained].concat();
+        let authorities =
+            self.configured.with_checker(RevocationChecker::new(hierarchy, self.in_force.clone()));
+        TrustUpdate { authorities, errors, deferred }
+    }
+}
