@@ -1,13 +1,15 @@
 //! Certificates in files: what this node shows, whom it trusts, and noticing when they change.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs::Metadata;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use peerchannel_security::{Authorities, CertificateError, CertificateHolder, Certification, Revocations};
+use peerchannel_security::{
+    Authorities, CertificateError, CertificateHolder, Certification, Revocations, TrustStore, X509File,
+};
 use peerchannel_wire::{Epoch, MemberName, MeshId, NodeId};
 use thiserror::Error;
 use tokio::sync::watch;
@@ -68,30 +70,38 @@ pub enum CertificateFileError {
     },
 }
 
+impl CertificateFileError {
+    fn path(&self) -> &Path {
+        match self {
+            Self::Unreadable { path, .. } | Self::Unusable { path, .. } | Self::OtherHolder { path, .. } => {
+                path
+            }
+        }
+    }
+}
+
 /// What was read of the files, to join.
 pub(crate) struct Loaded {
     pub(crate) holder: CertificateHolder,
     authorities: Authorities,
     foreign: Vec<PathBuf>,
     stamps: Stamps,
-    lists: Lists,
+    store: TrustStore,
 }
 
-/// What the files are worth now: whom to trust, and what to show. Each counts without the other, and each
-/// revocation list without the others, so that a slip with one of them keeps nobody who was revoked.
+/// The content of the files. Each file is parsed on its own, so that one bad file delays no revocation.
 struct Contents {
-    authorities: Result<Authorities, CertificateFileError>,
-    /// What is wrong with a revocation list of which the last good content stands in for it.
-    list: Option<CertificateFileError>,
-    /// Revocation lists that none of the authorities issued.
+    authorities: Authorities,
+    /// The problems with the CA and CRL files.
+    errors: Vec<CertificateFileError>,
+    /// The files with CRLs whose issuer is not known yet.
     foreign: Vec<PathBuf>,
     holder: Result<CertificateHolder, CertificateFileError>,
-    stamps: Stamps,
 }
 
 impl CertificateFiles {
     /// The certificates of the mesh's authorities (one or more), this member's certificate (those
-    /// of its issuers may follow), and its private key without a password: all in PEM.
+    /// of its issuers may follow), and its private key without a password: all in PEM or DER.
     pub fn new(
         authorities: impl Into<PathBuf>,
         certificate: impl Into<PathBuf>,
@@ -102,69 +112,56 @@ impl CertificateFiles {
     }
 
     /// Revocation lists of the authorities, in PEM or DER. May be given repeatedly. Default: none.
+    ///
+    /// Joining fails if a CRL is damaged, unverifiable or out of scope. Once loaded, a CRL stays in force
+    /// until a newer one of the same issuer replaces it.
     #[must_use]
     pub fn revocations(mut self, path: impl Into<PathBuf>) -> Self {
         self.revocations.push(path.into());
         self
     }
 
-    /// Reads them all, to join.
-    pub(crate) async fn load(&self) -> Result<Loaded, CertificateFileError> {
-        let lists = Lists::default();
-        let Contents { authorities, list, foreign, holder, stamps } = self.contents(&lists).await?;
-        let authorities = authorities?;
-        list.map_or(Ok(()), Err)?;
-        Ok(Loaded { authorities, foreign, holder: holder?, stamps, lists })
+    /// Parses one file with certificates, CRLs or a key as joining does, without validating them. Blocks.
+    ///
+    /// # Errors
+    /// [`CertificateFileError`] if the file is unreadable, or any part of it is damaged.
+    pub fn read(path: &Path) -> Result<X509File, CertificateFileError> {
+        X509File::parse(&bytes_of(path)?).map_err(unusable(path))
     }
 
-    /// Reads them all, off the executor.
-    async fn contents(&self, lists: &Lists) -> Result<Contents, CertificateFileError> {
-        let (files, lists) = (self.clone(), lists.clone());
-        let path = self.certificate.clone();
+    /// Reads them all, to join. Any problem is an error.
+    pub(crate) async fn load(&self) -> Result<Loaded, CertificateFileError> {
+        let files = self.clone();
         blocking(move || {
             // Before they are read: what is written meanwhile is read again.
             let stamps = files.stamps();
-            let (mut list, mut foreign) = (None, Vec::new());
-            let authorities = files.read_authorities(&lists, &mut list, &mut foreign);
-            Contents { authorities, list, foreign, holder: files.read_holder(), stamps }
+            let mut store = TrustStore::new(files.authorities.clone(), files.read_authorities()?);
+            let Contents { authorities, errors, foreign, holder } = files.contents(&mut store);
+            let holder = holder?;
+            errors.into_iter().next().map_or(Ok(()), Err)?;
+            Ok(Loaded { holder, authorities, foreign, stamps, store })
         })
         .await
-        .map_err(|error| CertificateFileError::Unreadable { path, error })
+        .map_err(|error| CertificateFileError::Unreadable { path: self.certificate.clone(), error })?
     }
 
-    /// Whether all can be read, whatever is in them.
-    async fn are_readable(&self) -> bool {
-        let files = [&self.authorities, &self.certificate, &self.key].map(Clone::clone);
-        let files = files.into_iter().chain(self.revocations.clone());
-        blocking(move || files.into_iter().all(|path| bytes_of(&path).is_ok())).await.unwrap_or(false)
-    }
-
-    /// Whom to trust. Notes the last revocation list that is damaged; its content of before counts. Notes
-    /// those that are of other authorities, too.
-    fn read_authorities(
-        &self,
-        lists: &Lists,
-        damaged: &mut Option<CertificateFileError>,
-        foreign: &mut Vec<PathBuf>,
-    ) -> Result<Authorities, CertificateFileError> {
-        let roots = bytes_of(&self.authorities)?;
-        let mut authorities = Authorities::from_pem(&roots).map_err(unusable(&self.authorities))?;
-        let mut lists = lists.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Reads the certificate, the key and the CRLs into a store that has the CAs. Blocks.
+    fn contents(&self, store: &mut TrustStore) -> Contents {
+        let holder = self.read_holder().inspect(|holder| store.set_holder(holder));
+        let (mut crls, mut errors) = (Vec::new(), Vec::new());
         for path in &self.revocations {
-            match read_list(path) {
-                Ok((list, issued)) => {
-                    if !authorities.issued_any(&issued) {
-                        foreign.push(path.clone());
-                    }
-                    lists.insert(path.clone(), list);
-                }
-                Err(error) => *damaged = Some(error),
-            }
-            if let Some(list) = lists.get(path) {
-                authorities = authorities.revoke(list);
+            match bytes_of(path).and_then(|bytes| Revocations::read(&bytes).map_err(unusable(path))) {
+                Ok(content) => crls.push((path.as_path(), content)),
+                Err(error) => errors.push(error),
             }
         }
-        Ok(authorities)
+        let update = store.update(&crls);
+        errors.extend(update.errors.into_iter().map(|(path, error)| unusable(&path)(error)));
+        Contents { authorities: update.authorities, errors, foreign: update.deferred, holder }
+    }
+
+    fn read_authorities(&self) -> Result<Authorities, CertificateFileError> {
+        Authorities::from_pem(&bytes_of(&self.authorities)?).map_err(unusable(&self.authorities))
     }
 
     fn read_holder(&self) -> Result<CertificateHolder, CertificateFileError> {
@@ -185,9 +182,6 @@ impl CertificateFiles {
         paths.into_iter().chain(&self.revocations).map(stamp).collect()
     }
 }
-
-/// The last good content of each revocation list.
-type Lists = Arc<Mutex<BTreeMap<PathBuf, Revocations>>>;
 
 type Stamps = Vec<Option<(SystemTime, (i64, i64), u64)>>;
 
@@ -212,12 +206,6 @@ fn bytes_of(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, CertificateFileE
     std::fs::read(path)
         .map(zeroize::Zeroizing::new)
         .map_err(|error| CertificateFileError::Unreadable { path: path.to_owned(), error })
-}
-
-/// A revocation list, and what it was read from.
-fn read_list(path: &Path) -> Result<(Revocations, zeroize::Zeroizing<Vec<u8>>), CertificateFileError> {
-    let bytes = bytes_of(path)?;
-    Ok((Revocations::read(&bytes).map_err(unusable(path))?, bytes))
 }
 
 fn tell_of_foreign(registry: &Registry, foreign: Vec<PathBuf>) {
@@ -247,7 +235,8 @@ pub(crate) struct Reloader {
     changes: watch::Sender<u64>,
     // Of the files as they were looked at last.
     stamps: Mutex<Stamps>,
-    lists: Lists,
+    // Held throughout a reload, so that an earlier one cannot overwrite the result of a later one.
+    store: Mutex<TrustStore>,
 }
 
 impl Loaded {
@@ -261,8 +250,9 @@ impl Loaded {
         let own = self.holder.delegate(&delegate.mesh, &delegate.node, delegate.epoch)?;
         tell_of_foreign(&registry, self.foreign);
         let certification = Certification::new(own, self.authorities);
-        let (changes, stamps, lists) = (watch::Sender::new(0), Mutex::new(self.stamps), self.lists);
-        Ok(Arc::new(Reloader { files, delegate, certification, registry, changes, stamps, lists }))
+        let (changes, stamps, store) =
+            (watch::Sender::new(0), Mutex::new(self.stamps), Mutex::new(self.store));
+        Ok(Arc::new(Reloader { files, delegate, certification, registry, changes, stamps, store }))
     }
 }
 
@@ -278,38 +268,58 @@ impl Reloader {
     /// Reads the files whenever they change, for as long as it is polled.
     pub(crate) async fn watch(self: Arc<Self>) {
         // A failure to read may pass without a change of the file.
-        let mut unread = false;
+        let mut unread: Vec<PathBuf> = Vec::new();
         loop {
             sleep(LOOK_INTERVAL).await;
-            let files = self.files.clone();
-            let Ok(stamps) = blocking(move || files.stamps()).await else { continue };
+            let (files, retried) = (self.files.clone(), unread.clone());
+            let look = move || (files.stamps(), retried.iter().any(|path| bytes_of(path).is_ok()));
+            let Ok((stamps, recovered)) = blocking(look).await else { continue };
             let seen = std::mem::replace(&mut *self.lock_stamps(), stamps.clone());
-            if seen == stamps && !(unread && self.files.are_readable().await) {
+            if seen == stamps && !recovered {
                 continue;
             }
-            // Told once for each change.
-            let reloaded = self.reload().await;
-            unread = matches!(reloaded, Err(CertificateFileError::Unreadable { .. }));
-            if let Err(error) = reloaded {
+            unread.clear();
+            for error in self.reload_all().await {
                 tracing::warn!(%error, "a file with certificates cannot be used: what it had before still counts");
                 self.registry.event(MeshEvent::CertificatesUnusable { error: error.to_string() });
+                if let CertificateFileError::Unreadable { path, .. } = error {
+                    unread.push(path);
+                }
             }
         }
     }
 
-    /// Reads the files now. What cannot be read leaves as it was what it is about: whom this node
-    /// trusts, or what it shows.
-    pub(crate) async fn reload(&self) -> Result<(), CertificateFileError> {
-        let Contents { authorities, list, foreign, holder, stamps } =
-            self.files.contents(&self.lists).await?;
-        let trusted = authorities.map(|authorities| self.certification.replace_authorities(authorities));
+    /// Reads the files now and applies what is usable. Returns the first problem.
+    pub(crate) async fn reload(self: &Arc<Self>) -> Result<(), CertificateFileError> {
+        self.reload_all().await.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Returns the first problem of each file.
+    async fn reload_all(self: &Arc<Self>) -> Vec<CertificateFileError> {
+        let (reloader, path) = (self.clone(), self.files.certificate.clone());
+        let errors = blocking(move || reloader.reload_blocking()).await;
+        let mut errors =
+            errors.unwrap_or_else(|error| vec![CertificateFileError::Unreadable { path, error }]);
+        let mut named = BTreeSet::new();
+        errors.retain(|error| named.insert(error.path().to_owned()));
+        errors
+    }
+
+    fn reload_blocking(&self) -> Vec<CertificateFileError> {
+        let mut store = self.store.lock().unwrap_or_else(PoisonError::into_inner);
+        let stamps = self.files.stamps();
+        let trusted = self.files.read_authorities().map(|authorities| store.set_authorities(authorities));
+        let Contents { authorities, errors, foreign, holder } = self.files.contents(&mut store);
+        self.certification.replace_authorities(authorities);
         let shown = holder.and_then(|holder| self.show(&holder));
         self.changes.send_modify(|count| *count += 1);
         tell_of_foreign(&self.registry, foreign);
-        trusted.and(list.map_or(Ok(()), Err)).and(shown)?;
-        *self.lock_stamps() = stamps;
-        self.registry.event(MeshEvent::CertificatesReloaded);
-        Ok(())
+        let errors: Vec<_> = trusted.err().into_iter().chain(errors).chain(shown.err()).collect();
+        if errors.is_empty() {
+            *self.lock_stamps() = stamps;
+            self.registry.event(MeshEvent::CertificatesReloaded);
+        }
+        errors
     }
 
     fn lock_stamps(&self) -> MutexGuard<'_, Stamps> {

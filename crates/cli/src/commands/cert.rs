@@ -10,6 +10,7 @@
 //! Whoever has an authority already needs none of this: the members take the files of any.
 
 mod authority;
+mod crl;
 mod register;
 mod show;
 

@@ -125,7 +125,7 @@ fn a_mesh_made_with_the_cert_commands_admits_its_members_and_expels_the_revoked(
         misled.arg(option).arg(ca_dir.join(file));
     }
     misled.arg("--crl").arg(foreign_dir.join("crl.pem"));
-    run(misled, "", ONLINE).expect(0, &["no authority of this mesh issued this revocation list"]);
+    run(misled, "", ONLINE).expect(1, &["crl.pem", "signature"]);
 
     // Somebody stole the files of a member, and takes part with them.
     std::fs::create_dir(place.path("stolen")).unwrap();
@@ -244,4 +244,21 @@ fn what_is_issued_at_the_same_time_can_all_be_revoked() {
     for name in &names {
         cert(&["revoke", &ca, name]);
     }
+}
+
+#[test]
+fn revoking_keeps_earlier_revocations_and_needs_the_key_of_the_ca() {
+    let place = Place::new();
+    let ca = path(&place, "ca");
+    cert(&["ca", &ca]);
+    cert(&["issue", &ca, "ann"]);
+    let backup = std::fs::read(place.path("ca/issued")).unwrap();
+    cert(&["issue", &ca, "bob"]);
+    cert(&["revoke", &ca, "bob"]);
+    std::fs::write(place.path("ca/issued"), backup).unwrap();
+    let crl = cert(&["revoke", &ca, "ann"]);
+    assert_eq!(cert(&["show", &crl]).matches("serial").count(), 2);
+
+    std::fs::copy(place.path("ca/ann.key"), place.path("ca/ca.key")).unwrap();
+    run(peerchannel(["cert", "revoke", &ca, "ann"]), "", ONLINE).expect(1, &["ca.key"]);
 }

@@ -290,3 +290,62 @@ async fn a_damaged_certificate_of_its_own_keeps_nobody_from_expelling_others() {
     assert!(ann.reload_certificates().await.unwrap_err().to_string().contains("ann.pem"));
     event(&mut at_ann, "expulsion", |e| matches!(e, MeshEvent::Expelled { .. })).await;
 }
+
+/// Asserts that `mesh` refuses a member, which has no CRL itself, as revoked.
+async fn assert_revoked(mesh: &Mesh, authority: &Authority, number: u64) {
+    authority.issue("eve", number, SystemTime::now() + DAY);
+    let path = |name| authority.path(name);
+    std::fs::write(path("eve-ca.pem"), authority.issuer.pem()).unwrap();
+    let files = CertificateFiles::new(path("eve-ca.pem"), path("eve.pem"), path("eve.key"));
+    let eve = join(files).resolver(at(mesh)).await.unwrap();
+    let told = event(&mut eve.events(), "a verdict", |e| refused(e) || *e == MeshEvent::Online).await;
+    let revoked = Refusal::Certificate { reason: CertificateRefusal::Revoked, own: true };
+    assert!(matches!(&told, MeshEvent::Refused { reason, .. } if *reason == revoked), "{told}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crl_stays_in_force_until_a_newer_one_replaces_it() {
+    let (mut authority, second) = (Authority::new("plant authority"), Authority::new("second authority"));
+    let crl = |authority: &Authority| std::fs::read(authority.path("crl.pem")).unwrap();
+    std::fs::write(authority.path("ca.pem"), authority.issuer.pem() + &second.issuer.pem()).unwrap();
+    let older = crl(&authority);
+    authority.revoke(9);
+    let same_number = crl(&authority);
+    authority.revoked.pop();
+    authority.revoke(2);
+    let ann = authority.member("ann", 1).await.unwrap();
+    for replacement in [older, same_number, crl(&Authority::new("plant authority")), crl(&second), Vec::new()]
+    {
+        std::fs::write(authority.path("crl.pem"), replacement).unwrap();
+        let error = ann.reload_certificates().await.unwrap_err().to_string();
+        assert!(error.contains("crl.pem"), "{error}");
+        assert_revoked(&ann, &authority, 2).await;
+    }
+    authority.revoke(3);
+    std::fs::write(authority.path("crl.pem"), [crl(&authority), crl(&second)].concat()).unwrap();
+    ann.reload_certificates().await.unwrap();
+    // A CA can be retired together with its CRL.
+    std::fs::write(authority.path("ca.pem"), authority.issuer.pem()).unwrap();
+    authority.revoke(4);
+    ann.reload_certificates().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_ca_file_does_not_block_a_new_crl() {
+    let mut authority = Authority::new("plant authority");
+    let ann = authority.member("ann", 1).await.unwrap();
+    std::fs::write(authority.path("ca.pem"), "truncated").unwrap();
+    authority.revoke(2);
+    assert!(ann.reload_certificates().await.unwrap_err().to_string().contains("ca.pem"));
+    assert_revoked(&ann, &authority, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn joining_with_the_crl_of_another_ca_fails() {
+    let authority = Authority::new("plant authority");
+    for name in ["plant authority", "another authority"] {
+        std::fs::copy(Authority::new(name).path("crl.pem"), authority.path("crl.pem")).unwrap();
+        let error = authority.member("ann", 1).await.unwrap_err().to_string();
+        assert!(error.contains("crl.pem"), "{error}");
+    }
+}

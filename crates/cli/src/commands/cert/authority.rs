@@ -3,16 +3,17 @@
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
-use peerchannel::MemberName;
+use peerchannel::{CertificateFileError, CertificateFiles, MemberName};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose,
-    IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType, SerialNumber,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, SanType, SerialNumber,
 };
-
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 use zeroize::Zeroizing;
 
+use super::crl::PreviousCrl;
 use super::register::{self, Entry};
 use crate::failure::Failure;
 use crate::new_file::{self, Readers};
@@ -21,9 +22,6 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Certificates begin a little earlier than now: the clock of who reads them may be behind.
 const BACKDATED: Duration = Duration::from_secs(3600);
-
-/// When a revocation list asks to be replaced. Members take an older one too.
-const LIST_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The files of an authority.
 #[derive(Debug, Clone)]
@@ -80,7 +78,7 @@ impl Authority {
         new_file::write(&paths.register, b"", Readers::Anybody, force)?;
         let issuer = Issuer::new(params, key);
         let authority = Self { dir: dir.to_owned(), paths, issuer, _locked: None };
-        authority.write_list(&[])?;
+        authority.write_list(PreviousCrl::default(), &[])?;
         Ok(authority.paths)
     }
 
@@ -93,9 +91,25 @@ impl Authority {
         };
         // Some file systems have no locks: there one has to take care oneself.
         let locked = File::open(&paths.certificate).ok().filter(|file| file.lock().is_ok());
-        let (certificate, key) = (read(&paths.certificate)?, read(&paths.key)?);
-        let key = KeyPair::from_pem(&key).map_err(unusable(&paths.key))?;
-        let issuer = Issuer::from_ca_cert_pem(&certificate, key).map_err(unusable(&paths.certificate))?;
+        let parse = |path| {
+            CertificateFiles::read(path).map_err(|error| match error {
+                CertificateFileError::Unreadable { path, error } => unreadable(&path, &error),
+                other => Failure::runtime(other.to_string()),
+            })
+        };
+        let (certificates, key) = (parse(&paths.certificate)?, parse(&paths.key)?);
+        let key = KeyPair::try_from(key.private_key().unwrap_or_default()).map_err(unusable(&paths.key))?;
+        // Members could not verify what another key signs.
+        let has_key = |der: &&[u8]| {
+            X509Certificate::from_der(der)
+                .is_ok_and(|(_, ca)| ca.public_key().subject_public_key.data == key.public_key_raw())
+        };
+        let certificate = certificates.certificates().find(has_key).ok_or_else(|| {
+            let (certificate, key) = (paths.certificate.display(), paths.key.display());
+            Failure::runtime(format!("{certificate} has no certificate for the key in {key}"))
+        })?;
+        let issuer =
+            Issuer::from_ca_cert_der(&certificate.into(), key).map_err(unusable(&paths.certificate))?;
         Ok(Self { dir: dir.to_owned(), paths, issuer, _locked: locked })
     }
 
@@ -168,14 +182,14 @@ impl Authority {
             )));
         }
         // The list first: what counts must not wait for what is kept.
-        self.write_list(&entries)?;
+        self.write_list(PreviousCrl::read(&self.paths.revocations)?, &entries)?;
         self.write_register(&entries)?;
         Ok(count)
     }
 
     fn register(&self) -> Result<Vec<Entry>, Failure> {
         let path = &self.paths.register;
-        register::parse(&read(path)?)
+        register::parse(&std::fs::read_to_string(path).map_err(|error| unreadable(path, &error))?)
             .map_err(|why| Failure::runtime(format!("{} is damaged: {why}", path.display())))
     }
 
@@ -183,25 +197,8 @@ impl Authority {
         new_file::replace(&self.paths.register, register::text(entries).as_bytes(), Readers::Anybody)
     }
 
-    fn write_list(&self, entries: &[Entry]) -> Result<(), Failure> {
-        let now = SystemTime::now();
-        let revoked = |entry: &Entry| {
-            entry.revoked.map(|at| RevokedCertParams {
-                serial_number: SerialNumber::from_slice(&entry.serial.to_be_bytes()),
-                revocation_time: at.into(),
-                reason_code: None,
-                invalidity_date: None,
-            })
-        };
-        let list = CertificateRevocationListParams {
-            this_update: now.into(),
-            next_update: (now + LIST_LIFETIME).into(),
-            // Grows with time, as it must.
-            crl_number: SerialNumber::from(now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()),
-            issuing_distribution_point: None,
-            revoked_certs: entries.iter().filter_map(revoked).collect(),
-            key_identifier_method: KeyIdMethod::Sha256,
-        };
+    fn write_list(&self, previous: PreviousCrl, entries: &[Entry]) -> Result<(), Failure> {
+        let list = previous.successor(entries, SystemTime::now());
         let list =
             list.signed_by(&self.issuer).and_then(|list| list.pem()).map_err(|error| unexpected(&error))?;
         new_file::replace(&self.paths.revocations, list.as_bytes(), Readers::Anybody)
@@ -234,16 +231,13 @@ fn file_name(name: &str) -> String {
     }
 }
 
-/// Reads a file of the authority.
-fn read(path: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(path).map_err(|error| {
-        let hint = if error.kind() == ErrorKind::NotFound {
-            ": `peerchannel cert ca DIR` makes an authority"
-        } else {
-            ""
-        };
-        Failure::runtime(format!("cannot read {}: {error}{hint}", path.display()))
-    })
+fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
+    let hint = if error.kind() == ErrorKind::NotFound {
+        ": `peerchannel cert ca DIR` makes an authority"
+    } else {
+        ""
+    };
+    Failure::runtime(format!("cannot read {}: {error}{hint}", path.display()))
 }
 
 fn unexpected(error: &dyn std::fmt::Display) -> Failure {

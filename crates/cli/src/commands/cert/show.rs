@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use peerchannel::CertificateFiles;
 use x509_parser::extensions::GeneralName;
-use x509_parser::pem::Pem;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::revocation_list::CertificateRevocationList;
 
@@ -14,26 +14,18 @@ use crate::printable::printable;
 /// Prints it in lines for people.
 pub(super) fn run(file: &Path) -> Result<(), Failure> {
     let fault = |why: String| Failure::runtime(format!("{}: {why}", file.display()));
-    let content = std::fs::read(file).map_err(|error| fault(format!("cannot read it: {error}")))?;
-    let mut any = false;
-    for block in Pem::iter_from_buffer(&content) {
-        let block = block.map_err(|error| fault(format!("it is damaged: {error}")))?;
-        match block.label.as_str() {
-            "CERTIFICATE" => {
-                let (_, certificate) = X509Certificate::from_der(&block.contents)
-                    .map_err(|error| fault(format!("a damaged certificate: {error}")))?;
-                certificate_lines(&certificate)?;
-            }
-            "X509 CRL" => {
-                let (_, list) = CertificateRevocationList::from_der(&block.contents)
-                    .map_err(|error| fault(format!("a damaged revocation list: {error}")))?;
-                list_lines(&list)?;
-            }
-            // Private keys are nobody's business.
-            _ => continue,
-        }
-        any = true;
+    let content = CertificateFiles::read(file).map_err(|error| Failure::runtime(error.to_string()))?;
+    for der in content.certificates() {
+        let (_, certificate) = X509Certificate::from_der(der)
+            .map_err(|error| fault(format!("a damaged certificate: {error}")))?;
+        certificate_lines(&certificate)?;
     }
+    for der in content.crls() {
+        let (_, list) = CertificateRevocationList::from_der(der)
+            .map_err(|error| fault(format!("a damaged revocation list: {error}")))?;
+        list_lines(&list)?;
+    }
+    let any = content.certificates().chain(content.crls()).next().is_some();
     if any { Ok(()) } else { Err(fault("there is neither a certificate nor a revocation list in it".into())) }
 }
 
