@@ -45,10 +45,18 @@ pub enum ContentEvent {
         /// The member.
         member: NodeId,
     },
-    /// A member has all of what this node offers.
+    /// A member has all of what this node offers. [`Delivered`](Self::Delivered) follows.
     Has {
         /// The object.
         id: ObjectId,
+        /// The member.
+        member: NodeId,
+    },
+    /// A member has stored a file that this node offers. Unlike [`Has`](Self::Has), this distinguishes
+    /// files with the same content.
+    Delivered {
+        /// The file.
+        info: Info,
         /// The member.
         member: NodeId,
     },

@@ -1,9 +1,9 @@
-//! The task behind [`Contents`](crate::Contents): who has what, and what is to be done about it.
+//! The task behind [`Contents`](crate::Contents): it connects the mesh, the inbox and the shares.
 //!
 //! It waits for nobody: what takes time is a task that comes back as [`Done`], and events wait in a
 //! queue of their own until the application reads them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,27 +11,24 @@ use std::time::Duration;
 
 use peerchannel::prost::Message as _;
 use peerchannel::{Channel, Incoming, MemberStream, NodeId, Streams, Subscription};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::ContentOptions;
 use crate::event::ContentEvent;
-use crate::fetch::fetch;
+use crate::fetch::{Sources, confirm, fetch};
 use crate::frames::{self, InfoFrame, News, Notice, Say};
+use crate::inbox::{Action, Inbox, Request, Route};
 use crate::info::{Info, Key, PIECE};
 use crate::object::Object;
+use crate::offer::{Author, Offer, Receipt};
 use crate::serve::serve;
+use crate::shares::{Role, Shares};
 
 /// Members that one object is given to at a time. They pass it on: more would divide this node's
 /// bandwidth, not multiply the mesh's (a guess).
 const SERVED_MAX: usize = 4;
-
-/// Objects fetched at a time. Others wait for their next offer.
-const FETCHED_MAX: usize = 8;
-
-/// Objects this node has for others. Beyond, it forgets one that it fetched.
-const SHARED_MAX: usize = 1024;
 
 /// Streams of others whose first frame is awaited: in all, and of one member.
 const GREETED_MAX: usize = 64;
@@ -44,16 +41,14 @@ const GREETED_WITHIN: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_millis(500);
 const OFFERED_EVERY: u64 = 10;
 
-/// What nobody offered for one to three times as long, whoever has it offers.
-const OFFERED_BY_OTHERS: Duration = Duration::from_secs(8);
+/// Offers repeated in one round (a guess). The others follow in later rounds.
+const REPEATED_MAX: usize = 64;
 
 /// Notices that may wait for the mesh to take them. Offers come again.
 const SAYING_MAX: usize = 64;
 
-/// Members that an object may be fetched from.
-const HOLDERS_MAX: usize = 256;
-
-/// Events that wait for the application. Beyond, it is not told who fetches and who has an object.
+/// Events that wait for the application. Beyond, new offers wait for their next repeat, and the
+/// application is not told who fetches and who has an object.
 const UNREAD_MAX: usize = 1024;
 
 /// Pause before one that did not take an object is offered it again; doubles up to the second.
@@ -66,36 +61,17 @@ pub(crate) enum Order {
     Share { object: Arc<Object>, with: Option<NodeId> },
 }
 
-/// Who may fetch an object.
-enum Audience {
-    Everybody,
-    Only(BTreeSet<NodeId>),
-}
-
-struct Share {
-    object: Arc<Object>,
-    holders: watch::Sender<Vec<NodeId>>,
-    /// It was offered by this node.
-    own: bool,
-    audience: Audience,
-    serving: BTreeSet<NodeId>,
-    fetching: bool,
-    told: u64,
-    /// Who offered it and was told that it is here.
-    answered: BTreeSet<NodeId>,
-    /// When somebody offered it last.
-    offered: Instant,
-}
-
 enum Done {
     /// What a stream of another begins with.
     Greeted(Box<MemberStream>, Option<Say>),
     /// An object can be fetched, or not.
-    Prepared { info: Info, by: NodeId, first: Option<Box<MemberStream>>, object: io::Result<Arc<Object>> },
-    /// It is here, or cannot be.
-    Fetched { info: Info, path: io::Result<PathBuf> },
-    /// A member ended its stream, and said whether it has all.
-    Served { key: Key, member: NodeId, all: bool },
+    Prepared { key: Key, object: io::Result<Arc<Object>> },
+    /// It is stored, or cannot be.
+    Fetched { key: Key, stored: io::Result<(PathBuf, Sources)> },
+    /// A member ended the stream on which it fetched.
+    Served { key: Key, member: NodeId, receipt: Option<Receipt> },
+    /// A member confirmed a direct offer.
+    Given { key: Key, member: NodeId, receipt: Receipt },
     /// A notice was published. An object is told of after it: its application may wait for nothing
     /// else, and leave.
     Said(Option<ContentEvent>),
@@ -109,11 +85,10 @@ pub(crate) struct Exchange {
     events: mpsc::Sender<ContentEvent>,
     // Bounded by `UNREAD_MAX` and the objects being fetched.
     unread: VecDeque<ContentEvent>,
-    shares: BTreeMap<Key, Share>,
-    // Being made ready to be fetched.
-    preparing: BTreeSet<Key>,
-    // Offers that were answered with an error: they come again and again.
-    refused: BTreeSet<Key>,
+    shares: Shares,
+    inbox: Inbox,
+    // At most `SERVED_MAX` members per key.
+    serving: BTreeSet<(Key, NodeId)>,
     greeting: Vec<NodeId>,
     saying: usize,
     tasks: JoinSet<Done>,
@@ -126,9 +101,9 @@ impl Exchange {
             options,
             events,
             unread: VecDeque::new(),
-            shares: BTreeMap::new(),
-            preparing: BTreeSet::new(),
-            refused: BTreeSet::new(),
+            shares: Shares::default(),
+            inbox: Inbox::default(),
+            serving: BTreeSet::new(),
             greeting: Vec::new(),
             saying: 0,
             tasks: JoinSet::new(),
@@ -159,8 +134,9 @@ impl Exchange {
                 }
                 item = notices.next() => match item {
                     Some(Incoming::Message(message)) if !message.own => {
-                        let news = Notice::decode(message.payload).ok().and_then(|notice| notice.news);
-                        self.heard(message.from, news);
+                        if let Ok(notice) = Notice::decode(message.payload) {
+                            self.heard((message.from, message.epoch.get()), notice);
+                        }
                     }
                     Some(_) => {}
                     None => break,
@@ -183,8 +159,7 @@ impl Exchange {
                 }
             }
         }
-        let fetching = self.shares.into_values().filter(|share| share.fetching).map(|share| share.object);
-        let objects: Vec<Arc<Object>> = fetching.collect();
+        let objects: Vec<_> = self.inbox.downloads().filter_map(|download| download.object.take()).collect();
         // For the next run. A runtime that ends meanwhile leaves the notes of before.
         let _ = spawn_blocking(move || objects.iter().for_each(|object| _ = object.note())).await;
     }
@@ -192,162 +167,155 @@ impl Exchange {
     // ---- what this node has ------------------------------------------------
 
     fn share(&mut self, object: Arc<Object>, with: Option<NodeId>) {
-        let info = object.info.clone();
-        let share = self.keep(object, with);
-        share.own = true;
-        match (with, &mut share.audience) {
-            (None, audience) => *audience = Audience::Everybody,
-            (Some(member), Audience::Only(members)) => _ = members.insert(member),
-            (Some(_), Audience::Everybody) => {}
-        }
-        let object = share.object.clone();
-        match with {
-            None => self.say(News::Offer(InfoFrame::from(&info)), None),
-            Some(member) => {
-                let channel = self.channel.clone();
-                self.tasks.spawn(async move {
-                    let all = give(&channel, member, &object).await;
-                    Done::Served { key: info.key(), member, all }
-                });
-            }
-        }
+        let offer = Offer::new(object.info.clone());
+        let (id, key) = (offer.id, offer.info.key());
+        let role = if let Some(member) = with {
+            let (channel, object) = (self.channel.clone(), object.clone());
+            let (delivering, withdrawn) = oneshot::channel();
+            self.tasks.spawn(async move {
+                tokio::select! {
+                    receipt = give(&channel, member, &offer, &object) => Done::Given { key, member, receipt },
+                    _ = withdrawn => Done::Nothing,
+                }
+            });
+            Role::Direct { member, _delivering: delivering }
+        } else {
+            // Relays will bring it back.
+            self.inbox.mark_stored(&offer);
+            self.say(News::Offer(InfoFrame::from(&offer)), Receipt::default());
+            Role::Published
+        };
+        self.shares.insert(id, object, role, Instant::now());
     }
 
-    /// The share of an object: the one there is, or a new one.
-    fn keep(&mut self, object: Arc<Object>, with: Option<NodeId>) -> &mut Share {
-        if self.shares.len() >= SHARED_MAX {
-            let fetched = self.shares.iter().find(|(_, share)| !share.own && !share.fetching);
-            if let Some(key) = fetched.map(|(key, _)| *key) {
-                self.shares.remove(&key);
-            }
-        }
-        self.shares.entry(object.info.key()).or_insert_with(|| Share {
-            holders: watch::Sender::new(Vec::new()),
-            own: false,
-            audience: with.map_or(Audience::Everybody, |member| Audience::Only([member].into())),
-            serving: BTreeSet::new(),
-            fetching: false,
-            told: 0,
-            answered: BTreeSet::new(),
-            offered: Instant::now(),
-            object,
-        })
-    }
-
-    /// Tells everybody, without waiting for it, and then the application.
-    fn say(&mut self, news: News, then: Option<ContentEvent>) {
-        let (channel, notice) = (self.channel.clone(), Notice { news: Some(news) });
+    /// Tells everybody, without waiting for it.
+    fn say(&mut self, news: News, receipt: Receipt) {
+        let channel = self.channel.clone();
         self.saying += 1;
         self.tasks.spawn(async move {
-            let _ = channel.publish(notice.encode_to_vec()).await;
-            Done::Said(then)
+            publish(&channel, news, receipt).await;
+            Done::Said(None)
         });
+    }
+
+    fn delivered(&mut self, files: Vec<Info>, member: NodeId, receipt: &Receipt) {
+        if receipt.0.is_empty() && !files.is_empty() {
+            tracing::warn!(
+                member = %member.short(),
+                "the receiver runs an older version, which stores nothing if it received the same bytes before"
+            );
+        }
+        for info in files {
+            self.tell_of(ContentEvent::Has { id: info.id, member });
+            self.tell_of(ContentEvent::Delivered { info, member });
+        }
     }
 
     // ---- what others say ---------------------------------------------------
 
-    fn heard(&mut self, from: NodeId, news: Option<News>) {
-        match news {
+    fn heard(&mut self, author: Author, Notice { news, offers }: Notice) {
+        let (member, receipt) = (author.0, Receipt(offers));
+        match &news {
             Some(News::Offer(frame)) => {
-                if let Some(info) = frame.check() {
-                    self.offered(info, from, None);
+                let Some(info) = frame.check() else { return };
+                let offer = match frame.offer {
+                    Some(id) => Offer { id, info },
+                    None => self.inbox.legacy_published(info, author),
+                };
+                self.offered(Request { offer, by: member, route: Route::Channel });
+            }
+            Some(News::Fetching(key) | News::Has(key)) => {
+                let Ok(key) = Key::try_from(&key[..]) else { return };
+                self.inbox.add_holder(&key, member);
+                if receipt.0.is_empty() {
+                    self.inbox.add_legacy_relay(author, key);
+                }
+                if matches!(news, Some(News::Has(_))) {
+                    let files = self.shares.confirm_published(member, &key, &receipt);
+                    self.delivered(files, member, &receipt);
+                } else {
+                    for info in self.shares.fetched_by(member, &key, &receipt) {
+                        self.tell_of(ContentEvent::Fetches { id: info.id, member });
+                    }
                 }
             }
-            Some(News::Fetching(key)) => self.holds(from, &key, false),
-            Some(News::Has(key)) => self.holds(from, &key, true),
             None => {}
         }
     }
 
-    fn holds(&mut self, member: NodeId, key: &[u8], all: bool) {
-        let Some(share) = Key::try_from(key).ok().and_then(|key| self.shares.get_mut(&key)) else { return };
-        let new = add_holder(share, member);
-        let id = share.object.info.id;
-        if share.own && (all || new) {
-            self.tell_of(if all {
-                ContentEvent::Has { id, member }
-            } else {
-                ContentEvent::Fetches { id, member }
-            });
+    fn offered(&mut self, request: Request) {
+        if self.options.folder.is_some() && self.unread.len() + self.saying < UNREAD_MAX {
+            let action = self.inbox.accept(request, Instant::now());
+            self.act(action);
         }
     }
 
-    /// Somebody has an object for this node.
-    fn offered(&mut self, info: Info, by: NodeId, first: Option<Box<MemberStream>>) {
-        let Some(folder) = self.options.folder.clone() else { return };
-        let key = info.key();
-        if let Some(share) = self.shares.get_mut(&key) {
-            share.offered = Instant::now();
-            add_holder(share, by);
-            let complete = share.object.is_complete();
-            if let Some(stream) = first.filter(|_| complete) {
-                self.tasks.spawn(has_all(stream, share.object.clone()));
-            } else if complete && share.answered.len() < HOLDERS_MAX && share.answered.insert(by) {
-                // Who offers it anew waits for that.
-                self.say(News::Has(key.to_vec().into()), None);
+    fn act(&mut self, action: Action) {
+        match action {
+            Action::Start(info) => {
+                let Some(folder) = self.options.folder.clone() else { return };
+                let (key, size_max) = (info.key(), self.options.size_max);
+                let prepare = move || {
+                    if info.size > size_max {
+                        return Err(io::Error::other(format!(
+                            "it has {} bytes, the limit is {size_max}",
+                            info.size
+                        )));
+                    }
+                    Object::find(&info, &folder)
+                        .map_or_else(|| Object::receive(info, &folder), Ok)
+                        .map(Arc::new)
+                };
+                self.tasks.spawn(async move { Done::Prepared { key, object: blocking(prepare).await } });
             }
-            return;
+            Action::Announce(key) => self.announce(key),
+            Action::Confirm(Request {
+                offer: Offer { id, info },
+                route: Route::Direct(Some(stream)),
+                ..
+            }) => {
+                self.tasks.spawn(async move {
+                    confirm(*stream, info.pieces(), Receipt(vec![id])).await;
+                    Done::Nothing
+                });
+            }
+            Action::Confirm(Request { offer: Offer { id, info }, by, .. }) => {
+                if self.shares.repeated_by(by, &info, Instant::now()) {
+                    self.say(News::Has(info.key().to_vec().into()), Receipt(vec![id]));
+                }
+            }
+            Action::Ignore => {}
         }
-        let fetching = self.shares.values().filter(|share| share.fetching).count() + self.preparing.len();
-        if fetching >= FETCHED_MAX || self.preparing.contains(&key) || self.refused.contains(&key) {
-            return;
-        }
-        if info.size > self.options.size_max {
-            let why = format!("it has {} bytes, the limit is {}", info.size, self.options.size_max);
-            return self.refuse(info, why);
-        }
-        self.preparing.insert(key);
-        self.tasks.spawn(async move {
-            let wanted = info.clone();
-            let object = spawn_blocking(move || match Object::find(&wanted, &folder) {
-                Some(object) => Ok(object),
-                None => Object::receive(wanted, &folder),
-            });
-            let object = object.await;
-            let object = object.map_err(io::Error::other).flatten().map(Arc::new);
-            Done::Prepared { info, by, first, object }
-        });
     }
 
-    fn refuse(&mut self, info: Info, why: String) {
-        self.ignore(&info);
-        self.unread.push_back(ContentEvent::Failed { info, why });
-    }
-
-    /// Takes no offer of this object from now on.
-    fn ignore(&mut self, info: &Info) {
-        if self.refused.len() >= SHARED_MAX {
-            self.refused.clear();
+    /// Publishes that this node fetches an object, and is a source for it.
+    fn announce(&mut self, key: Key) {
+        let started = self.inbox.download(&key).filter(|download| download.object.is_some());
+        if let Some(receipt) = started.and_then(|download| download.published()) {
+            self.say(News::Fetching(key.to_vec().into()), receipt);
         }
-        self.refused.insert(info.key());
     }
 
     fn greet(&mut self, stream: Box<MemberStream>, said: Option<Say>) {
         let member = stream.member();
         match said {
             Some(Say::Offer(frame)) => {
-                if let Some(info) = frame.check() {
-                    self.offered(info, member, Some(stream));
-                }
+                let Some(info) = frame.check() else { return };
+                let offer = match frame.offer {
+                    Some(id) => Offer { id, info },
+                    None => self.inbox.legacy_direct(info, member),
+                };
+                self.offered(Request { offer, by: member, route: Route::Direct(Some(stream)) });
             }
             Some(Say::Fetch(key)) => {
                 let key = Key::try_from(&key[..]).unwrap_or([0; 40]);
-                let share = self.shares.get_mut(&key).filter(|share| match &share.audience {
-                    Audience::Everybody => true,
-                    Audience::Only(members) => members.contains(&member),
-                });
-                let object = share.and_then(|share| {
-                    let served = share.serving.len() < SERVED_MAX && share.serving.insert(member);
-                    served.then(|| share.object.clone())
-                });
+                let partial = self.inbox.download(&key).filter(|download| download.published().is_some());
+                let object = self.shares.source(&key, member).or_else(|| partial?.object.clone());
+                let served = self.serving.iter().filter(|(other, _)| *other == key).count();
+                let object = object.filter(|_| served < SERVED_MAX && self.serving.insert((key, member)));
                 self.tasks.spawn(async move {
-                    match object {
-                        Some(object) => {
-                            let all = serve(object, *stream).await.unwrap_or(false);
-                            Done::Served { key, member, all }
-                        }
-                        None => busy(stream).await,
-                    }
+                    let Some(object) = object else { return busy(stream).await };
+                    Done::Served { key, member, receipt: serve(object, *stream).await.ok().flatten() }
                 });
             }
             _ => {}
@@ -364,40 +332,24 @@ impl Exchange {
                 }
                 self.greet(stream, said);
             }
-            Done::Prepared { info, by, first, object } => {
-                self.preparing.remove(&info.key());
-                match object {
-                    Ok(object) => self.begin(info, by, first, object),
-                    Err(error) => self.refuse(info, error.to_string()),
+            Done::Prepared { key, object: Ok(object) } => self.begin(key, object),
+            Done::Fetched { key, stored: Ok((path, sources)) } => {
+                self.stored(key, path, sources);
+                self.start_waiting();
+            }
+            Done::Prepared { key, object: Err(error) } | Done::Fetched { key, stored: Err(error) } => {
+                self.failed(&key, &error);
+                self.start_waiting();
+            }
+            Done::Served { key, member, receipt } => {
+                self.serving.remove(&(key, member));
+                if let Some(receipt) = receipt {
+                    self.done(Done::Given { key, member, receipt });
                 }
             }
-            Done::Fetched { info, path: Ok(path) } => {
-                let Some(share) = self.shares.get_mut(&info.key()) else { return };
-                share.fetching = false;
-                let public = matches!(share.audience, Audience::Everybody);
-                let key = info.key().to_vec().into();
-                let event = ContentEvent::Received { info, path };
-                if public {
-                    self.say(News::Has(key), Some(event));
-                } else {
-                    self.unread.push_back(event);
-                }
-            }
-            Done::Fetched { info, path: Err(error) } => {
-                if let Some(share) = self.shares.remove(&info.key()) {
-                    share.object.discard();
-                }
-                // Somebody may offer it again who has it.
-                self.unread.push_back(ContentEvent::Failed { info, why: error.to_string() });
-            }
-            Done::Served { key, member, all } => {
-                let Some(share) = self.shares.get_mut(&key) else { return };
-                share.serving.remove(&member);
-                let id = share.object.info.id;
-                // Of what is for everybody it tells everybody.
-                if all && matches!(share.audience, Audience::Only(_)) {
-                    self.tell_of(ContentEvent::Has { id, member });
-                }
+            Done::Given { key, member, receipt } => {
+                let files = self.shares.confirm_direct(member, &key, &receipt);
+                self.delivered(files, member, &receipt);
             }
             Done::Said(then) => {
                 self.saying -= 1;
@@ -407,79 +359,114 @@ impl Exchange {
         }
     }
 
-    fn begin(&mut self, info: Info, by: NodeId, first: Option<Box<MemberStream>>, object: Arc<Object>) {
-        let channel = self.channel.clone();
-        // Only who has it for this member alone brings it by itself.
-        let private = first.is_some();
-        let share = self.keep(object.clone(), private.then_some(by));
-        share.fetching = true;
-        add_holder(share, by);
-        let holders = share.holders.subscribe();
-        if !private {
-            self.say(News::Fetching(info.key().to_vec().into()), None);
+    fn begin(&mut self, key: Key, object: Arc<Object>) {
+        let is_news = self.is_news(&object);
+        let Some(download) = self.inbox.download(&key) else { return };
+        let Some(Request { by, route, .. }) = download.requests.first_mut() else { return };
+        let first = match route {
+            Route::Direct(stream) => stream.take().map(|stream| *stream),
+            Route::Channel => None,
+        };
+        if is_news {
+            self.unread.push_back(ContentEvent::Offered { info: object.info.clone(), by: *by });
         }
-        self.unread.push_back(ContentEvent::Offered { info: info.clone(), by });
+        download.object = Some(object.clone());
+        let fetched = fetch(object.clone(), self.channel.clone(), download.holders.subscribe(), first);
+        let stored = async move {
+            let sources = fetched.await?;
+            Ok((blocking(move || object.finish()).await?, sources))
+        };
+        self.announce(key);
+        self.tasks.spawn(async move { Done::Fetched { key, stored: stored.await } });
+    }
+
+    /// An intact file that is sent again is confirmed, but not reported to the application twice.
+    fn is_news(&mut self, object: &Object) -> bool {
+        !(object.was_found() && self.inbox.was_stored(&object.info))
+    }
+
+    /// Sends the receipts for a file that has its final name.
+    fn stored(&mut self, key: Key, path: PathBuf, sources: Sources) {
+        let Some(download) = self.inbox.remove(&key) else { return };
+        let (published, pieces) = (download.published(), download.info.pieces());
+        let Some(object) = download.object else { return };
+        let event = self.is_news(&object).then_some(ContentEvent::Received { info: download.info, path });
+        if let Some(id) = published.as_ref().and_then(|offers| offers.0.first()) {
+            self.shares.insert(*id, object, Role::Relayed, Instant::now());
+        }
+        let (mut receipt, mut streams) = (Receipt::default(), Vec::new());
+        for Request { offer, route, .. } in download.requests {
+            self.inbox.mark_stored(&offer);
+            receipt.0.push(offer.id);
+            if let Route::Direct(Some(stream)) = route {
+                streams.push(*stream);
+            }
+        }
+        let channel = self.channel.clone();
+        self.saying += 1;
         self.tasks.spawn(async move {
-            let path = match fetch(object.clone(), channel, holders, first.map(|stream| *stream)).await {
-                Ok(()) => spawn_blocking(move || object.finish()).await.map_err(io::Error::other).flatten(),
-                Err(error) => Err(error),
-            };
-            Done::Fetched { info, path }
+            sources.confirm(receipt, pieces, streams).await;
+            if let Some(receipt) = published {
+                publish(&channel, News::Has(key.to_vec().into()), receipt).await;
+            }
+            Done::Said(event)
         });
     }
 
-    fn tick(&mut self, ticks: u64) {
-        self.drop_changed();
-        let mut offers = Vec::new();
-        let often = ticks.is_multiple_of(OFFERED_EVERY);
-        for share in self.shares.values_mut() {
-            let info = &share.object.info;
-            if share.fetching {
-                let here = (share.object.here.borrow().count() * PIECE).min(info.size);
-                if here != share.told {
-                    share.told = here;
-                    // Who does not read learns the next.
-                    let _ = self.events.try_send(ContentEvent::Progress { info: info.clone(), here });
-                }
-                if often {
-                    let object = share.object.clone();
-                    self.tasks.spawn_blocking(move || {
-                        let _ = object.note();
-                        Done::Nothing
-                    });
-                }
-            } else if often && matches!(share.audience, Audience::Everybody) {
-                // If its first owner is gone, one of the others goes on.
-                let silent =
-                    share.offered.elapsed() > OFFERED_BY_OTHERS.mul_f64(rand::random_range(1.0..3.0));
-                if share.own || silent {
-                    share.offered = Instant::now();
-                    offers.push(InfoFrame::from(info));
-                }
-            }
+    fn failed(&mut self, key: &Key, error: &io::Error) {
+        let Some(download) = self.inbox.remove(key) else { return };
+        match download.object {
+            // The next repeat of the offer resumes it.
+            Some(object) => object.discard(),
+            None => download.requests.iter().for_each(|request| self.inbox.mark_refused(request.offer.id)),
         }
-        // For those who came meanwhile.
-        for offer in offers {
-            if self.saying < SAYING_MAX {
-                self.say(News::Offer(offer), None);
-            }
+        self.unread.push_back(ContentEvent::Failed { info: download.info, why: error.to_string() });
+    }
+
+    fn start_waiting(&mut self) {
+        for action in self.inbox.retry(Instant::now()) {
+            self.act(action);
         }
     }
 
-    /// What cannot be given any more is offered no longer. The application is told of its own.
-    fn drop_changed(&mut self) {
-        let spoilt = |share: &mut Share| !share.fetching && share.object.is_spoilt();
-        let gone: Vec<Share> =
-            self.shares.extract_if(.., |_, share| spoilt(share)).map(|(_, share)| share).collect();
-        for share in gone {
-            let info = share.object.info.clone();
-            if share.own {
-                self.refuse(info, "its file has changed since it was offered, or cannot be read".to_owned());
-            } else {
-                // Whoever changed what came does not want it again.
-                self.ignore(&info);
+    fn tick(&mut self, ticks: u64) {
+        for info in self.shares.remove_spoilt() {
+            let why = "its file has changed since it was offered, or cannot be read".to_owned();
+            self.unread.push_back(ContentEvent::Failed { info, why });
+        }
+        let often = ticks.is_multiple_of(OFFERED_EVERY);
+        for download in self.inbox.downloads() {
+            let Some(object) = download.object.clone().filter(|object| !object.was_found()) else { continue };
+            let here = (object.here.borrow().count() * PIECE).min(object.info.size);
+            if std::mem::replace(&mut download.reported_bytes, here) != here {
+                // Who does not read learns the next.
+                let _ = self.events.try_send(ContentEvent::Progress { info: object.info.clone(), here });
+            }
+            if often {
+                self.tasks.spawn_blocking(move || {
+                    let _ = object.note();
+                    Done::Nothing
+                });
             }
         }
+        if often && self.saying < SAYING_MAX {
+            self.repeat_offers();
+        }
+    }
+
+    /// Repeats offers for members that joined since, unless the file is gone.
+    fn repeat_offers(&mut self) {
+        let (channel, due) = (self.channel.clone(), self.shares.take_due(REPEATED_MAX, Instant::now()));
+        self.saying += 1;
+        self.tasks.spawn(async move {
+            for (id, object) in due {
+                let offer = InfoFrame::from(&Offer { id, info: object.info.clone() });
+                if blocking(move || object.file().map(drop)).await.is_ok() {
+                    publish(&channel, News::Offer(offer), Receipt::default()).await;
+                }
+            }
+            Done::Said(None)
+        });
     }
 
     fn tell_of(&mut self, event: ContentEvent) {
@@ -489,15 +476,12 @@ impl Exchange {
     }
 }
 
-/// Tells whether it is a new one.
-fn add_holder(share: &Share, member: NodeId) -> bool {
-    share.holders.send_if_modified(|holders| {
-        let new = !holders.contains(&member) && holders.len() < HOLDERS_MAX;
-        if new {
-            holders.push(member);
-        }
-        new
-    })
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    spawn_blocking(work).await?
+}
+
+async fn publish(channel: &Channel, news: News, receipt: Receipt) {
+    let _ = channel.publish(Notice { news: Some(news), offers: receipt.0 }.encode_to_vec()).await;
 }
 
 async fn greeted(mut stream: MemberStream) -> Done {
@@ -514,29 +498,18 @@ async fn busy(mut stream: Box<MemberStream>) -> Done {
     Done::Nothing
 }
 
-/// Answers an offer of what is here already.
-async fn has_all(mut stream: Box<MemberStream>, object: Arc<Object>) -> Done {
-    let told = async {
-        let all = object.here.borrow().to_bytes();
-        frames::write(&mut *stream, Say::Pieces(all)).await?;
-        stream.finish().await
-    };
-    let _ = timeout(GREETED_WITHIN, told).await;
-    Done::Nothing
-}
-
-/// Brings an object to one member, again and again until it has all of it. Whether it does: the file may
-/// change meanwhile.
-async fn give(channel: &Channel, member: NodeId, object: &Arc<Object>) -> bool {
+/// Offers a file to one member until that member confirms it.
+async fn give(channel: &Channel, member: NodeId, offer: &Offer, object: &Arc<Object>) -> Receipt {
     let mut pause = OFFER_PAUSE;
-    while !object.is_spoilt() {
+    loop {
         match channel.open_stream(member).await {
             Ok(mut stream) => {
-                let offer = frames::write(&mut stream, Say::Offer(InfoFrame::from(&object.info)));
-                if matches!(timeout(GREETED_WITHIN, offer).await, Ok(Ok(())))
-                    && serve(object.clone(), stream).await.unwrap_or(false)
+                let sent = frames::write(&mut stream, Say::Offer(InfoFrame::from(offer)));
+                if matches!(timeout(GREETED_WITHIN, sent).await, Ok(Ok(())))
+                    && let Ok(Some(receipt)) = serve(object.clone(), stream).await
+                    && receipt.covers(offer.id)
                 {
-                    return true;
+                    return receipt;
                 }
             }
             Err(error) => tracing::debug!(member = %member.short(), %error, "not taken yet"),
@@ -544,5 +517,4 @@ async fn give(channel: &Channel, member: NodeId, object: &Arc<Object>) -> bool {
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(OFFER_PAUSE_MAX);
     }
-    false
 }

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::bits::Bits;
 use crate::frames::{self, Say};
 use crate::object::{Object, Rejected};
+use crate::offer::Receipt;
 
 /// Members that an object is fetched from at a time.
 const SOURCES_MAX: usize = 4;
@@ -54,6 +55,42 @@ struct Known {
     pause: Duration,
 }
 
+/// The open streams to the sources of a complete object. Dropping them confirms nothing.
+pub(crate) struct Sources {
+    tasks: JoinSet<(NodeId, Ended)>,
+    stored: watch::Sender<Option<Receipt>>,
+}
+
+/// Holds the receipt once the file has its final name.
+type Stored = watch::Receiver<Option<Receipt>>;
+
+impl Sources {
+    /// Sends the receipt to each source, and on the streams of further offers of the same file.
+    pub(crate) async fn confirm(mut self, receipt: Receipt, pieces: u64, others: Vec<MemberStream>) {
+        for stream in others {
+            let (member, confirmed) = (stream.member(), confirm(stream, pieces, receipt.clone()));
+            self.tasks.spawn(async move {
+                confirmed.await;
+                (member, Ended::Well)
+            });
+        }
+        self.stored.send_replace(Some(receipt));
+        // A source that does not listen holds nothing up.
+        let told = async { while self.tasks.join_next().await.is_some() {} };
+        let _ = timeout(TOLD_WITHIN, told).await;
+    }
+}
+
+/// Answers a direct offer of a file that is stored already. If that fails, the sender offers it again.
+pub(crate) async fn confirm(mut stream: MemberStream, pieces: u64, receipt: Receipt) {
+    let told = async {
+        frames::write_with_receipt(&mut stream, Say::Pieces(Bits::all(pieces).to_bytes()), receipt).await?;
+        // The sender ends the stream when it has the receipt.
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    let _ = timeout(IDLE, told).await;
+}
+
 /// Fetches until everything is here. `holders` may grow meanwhile; `first` is a stream that its
 /// holder opened.
 ///
@@ -64,14 +101,15 @@ pub(crate) async fn fetch(
     channel: Channel,
     mut holders: watch::Receiver<Vec<NodeId>>,
     first: Option<MemberStream>,
-) -> io::Result<()> {
+) -> io::Result<Sources> {
+    let stored = watch::Sender::new(None);
     let mut here = object.here.subscribe();
     let mut sources: JoinSet<(NodeId, Ended)> = JoinSet::new();
     let mut busy: Vec<NodeId> = Vec::new();
     let mut known: BTreeMap<NodeId, Known> = BTreeMap::new();
     if let Some(stream) = first {
         busy.push(stream.member());
-        sources.spawn(from(object.clone(), stream));
+        sources.spawn(from(object.clone(), stream, stored.subscribe()));
     }
     let (mut count, mut moved) = (0, Instant::now());
     while !object.is_complete() {
@@ -94,8 +132,7 @@ pub(crate) async fn fetch(
                 waiting = Some(waiting.map_or(again, |soonest: Instant| soonest.min(again)));
             } else if busy.len() < SOURCES_MAX {
                 busy.push(holder);
-                let (object, channel) = (object.clone(), channel.clone());
-                sources.spawn(async move { dial(object, channel, holder).await });
+                sources.spawn(dial(object.clone(), channel.clone(), holder, stored.subscribe()));
             }
         }
         let wake = waiting.unwrap_or(now + PAUSE_MAX);
@@ -120,33 +157,35 @@ pub(crate) async fn fetch(
             () = sleep_until(wake) => {}
         }
     }
-    // Each source is told. One that does not listen holds nothing up.
-    let told = async { while sources.join_next().await.is_some() {} };
-    let _ = timeout(TOLD_WITHIN, told).await;
-    Ok(())
+    Ok(Sources { tasks: sources, stored })
 }
 
-async fn dial(object: Arc<Object>, channel: Channel, holder: NodeId) -> (NodeId, Ended) {
+async fn dial(object: Arc<Object>, channel: Channel, holder: NodeId, stored: Stored) -> (NodeId, Ended) {
     let Ok(mut stream) = channel.open_stream(holder).await else { return (holder, Ended::Busy) };
     let asked = timeout(PATIENCE, frames::write(&mut stream, Say::Fetch(object.info.key().to_vec().into())));
     if !matches!(asked.await, Ok(Ok(()))) {
         return (holder, Ended::Busy);
     }
-    from(object, stream).await
+    from(object, stream, stored).await
 }
 
 /// Fetches what one member has, until there is nothing left to ask it for.
-async fn from(object: Arc<Object>, stream: MemberStream) -> (NodeId, Ended) {
+async fn from(object: Arc<Object>, stream: MemberStream, stored: Stored) -> (NodeId, Ended) {
     let holder = stream.member();
     let mut asked = Vec::new();
-    let ended = take(&object, stream, &mut asked).await;
+    let ended = take(&object, stream, &mut asked, stored).await;
     for index in asked {
         object.give_up(index);
     }
     (holder, ended.unwrap_or(Ended::Busy))
 }
 
-async fn take(object: &Arc<Object>, stream: MemberStream, asked: &mut Vec<u64>) -> io::Result<Ended> {
+async fn take(
+    object: &Arc<Object>,
+    stream: MemberStream,
+    asked: &mut Vec<u64>,
+    mut stored: Stored,
+) -> io::Result<Ended> {
     let (mut reading, mut writing) = tokio::io::split(stream);
     let mut here = object.here.subscribe();
     let mut theirs = match timeout(PATIENCE, frames::read(&mut reading)).await?? {
@@ -167,9 +206,11 @@ async fn take(object: &Arc<Object>, stream: MemberStream, asked: &mut Vec<u64>) 
             timeout(PATIENCE, frames::write(&mut writing, Say::Want(index))).await??;
         }
         if object.is_complete() {
-            // Who serves it for this node alone hears it by nobody else.
+            // A direct sender reports this frame as delivery, so it must wait for the rename.
+            let receipt = stored.wait_for(Option::is_some).await.ok().and_then(|receipt| receipt.clone());
+            let Some(receipt) = receipt else { return Ok(Ended::Well) };
             let all = object.here.borrow().to_bytes();
-            frames::write(&mut writing, Say::Pieces(all)).await?;
+            frames::write_with_receipt(&mut writing, Say::Pieces(all), receipt).await?;
             // It ends the stream when it has that.
             let (said, reading) = next.await;
             let mut said = said?;

@@ -7,6 +7,7 @@ use prost::{Message, Oneof};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::info::{Info, ObjectId, PIECE, PIECES_MAX};
+use crate::offer::{Offer, OfferId, Receipt};
 
 /// Longest frame of a stream: a piece and its proof, or one bit for each piece.
 const FRAME_MAX: usize = PIECE as usize + 64 * 1024;
@@ -25,6 +26,9 @@ pub(crate) struct InfoFrame {
     pub(crate) size: u64,
     #[prost(string, tag = "3")]
     pub(crate) name: String,
+    /// Absent in version 0.1.0.
+    #[prost(fixed64, optional, tag = "4")]
+    pub(crate) offer: Option<OfferId>,
 }
 
 /// A message of the channel.
@@ -32,6 +36,9 @@ pub(crate) struct InfoFrame {
 pub(crate) struct Notice {
     #[prost(oneof = "News", tags = "1, 2, 3")]
     pub(crate) news: Option<News>,
+    /// With `Fetching` and `Has`: the offers that it answers.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub(crate) offers: Vec<OfferId>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -51,6 +58,9 @@ pub(crate) enum News {
 struct Frame {
     #[prost(oneof = "Say", tags = "1, 2, 3, 4, 5, 6, 7")]
     say: Option<Say>,
+    /// With the final `Pieces` of a receiver: the offers that it has stored.
+    #[prost(fixed64, repeated, tag = "8")]
+    offers: Vec<OfferId>,
 }
 
 /// What is said on a stream.
@@ -88,9 +98,9 @@ pub(crate) struct PieceFrame {
     pub(crate) encoded: Bytes,
 }
 
-impl From<&Info> for InfoFrame {
-    fn from(info: &Info) -> Self {
-        Self { id: info.id.to_bytes(), size: info.size, name: info.name.clone() }
+impl From<&Offer> for InfoFrame {
+    fn from(Offer { id, info }: &Offer) -> Self {
+        Self { id: info.id.to_bytes(), size: info.size, name: info.name.clone(), offer: Some(*id) }
     }
 }
 
@@ -103,7 +113,15 @@ impl InfoFrame {
 
 /// Writes a frame: its length in four bytes, big endian, and its body.
 pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), say: Say) -> io::Result<()> {
-    let frame = Frame { say: Some(say) };
+    write_with_receipt(stream, say, Receipt::default()).await
+}
+
+pub(crate) async fn write_with_receipt(
+    stream: &mut (impl AsyncWrite + Unpin),
+    say: Say,
+    receipt: Receipt,
+) -> io::Result<()> {
+    let frame = Frame { say: Some(say), offers: receipt.0 };
     let body = frame.encode_to_vec();
     let length = u32::try_from(body.len()).map_err(io::Error::other)?;
     stream.write_u32(length).await?;
@@ -112,6 +130,12 @@ pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), say: Say) -> i
 
 /// Reads a frame; `None` at the end of the stream. Not cancel safe.
 pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Say>> {
+    Ok(read_with_receipt(stream).await?.map(|(say, _)| say))
+}
+
+pub(crate) async fn read_with_receipt(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<Option<(Say, Receipt)>> {
     let length = match stream.read_u32().await {
         Ok(length) => length as usize,
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -129,5 +153,8 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Op
         }
     }
     let frame = Frame::decode(body.freeze()).map_err(|error| invalid(&error.to_string()))?;
-    frame.say.map(Some).ok_or_else(|| invalid("a frame of a kind that is not known"))
+    frame
+        .say
+        .map(|say| Some((say, Receipt(frame.offers))))
+        .ok_or_else(|| invalid("a frame of a kind that is not known"))
 }

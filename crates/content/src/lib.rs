@@ -11,6 +11,10 @@
 //! # Promises
 //! - A file that is [`Received`](ContentEvent::Received) has the hash that was offered. Until then
 //!   it has another name.
+//! - [`Delivered`](ContentEvent::Delivered) means that the member had the file in its folder after
+//!   the offer was made, under the offered name or a numbered variant of it. Offering it again
+//!   restores a copy that was moved or damaged. A member of version 0.1.0 confirms only the content.
+//! - A received file is open only while a piece of it is read for another member.
 //! - What is here after a crash is not fetched again: the same offer goes on with it.
 //! - No file of this machine is ever overwritten, and no name of others leads out of the folder.
 //! - Memory does not grow with the file, but for 64 bytes a piece: 256 KiB for a gigabyte.
@@ -58,9 +62,13 @@ mod event;
 mod exchange;
 mod fetch;
 mod frames;
+mod inbox;
 mod info;
 mod object;
+mod offer;
+mod recent;
 mod serve;
+mod shares;
 
 use std::path::PathBuf;
 use std::sync::Arc;

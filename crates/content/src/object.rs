@@ -4,7 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
 
 use bao_tree::io::outboard::PreOrderMemOutboard;
 use bao_tree::io::sync::{decode_ranges, encode_ranges_validated, outboard};
@@ -28,11 +29,14 @@ const WINDOW: usize = 32;
 /// After so many faults in a row a file is taken for unreadable (a guess).
 const FAULTS_MAX: u8 = 8;
 
+/// Numbered variants of a name that are tried before a file is refused (a guess).
+const NAMES_MAX: u32 = 10_000;
+
 /// An object, whole or in part. Its methods block: files are read and written.
 #[derive(Debug)]
 pub(crate) struct Object {
     pub(crate) info: Info,
-    file: RandomAccessFile,
+    storage: Mutex<Storage>,
     tree: Mutex<PreOrderMemOutboard>,
     /// The pieces that are here.
     pub(crate) here: watch::Sender<Bits>,
@@ -44,6 +48,14 @@ pub(crate) struct Object {
     partial: Option<Partial>,
     // Pieces in a row that could not be read; `FAULTS_MAX` if its file is not any more what it was.
     faults: AtomicU8,
+}
+
+#[derive(Debug, Clone)]
+enum Storage {
+    /// A download in progress, or a file that the application offers and may then rename or unlink.
+    Open(Arc<RandomAccessFile>),
+    /// A received file, opened for each piece: peers decide how many of these there are.
+    Closed { path: PathBuf, modified: Option<SystemTime> },
 }
 
 #[derive(Debug)]
@@ -81,11 +93,11 @@ impl Object {
         let info = Info::new(tree.root.into(), facts.len(), &name);
         let info = info.ok_or_else(|| io::Error::from(io::ErrorKind::FileTooLarge))?;
         let here = watch::Sender::new(Bits::all(info.pieces()));
-        let file = RandomAccessFile::try_new(file)?;
+        let storage = Mutex::new(Storage::Open(Arc::new(RandomAccessFile::try_new(file)?)));
         let path = path.to_owned();
         Ok(Self {
             info,
-            file,
+            storage,
             tree: Mutex::new(tree),
             here,
             asked: Mutex::default(),
@@ -95,12 +107,13 @@ impl Object {
         })
     }
 
-    /// The same file from an earlier run, if it is in the folder under its name.
+    /// An intact copy in the folder, under the offered name or a numbered variant before the first free one.
     pub(crate) fn find(info: &Info, folder: &Path) -> Option<Self> {
-        let path = folder.join(&info.name);
-        let fits = fs::metadata(&path).is_ok_and(|facts| facts.is_file() && facts.len() == info.size);
-        let object = fits.then(|| Self::open(&path).ok()).flatten();
-        object.filter(|object| object.info.id == info.id)
+        let taken = paths(folder, &info.name).map_while(|path| Some((fs::metadata(&path).ok()?, path)));
+        let fitting = taken.filter(|(facts, _)| facts.is_file() && facts.len() == info.size);
+        let found =
+            fitting.filter_map(|(_, path)| Self::open(&path).ok()).find(|copy| copy.info.id == info.id)?;
+        Some(Self { info: info.clone(), ..found })
     }
 
     /// An object to be fetched into a folder. Pieces of an earlier run are used if they are right.
@@ -116,7 +129,7 @@ impl Object {
         file.set_len(info.size)?;
         let pieces = info.pieces();
         let mut object = Self {
-            file: RandomAccessFile::try_new(file)?,
+            storage: Mutex::new(Storage::Open(Arc::new(RandomAccessFile::try_new(file)?))),
             tree: Mutex::new(empty_tree(info.size, info.id)),
             here: watch::Sender::new(Bits::none(pieces)),
             asked: Mutex::new(Bits::none(pieces)),
@@ -150,6 +163,11 @@ impl Object {
     /// Notes for a later run what is here.
     pub(crate) fn note(&self) -> io::Result<()> {
         let Some(partial) = &self.partial else { return Ok(()) };
+        // Held to the end, so that no notes appear after `finish` has removed them.
+        let storage = self.lock_storage();
+        if matches!(*storage, Storage::Closed { .. }) {
+            return Ok(());
+        }
         // Before the hashes: these may know more than the bits say, never less.
         let bits = self.here.borrow().to_bytes();
         let mut notes = self.lock_tree().data.clone();
@@ -157,6 +175,11 @@ impl Object {
         let new = partial.notes.with_extension("new");
         fs::write(&new, notes)?;
         fs::rename(new, &partial.notes)
+    }
+
+    /// Whether it was in the folder before it was offered.
+    pub(crate) const fn was_found(&self) -> bool {
+        self.partial.is_none()
     }
 
     pub(crate) fn is_complete(&self) -> bool {
@@ -186,15 +209,33 @@ impl Object {
         self.faults.load(Ordering::Relaxed) >= FAULTS_MAX
     }
 
+    /// The file to read or write. Marks a received file as spoilt if it was moved or modified.
+    pub(crate) fn file(&self) -> io::Result<Arc<RandomAccessFile>> {
+        let storage = self.lock_storage().clone();
+        let (path, modified) = match storage {
+            Storage::Open(file) => return Ok(file),
+            Storage::Closed { path, modified } => (path, modified),
+        };
+        let unchanged = |facts: fs::Metadata| {
+            facts.is_file() && facts.len() == self.info.size && facts.modified().ok() == modified
+        };
+        if !fs::metadata(&path).is_ok_and(unchanged) {
+            self.faults.store(FAULTS_MAX, Ordering::Relaxed);
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        RandomAccessFile::open(path).map(Arc::new)
+    }
+
     fn prove(&self, index: u64) -> Result<Vec<u8>, EncodeError> {
         let mut encoded = Vec::with_capacity(PIECE as usize + 4096);
-        encode_ranges_validated(&self.file, &*self.lock_tree(), &piece(index), &mut encoded)?;
+        encode_ranges_validated(&*self.file()?, &*self.lock_tree(), &piece(index), &mut encoded)?;
         Ok(encoded)
     }
 
     /// Checks a piece and writes it.
     pub(crate) fn write(&self, index: u64, encoded: &[u8]) -> Result<(), Rejected> {
-        let written = decode_ranges(encoded, &piece(index), &self.file, &mut *self.lock_tree());
+        let file = self.file().map_err(Rejected::Io)?;
+        let written = decode_ranges(encoded, &piece(index), &*file, &mut *self.lock_tree());
         written.map_err(|error| match error {
             DecodeError::Io(error) => Rejected::Io(error),
             _ => Rejected::Forged,
@@ -230,22 +271,32 @@ impl Object {
         }
     }
 
-    /// Gives a complete file its name, or one like it that is free.
+    /// Gives a complete file its name, or one like it that is free, and closes it.
     pub(crate) fn finish(&self) -> io::Result<PathBuf> {
-        let Some(Partial { folder, file, notes }) = &self.partial else { return Ok(self.path.clone()) };
-        File::open(file)?.sync_all()?;
-        let name = Path::new(&self.info.name);
-        let stem = name.file_stem().unwrap_or_default().to_string_lossy();
-        let extension = name.extension().map(|e| format!(".{}", e.to_string_lossy())).unwrap_or_default();
-        for number in 1..=10_000 {
-            let name =
-                if number == 1 { self.info.name.clone() } else { format!("{stem} ({number}){extension}") };
-            let path = folder.join(name);
+        let (path, facts) = match &self.partial {
+            None => (self.path.clone(), fs::metadata(&self.path)?),
+            Some(partial) => {
+                let file = File::options().write(true).open(&partial.file)?;
+                file.sync_all()?;
+                let facts = file.metadata()?;
+                (self.rename(partial)?, facts)
+            }
+        };
+        *self.lock_storage() = Storage::Closed { path: path.clone(), modified: facts.modified().ok() };
+        if let Some(Partial { folder, notes, .. }) = &self.partial {
+            let _ = fs::remove_file(notes);
+            // Makes the rename durable, on systems that can sync a directory.
+            let _ = File::open(folder).and_then(|folder| folder.sync_all());
+        }
+        Ok(path)
+    }
+
+    fn rename(&self, Partial { folder, file, .. }: &Partial) -> io::Result<PathBuf> {
+        for path in paths(folder, &self.info.name) {
             // Made, not looked for: another program may have the same idea.
             match File::options().write(true).create_new(true).open(&path) {
                 Ok(_) => {
-                    fs::rename(file, &path)?;
-                    let _ = fs::remove_file(notes);
+                    fs::rename(file, &path).inspect_err(|_| _ = fs::remove_file(&path))?;
                     return Ok(path);
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -255,6 +306,10 @@ impl Object {
         Err(io::Error::new(io::ErrorKind::AlreadyExists, "too many files of this name"))
     }
 
+    fn lock_storage(&self) -> MutexGuard<'_, Storage> {
+        self.storage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn lock_tree(&self) -> MutexGuard<'_, PreOrderMemOutboard> {
         self.tree.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -262,6 +317,13 @@ impl Object {
     fn lock_asked(&self) -> MutexGuard<'_, Bits> {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Where a file may be stored: `a.txt`, `a (2).txt`, and so on.
+fn paths(folder: &Path, name: &str) -> impl Iterator<Item = PathBuf> {
+    let (stem, extension) = name.split_at(name.rfind('.').unwrap_or(name.len()));
+    let numbered = (2..=NAMES_MAX).map(move |number| folder.join(format!("{stem} ({number}){extension}")));
+    std::iter::once(folder.join(name)).chain(numbered)
 }
 
 /// 64 bytes for each piece: 256 KiB for a gigabyte.

@@ -11,12 +11,13 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::bits::Bits;
 use crate::frames::{self, PieceFrame, Say};
 use crate::object::Object;
+use crate::offer::Receipt;
 
 /// How long the other side may ask for nothing, or take nothing: others wait for its place.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Serves until the other side ends. Tells whether it said that it has all of it.
-pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Result<bool> {
+/// Serves until the other side ends. Returns its receipt if it has stored the file.
+pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Result<Option<Receipt>> {
     let (mut reading, mut writing) = tokio::io::split(stream);
     let mut here = object.here.subscribe();
     let mut told = here.borrow_and_update().clone();
@@ -29,24 +30,24 @@ pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Resu
             asked = &mut next => {
                 let (asked, reading) = asked;
                 match asked? {
-                    Some(Say::Want(index)) => {
+                    Some((Say::Want(index), _)) => {
                         let object = object.clone();
                         let read = spawn_blocking(move || object.read(index).map_err(io::Error::other));
                         let piece = PieceFrame { index, encoded: read.await??.into() };
                         timeout(PATIENCE, frames::write(&mut writing, Say::Piece(piece))).await??;
                         until = Instant::now() + PATIENCE;
                     }
-                    Some(Say::Pieces(pieces)) => {
-                        return Ok(Bits::from_bytes(&pieces, object.info.pieces()).is_full());
+                    Some((Say::Pieces(pieces), receipt)) => {
+                        return Ok(Bits::from_bytes(&pieces, object.info.pieces()).is_full().then_some(receipt));
                     }
                     Some(_) => return Err(io::ErrorKind::InvalidData.into()),
-                    None => return Ok(false),
+                    None => return Ok(None),
                 }
                 next = Box::pin(self::next(reading));
             }
             changed = here.changed() => {
                 if changed.is_err() {
-                    return Ok(false);
+                    return Ok(None);
                 }
                 let now = here.borrow_and_update().clone();
                 for index in now.without(&told) {
@@ -54,13 +55,13 @@ pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Resu
                 }
                 told = now;
             }
-            () = sleep_until(until) => return Ok(false),
+            () = sleep_until(until) => return Ok(None),
         }
     }
 }
 
 type Reading = tokio::io::ReadHalf<MemberStream>;
 
-async fn next(reading: &mut Reading) -> (io::Result<Option<Say>>, &mut Reading) {
-    (frames::read(reading).await, reading)
+async fn next(reading: &mut Reading) -> (io::Result<Option<(Say, Receipt)>>, &mut Reading) {
+    (frames::read_with_receipt(reading).await, reading)
 }

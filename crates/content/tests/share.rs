@@ -158,3 +158,63 @@ async fn who_offers_a_file_that_changes_is_told() {
         assert!(why.contains("has changed"), "{why}");
     }
 }
+
+async fn pair() -> (Member, Member) {
+    let ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
+    let bob = Member::receiving("bob", &ann.at()).await;
+    ann.mesh.wait_online().await.unwrap();
+    (ann, bob)
+}
+
+async fn confirmed(sender: &mut Member) {
+    sender.wait("a receipt", |event| matches!(event, ContentEvent::Has { .. }).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_confirmed_file_is_in_the_folder_whatever_was_received_before() {
+    for (private, size) in [(true, 300_000), (true, 0), (false, 300_000), (false, 0)] {
+        let (mut ann, bob) = pair().await;
+        let inbox = bob.folder.path();
+        let mut check = async |name: &str, stored: &str| {
+            let (path, bytes) = ann.file(name, size);
+            if private {
+                ann.contents.offer_to(bob.mesh.node_id(), path).await.unwrap();
+            } else {
+                ann.contents.offer(path).await.unwrap();
+            }
+            confirmed(&mut ann).await;
+            assert!(fs::read(inbox.join(stored)).ok() == Some(bytes), "{stored}, {private}, {size}");
+        };
+        check("monday", "monday").await;
+        check("tuesday", "tuesday").await;
+        fs::remove_file(inbox.join("monday")).unwrap();
+        check("monday", "monday").await;
+        fs::write(inbox.join("monday"), vec![1; size.max(1)]).unwrap();
+        check("monday", "monday (2)").await;
+        check("monday", "monday (2)").await;
+        assert_eq!(fs::read_dir(inbox).unwrap().count(), 3, "an intact copy is not stored again");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_offers_of_the_same_bytes_are_all_stored() {
+    let (mut ann, bob) = pair().await;
+    for name in ["a", "b", "c"] {
+        ann.contents.offer(ann.file(name, 600_000).0).await.unwrap();
+    }
+    ann.contents.offer_to(bob.mesh.node_id(), ann.file("d", 600_000).0).await.unwrap();
+    for _ in 0..4 {
+        confirmed(&mut ann).await;
+    }
+    assert!(["a", "b", "c", "d"].iter().all(|name| bob.folder.path().join(name).exists()));
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_received_file_is_closed() {
+    let (ann, mut bob) = pair().await;
+    ann.contents.offer(ann.file("a", 100).0).await.unwrap();
+    let path = bob.received().await.canonicalize().unwrap();
+    let mut open = fs::read_dir("/proc/self/fd").unwrap().flatten().flat_map(|fd| fs::read_link(fd.path()));
+    assert!(!open.any(|target| target == path));
+}

@@ -1,0 +1,195 @@
+//! The offers of other members: which are new, in progress, waiting or settled.
+//!
+//! A new offer is always checked against the folder. A repeated one never is, so that a file that the
+//! application has moved away does not come back until somebody sends it again.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel::{MemberStream, NodeId};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::info::{Info, Key};
+use crate::object::Object;
+use crate::offer::{Author, Offer, OfferId, Receipt};
+use crate::recent::Recent;
+
+/// Concurrent downloads (a guess).
+const DOWNLOADS_MAX: usize = 8;
+
+/// Offers that one download answers. Each may hold a stream; further ones wait.
+const REQUESTS_MAX: usize = 8;
+
+/// Offers that wait for a download. Further ones are taken when their sender repeats them.
+const WAITING_MAX: usize = 256;
+
+/// A waiting offer is dropped after two missed repeats: its sender is probably gone.
+const WAITING_TIME: Duration = Duration::from_secs(12);
+
+/// Members that an object may be fetched from.
+const HOLDERS_MAX: usize = 256;
+
+#[derive(Default)]
+pub(crate) struct Inbox {
+    // One per content, which also names the partial file.
+    downloads: BTreeMap<Key, Download>,
+    waiting: VecDeque<(Instant, Request)>,
+    stored: Recent<OfferId>,
+    refused: Recent<OfferId>,
+    files: Recent<(Key, String)>,
+    // Members of version 0.1.0 that fetched an object, and will relay its offer without the id.
+    legacy_relays: Recent<(Author, Key)>,
+}
+
+/// An offer as it reached this node.
+pub(crate) struct Request {
+    pub(crate) offer: Offer,
+    pub(crate) by: NodeId,
+    pub(crate) route: Route,
+}
+
+pub(crate) enum Route {
+    /// Published to all members.
+    Channel,
+    /// Sent to this node alone. The stream is here unless the download reads from it.
+    Direct(Option<Box<MemberStream>>),
+}
+
+/// What to do about a request.
+pub(crate) enum Action {
+    /// Look for the file in the folder, and fetch it if it is not there.
+    Start(Info),
+    /// It joined a download in progress.
+    Announce(Key),
+    /// It was stored before.
+    Confirm(Request),
+    Ignore,
+}
+
+/// One file on its way into the folder.
+pub(crate) struct Download {
+    pub(crate) info: Info,
+    pub(crate) requests: Vec<Request>,
+    pub(crate) holders: watch::Sender<Vec<NodeId>>,
+    /// `None` while the folder is searched.
+    pub(crate) object: Option<Arc<Object>>,
+    pub(crate) reported_bytes: u64,
+}
+
+impl Inbox {
+    pub(crate) fn accept(&mut self, request: Request, received: Instant) -> Action {
+        let Offer { id, info } = request.offer.clone();
+        if self.stored.touch(&id) {
+            return Action::Confirm(request);
+        }
+        if self.refused.touch(&id) {
+            return Action::Ignore;
+        }
+        let (key, has_room) = (info.key(), self.downloads.len() < DOWNLOADS_MAX);
+        self.add_holder(&key, request.by);
+        match self.downloads.get_mut(&key) {
+            None if has_room => {
+                let (holders, requests) = (watch::Sender::new(vec![request.by]), vec![request]);
+                self.downloads.insert(
+                    key,
+                    Download { info: info.clone(), requests, holders, object: None, reported_bytes: 0 },
+                );
+                return Action::Start(info);
+            }
+            Some(download) if download.info == info => {
+                if let Some(known) = download.requests.iter_mut().find(|known| known.offer.id == id) {
+                    // The sender opened a new stream.
+                    if known.by == request.by {
+                        *known = request;
+                    }
+                    return Action::Ignore;
+                }
+                if download.requests.len() < REQUESTS_MAX {
+                    download.requests.push(request);
+                    return Action::Announce(key);
+                }
+            }
+            _ => {}
+        }
+        // A direct sender retries as soon as its stream is dropped.
+        if matches!(request.route, Route::Channel) {
+            self.waiting.retain(|(_, other)| other.offer.id != id);
+            if self.waiting.len() < WAITING_MAX {
+                self.waiting.push_back((received, request));
+            }
+        }
+        Action::Ignore
+    }
+
+    /// Accepts the waiting offers again, after a download has ended.
+    pub(crate) fn retry(&mut self, now: Instant) -> Vec<Action> {
+        let current =
+            std::mem::take(&mut self.waiting).into_iter().filter(|(at, _)| now < *at + WAITING_TIME);
+        current.map(|(received, request)| self.accept(request, received)).collect()
+    }
+
+    /// Identifies a published offer without an id. A relay's offer of a known file is a repeat.
+    pub(crate) fn legacy_published(&mut self, info: Info, author: Author) -> Offer {
+        let offer = Offer::legacy(info, author);
+        if self.legacy_relays.touch(&(author, offer.info.key())) && self.was_stored(&offer.info) {
+            self.stored.insert(offer.id);
+        }
+        offer
+    }
+
+    /// Identifies a direct offer without an id. Its sender stops after a receipt, so the next one is new.
+    pub(crate) fn legacy_direct(&mut self, info: Info, member: NodeId) -> Offer {
+        let offer = Offer::legacy(info, (member, 0));
+        if self.stored.touch(&offer.id) { Offer::new(offer.info) } else { offer }
+    }
+
+    pub(crate) fn add_legacy_relay(&mut self, author: Author, key: Key) {
+        self.legacy_relays.insert((author, key));
+    }
+
+    pub(crate) fn add_holder(&self, key: &Key, member: NodeId) {
+        let Some(download) = self.downloads.get(key) else { return };
+        download.holders.send_if_modified(|holders| {
+            let new = !holders.contains(&member) && holders.len() < HOLDERS_MAX;
+            if new {
+                holders.push(member);
+            }
+            new
+        });
+    }
+
+    pub(crate) fn mark_stored(&mut self, offer: &Offer) {
+        self.stored.insert(offer.id);
+        self.files.insert((offer.info.key(), offer.info.name.clone()));
+    }
+
+    pub(crate) fn mark_refused(&mut self, id: OfferId) {
+        self.refused.insert(id);
+    }
+
+    pub(crate) fn was_stored(&mut self, info: &Info) -> bool {
+        self.files.touch(&(info.key(), info.name.clone()))
+    }
+
+    pub(crate) fn remove(&mut self, key: &Key) -> Option<Download> {
+        self.downloads.remove(key)
+    }
+
+    pub(crate) fn download(&mut self, key: &Key) -> Option<&mut Download> {
+        self.downloads.get_mut(key)
+    }
+
+    pub(crate) fn downloads(&mut self) -> impl Iterator<Item = &mut Download> {
+        self.downloads.values_mut()
+    }
+}
+
+impl Download {
+    /// Its published offers. Without any, other members learn nothing of it.
+    pub(crate) fn published(&self) -> Option<Receipt> {
+        let published = self.requests.iter().filter(|request| matches!(request.route, Route::Channel));
+        Some(Receipt(published.map(|request| request.offer.id).collect())).filter(|ids| !ids.0.is_empty())
+    }
+}

@@ -1,0 +1,48 @@
+//! The identity of an offer, and the receipts that refer to it.
+//!
+//! Pieces are addressed by content, but delivery is not: the same bytes may be sent under two names, or
+//! twice. Each call that offers a file therefore gets an id, which repeats and relays keep.
+
+use bao_tree::blake3::Hasher;
+use peerchannel::NodeId;
+
+use crate::info::Info;
+
+/// Identifies one call of `offer` or `offer_to`.
+pub(crate) type OfferId = u64;
+
+/// A member and the epoch of its join.
+pub(crate) type Author = (NodeId, u64);
+
+/// A request to store a file.
+#[derive(Debug, Clone)]
+pub(crate) struct Offer {
+    pub(crate) id: OfferId,
+    pub(crate) info: Info,
+}
+
+impl Offer {
+    pub(crate) fn new(info: Info) -> Self {
+        Self { id: rand::random(), info }
+    }
+
+    /// An offer from version 0.1.0, which sends no id. All receivers derive the same one.
+    pub(crate) fn legacy(info: Info, (member, epoch): Author) -> Self {
+        let mut hasher = Hasher::new();
+        hasher.update(member.as_bytes()).update(&epoch.to_be_bytes());
+        let mut id = [0; 8];
+        hasher.update(&info.key()).update(info.name.as_bytes()).finalize_xof().fill(&mut id);
+        Self { id: OfferId::from_be_bytes(id), info }
+    }
+}
+
+/// The offers that a receiver is fetching or has stored.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Receipt(pub(crate) Vec<OfferId>);
+
+impl Receipt {
+    /// Version 0.1.0 lists no offers, and means all with that content.
+    pub(crate) fn covers(&self, id: OfferId) -> bool {
+        self.0.is_empty() || self.0.contains(&id)
+    }
+}

@@ -1,0 +1,158 @@
+//! The complete files that this node serves: its own offers, and received files that it relays.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel::NodeId;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::info::{Info, Key};
+use crate::object::Object;
+use crate::offer::{OfferId, Receipt};
+
+/// Beyond this many shares, the oldest relayed one is dropped.
+const SHARES_MAX: usize = 1024;
+
+/// Members remembered per share, to suppress duplicate events and receipts.
+const MEMBERS_MAX: usize = 256;
+
+/// A received file is offered again if nobody has offered it for one to three times this long.
+const RELAYED_AFTER: Duration = Duration::from_secs(8);
+
+/// Oldest first.
+#[derive(Default)]
+pub(crate) struct Shares(Vec<Share>);
+
+pub(crate) enum Role {
+    /// Offered by this node to all members.
+    Published,
+    /// Offered by this node to one member. Dropping the sender stops the task that delivers it.
+    Direct { member: NodeId, _delivering: oneshot::Sender<()> },
+    /// Received from a published offer.
+    Relayed,
+}
+
+struct Share {
+    id: OfferId,
+    object: Arc<Object>,
+    role: Role,
+    fetching: BTreeSet<NodeId>,
+    /// The members that sent a receipt or, for a relayed share, were sent one.
+    confirmed: BTreeSet<NodeId>,
+    offered: Instant,
+}
+
+impl Shares {
+    /// Adds a share. One for all members replaces an earlier offer of the same file.
+    pub(crate) fn insert(&mut self, id: OfferId, object: Arc<Object>, role: Role, now: Instant) {
+        self.0.retain(|old| {
+            old.object.info != object.info
+                || !matches!(
+                    (&old.role, &role),
+                    (Role::Published, Role::Published) | (Role::Relayed, Role::Relayed)
+                )
+        });
+        if self.0.len() >= SHARES_MAX
+            && let Some(oldest) = self.0.iter().position(Share::is_relayed)
+        {
+            self.0.remove(oldest);
+        }
+        self.0.push(Share {
+            id,
+            object,
+            role,
+            fetching: BTreeSet::new(),
+            confirmed: BTreeSet::new(),
+            offered: now,
+        });
+    }
+
+    /// The newest copy of some content that a member may fetch.
+    pub(crate) fn source(&self, key: &Key, by: NodeId) -> Option<Arc<Object>> {
+        let permitted =
+            self.0.iter().filter(|share| !matches!(share.role, Role::Direct { member, .. } if member != by));
+        permitted
+            .map(|share| &share.object)
+            .rfind(|object| object.info.key() == *key && !object.is_spoilt())
+            .cloned()
+    }
+
+    /// Returns the published offers that a member has started to fetch.
+    pub(crate) fn fetched_by(&mut self, member: NodeId, key: &Key, receipt: &Receipt) -> Vec<Info> {
+        let new =
+            |share: &mut Share| remember(&mut share.fetching, member).then(|| share.object.info.clone());
+        self.published(key, receipt).filter_map(new).collect()
+    }
+
+    /// Returns the published offers that a member confirms for the first time, as far as is remembered.
+    pub(crate) fn confirm_published(&mut self, member: NodeId, key: &Key, receipt: &Receipt) -> Vec<Info> {
+        let new = self.published(key, receipt).filter(|share| !share.confirmed.contains(&member));
+        new.map(|share| {
+            remember(&mut share.confirmed, member);
+            share.object.info.clone()
+        })
+        .collect()
+    }
+
+    /// Removes and returns the direct offers that their recipient confirms.
+    pub(crate) fn confirm_direct(&mut self, by: NodeId, key: &Key, receipt: &Receipt) -> Vec<Info> {
+        let confirmed = |share: &mut Share| {
+            matches!(share.role, Role::Direct { member, .. } if member == by) && share.is_in(key, receipt)
+        };
+        self.0.extract_if(.., confirmed).map(|share| share.object.info.clone()).collect()
+    }
+
+    /// Notes a repeated offer of a received file. Returns whether to repeat the receipt, which that
+    /// member may have missed.
+    pub(crate) fn repeated_by(&mut self, member: NodeId, info: &Info, now: Instant) -> bool {
+        self.0.iter_mut().find(|share| share.is_relayed() && share.object.info == *info).is_some_and(
+            |share| {
+                share.offered = now;
+                remember(&mut share.confirmed, member)
+            },
+        )
+    }
+
+    /// Up to `limit` offers to repeat, longest silent first.
+    pub(crate) fn take_due(&mut self, limit: usize, now: Instant) -> Vec<(OfferId, Arc<Object>)> {
+        let is_due = |share: &&mut Share| match share.role {
+            Role::Published => true,
+            Role::Direct { .. } => false,
+            Role::Relayed => now > share.offered + RELAYED_AFTER.mul_f64(rand::random_range(1.0..3.0)),
+        };
+        let mut due: Vec<&mut Share> = self.0.iter_mut().filter(is_due).collect();
+        due.sort_by_key(|share| (share.is_relayed(), share.offered));
+        let take = |share: &mut Share| {
+            share.offered = now;
+            (share.id, share.object.clone())
+        };
+        due.into_iter().take(limit).map(take).collect()
+    }
+
+    /// Removes the shares whose file has changed. Returns those that this node offered.
+    pub(crate) fn remove_spoilt(&mut self) -> Vec<Info> {
+        let spoilt = self.0.extract_if(.., |share| share.object.is_spoilt());
+        spoilt.filter(|share| !share.is_relayed()).map(|share| share.object.info.clone()).collect()
+    }
+
+    fn published(&mut self, key: &Key, receipt: &Receipt) -> impl Iterator<Item = &mut Share> {
+        self.0.iter_mut().filter(|share| matches!(share.role, Role::Published) && share.is_in(key, receipt))
+    }
+}
+
+impl Share {
+    const fn is_relayed(&self) -> bool {
+        matches!(self.role, Role::Relayed)
+    }
+
+    fn is_in(&self, key: &Key, receipt: &Receipt) -> bool {
+        self.object.info.key() == *key && receipt.covers(self.id)
+    }
+}
+
+/// Returns whether the member is new and there was room for it.
+fn remember(members: &mut BTreeSet<NodeId>, member: NodeId) -> bool {
+    members.len() < MEMBERS_MAX && members.insert(member)
+}
