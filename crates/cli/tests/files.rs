@@ -202,3 +202,18 @@ fn a_file_for_one_member_and_what_cannot_be_given_or_taken() {
     let size = at(&place, &address, &["receive-files", "m", "--dir", &dir, "--max-size", "big"]);
     run(size, "", ONLINE).expect(2, &["500MB"]);
 }
+
+#[cfg(unix)]
+#[test]
+fn a_receiver_that_could_not_store_a_file_fails() {
+    let place = Place::new();
+    let first = first_of_open();
+    let dir = folder(&place, "inbox");
+    let mut bob = at_open("bob", &first.addr(), &["receive-files", "m", "--dir", &dir]);
+    first.wait("online", ONLINE);
+    fs::remove_dir(&dir).unwrap();
+    let _sender = give(&first.addr(), &film(&place, 10).0, "1");
+    bob.wait_stderr("film.bin is not taken", GIVEN);
+    bob.signal("TERM");
+    assert_eq!(bob.wait_end(GIVEN).0.code(), Some(1), "{}", bob.stderr());
+}

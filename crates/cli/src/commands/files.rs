@@ -17,6 +17,9 @@ use crate::watch::{nobody, watch};
 
 const BAR: &str = "{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec} {eta}";
 
+/// Missing files that are remembered for the exit status. Peers decide how many there are.
+const MISSING_MAX: usize = 1024;
+
 /// Gives a file until enough members have it.
 pub(super) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
@@ -158,21 +161,21 @@ pub(super) async fn receive(
     };
     let mut options = ContentOptions::receive_into(args.dir);
     options.size_max = args.max_size.unwrap_or(options.size_max);
+    let mut tally = Tally { size_max: options.size_max, ..Tally::default() };
     let contents = Contents::new(mesh.channel(channel.as_str()), options);
     let (lines, written) = Lines::stdout();
-    let mut taken = 0;
     let ended = tokio::select! {
-        ended = take(&mesh, contents, &lines, args.count, &mut taken) => ended,
+        ended = take(&mesh, contents, &lines, args.count, &mut tally) => ended,
         () = after(args.timeout) => match args.count {
             Some(count) => {
                 let waited = duration_text(args.timeout.unwrap_or_default());
-                Err(Failure::runtime(format!("{taken} of {count} files came within {waited}")))
+                Err(Failure::runtime(format!("{} of {count} files came within {waited}", tally.taken)))
             }
-            None => Ok(()),
+            None => tally.check(),
         },
         () = stop.requested() => match args.count {
-            Some(count) => Err(interrupted(taken, count)),
-            None => Ok(()),
+            Some(count) => Err(interrupted(tally.taken, count)),
+            None => tally.check(),
         },
         failure = watch(&mesh, mesh.events(), None) => Err(failure),
         // As `head` does it: the reader has enough.
@@ -182,6 +185,42 @@ pub(super) async fn receive(
     session::leave(&mesh).await;
     let written = written.wait().await;
     ended.and(written)
+}
+
+/// What became of the files that were offered.
+#[derive(Debug, Default)]
+struct Tally {
+    taken: u64,
+    /// Larger files are declined on purpose, which is not a failure.
+    size_max: u64,
+    /// The names of files that failed or are incomplete.
+    missing: BTreeSet<String>,
+}
+
+impl Tally {
+    fn note(&mut self, event: &ContentEvent) {
+        match event {
+            ContentEvent::Offered { info, .. } | ContentEvent::Failed { info, .. }
+                if info.size <= self.size_max && self.missing.len() < MISSING_MAX =>
+            {
+                self.missing.insert(info.name.clone());
+            }
+            ContentEvent::Received { info, .. } => {
+                self.taken += 1;
+                self.missing.remove(&info.name);
+            }
+            _ => {}
+        }
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        let Some(first) = self.missing.first() else { return Ok(()) };
+        let more = match self.missing.len() - 1 {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        Err(Failure::runtime(format!("offered but not received: {}{more}", printable(first))))
+    }
 }
 
 fn interrupted(taken: u64, count: u64) -> Failure {
@@ -195,40 +234,44 @@ async fn take(
     mut contents: Contents,
     lines: &Lines,
     count: Option<u64>,
-    taken: &mut u64,
+    tally: &mut Tally,
 ) -> Result<(), Failure> {
     let bars = Bars::default();
     let mut fetched = BTreeMap::new();
     while let Some(event) = contents.next().await {
+        tally.note(&event);
         match event {
             ContentEvent::Offered { info, by } => {
                 let from = name(mesh, by).await;
                 bars.tell(&format!("{} ({}) from {from}", printable(&info.name), bytes(info.size)));
-                fetched.insert(*info.id.as_bytes(), bars.add(&info));
+                fetched.insert(bar_key(&info), bars.add(&info));
             }
             ContentEvent::Progress { info, here } => {
-                if let Some(bar) = fetched.get(info.id.as_bytes()) {
+                if let Some(bar) = fetched.get(&bar_key(&info)) {
                     bar.set_position(here);
                 }
             }
             ContentEvent::Received { info, path } => {
-                drop(fetched.remove(info.id.as_bytes()));
-                *taken += 1;
+                drop(fetched.remove(&bar_key(&info)));
                 if let Err(Closed) = lines.line(path.display().to_string()).await {
                     return Ok(());
                 }
-                if count.is_some_and(|count| *taken >= count) {
+                if count.is_some_and(|count| tally.taken >= count) {
                     return Ok(());
                 }
             }
             ContentEvent::Failed { info, why } => {
-                drop(fetched.remove(info.id.as_bytes()));
+                drop(fetched.remove(&bar_key(&info)));
                 bars.tell(&format!("{} is not taken: {why}", printable(&info.name)));
             }
             _ => {}
         }
     }
     Err(Failure::runtime("the mesh was left"))
+}
+
+fn bar_key(info: &Info) -> ([u8; 32], String) {
+    (*info.id.as_bytes(), info.name.clone())
 }
 
 /// Bars on a terminal's stderr; elsewhere there are none.

@@ -128,7 +128,7 @@ async fn offer(contents: &Contents, path: &Path, offered: &[Offered]) -> Result<
         return Err(format!("{name} is not offered: {why}"));
     }
     let info = contents.offer(path).await.map_err(|error| format!("not offered: {}", with_causes(&error)))?;
-    if offered.iter().any(|file| file.info.id == info.id) {
+    if offered.iter().any(|file| file.info == info) {
         return Err(format!("{name} is offered already"));
     }
     Ok(info)
@@ -149,7 +149,13 @@ impl Offered {
     fn heard(&mut self, event: &ContentEvent) -> Option<FileNews> {
         let new = match event {
             ContentEvent::Fetches { id, member } if *id == self.info.id => count(&mut self.fetching, *member),
-            ContentEvent::Has { id, member } if *id == self.info.id => count(&mut self.has, *member),
+            ContentEvent::Delivered { info, member } if *info == self.info => count(&mut self.has, *member),
+            ContentEvent::Failed { info, why } if *info == self.info => {
+                return Some(FileNews {
+                    number: self.number,
+                    text: format!("{}: no longer offered: {why}", self.name()),
+                });
+            }
             _ => false,
         };
         new.then(|| self.news())
