@@ -436,6 +436,7 @@ impl Fetch {
     pub(crate) fn forget_link(&mut self, link: LinkId) {
         self.asked.remove(&link);
         self.idle.remove(&link);
+        self.parts.values_mut().for_each(|part| part.forget_link(link));
         self.pulling.take_if(|pulling| pulling.link == link);
     }
 
@@ -465,17 +466,27 @@ impl Fetch {
             unnamed.filter(|(key, _)| key.1.get() < since_ms).for_each(|(_, part)| part.begin_at(since_ms));
         }
         let (latest, after_cursor) = (self.is_latest(), matches!(self.wanted, Wanted::From(_)));
-        let streams = self.parts.iter().map(|(key, part)| {
+        // The latest epoch in which each publisher set each key: later epochs are visited first.
+        let mut set_in: BTreeMap<(NodeId, Bytes), Epoch> = BTreeMap::new();
+        let streams = self.parts.iter().rev().map(|(key, part)| {
             let mut units = if latest { values(part) } else { units(part, self.cut.contains_key(key)) };
             // Where nothing may be missing, a gap too many is better than a loss without a word.
             units.retain(|(_, unit)| after_cursor || latest || !unit.is_hearsay());
-            units.reverse();
-            units.into_iter()
+            units.retain(|(_, unit)| match unit {
+                Unit::Message { key: name, .. } if latest => {
+                    *set_in.entry((key.0, name.clone())).or_insert(key.1) == key.1
+                }
+                _ => true,
+            });
+            units.into_iter().rev()
         });
+        let mut streams: Vec<_> = streams.collect();
+        streams.reverse();
+        let newest = Newest::chained(streams, |earlier, later| !latest && keys[earlier].0 == keys[later].0);
         let limit = if let Wanted::Last(count) = self.wanted { u64::from(count) } else { u64::MAX };
         let (mut items, mut messages) = (Vec::new(), 0);
         let mut found = BTreeSet::new();
-        for (stream, _, unit) in Newest::new(streams) {
+        for (stream, _, unit) in newest {
             if messages == limit {
                 break;
             }
@@ -549,23 +560,4 @@ fn read_through(cursor: &Cursor, key: Key) -> Option<Sequence> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_neighbor_that_names_values_without_end_is_not_followed() {
-        let key = |n| (NodeId::from_bytes([n; 32]), Epoch::new(1).unwrap());
-        let channel = ChannelName::new("c").unwrap();
-        let mut fetch = Fetch::new(channel, Wanted::Latest, (key(0), Sequence::ZERO), true, 1 << 20);
-        fetch.begin(Time::ZERO, 0, std::iter::empty());
-        for frame in 0..200_u64 {
-            let value = |n: u64| {
-                let sequence = Sequence::new(1 + 2 * (256 * frame + n)).unwrap();
-                StreamRange::new(fetch.stream(key(1)), sequence, sequence).unwrap()
-            };
-            let named: Vec<StreamRange> = (0..256).map(value).collect();
-            fetch.take_list(None, &named, &[]);
-        }
-        assert_eq!(fetch.missing().len() as u64, VALUES_MAX);
-    }
-}
+mod tests;

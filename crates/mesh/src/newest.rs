@@ -2,7 +2,8 @@
 //!
 //! Sorted by (publish time, origin, epoch, sequence), but never against the order of a stream: a
 //! message counts as published no later than the next one of its stream, whatever its origin's
-//! clock said (docs/protocol.md section 4.11).
+//! clock said. Chained streams, the epochs of one origin, are ordered like one stream
+//! (docs/protocol.md section 4.11).
 
 use std::collections::BinaryHeap;
 
@@ -15,25 +16,38 @@ pub(crate) struct Newest<T, I> {
     heads: BinaryHeap<(u64, usize)>,
     // Invariant: an item is there if the stream is among `heads`.
     streams: Vec<(Option<T>, I)>,
+    // Whether each stream is continued by the next one, and so waits until that one is exhausted.
+    continued: Vec<bool>,
 }
 
 impl<T, I: Iterator<Item = (u64, T)>> Newest<T, I> {
-    pub(crate) fn new(streams: impl IntoIterator<Item = I>) -> Self {
+    /// `continues` is asked for each pair of adjacent streams whether all of the second is newer
+    /// than the first.
+    pub(crate) fn chained(streams: impl IntoIterator<Item = I>, continues: impl Fn(usize, usize) -> bool) -> Self {
         let streams: Vec<_> = streams.into_iter().map(|rest| (None, rest)).collect();
-        let mut newest = Self { heads: BinaryHeap::new(), streams };
-        for stream in 0..newest.streams.len() {
-            newest.advance(stream, u64::MAX);
+        let count = streams.len();
+        let continued = (1..=count).map(|next| next < count && continues(next - 1, next)).collect();
+        let mut newest = Self { heads: BinaryHeap::new(), streams, continued };
+        for stream in 0..count {
+            if !newest.continued[stream] {
+                newest.advance(stream, u64::MAX);
+            }
         }
         newest
     }
 
     fn advance(&mut self, stream: usize, no_later: u64) -> Option<T> {
-        let (head, rest) = &mut self.streams[stream];
-        let next = rest.next();
-        if let Some((published, _)) = &next {
-            self.heads.push(((*published).min(no_later), stream));
+        let taken = self.streams[stream].0.take();
+        let earlier = (0..stream).rev().take_while(|earlier| self.continued[*earlier]);
+        for stream in std::iter::once(stream).chain(earlier) {
+            let (head, rest) = &mut self.streams[stream];
+            if let Some((published, item)) = rest.next() {
+                *head = Some(item);
+                self.heads.push((published.min(no_later), stream));
+                break;
+            }
         }
-        std::mem::replace(head, next.map(|(_, item)| item))
+        taken
     }
 }
 
@@ -59,7 +73,7 @@ mod tests {
             numbered.into_iter().rev()
         });
         let mut order: Vec<_> =
-            Newest::new(newest_first).map(|(stream, _, number)| (stream, number)).collect();
+            Newest::chained(newest_first, |_, _| false).map(|(stream, _, number)| (stream, number)).collect();
         order.reverse();
         order
     }

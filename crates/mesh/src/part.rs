@@ -39,6 +39,8 @@ pub(crate) struct Part {
     pub(crate) values_let_go: Vec<Span>,
     /// Those of them that each neighbor listed, and has not refused since.
     pub(crate) offered: BTreeMap<LinkId, Vec<Span>>,
+    /// The union of what lost links had offered: a subset of the wanted values, however many links were lost.
+    pub(crate) orphaned: Vec<Span>,
     /// Where it began before the oldest were let go for want of room.
     pub(crate) began: Sequence,
     // By first sequence.
@@ -78,6 +80,14 @@ impl Part {
     fn missing_of(&self, values: &[Span]) -> Vec<Span> {
         let missing = self.missing();
         without(&missing, &united(without(&missing, values)))
+    }
+
+    /// Merges the offers of a lost link. They become gaps unless another neighbor sends them.
+    pub(crate) fn forget_link(&mut self, link: LinkId) {
+        if let Some(mut offered) = self.offered.remove(&link) {
+            offered.append(&mut self.orphaned);
+            self.orphaned = united(offered);
+        }
     }
 
     /// A neighbor does not send these.
@@ -164,7 +174,7 @@ pub(crate) fn values(part: &Part) -> Vec<(u64, Unit)> {
         Some((published_ms, Unit::Message { sequence, published_ms, hops: got.hops, key, payload }))
     };
     let let_go = part.values_let_go.iter().map(|span| (*span, GapReason::TooMuch));
-    let offered = united(part.offered.values().flatten().copied().collect());
+    let offered = united(part.offered.values().flatten().chain(&part.orphaned).copied().collect());
     let late = united(part.missing_of(&offered)).into_iter().map(|span| (span, GapReason::TimedOut));
     let gap = |((first, last), reason)| {
         (0, Unit::Gap { first, last, reason, hearsay: reason == GapReason::TimedOut })

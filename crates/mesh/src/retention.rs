@@ -141,9 +141,13 @@ impl Retention {
         }
         let streams: Vec<(&StreamId, &Ring)> =
             self.rings.iter().filter(|(stream, _)| stream.channel == *channel).collect();
-        let newest = Newest::new(streams.iter().map(|(_, ring)| {
+        let batches = streams.iter().map(|(_, ring)| {
             ring.values().rev().map(|(_, retained)| (retained.batch.published_ms(), &retained.batch))
-        }));
+        });
+        // A query by time must not miss earlier epochs because a later one had a slow clock.
+        let newest = Newest::chained(batches, |earlier, later| {
+            matches!(part, HistoryPart::Last(_)) && streams[earlier].0.origin == streams[later].0.origin
+        });
         let (mut left, since) = match part {
             HistoryPart::Last(count) => (count as usize, 0),
             HistoryPart::Since { ms, .. } => (usize::MAX, ms),

@@ -39,8 +39,8 @@ impl Value {
         let place = |stream: &StreamId, batch: &Batch| -> (u64, NodeId, Epoch) {
             (batch.published_ms(), stream.origin, stream.epoch)
         };
-        if self.stream == *stream {
-            return self.sequence < sequence; // whatever its clock says
+        if self.stream.origin == stream.origin {
+            return (self.stream.epoch, self.sequence) < (stream.epoch, sequence); // whatever its clock says
         }
         place(&self.stream, &self.retained.batch) < place(stream, batch)
     }
@@ -93,7 +93,8 @@ impl Values {
                 self.remove(&stream.channel, key);
                 continue;
             }
-            self.insert(stream, sequence, key.clone(), Retained { batch, ..*retained });
+            // The key is a slice of the original frame, which it must not keep alive.
+            self.insert(stream, sequence, Bytes::copy_from_slice(key), Retained { batch, ..*retained });
         }
         while self.bytes > self.limit {
             let Some((_, (channel, key))) = self.turns.pop_first() else { return };
@@ -211,5 +212,26 @@ mod tests {
             values.remove(&channel, &key);
         }
         assert_eq!(values.bytes(), 0);
+    }
+
+    #[test]
+    fn a_later_epoch_wins_regardless_of_the_clock() {
+        let later = StreamId { epoch: Epoch::new(2).unwrap(), ..stream(1) };
+        let runs = [(stream(1), batch(7, 50, &[("a", "old")])), (later, batch(1, 10, &[("a", "new")]))];
+        for order in [[0, 1], [1, 0]] {
+            let mut values = Values::new(1 << 20);
+            for run in order {
+                values.keep(&runs[run].0, &runs[run].1);
+            }
+            assert_eq!(kept(&values), [(1, 1)]);
+        }
+    }
+
+    #[test]
+    fn a_value_does_not_keep_its_original_batch_alive() {
+        let mut values = Values::new(1 << 20);
+        let original = batch(1, 1, &[("a", "x"), ("", "unrelated")]);
+        values.keep(&stream(1), &original);
+        assert!(original.batch.key(seq(1)).unwrap().is_unique());
     }
 }
