@@ -15,8 +15,9 @@ use crate::newest::Newest;
 use crate::stream_list::StreamList;
 use crate::values::Values;
 
-/// What a batch costs beyond its bytes: map entries and reference counts.
-const ENTRY_OVERHEAD: usize = 128;
+/// What a batch costs beyond [`Batch::memory_bytes`]: its map entry, reference counts and
+/// allocator headers. Measured by `tests/memory.rs`.
+const ENTRY_OVERHEAD: usize = 160;
 
 /// The latest values of keys take at most this part of it (a guess).
 const VALUES_SHARE: usize = 8;
@@ -249,7 +250,7 @@ impl Retention {
 }
 
 fn cost(retained: &Retained) -> usize {
-    retained.batch.encoded().len() + ENTRY_OVERHEAD
+    retained.batch.memory_bytes() + ENTRY_OVERHEAD
 }
 
 fn payloads(batch: &Batch) -> usize {

@@ -31,7 +31,7 @@ struct Value {
 
 impl Value {
     fn cost(&self, key: &Bytes) -> usize {
-        self.retained.batch.encoded().len() + key.len() + VALUE_OVERHEAD
+        self.retained.batch.memory_bytes() + key.len() + VALUE_OVERHEAD
     }
 
     /// Whether a message comes after it in the history of a channel.
@@ -88,7 +88,7 @@ impl Values {
             // Its body may have been withheld.
             let has_body = |batch: &Arc<Batch>| batch.payload_of(sequence).is_some();
             let Some(batch) = alone.filter(has_body) else { continue };
-            if batch.encoded().len() + key.len() + VALUE_OVERHEAD > self.limit {
+            if batch.memory_bytes() + key.len() + VALUE_OVERHEAD > self.limit {
                 // It would drive out all others, and go itself. The older one is no value any more.
                 self.remove(&stream.channel, key);
                 continue;

@@ -302,7 +302,14 @@ impl Batch {
         Self { header, bodies, signature, encoded, manifest: manifest.into() }
     }
 
-    /// The verbatim bytes: what is passed on and what retention counts.
+    /// The memory it occupies: the encoded bytes and the decoded index of bodies and keys, which
+    /// is the larger part for small messages. Allocator overhead is not included.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.encoded.len() + size_of_val(&self.bodies[..]) + size_of_val(&self.header.keys[..])
+    }
+
+    /// The verbatim bytes: what is passed on.
     #[must_use]
     pub const fn encoded(&self) -> &Bytes {
         &self.encoded
@@ -358,7 +365,11 @@ impl Batch {
                 }
             });
         }
-        let encoded = message.encode_to_vec().into();
+        let encoded: Bytes = message.encode_to_vec().into();
+        // Decoding makes it independent of this batch's buffer. It fails only for a large message.
+        if let Ok(batch) = Self::decode(encoded.clone()) {
+            return Some(batch);
+        }
         let (header, signature) = (self.header.clone(), self.signature);
         Some(Self { header, bodies, signature, encoded, manifest: OnceLock::new() })
     }

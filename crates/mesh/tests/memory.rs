@@ -1,0 +1,58 @@
+//! Compares the bytes that retention accounts for with the growth of resident memory.
+//!
+//! This is a separate test binary because concurrent tests would distort the measurement.
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+#[path = "rules/stage/mod.rs"]
+mod stage;
+
+use bytes::Bytes;
+use peerchannel_mesh::{Config, Input};
+use peerchannel_wire::{ControlFrame, FrameDecoder, LaneDecoder, LaneEncoder, limits};
+use stage::Stage;
+
+const RETENTION: usize = 16 << 20;
+
+fn resident_bytes() -> usize {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() * 1024
+}
+
+/// A node whose retention is filled with decoded batches of `count` messages of `size` bytes.
+fn filled(size: usize, count: usize) -> Stage {
+    let mut config = Config::default();
+    (config.origin_auth, config.retention_bytes) = (false, 4 * RETENTION);
+    let mut stage = Stage::new(&config);
+    let link = stage.opens(1, |_| ());
+    stage.control(link, ControlFrame::Baseline { positions: Vec::new(), last: true });
+    let (mut encoder, mut decoder) = (LaneEncoder::new(), LaneDecoder::new());
+    let mut frames = FrameDecoder::new(limits::BULK_FRAME_MAX);
+    for first in (1..RETENTION as u64).step_by(count) {
+        let flood = stage.flood_of(first, vec![Bytes::from(vec![1; size]); count]);
+        let encoded = encoder.encode(&flood).unwrap();
+        frames.push(&encoded.head);
+        frames.push(&encoded.body);
+        let frame = decoder.decode(frames.next_frame().unwrap().unwrap()).unwrap();
+        stage.input(Input::Data { link, frame });
+        if stage.node.stats().retained_bytes >= RETENTION as u64 {
+            break;
+        }
+    }
+    stage
+}
+
+#[test]
+fn retention_accounts_for_the_memory_it_uses() {
+    // Every node stays alive, so that no case reuses the memory of an earlier one.
+    let cases = [(8, 1), (8, 16), (8, 256), (0, 256), (256, 1), (1024, 16)].map(|(size, count)| {
+        let before = resident_bytes();
+        let stage = filled(size, count);
+        let used = resident_bytes().saturating_sub(before);
+        let ratio = used as f64 / stage.node.stats().retained_bytes as f64;
+        println!("{count:4} messages of {size:4} bytes per batch: resident / accounted = {ratio:.2}");
+        (ratio, stage)
+    });
+    assert!(cases.iter().all(|(ratio, _)| *ratio < 1.3));
+}
