@@ -70,6 +70,9 @@ async fn whole_stack(seed: u64) -> Measured {
         };
         let noticed: Vec<f64> = seen.neighbors_down.iter().filter_map(since).collect();
         assert_eq!(noticed.len(), neighbors, "seed {seed}: each neighbor notices once");
+        let by_dead = |down: &&(usize, _, Instant)| down.2 >= counted && rig.members[down.0].is_none();
+        let posthumous: Vec<_> = seen.members_down.iter().filter(by_dead).collect();
+        assert!(posthumous.is_empty(), "seed {seed}: crashed nodes report failures: {posthumous:?}");
         let told: Vec<f64> = seen.members_down.iter().filter_map(since).collect();
         assert_eq!(told.len(), rig.members.iter().flatten().count(), "seed {seed}: each member is told once");
         by_last.push(percentile(told, 1.0));

@@ -10,6 +10,7 @@ use peerchannel_simnet::{Conditions, Network, Traffic};
 use rand::RngExt;
 use rand::{SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::directory::Directory;
@@ -31,6 +32,8 @@ pub(crate) struct Member {
     pub(crate) mesh: Mesh,
     pub(crate) id: NodeId,
     _node: Node,
+    /// Their subscriptions keep the mesh joined, so they must end when the member crashes.
+    _observers: JoinSet<()>,
 }
 
 /// What all nodes saw.
@@ -84,9 +87,9 @@ impl Rig {
         let join = node.join("rig").open().name(name).config(config);
         let mesh = join.custom_resolver(directory.clone()).await.unwrap();
         let (mut events, mut inbox) = (mesh.events(), mesh.subscribe_all());
-        // Both end with the mesh.
+        let mut observers = JoinSet::new();
         let seen = self.seen.clone();
-        tokio::spawn(async move {
+        observers.spawn(async move {
             let mut online = false;
             while let Some(event) = events.next().await {
                 let (now, mut seen) = (Instant::now(), seen.lock().unwrap());
@@ -104,7 +107,7 @@ impl Rig {
             }
         });
         let seen = self.seen.clone();
-        tokio::spawn(async move {
+        observers.spawn(async move {
             while let Some(incoming) = inbox.next().await {
                 let (now, mut seen) = (Instant::now(), seen.lock().unwrap());
                 match incoming {
@@ -118,7 +121,7 @@ impl Rig {
             }
         });
         let id = node.node_id();
-        Member { mesh, id, _node: node }
+        Member { mesh, id, _node: node, _observers: observers }
     }
 
     pub(crate) fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
