@@ -84,6 +84,10 @@ pub(crate) enum Line {
     Paused { lasted_ms: u64 },
     /// The machine no longer has the address this node listens at: nobody reaches it.
     ListenAddressLost { addr: SocketAddr, detail: String },
+    /// This node moved to a higher epoch.
+    Rejoined { previous: u64, epoch: u64 },
+    /// Another running process uses this identity.
+    IdentityConflict { addrs: Vec<SocketAddr>, displaced: bool, detail: String },
     /// The machine's network changed; where the node can be dialed now.
     NetworkChanged { addrs: Vec<SocketAddr> },
     /// A member more.
@@ -432,6 +436,12 @@ impl Line {
                 Self::MembersKnown { members: size.members, complete: size.complete }
             }
             MeshEvent::NetworkChanged { addresses } => Self::NetworkChanged { addrs: addresses },
+            MeshEvent::Rejoined { previous, epoch } => {
+                Self::Rejoined { previous: previous.get(), epoch: epoch.get() }
+            }
+            MeshEvent::IdentityConflict { ref addresses, displaced } => {
+                Self::IdentityConflict { addrs: addresses.clone(), displaced, detail: event.to_string() }
+            }
             MeshEvent::ListenAddressLost { address } => {
                 Self::ListenAddressLost { addr: address, detail: event.to_string() }
             }

@@ -129,6 +129,8 @@ impl Notes {
             | MeshEvent::Unreachable { .. }
             | MeshEvent::ResolverFailed { .. }
             | MeshEvent::ResolverRecovered { .. }
+            | MeshEvent::Rejoined { .. }
+            | MeshEvent::IdentityConflict { .. }
             | MeshEvent::ListenAddressLost { .. }
             | MeshEvent::Overloaded(_)
             | MeshEvent::Lagged(_) => event.to_string(),

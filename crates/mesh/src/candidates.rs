@@ -476,6 +476,13 @@ impl Candidates {
         }
     }
 
+    /// Makes every candidate that has answered before eligible at once.
+    pub(crate) fn retry_reachable(&mut self, now: Time) {
+        for entry in self.table.values_mut().filter(|entry| entry.failures == 0) {
+            entry.not_before = entry.not_before.min(now);
+        }
+    }
+
     /// A node that said goodbye is not to be dialed; one that was dropped not at once.
     pub(crate) fn pause(&mut self, node: NodeId, until: Time) {
         for entry in self.table.values_mut().filter(|entry| entry.found == Some(node)) {

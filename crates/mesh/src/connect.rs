@@ -206,6 +206,9 @@ impl Node {
             }
             return self.welcome(now, id, &connect);
         }
+        if self.reject_stale_join(now, id, &connect.member, connect.joining) {
+            return self.refuse(now, id, RefuseReason::StaleEpoch);
+        }
         match self.judge_duplicate(now, id, None) {
             Verdict::Stale => self.refuse(now, id, RefuseReason::StaleEpoch),
             Verdict::KeepOld => self.refuse(now, id, RefuseReason::DuplicateNeighbor),
@@ -348,6 +351,10 @@ impl Node {
         if self.is_closing() {
             return self.drop_link(now, id, DisconnectReason::LeavingMesh);
         }
+        if self.reject_stale_join(now, id, &welcome.member, welcome.joining) {
+            self.candidates.pause(facts.node, now + crate::rejoin::RETRY);
+            return self.drop_link(now, id, DisconnectReason::DuplicateNeighbor);
+        }
         self.learn_place_by_welcome(id, &welcome);
         self.learn_referrals(now, &welcome.referrals);
         let older: Vec<LinkId> = self
@@ -375,6 +382,8 @@ impl Node {
 
     /// Both ends have accepted each other.
     fn accepted(&mut self, now: Time, id: LinkId, member: MemberRecord, joining: bool) {
+        self.recovery.note_link(now, member.facts().node, id);
+        self.announce_replacement(id, &member);
         let apart = self.was_apart(now, id, member.facts().node, joining);
         let status = self.status_on_arrival(now, member.facts().node, joining, apart);
         if let Some(link) = self.links.get_mut(id) {
@@ -470,7 +479,7 @@ impl Node {
         if matters && !self.is_closing() {
             self.tell(Event::ConnectRefused { node: peer, address, reason: refuse.reason });
         }
-        self.candidates.pause(peer, now + PAUSE_AFTER_GOODBYE);
+        self.candidates.pause(peer, now + self.recovery.pause_after_refusal());
         if busy && self.is_large() {
             self.candidates.spare(peer, now + PAUSE_AFTER_PRUNE);
         }

@@ -81,6 +81,20 @@ pub(crate) struct Counts {
     waiting: Vec<Count>,
 }
 
+impl Counts {
+    /// The messages of a channel above `committed` are numbered from 1 in a new epoch. Questions
+    /// about earlier ones end with what is known.
+    pub(crate) fn renumber(&mut self, now: Time, channel: &ChannelName, committed: Sequence) {
+        for count in self.waiting.iter_mut().filter(|count| count.channel == *channel) {
+            count.sequence =
+                Sequence::new(count.sequence.get().saturating_sub(committed.get())).unwrap_or_default();
+            if count.sequence == Sequence::ZERO {
+                count.until = now;
+            }
+        }
+    }
+}
+
 impl Node {
     // ---- how many have a message -------------------------------------------
 

@@ -221,7 +221,7 @@ impl Node {
     }
 
     /// A neighbor that is one no longer may become one again.
-    fn keep_as_candidate(&mut self, now: Time, id: LinkId) {
+    pub(crate) fn keep_as_candidate(&mut self, now: Time, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         let (peer, coordinate, rtt) = (link.peer, link.coordinate, link.rtt);
         let (dialed, measured) = (link.opened_by_us(), link.round_trips.count() > 0);

@@ -17,6 +17,9 @@ impl Node {
 
     pub(crate) fn on_extension(&mut self, now: Time, from: LinkId, payload: Bytes) {
         let extension = match Extension::decode(payload) {
+            Ok(Some(Extension::EpochNotice(notice))) => {
+                return self.on_epoch_notice(now, from, notice);
+            }
             Ok(Some(extension)) => extension,
             Ok(None) => return,
             Err(_) => return self.violation(now, from, "a malformed extension frame"),

@@ -57,6 +57,7 @@ impl Node {
         let inbound = match self.streams.follow(&flood.stream, Sequence::ZERO, Evidence::Carried, now) {
             Ok(inbound) => inbound,
             Err(Unfollowed::Stale) => {
+                self.report_remembered_epoch(now, from, flood.stream.origin, flood.stream.epoch);
                 return self.had_already(now, from, &flood);
             }
             Err(Unfollowed::Full) => return self.refuse_stream(now, &flood.stream),

@@ -63,6 +63,8 @@ pub(crate) struct Debt {
     pub(crate) questioned: Allowance,
     /// Questions about suspects that are still passed on for the neighbor.
     pub(crate) asks: Allowance,
+    /// Epoch notices that the neighbor may still send or cause.
+    pub(crate) notices: Allowance,
     /// The nonce of a ping that must be answered for the link to stay.
     pub(crate) confirming: Option<u64>,
     /// The link was made to mend a split: not to be dropped before.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use peerchannel_wire::{
-    ChannelName, Epoch, Flood, Local, Member, MemberStatus, NodeId, UnsignedAside, UnsignedMember, Volatile,
+    ChannelName, Epoch, EpochNotice, Flood, Local, Member, MemberStatus, NodeId, UnsignedAside,
+    UnsignedMember, Volatile,
 };
 
 use crate::input::{JobId, LinkId};
@@ -26,6 +27,7 @@ pub(crate) enum Job {
     VerifyLocal { from: LinkId, local: Local },
     VerifyVolatile { from: LinkId, volatile: Volatile },
     VerifyMember { from: LinkId, member: Member },
+    VerifyNotice(EpochNotice),
 }
 
 impl Job {
@@ -38,6 +40,7 @@ impl Job {
                 | Self::VerifyLocal { .. }
                 | Self::VerifyVolatile { .. }
                 | Self::VerifyMember { .. }
+                | Self::VerifyNotice(_)
         )
     }
 
@@ -59,6 +62,7 @@ impl Job {
             Self::VerifyLocal { local, .. } => local.message.content().payload.len(),
             Self::VerifyVolatile { volatile, .. } => volatile.message.content().payload.len(),
             Self::VerifyMember { member, .. } => member.record.encoded_len(),
+            Self::VerifyNotice(notice) => notice.record().map_or(0, |record| record.encoded_len()),
             Self::SignBatch(_) | Self::SignLocal { .. } | Self::SignVolatile { .. } | Self::SignMember(_) => {
                 0
             }
@@ -134,6 +138,11 @@ impl Jobs {
         }
         self.pending.insert(id, Box::new(job));
         id
+    }
+
+    /// Discards pending signatures of own batches: their answers will be ignored.
+    pub(crate) fn cancel_batch_signatures(&mut self) {
+        self.pending.retain(|_, job| !matches!(**job, Job::SignBatch(_)));
     }
 
     /// Whether an own message outside the reliable sequence waits for its signature.

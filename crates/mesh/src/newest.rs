@@ -23,7 +23,10 @@ pub(crate) struct Newest<T, I> {
 impl<T, I: Iterator<Item = (u64, T)>> Newest<T, I> {
     /// `continues` is asked for each pair of adjacent streams whether all of the second is newer
     /// than the first.
-    pub(crate) fn chained(streams: impl IntoIterator<Item = I>, continues: impl Fn(usize, usize) -> bool) -> Self {
+    pub(crate) fn chained(
+        streams: impl IntoIterator<Item = I>,
+        continues: impl Fn(usize, usize) -> bool,
+    ) -> Self {
         let streams: Vec<_> = streams.into_iter().map(|rest| (None, rest)).collect();
         let count = streams.len();
         let continued = (1..=count).map(|next| next < count && continues(next - 1, next)).collect();

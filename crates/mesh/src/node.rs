@@ -28,6 +28,7 @@ use crate::coordinate::Place;
 use crate::counts::Counts;
 use crate::custody::Custody;
 use crate::direct::Directs;
+use crate::epoch_notices::NoticeFilter;
 use crate::filter::{Filter, Filters};
 use crate::health::Health;
 use crate::history::Histories;
@@ -46,6 +47,7 @@ use crate::parcel::Parcels;
 use crate::presence::{Refuting, Withheld};
 use crate::reach::Reach;
 use crate::reconcile::Summed;
+use crate::rejoin::Recovery;
 use crate::reservoir::Reservoir;
 use crate::retention::Retention;
 use crate::returning::JustFailed;
@@ -110,6 +112,8 @@ pub struct Node {
     pub(crate) started: Time,
     pub(crate) record: Option<MemberRecord>,
     pub(crate) incarnation: u32,
+    pub(crate) recovery: Recovery,
+    pub(crate) notices: NoticeFilter,
     pub(crate) chance: Chance,
     pub(crate) timers: Timers,
     pub(crate) outputs: VecDeque<Output>,
@@ -220,6 +224,8 @@ impl Node {
             started: now,
             record: None,
             incarnation: 0,
+            recovery: Recovery::new(seed),
+            notices: NoticeFilter::default(),
             chance,
             timers: Timers::default(),
             outputs: VecDeque::new(),
@@ -326,6 +332,7 @@ impl Node {
                 Some(Job::VerifyVolatile { from, volatile }) => {
                     self.on_volatile_verified(now, from, volatile, valid);
                 }
+                Some(Job::VerifyNotice(notice)) if valid => self.on_other_join(now, &notice),
                 Some(Job::VerifyMember { from, member }) => self.on_member_verified(now, from, member, valid),
                 _ => {}
             },
@@ -395,6 +402,9 @@ impl Node {
             }
             (LinkState::Connecting, ControlFrame::Welcome(welcome)) => self.on_welcome(now, id, welcome),
             (LinkState::Connecting, ControlFrame::Refuse(refuse)) => self.on_refuse(now, id, &refuse),
+            (LinkState::Connecting, ControlFrame::Direct { nonce: Extension::NONCE, payload }) => {
+                self.on_extension(now, id, payload);
+            }
             (LinkState::Up, frame) => self.on_up_frame(now, id, frame),
             // The peer said goodbye already: what it still asks for is void.
             (LinkState::Draining(_), _) => {}
@@ -534,6 +544,7 @@ impl Node {
                 Timer::Probe(nonce, node) => self.forget_question(nonce, node),
                 Timer::OwnRecord => self.on_own_record_due(now),
                 Timer::Owed(link) => self.pay(now, link),
+                Timer::Rejoin => self.on_rejoin_deadline(now),
                 Timer::Hint => self.hint(now),
                 Timer::Calls => self.tend_calls(now),
                 Timer::Chunks => self.tend_chunks(now),

@@ -1,6 +1,7 @@
 //! This node's own streams: numbering, gathering into batches, and who acknowledged what.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +24,10 @@ const PACE: Duration = Duration::from_millis(1);
 
 /// What a message costs of the window at least, so that empty ones are bounded too.
 const MESSAGE_COST_MIN: usize = 64;
+
+/// What a batch costs of the window at least. A batch of one small message takes about 550 bytes
+/// of retention, and a full window of them must still fit there.
+const BATCH_COST_MIN: usize = 192;
 
 /// Bytes that are signed however soon: no more fit into a batch.
 const WORTH_SIGNING: usize = BATCH_BYTES_MAX;
@@ -80,7 +85,7 @@ impl Spread {
             Body::Payload(payload) => payload.len().max(MESSAGE_COST_MIN) as u64,
             Body::Withheld(_) => 0,
         };
-        self.flooded += batch.messages().map(|(_, body)| cost(body)).sum::<u64>();
+        self.flooded += batch.messages().map(|(_, body)| cost(body)).sum::<u64>().max(BATCH_COST_MIN as u64);
     }
 }
 
@@ -142,6 +147,12 @@ impl Outgoing {
             payloads.push(payload);
         }
         self.gathered_bytes -= bytes;
+        if let Some((_, cost)) = self.unconfirmed.iter_mut().nth_back(self.gathering.len()) {
+            let counted = payloads.iter().map(|payload| payload.len().max(MESSAGE_COST_MIN)).sum();
+            let extra = BATCH_COST_MIN.saturating_sub(counted);
+            *cost += extra;
+            self.unconfirmed_bytes += extra;
+        }
         self.turn = self.turn.max(now) + PACE;
         let batch = UnsignedBatch::new(Sequence::new(first)?, published_ms, payloads)?
             .with_keys(keys)
@@ -152,6 +163,31 @@ impl Outgoing {
     /// Bytes of the largest message above `confirmed`.
     pub(crate) fn largest_unconfirmed(&self) -> usize {
         self.unconfirmed.iter().map(|(_, bytes)| *bytes).max().unwrap_or_default()
+    }
+
+    /// Starts the stream of a new epoch with the uncommitted messages, numbered from 1. `signed` are
+    /// their batches; messages that retention has evicted keep a number, so receivers report a gap.
+    pub(crate) fn restart(&mut self, signed: Vec<Arc<Batch>>) {
+        let old = std::mem::take(self);
+        let mut messages = Vec::new();
+        for batch in signed.into_iter().chain(old.signing.map(|batch| Arc::new(batch.sign(None)))) {
+            for (sequence, body) in batch.messages().filter(|(sequence, _)| *sequence > old.committed) {
+                if let Body::Payload(payload) = body {
+                    messages.push((batch.key(sequence).cloned().unwrap_or_default(), payload.clone()));
+                }
+            }
+        }
+        messages.extend(old.gathering);
+        let evicted = (old.accepted.get() - old.committed.get()).saturating_sub(messages.len() as u64);
+        self.accepted = Sequence::new(evicted).unwrap_or_default();
+        self.flooded = self.accepted;
+        self.priority = old.priority;
+        // The byte count goes on, because open roll calls refer to it.
+        let sent = old.spread.flooded;
+        self.spread = Spread { flooded: sent, called: sent, reached: sent };
+        for (key, payload) in messages {
+            self.accept(key, payload);
+        }
     }
 
     /// The batch that was being signed.
@@ -325,5 +361,24 @@ mod tests {
         assert_eq!(outgoing.unconfirmed_bytes, MESSAGE_COST_MIN, "small ones count too");
         outgoing.confirm(Sequence::new(99).unwrap());
         assert_eq!(outgoing.unconfirmed_bytes, 0);
+    }
+
+    #[test]
+    fn a_restart_renumbers_signed_signing_and_gathered_messages() {
+        let mut outgoing = Outgoing::default();
+        let mut signed = Vec::new();
+        for payload in ["committed", "evicted", "signed", "signing"] {
+            signed.extend(outgoing.take_signing().map(|batch| Arc::new(batch.sign(None))));
+            outgoing.accept("key".into(), payload.into());
+            outgoing.next_batch(Time::ZERO, 0);
+        }
+        assert_eq!(outgoing.unconfirmed_bytes, 4 * BATCH_COST_MIN);
+        outgoing.accept("key".into(), "gathered".into());
+        outgoing.committed = Sequence::ZERO.next();
+        outgoing.restart(signed.split_off(2));
+        let batch = outgoing.next_batch(Time::ZERO, 0).unwrap().clone().sign(None);
+        let payloads: Vec<_> = batch.keys().filter_map(|(sequence, _)| batch.payload_of(sequence)).collect();
+        assert_eq!(payloads, ["signed", "signing", "gathered"]);
+        assert_eq!(batch.first().get(), 2);
     }
 }

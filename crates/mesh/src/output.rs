@@ -451,6 +451,22 @@ pub enum Event {
         /// Why.
         reason: IncompleteReason,
     },
+    /// The mesh remembers a join of this identity that is not older than this one. The driver
+    /// should store an epoch above `known` and pass it to [`Node::rejoin`](crate::Node::rejoin).
+    /// Otherwise the node keeps its epoch, and members may refuse it.
+    EpochStale {
+        /// The epoch that the mesh remembers.
+        known: Epoch,
+    },
+    /// Another running process uses this node's identity. Repeated at most once a minute.
+    IdentityConflict {
+        /// The epoch of the other process.
+        epoch: Epoch,
+        /// The addresses it advertises.
+        addresses: Vec<SocketAddr>,
+        /// Whether this node stays offline until the other one ends.
+        displaced: bool,
+    },
 }
 
 /// How long a volatile message is worth forwarding if the application does not say: a guess,

@@ -105,7 +105,7 @@ impl Node {
     }
 
     pub(crate) fn sign_own_record(&mut self) {
-        let unsigned = self.own_facts().unsigned();
+        let unsigned = self.own_facts().unsigned_with_instance(Some(self.recovery.instance()));
         let transcript = unsigned.transcript(&self.me.mesh);
         let job = self.jobs.add(Job::SignMember(unsigned));
         self.order(Output::Sign { job, transcript });
@@ -169,9 +169,11 @@ impl Node {
     ) {
         let node = record.facts().node;
         if node == self.me.node {
-            return self.refute(now, &record, status);
+            self.refute(now, &record, status);
+            return self.on_own_statement(now, from, &Member { status, record });
         }
         let member = Member { status, record };
+        self.compare_instances(now, from, &member);
         let known = self.members.get(node);
         if status == MemberStatus::Alive && known.is_some_and(|known| rank(known) == rank(&member)) {
             // What most neighbors say of a change: the same as the first.
@@ -250,6 +252,7 @@ impl Node {
         let linked = self.members.get(node).is_none() && self.links.reaches(node);
         let change = self.members.apply(member.clone(), linked, now);
         self.rumors.note_heard(node);
+        self.check_member_epoch(now, from, member, &change);
         // Of a sample the application hears; a neighbor outside it is a neighbor, no more.
         let inside = self.members.is_inside(node);
         let was_failed = self.just_failed.contains_key(&node);

@@ -243,6 +243,9 @@ impl Node {
 
     /// Orders the signature of the next batch, whatever else waits.
     pub(crate) fn sign_batch(&mut self, now: Time, channel: &ChannelName) {
+        if self.recovery.holds_messages() {
+            return;
+        }
         let published_ms = self.wall_ms(now);
         let stream = self.own_stream(channel);
         let is_small = self.small_batch(channel).is_some();

@@ -342,5 +342,6 @@ impl Node {
 
 /// Whether a stream's origin itself ended that epoch: by a goodbye, or by a later one.
 fn is_over(origin: &Member, stream: &StreamId) -> bool {
-    origin.status == MemberStatus::Left || origin.record.facts().epoch > stream.epoch
+    let epoch = origin.record.facts().epoch;
+    epoch > stream.epoch || (epoch == stream.epoch && origin.status == MemberStatus::Left)
 }

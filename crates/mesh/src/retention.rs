@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use peerchannel_wire::{
-    Batch, Body, ChannelName, HistoryPart, NodeId, Position, Route, Sequence, StreamId, StreamRange,
+    Batch, Body, ChannelName, Epoch, HistoryPart, NodeId, Position, Route, Sequence, StreamId, StreamRange,
 };
 
 use crate::newest::Newest;
@@ -200,6 +200,25 @@ impl Retention {
         for (_, stream) in ages.into_iter().take(excess) {
             self.forget(&stream);
         }
+    }
+
+    /// The highest epoch of an origin of which a message or a value is retained.
+    pub(crate) fn highest_epoch(&self, origin: NodeId) -> Option<Epoch> {
+        self.rings
+            .of_origin(origin)
+            .map(|(stream, _)| stream.epoch)
+            .max()
+            .max(self.values.highest_epoch(origin))
+    }
+
+    /// Removes and returns the batches that hold messages of a range.
+    pub(crate) fn take(&mut self, stream: &StreamId, first: Sequence, last: Sequence) -> Vec<Arc<Batch>> {
+        let batches: Vec<_> =
+            self.between(stream, first, last).map(|retained| retained.batch.clone()).collect();
+        for batch in &batches {
+            self.remove(stream, batch.first());
+        }
+        batches
     }
 
     /// Drops everything of a stream.

@@ -5,7 +5,7 @@
 //! neighboring cache lines; ids that begin alike are told apart by the rest, which costs an
 //! adversary who makes them alike on purpose no more than a walk down a tree would cost.
 
-use peerchannel_wire::{NodeId, StreamId};
+use peerchannel_wire::{ChannelName, Epoch, NodeId, StreamId};
 
 /// Values by stream.
 #[derive(Debug)]
@@ -24,6 +24,11 @@ impl<T> Default for StreamList<T> {
 fn head(id: &StreamId) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = *id.origin.as_bytes();
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
+}
+
+/// An id that sorts before all streams of an origin with a positive epoch, for range queries.
+pub(crate) fn lower_bound(origin: NodeId) -> Option<StreamId> {
+    Some(StreamId { origin, epoch: Epoch::new(0)?, channel: ChannelName::new("0").ok()? })
 }
 
 impl<T> StreamList<T> {

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
 
+use crate::floor::Floor;
 use crate::inbound::Inbound;
 use crate::members::TOMBSTONE_LIFETIME;
-use crate::stream_list::StreamList;
+use crate::stream_list::{StreamList, lower_bound};
 use crate::time::Time;
 use crate::timeline::Moment;
 
@@ -36,7 +37,7 @@ pub(crate) enum Unfollowed {
 pub(crate) struct Streams {
     table: StreamList<Inbound>,
     /// Epochs up to these are over: their streams were forgotten.
-    floors: BTreeMap<NodeId, Epoch>,
+    floors: BTreeMap<NodeId, Floor>,
     /// The highest epoch that is over and of which that was forgotten for want of room.
     floor_lost: Option<Epoch>,
     /// Where streams stood that were silent for so long that nothing else of them is kept: their
@@ -152,7 +153,7 @@ impl Streams {
 
     /// Makes room for a stream that belongs at a place, if that is allowed and necessary.
     fn make_room(&mut self, id: &StreamId, place: usize, evidence: Evidence) -> Result<(), Unfollowed> {
-        if self.floors.get(&id.origin).is_some_and(|floor| id.epoch <= *floor) {
+        if self.floors.get(&id.origin).is_some_and(|floor| floor.bars(id.epoch)) {
             return Err(Unfollowed::Stale);
         }
         if self.crowded_out.get(&id.origin).is_some_and(|last| id.epoch <= *last) {
@@ -209,7 +210,39 @@ impl Streams {
     pub(crate) fn retire(&mut self, id: &StreamId) {
         let Some(inbound) = self.table.remove(id) else { return };
         self.held_bytes -= inbound.held_bytes();
-        self.floor_lost = self.floor_lost.max(raise(&mut self.floors, id, self.streams_max));
+        self.floors.entry(id.origin).or_default().retire(id.epoch);
+        if self.floors.len() > self.streams_max
+            && let Some((epoch, oldest)) =
+                self.floors.iter().map(|(node, floor)| (floor.highest(), *node)).min()
+        {
+            self.floors.remove(&oldest);
+            self.floor_lost = self.floor_lost.max(epoch);
+        }
+    }
+
+    /// An origin is known to have joined in this epoch: see [`Floor::exempt`].
+    pub(crate) fn readmit(&mut self, origin: NodeId, epoch: Epoch) {
+        if let Some(floor) = self.floors.get_mut(&origin) {
+            floor.exempt(epoch);
+        }
+    }
+
+    /// Whether new streams of an epoch are dropped because it is over.
+    pub(crate) fn is_retired(&self, origin: NodeId, epoch: Epoch) -> bool {
+        self.floors.get(&origin).is_some_and(|floor| floor.bars(epoch))
+    }
+
+    /// The highest epoch of an origin that is retired, dormant, or has messages here that arrived
+    /// at a time for which `counts` holds.
+    pub(crate) fn highest_epoch(&self, origin: NodeId, counts: impl Fn(Time) -> bool) -> Option<Epoch> {
+        let followed =
+            self.table.of_origin(origin).filter(|(_, inbound)| inbound.proven && counts(inbound.progress));
+        let dormant = lower_bound(origin).into_iter().flat_map(|from| self.dormant.range(from..));
+        let dormant = dormant.map(|(id, _)| id).take_while(|id| id.origin == origin);
+        let streams = followed.map(|(id, _)| id).chain(dormant).map(|id| id.epoch).max();
+        streams
+            .max(self.floors.get(&origin).and_then(Floor::highest))
+            .max(self.crowded_out.get(&origin).copied())
     }
 
     /// Whether a stream that is not followed, and whose epoch is over, may have been followed before.

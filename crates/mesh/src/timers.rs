@@ -53,6 +53,8 @@ pub(crate) enum Timer {
     Probe(u64, NodeId),
     /// To tell of a member that was called failed and is back.
     JustFailed(NodeId),
+    /// To take the next step towards a higher epoch.
+    Rejoin,
     /// To give up a direct message.
     Direct(u64),
     /// To sign a change of this node's own record.
@@ -169,6 +171,7 @@ impl Timer {
             | Self::Repair(_)
             | Self::Suspect(_)
             | Self::Probe(..)
+            | Self::Rejoin
             | Self::JustFailed(_)
             | Self::Direct(_)
             | Self::Introduce(_)

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use peerchannel_wire::{Batch, ChannelName, Epoch, NodeId, Sequence, StreamId, StreamRange};
 
 use crate::retention::Retained;
+use crate::stream_list::lower_bound;
 
 /// What a value costs beyond its bytes: three map entries and reference counts.
 const VALUE_OVERHEAD: usize = 384;
@@ -133,6 +134,13 @@ impl Values {
         }
         let range = |value: &Value| StreamRange::new(value.stream.clone(), value.sequence, value.sequence);
         values.into_iter().take(LISTED_MAX).filter_map(range).collect()
+    }
+
+    /// The highest epoch in which an origin set one of the values.
+    pub(crate) fn highest_epoch(&self, origin: NodeId) -> Option<Epoch> {
+        let streams =
+            self.messages.range((lower_bound(origin)?, Sequence::ZERO)..).map(|((stream, _), _)| stream);
+        streams.take_while(|stream| stream.origin == origin).last().map(|stream| stream.epoch)
     }
 
     /// The message, if it is a value.

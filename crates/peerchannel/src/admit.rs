@@ -18,6 +18,7 @@ use peerchannel_wire::{AdmissionFrame, Features, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use crate::clones::CloneProbe;
 use crate::driver::{Arrival, Opened};
 use crate::events::MeshEvent;
 use crate::invite::unix_time;
@@ -130,6 +131,10 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
             }
         };
         match received {
+            Ok(Some(body)) if peer == node.id && CloneProbe::matches(&body) => {
+                responder.close(node.now(), &mut node.gate());
+                return node.clones.answer(&node, control, &body).await;
+            }
             Ok(Some(body)) => answer(&node, &control, &mut responder, body),
             Err(StreamError::Frame(_)) => responder.handle_malformed(node.now(), &mut node.gate()),
             Ok(None) | Err(_) => return responder.close(node.now(), &mut node.gate()),

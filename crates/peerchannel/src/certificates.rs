@@ -228,7 +228,8 @@ pub(crate) struct Delegate {
 /// Keeps a mesh's certificates as they are in the files.
 pub(crate) struct Reloader {
     files: CertificateFiles,
-    delegate: Delegate,
+    // With the holder of the certificate that is shown.
+    delegate: Mutex<(Delegate, CertificateHolder)>,
     certification: Certification,
     registry: Arc<Registry>,
     // Counts what was replaced.
@@ -252,6 +253,7 @@ impl Loaded {
         let certification = Certification::new(own, self.authorities);
         let (changes, stamps, store) =
             (watch::Sender::new(0), Mutex::new(self.stamps), Mutex::new(self.store));
+        let delegate = Mutex::new((delegate, self.holder));
         Ok(Arc::new(Reloader { files, delegate, certification, registry, changes, stamps, store }))
     }
 }
@@ -311,7 +313,7 @@ impl Reloader {
         let trusted = self.files.read_authorities().map(|authorities| store.set_authorities(authorities));
         let Contents { authorities, errors, foreign, holder } = self.files.contents(&mut store);
         self.certification.replace_authorities(authorities);
-        let shown = holder.and_then(|holder| self.show(&holder));
+        let shown = holder.and_then(|holder| self.show(holder));
         self.changes.send_modify(|count| *count += 1);
         tell_of_foreign(&self.registry, foreign);
         let errors: Vec<_> = trusted.err().into_iter().chain(errors).chain(shown.err()).collect();
@@ -327,9 +329,10 @@ impl Reloader {
     }
 
     /// Shows a renewed certificate from now on.
-    fn show(&self, holder: &CertificateHolder) -> Result<(), CertificateFileError> {
+    fn show(&self, holder: CertificateHolder) -> Result<(), CertificateFileError> {
         let path = || self.files.certificate.clone();
-        let Delegate { mesh, node, epoch, name } = &self.delegate;
+        let (Delegate { mesh, node, epoch, name }, shown) =
+            &mut *self.delegate.lock().unwrap_or_else(PoisonError::into_inner);
         if holder.name() != name {
             let (found, joined) = (holder.name().as_str().to_owned(), name.as_str().to_owned());
             return Err(CertificateFileError::OtherHolder { path: path(), found, joined });
@@ -342,6 +345,15 @@ impl Reloader {
         if (own.own(), own.intermediates()) != (before.own(), before.intermediates()) {
             self.certification.replace_own(own);
         }
+        *shown = holder;
+        Ok(())
+    }
+
+    /// Delegates the current certificate for a higher epoch.
+    pub(crate) fn delegate_for(&self, epoch: Epoch) -> Result<(), CertificateError> {
+        let (delegate, holder) = &mut *self.delegate.lock().unwrap_or_else(PoisonError::into_inner);
+        self.certification.replace_own(holder.delegate(&delegate.mesh, &delegate.node, epoch)?);
+        delegate.epoch = epoch;
         Ok(())
     }
 }

@@ -402,6 +402,7 @@ impl Channel {
             epoch: accepted.published.stream.epoch,
             sequence: accepted.published.sequence,
             channel: accepted.published.stream.channel,
+            position: accepted.position,
             commitment: accepted.commitment,
             commands: self.mesh.weak_commands(),
         }
@@ -438,6 +439,9 @@ impl Channel {
 }
 
 /// An accepted message of this node.
+///
+/// If the node [rejoins](crate::MeshEvent::Rejoined) before the message is committed, receivers see
+/// another epoch and sequence than these. The methods still refer to the same message.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Published {
@@ -446,6 +450,7 @@ pub struct Published {
     /// The message's number in the channel; zero if the propagation filter kept it on this
     /// node.
     pub sequence: Sequence,
+    position: Sequence,
     channel: ChannelName,
     commitment: Option<watch::Receiver<Commitment>>,
     // Weak: to remember a message is not to take part.
@@ -465,7 +470,7 @@ impl Published {
     /// [`CommitError::Left`] if the mesh was left before.
     pub async fn committed(&self) -> Result<(), CommitError> {
         let Some(mut commitment) = self.commitment.clone() else { return Ok(()) };
-        match commitment.wait_for(|commitment| commitment.through >= self.sequence).await {
+        match commitment.wait_for(|commitment| commitment.through >= self.position).await {
             Ok(_) => Ok(()),
             Err(_) => Err(CommitError::Left),
         }
@@ -501,7 +506,7 @@ impl Published {
     /// [`DeliveryError`].
     pub async fn delivered_within(&self, within: Duration) -> Result<Reached, DeliveryError> {
         let (reply, answer) = oneshot::channel();
-        let (channel, sequence) = (self.channel.clone(), self.sequence);
+        let (channel, sequence) = (self.channel.clone(), self.position);
         let command = Command::CountMembersWith { channel, sequence, within, reply };
         // Not held while waiting: that would keep the mesh joined.
         let commands = self.commands.upgrade().ok_or(Left)?;

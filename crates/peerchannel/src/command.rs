@@ -126,6 +126,8 @@ pub(crate) enum Patience {
 #[derive(Debug)]
 pub(crate) struct Accepted {
     pub(crate) published: peerchannel_mesh::Published,
+    /// Its number in the channel, counted across rejoins. Commitments and counts use this.
+    pub(crate) position: Sequence,
     /// How far the channel's own messages are committed; `None` outside the reliable lane.
     pub(crate) commitment: Option<watch::Receiver<Commitment>>,
 }

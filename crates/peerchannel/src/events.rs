@@ -224,6 +224,24 @@ pub enum MeshEvent {
         /// The last of them.
         last: Sequence,
     },
+    /// The mesh remembered a later join of this identity, so this node moved to a higher epoch. This
+    /// follows a restore from a backup, a corrected clock, or the end of an identity conflict.
+    /// Subscriptions continue, and uncommitted messages are sent in the new epoch.
+    Rejoined {
+        /// The epoch until now.
+        previous: Epoch,
+        /// The epoch from now on.
+        epoch: Epoch,
+    },
+    /// Another running process uses this node's identity. Give each its own. Repeated about once a
+    /// minute while the conflict lasts.
+    IdentityConflict {
+        /// The addresses of the other process.
+        addresses: Vec<SocketAddr>,
+        /// Whether the other process took this node's place. This node then holds what it
+        /// publishes, and rejoins when the other one ends.
+        displaced: bool,
+    },
 }
 
 impl MeshEvent {
@@ -343,6 +361,21 @@ impl fmt::Display for MeshEvent {
             Self::AdmittedByTicket { node, left } => {
                 write!(f, "{} was admitted by a ticket", node.short())?;
                 left.map_or(Ok(()), |left| write!(f, ", which is good for {left} more"))
+            }
+            Self::Rejoined { previous, epoch } => write!(
+                f,
+                "rejoined in epoch {}: the mesh remembers another run of this identity at or above {}",
+                epoch.get(),
+                previous.get()
+            ),
+            Self::IdentityConflict { addresses, displaced } => {
+                f.write_str("identity conflict: another running node")?;
+                if let Some(address) = addresses.first() {
+                    write!(f, " at {address}")?;
+                }
+                let advice =
+                    if *displaced { "this node is offline until it ends" } else { "give each its own" };
+                write!(f, " uses the same identity; {advice}")
             }
             Self::TicketRevoked => f.write_str("a ticket of this node was taken back"),
             Self::Unreachable { node, address, detail } => {

@@ -155,7 +155,7 @@ impl Join {
     }
 
     /// An identity that the program keeps itself. Its epochs follow the clock: after a restart
-    /// with a clock that was set back, other members refuse it as stale. Default: a new one for each
+    /// with a clock that was set back, it rejoins above the known epoch. Default: a new one for each
     /// process.
     pub fn identity_key(mut self, identity: Identity) -> Self {
         self.options = self.options.identity_key(identity);

@@ -82,6 +82,7 @@ mod approach;
 mod backlog;
 mod certificates;
 mod channel;
+mod clones;
 mod command;
 mod config;
 mod contacts;

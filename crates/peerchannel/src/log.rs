@@ -33,6 +33,8 @@ impl MeshEvent {
             Self::Unreachable { .. } => "unreachable",
             Self::ResolverFailed { .. } => "resolver_failed",
             Self::ResolverRecovered { .. } => "resolver_recovered",
+            Self::Rejoined { .. } => "rejoined",
+            Self::IdentityConflict { .. } => "identity_conflict",
             Self::Paused { .. } => "paused",
             Self::NetworkChanged { .. } => "network_changed",
             Self::ListenAddressLost { .. } => "listen_address_lost",

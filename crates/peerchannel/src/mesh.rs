@@ -54,7 +54,8 @@ pub(crate) struct Facts {
     pub(crate) weak_password: bool,
     pub(crate) node: NodeId,
     pub(crate) name: MemberName,
-    pub(crate) epoch: Epoch,
+    /// The exception: a rejoin raises it.
+    pub(crate) epoch: watch::Sender<Epoch>,
     pub(crate) local_address: SocketAddr,
 }
 
@@ -503,10 +504,10 @@ impl Mesh {
         &self.inner.facts.name
     }
 
-    /// This node's join of the mesh.
+    /// This node's join of the mesh. It rises with [`MeshEvent::Rejoined`](crate::MeshEvent::Rejoined).
     #[must_use]
     pub fn epoch(&self) -> Epoch {
-        self.inner.facts.epoch
+        *self.inner.facts.epoch.borrow()
     }
 
     /// The UDP address this node listens at.
@@ -579,7 +580,7 @@ impl Mesh {
 impl std::fmt::Debug for Mesh {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let facts = &self.inner.facts;
-        write!(f, "Mesh({}, {}@{})", facts.mesh_name, facts.node.short(), facts.epoch.get())
+        write!(f, "Mesh({}, {}@{})", facts.mesh_name, facts.node.short(), self.epoch().get())
     }
 }
 

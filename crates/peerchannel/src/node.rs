@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::admit;
 use crate::anchors;
+use crate::clones::CloneProbe;
 use crate::driver::Arrival;
 use crate::error::{JoinError, StartError};
 use crate::invite::wall_ms;
@@ -86,7 +87,7 @@ impl NodeOptions {
     }
 
     /// An identity that the program keeps itself. Its epochs follow the clock: after a restart
-    /// with a clock that was set back, other members refuse it as stale. Default: a new one for each
+    /// with a clock that was set back, it rejoins above the known epoch. Default: a new one for each
     /// process.
     pub fn identity_key(mut self, identity: Identity) -> Self {
         self.identity = IdentityChoice::Key(identity);
@@ -147,6 +148,7 @@ impl NodeOptions {
             gate: Mutex::new(Gate::new()),
             started: Instant::now(),
             pool: Pool::default(),
+            clones: CloneProbe::new(),
             network: watch::Sender::new(0),
             tasks: Mutex::default(),
         });
@@ -227,10 +229,10 @@ impl Node {
 
     /// The epoch of a new join: stored before it is given out. Writes and syncs a small file
     /// where the identity has one.
-    pub(crate) async fn next_epoch(&self, mesh: MeshId) -> Result<Epoch, StartError> {
+    pub(crate) async fn next_epoch(&self, mesh: MeshId, at_least: u64) -> Result<Epoch, StartError> {
         let epochs = self.owner.epochs.clone();
         let epoch = blocking(move || {
-            epochs.lock().unwrap_or_else(PoisonError::into_inner).next_epoch(&mesh, wall_ms())
+            epochs.lock().unwrap_or_else(PoisonError::into_inner).next_epoch(&mesh, wall_ms().max(at_least))
         });
         Ok(epoch.await??)
     }
@@ -295,6 +297,7 @@ pub(crate) struct NodeState {
     pub(crate) gate: Mutex<Gate>,
     started: Instant,
     pub(crate) pool: Pool,
+    pub(crate) clones: CloneProbe,
     // Counts the changes of the machine's network.
     pub(crate) network: watch::Sender<u64>,
     // One per connection, and those that accept connections and

@@ -306,7 +306,10 @@ impl Batch {
     /// is the larger part for small messages. Allocator overhead is not included.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.encoded.len() + size_of_val(&self.bodies[..]) + size_of_val(&self.header.keys[..])
+        size_of::<Self>()
+            + self.encoded.len()
+            + size_of_val(&self.bodies[..])
+            + size_of_val(&self.header.keys[..])
     }
 
     /// The verbatim bytes: what is passed on.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::control::ControlFrame;
+use crate::epoch_notice::EpochNotice;
 use crate::error::{DecodeError, limit};
 use crate::features::Features;
 use crate::generated as proto;
@@ -49,6 +50,8 @@ pub enum Extension {
     HistoryTruncated(u64),
     /// A partition healed, and its other side has forgotten messages, the newest of this age.
     PartitionLoss(Duration),
+    /// Another join of an identity.
+    EpochNotice(EpochNotice),
 }
 
 /// A neighbor's role and uptime.
@@ -113,6 +116,7 @@ impl Extension {
             | Self::CustodyReply { .. }
             | Self::PartitionLoss(_)
             | Self::HistoryTruncated(_) => Features::CUSTODY,
+            Self::EpochNotice(_) => Features::EPOCH_RECOVERY,
         }
     }
 
@@ -144,6 +148,7 @@ impl Extension {
             }),
             Self::HistoryTruncated(nonce) => Kind::HistoryTruncated(*nonce),
             Self::PartitionLoss(age) => Kind::PartitionLossAgeUs(micros(*age)),
+            Self::EpochNotice(notice) => Kind::EpochNotice(notice.to_proto()),
         };
         let payload = proto::Extension { kind: Some(kind) }.encode_to_vec().into();
         ControlFrame::Direct { nonce: Self::NONCE, payload }
@@ -185,6 +190,7 @@ impl Extension {
             }
             Kind::HistoryTruncated(nonce) => Self::HistoryTruncated(nonce),
             Kind::PartitionLossAgeUs(age) => Self::PartitionLoss(Duration::from_micros(age)),
+            Kind::EpochNotice(notice) => Self::EpochNotice(EpochNotice::from_proto(&notice)?),
         }))
     }
 }

@@ -60,10 +60,15 @@ impl Features {
     /// messages (docs/protocol.md sections 4.15 and 4.16).
     pub const CUSTODY: Self = Self(1 << 10);
 
+    /// Epoch recovery: members tell a restored or cloned node about other joins of its identity
+    /// (docs/protocol.md section 3.12).
+    pub const EPOCH_RECOVERY: Self = Self(1 << 20);
+
     /// Every feature this release knows.
     pub const SUPPORTED: Self = Self(
         Self::NEIGHBORHOOD.0
             | Self::MEMBERSHIP.0
+            | Self::EPOCH_RECOVERY.0
             | Self::TREES.0
             | Self::HISTORY.0
             | Self::RECEIPTS.0

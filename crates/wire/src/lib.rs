@@ -63,6 +63,7 @@ mod cursor;
 mod data;
 mod dht;
 mod digest;
+mod epoch_notice;
 mod error;
 mod extension;
 mod features;
@@ -104,6 +105,7 @@ pub use data::{
 };
 pub use dht::{DhtEntry, DhtSlot};
 pub use digest::{DigestContent, DigestRange, Fingerprint};
+pub use epoch_notice::{EpochNotice, JoinState};
 pub use error::DecodeError;
 pub use extension::{Checkpoint, CustodyRequest, Extension, PeerStatus, StreamTimeline};
 pub use features::Features;

@@ -1,6 +1,7 @@
 //! Member records: what a node says of itself, signed, and what others say of its state.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -65,7 +66,13 @@ impl MemberFacts {
     /// Encodes the facts: what the node signs and others pass on verbatim. Addresses beyond
     /// the 16th and metadata beyond the 512th byte are left out.
     #[must_use]
-    pub fn unsigned(mut self) -> UnsignedMember {
+    pub fn unsigned(self) -> UnsignedMember {
+        self.unsigned_with_instance(None)
+    }
+
+    /// Like [`unsigned`](Self::unsigned), with an [instance](MemberRecord::instance).
+    #[must_use]
+    pub fn unsigned_with_instance(mut self, instance: Option<NonZeroU32>) -> UnsignedMember {
         self.addresses.truncate(NODE_ADDRESSES_MAX);
         self.metadata.truncate(MEMBER_METADATA_MAX);
         let encoded = proto::MemberFacts {
@@ -78,15 +85,17 @@ impl MemberFacts {
             dialable: self.dialable,
             suspended: self.suspended,
             certificate: self.certificate.as_ref().map(|certificate| certificate.to_proto()),
+            instance: instance.map_or(0, NonZeroU32::get),
         }
         .encode_to_vec();
-        UnsignedMember { facts: self, encoded: encoded.into() }
+        UnsignedMember { facts: self, instance, encoded: encoded.into() }
     }
 }
 
 /// Encoded facts that are not signed yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsignedMember {
+    instance: Option<NonZeroU32>,
     facts: MemberFacts,
     encoded: Bytes,
 }
@@ -101,7 +110,12 @@ impl UnsignedMember {
     /// Completes the record.
     #[must_use]
     pub fn sign(self, signature: Signature) -> MemberRecord {
-        MemberRecord(Arc::new(Signed { facts: self.facts, encoded: self.encoded, signature }))
+        MemberRecord(Arc::new(Signed {
+            facts: self.facts,
+            instance: self.instance,
+            encoded: self.encoded,
+            signature,
+        }))
     }
 }
 
@@ -122,6 +136,7 @@ impl Eq for MemberRecord {}
 
 #[derive(Debug)]
 struct Signed {
+    instance: Option<NonZeroU32>,
     facts: MemberFacts,
     encoded: Bytes,
     signature: Signature,
@@ -132,6 +147,13 @@ impl MemberRecord {
     #[must_use]
     pub fn facts(&self) -> &MemberFacts {
         &self.0.facts
+    }
+
+    /// A random number that identifies the process that signed it. Copies of an identity may share
+    /// an epoch, but not this. `None` in records of older releases.
+    #[must_use]
+    pub fn instance(&self) -> Option<NonZeroU32> {
+        self.0.instance
     }
 
     /// The signature by the node's key.
@@ -171,13 +193,13 @@ impl MemberRecord {
         limit("member facts", message.facts.len(), MEMBER_FACTS_MAX)?;
         // A copy: a record lives long and must not pin the frame it came in.
         let encoded = Bytes::copy_from_slice(&message.facts);
-        let facts = facts_from(encoded.clone())?;
-        Ok(Self(Arc::new(Signed { facts, encoded, signature })))
+        let facts = proto::MemberFacts::decode(encoded.clone())?;
+        let instance = NonZeroU32::new(facts.instance);
+        Ok(Self(Arc::new(Signed { facts: facts_from(facts)?, instance, encoded, signature })))
     }
 }
 
-fn facts_from(encoded: Bytes) -> Result<MemberFacts, DecodeError> {
-    let facts = proto::MemberFacts::decode(encoded)?;
+fn facts_from(facts: proto::MemberFacts) -> Result<MemberFacts, DecodeError> {
     limit("metadata", facts.metadata.len(), MEMBER_METADATA_MAX)?;
     Ok(MemberFacts {
         node: NodeId::decode("node", &facts.node)?,

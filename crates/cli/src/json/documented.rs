@@ -112,6 +112,8 @@ fn lines() -> Vec<Line> {
         Line::ResolverRecovered { resolver: text() },
         Line::Paused { lasted_ms: 1 },
         Line::NetworkChanged { addrs: vec![addr] },
+        Line::Rejoined { previous: 1, epoch: 2 },
+        Line::IdentityConflict { addrs: vec![addr], displaced: true, detail: text() },
         Line::ListenAddressLost { addr, detail: text() },
         Line::Alone { lasted_ms: 1, detail: text() },
         up(b"x"),
@@ -206,9 +208,11 @@ fn kinds() -> usize {
         Line::TicketRevoked => 38,
         Line::HandoffFailed { .. } => 39,
         Line::Incomplete { .. } => 40,
+        Line::Rejoined { .. } => 41,
+        Line::IdentityConflict { .. } => 42,
     };
     let numbers: BTreeSet<i32> = lines().iter().map(number).collect();
-    assert!(numbers.iter().copied().eq(0..41), "a kind of line is missing in `lines`: {numbers:?}");
+    assert!(numbers.iter().copied().eq(0..43), "a kind of line is missing in `lines`: {numbers:?}");
     numbers.len()
 }
 

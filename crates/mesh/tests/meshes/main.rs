@@ -8,6 +8,7 @@ mod churn;
 mod crashes;
 mod crowds;
 mod custody;
+mod epochs;
 mod faults;
 mod forgeries;
 mod gossip;

@@ -3,6 +3,7 @@
 
 mod amplification;
 mod candidates;
+mod epochs;
 mod failure;
 mod far;
 mod filters;

@@ -64,7 +64,11 @@ impl Driver {
     /// until it is done the identity is in use.
     pub(super) async fn anchors_kept(&mut self) {
         let until = Instant::now() + WRITE_MAX;
-        while self.purposes.values().any(|purpose| matches!(purpose, Purpose::KeepAnchors)) {
+        while self
+            .purposes
+            .values()
+            .any(|purpose| matches!(purpose, Purpose::KeepAnchors | Purpose::StoreEpoch))
+        {
             let Ok(Some(ended)) = timeout_at(until, self.tasks.join_next_with_id()).await else { return };
             let id = ended.map_or_else(|error| error.id(), |(id, _)| id);
             self.purposes.remove(&id);

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::{Input, JobId};
-use peerchannel_security::{AdmissionRule, Applicant, CLOCK_SKEW, CertificateFault, verify};
-use peerchannel_wire::{MemberCertificate, MemberRecord, MeshId, NodeId};
+use peerchannel_security::{
+    AdmissionRule, Applicant, CLOCK_SKEW, CertificateError, CertificateFault, verify,
+};
+use peerchannel_wire::{Epoch, MemberCertificate, MemberRecord, MeshId, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -88,6 +90,13 @@ impl Certificates {
     /// What this node's record is to have.
     pub(super) fn own(&self) -> Arc<MemberCertificate> {
         self.own.clone()
+    }
+
+    /// Replaces it by one that is delegated for a higher epoch.
+    pub(super) fn delegate_for(&mut self, epoch: Epoch) -> Result<Arc<MemberCertificate>, CertificateError> {
+        self.reloader.delegate_for(epoch)?;
+        self.own = self.reloader.certification().own();
+        Ok(self.own())
     }
 
     /// Waits until the files have changed. Cancel safe.

@@ -20,6 +20,7 @@ impl Driver {
                 self.begin_history(&channel, largest, lossless, history, reply);
             }
             Command::CountMembersWith { channel, sequence, within, reply } => {
+                let sequence = self.core.sequence_at(&channel, sequence);
                 let counted =
                     self.core.with(|core, now| core.count_members_with(now, &channel, sequence, within));
                 match counted {
@@ -154,7 +155,7 @@ impl Driver {
             mesh: self.facts.mesh_name.clone(),
             node: self.facts.node,
             name: self.facts.name.clone(),
-            epoch: self.facts.epoch,
+            epoch: *self.facts.epoch.borrow(),
             online: self.standing.borrow().online,
             suspended: self.core.with(|core, _| core.is_suspended()),
             size: self.size(),

@@ -122,6 +122,7 @@ pub(crate) async fn reach(
     let connection = connect(node, candidate).await?;
     let address = Some(connection.remote_address());
     if connection.peer() == node.id {
+        node.clones.ask(node, &connection, admission.mesh()).await;
         return Err(Failed { address, failure: DialFailure::Oneself });
     }
     // Dialed by address alone, it may turn out to be somebody we are connected to.

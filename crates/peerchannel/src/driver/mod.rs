@@ -25,6 +25,7 @@ mod moved;
 mod outputs;
 mod pause;
 mod publish;
+mod rejoin;
 mod shared;
 mod start;
 mod unanswered;
@@ -381,6 +382,7 @@ impl Driver {
                 self.feed(Input::Resolved(candidates));
             }
             Done::AskedForPassword { node, proven } => self.asked_for_password(node, proven),
+            Done::EpochStored(epoch) => self.rejoin(epoch),
             Done::Read | Done::AnchorsKept => {}
         }
     }
@@ -398,13 +400,13 @@ impl Driver {
                 self.closed(link, LinkLoss::ClosedLocally);
             }
             Purpose::AskForPassword(node) => self.asked_for_password(node, false),
-            Purpose::KeepAnchors => {}
+            Purpose::KeepAnchors | Purpose::StoreEpoch => {}
         }
     }
 
     /// Runs a task of the driver's, which ends with it. At most: one per link, one per dial of
     /// the core (which limits both), one that resolves, one that keeps the anchors now and then, and
-    /// after a change of the password one per link.
+    /// one that stores an epoch; after a change of the password one per link.
     fn spawn(&mut self, purpose: Purpose, task: impl Future<Output = Done> + Send + 'static) {
         let id = self.tasks.spawn(task.in_current_span()).id();
         self.purposes.insert(id, purpose);

@@ -206,6 +206,10 @@ impl Driver {
                 }
                 MeshEvent::TicketRevoked
             }
+            Event::EpochStale { known } => return self.raise_epoch(known),
+            Event::IdentityConflict { addresses, displaced, .. } => {
+                MeshEvent::IdentityConflict { addresses, displaced }
+            }
             Event::Misbehaved { node, .. } => return self.blame(node),
             Event::Overloaded(what) => MeshEvent::Overloaded(what),
             Event::Left => {

@@ -133,7 +133,7 @@ fn aside(
             core.publish_volatile(now, channel, key.clone(), payload, *lifetime)?
         }
     };
-    Ok(Accepted { published, commitment: None })
+    Ok(Accepted { position: published.sequence, published, commitment: None })
 }
 
 /// "Larger than a datagram = an error at the call" (docs/protocol.md section 4).
@@ -151,7 +151,7 @@ fn check_datagram(
     if content > limit {
         return Err(PublishError::DatagramTooLarge { size: content, limit });
     }
-    let stream = StreamId { origin: facts.node, epoch: facts.epoch, channel: channel.clone() };
+    let stream = StreamId { origin: facts.node, epoch: *facts.epoch.borrow(), channel: channel.clone() };
     let number = Sequence::new(SEQUENCE_MAX).unwrap_or(Sequence::ZERO);
     let (key, payload) = (key.clone(), payload.clone());
     let content = AsideContent { stream, number, published_ms: u64::MAX, key, payload };

@@ -6,11 +6,11 @@
 //! travels together.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use peerchannel_mesh::{Node, Priority, PublishError as Rejection, Published, Time};
-use peerchannel_wire::{ChannelName, MemberName, NodeId, Sequence};
+use peerchannel_wire::{ChannelName, Epoch, MemberCertificate, MemberName, NodeId, Sequence};
 use tokio::sync::{Notify, watch};
 
 use super::clock::Clock;
@@ -31,11 +31,13 @@ struct State {
     now: Time,
     // One per channel published in, which the core limits.
     commitments: HashMap<ChannelName, watch::Sender<Commitment>>,
+    // Of the same channels: messages committed in earlier epochs. Position = offset + sequence.
+    offsets: HashMap<ChannelName, u64>,
 }
 
 impl SharedCore {
     pub(super) fn new(core: Node, clock: Clock) -> Self {
-        let state = State { core, now: clock.now(), commitments: HashMap::new() };
+        let state = State { core, now: clock.now(), commitments: HashMap::new(), offsets: HashMap::new() };
         Self { state: Mutex::new(state), clock, published: Notify::new() }
     }
 
@@ -98,11 +100,30 @@ impl SharedCore {
 
     /// Messages of a channel up to this one are committed.
     pub(super) fn committed(&self, channel: &ChannelName, through: Sequence) {
+        let through = self.lock().position(channel, through);
         let commitment = self.lock().commitments.get(channel).cloned();
         // Not under the lock: whoever is woken may publish at once.
         if let Some(commitment) = commitment {
             commitment.send_replace(Commitment { through });
         }
+    }
+
+    /// Continues in a higher epoch, in which the core renumbers uncommitted messages.
+    pub(super) fn rejoin(&self, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {
+        let state = &mut *self.lock();
+        let rejoined = state.core.rejoin(state.now, epoch, certificate);
+        if rejoined {
+            for (channel, commitment) in &state.commitments {
+                state.offsets.insert(channel.clone(), commitment.borrow().through.get());
+            }
+        }
+        rejoined
+    }
+
+    /// The sequence of a position in the current epoch; zero if it belongs to an earlier one.
+    pub(super) fn sequence_at(&self, channel: &ChannelName, position: Sequence) -> Sequence {
+        let offset = self.lock().offsets.get(channel).copied().unwrap_or(0);
+        Sequence::new(position.get().saturating_sub(offset)).unwrap_or_default()
     }
 
     /// Waits until a handle has published. Cancel safe.
@@ -130,6 +151,11 @@ fn tell_published(accepted: &Accepted, bytes: usize) {
 }
 
 impl State {
+    fn position(&self, channel: &ChannelName, sequence: Sequence) -> Sequence {
+        let offset = self.offsets.get(channel).filter(|_| sequence > Sequence::ZERO);
+        offset.and_then(|offset| Sequence::new(offset + sequence.get())).unwrap_or(sequence)
+    }
+
     fn publish(&mut self, channel: &ChannelName, key: Bytes, payload: Bytes) -> Result<Accepted, Rejection> {
         let published = self.core.publish_keyed(self.now, channel, key, payload)?;
         let commitment = match self.commitments.get(channel) {
@@ -140,6 +166,10 @@ impl State {
                 receiver
             }
         };
-        Ok(Accepted { published, commitment: Some(commitment) })
+        Ok(Accepted {
+            position: self.position(channel, published.sequence),
+            published,
+            commitment: Some(commitment),
+        })
     }
 }

@@ -97,7 +97,7 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
             return Err(JoinError::NameOfCertificate { certified, asked });
         }
     }
-    let epoch = node.next_epoch(mesh).await?;
+    let epoch = node.next_epoch(mesh, 0).await?;
     let delegate = Delegate { mesh, node: node.node_id(), epoch, name: plan.name.clone() };
     let reloader = match loaded.zip(plan.certificate) {
         Some((loaded, files)) => Some(loaded.delegate(files, delegate, registry.clone())?),
@@ -174,7 +174,7 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
         weak_password: plan.weak_password,
         node: state.id,
         name: plan.name,
-        epoch,
+        epoch: watch::Sender::new(epoch),
         local_address: state.local_address,
     });
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerchannel_mesh::{Candidate, DialFailure, DialId, Lane, LinkId, LinkLoss};
 use peerchannel_transport::{ControlStream, InFlight, Link, LinkReader};
-use peerchannel_wire::{ControlFrame, DataFrame, Features, NodeId};
+use peerchannel_wire::{ControlFrame, DataFrame, Epoch, Features, NodeId};
 
 use crate::command::Command;
 use crate::pool::Use;
@@ -92,6 +92,7 @@ pub(super) enum Purpose {
     Resolve,
     Read(LinkId),
     KeepAnchors,
+    StoreEpoch,
     AskForPassword(NodeId),
 }
 
@@ -107,6 +108,7 @@ pub(super) enum Done {
     /// What it had to say is in the inbox.
     Read,
     AnchorsKept,
+    EpochStored(Epoch),
     /// Whether a neighbor has the new password.
     AskedForPassword {
         node: NodeId,

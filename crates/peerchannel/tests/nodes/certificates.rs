@@ -97,6 +97,14 @@ fn refused(event: &MeshEvent) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_is_delegated_again_for_a_raised_epoch() {
+    let authority = Authority::new("plant authority");
+    let ann = authority.member("ann", 1).await.unwrap();
+    authority.issue("bob", 2, SystemTime::now() + DAY);
+    crate::epochs::check_clones(&ann, || join(authority.files("bob")).resolver(at(&ann))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn everybody_sees_the_names_of_the_certificates() {
     let authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();

@@ -5,6 +5,7 @@ mod certificates;
 mod chat;
 #[path = "../common/mod.rs"]
 mod common;
+mod epochs;
 mod goodbyes;
 mod history;
 mod intruder;

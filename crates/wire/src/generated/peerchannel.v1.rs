@@ -887,6 +887,24 @@ pub struct MemberFacts {
     /// In meshes with certificates: what `name` is taken from, and why the node is a member.
     #[prost(message, optional, tag = "9")]
     pub certificate: ::core::option::Option<MemberCertificate>,
+    /// Drawn at random by each process. Distinguishes processes that share an identity and an epoch.
+    /// 0: not stated.
+    #[prost(fixed32, tag = "10")]
+    pub instance: u32,
+}
+/// Tells a node about another join of its identity (feature EPOCH_RECOVERY).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EpochNotice {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    /// The epoch of the other join.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(enumeration = "JoinState", tag = "3")]
+    pub state: i32,
+    /// Its signed record, if the sender still has it.
+    #[prost(message, optional, tag = "4")]
+    pub record: ::core::option::Option<MemberRecord>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
@@ -1133,6 +1151,41 @@ impl DisconnectReason {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum JoinState {
+    Unspecified = 0,
+    /// It left or failed, or only its messages are remembered.
+    Ended = 1,
+    /// It is listed as alive, but may have crashed unnoticed.
+    Listed = 2,
+    /// It has just performed a handshake.
+    Running = 3,
+}
+impl JoinState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "JOIN_STATE_UNSPECIFIED",
+            Self::Ended => "JOIN_STATE_ENDED",
+            Self::Listed => "JOIN_STATE_LISTED",
+            Self::Running => "JOIN_STATE_RUNNING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "JOIN_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "JOIN_STATE_ENDED" => Some(Self::Ended),
+            "JOIN_STATE_LISTED" => Some(Self::Listed),
+            "JOIN_STATE_RUNNING" => Some(Self::Running),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum MemberStatus {
     Unspecified = 0,
     Alive = 1,
@@ -1178,7 +1231,7 @@ pub struct DhtEntry {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Extension {
-    #[prost(oneof = "extension::Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "extension::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 10")]
     pub kind: ::core::option::Option<extension::Kind>,
 }
 /// Nested message and enum types in `Extension`.
@@ -1202,6 +1255,9 @@ pub mod extension {
         /// A partition healed, and its other side has forgotten messages. The age of the newest.
         #[prost(uint64, tag = "7")]
         PartitionLossAgeUs(u64),
+        /// Feature *epoch recovery* (features bit 20). May precede a Refuse.
+        #[prost(message, tag = "10")]
+        EpochNotice(super::EpochNotice),
     }
 }
 /// Sent when a link comes up, and whenever `custodian` or `leaving` changes.

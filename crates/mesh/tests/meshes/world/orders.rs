@@ -88,6 +88,10 @@ impl World {
             Output::History { token, past } => {
                 assert!(self.members[index].pasts.insert(token, past).is_none(), "one answer for each");
             }
+            Output::Event(Event::EpochStale { known }) => {
+                let epoch = peerchannel_wire::Epoch::new(known.get() + 1).unwrap();
+                self.with(index, |node, now| _ = node.rejoin(now, epoch, None));
+            }
             Output::Event(event) => self.members[index].events.push(event),
         }
     }

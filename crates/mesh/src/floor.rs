@@ -1,0 +1,64 @@
+//! The retired epochs of one origin, whose messages must not be delivered again.
+//!
+//! Everything up to the highest retired epoch is barred. A restored node may publish below it
+//! before it learns better, so one epoch that was never retired here can be exempted.
+
+use peerchannel_wire::Epoch;
+
+/// Retired epochs that are remembered individually: the runs that a restore may undo while its
+/// first messages are still accepted (a guess).
+const EXACT_MAX: usize = 16;
+
+#[derive(Debug, Default)]
+pub(crate) struct Floor {
+    // Invariant: ascending, the highest `EXACT_MAX`.
+    retired: Vec<Epoch>,
+    exempt: Option<Epoch>,
+}
+
+impl Floor {
+    pub(crate) fn retire(&mut self, epoch: Epoch) {
+        self.exempt.take_if(|exempt| *exempt == epoch);
+        if let Err(place) = self.retired.binary_search(&epoch) {
+            self.retired.insert(place, epoch);
+        }
+        if self.retired.len() > EXACT_MAX {
+            self.retired.remove(0);
+        }
+    }
+
+    /// Accepts an epoch below the floor, if it is certain that it was never retired.
+    pub(crate) fn exempt(&mut self, epoch: Epoch) {
+        if self.retired.binary_search(&epoch).is_err_and(|place| place > 0 || self.retired.len() < EXACT_MAX)
+            && self.bars(epoch)
+        {
+            self.exempt = Some(epoch);
+        }
+    }
+
+    pub(crate) fn bars(&self, epoch: Epoch) -> bool {
+        Some(epoch) <= self.highest() && Some(epoch) != self.exempt
+    }
+
+    pub(crate) fn highest(&self) -> Option<Epoch> {
+        self.retired.last().copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_epoch_that_was_never_retired_is_exempted() {
+        let epoch = |n| Epoch::new(n).unwrap();
+        let mut floor = Floor::default();
+        (1..=20).for_each(|n| floor.retire(epoch(10 * n)));
+        for (n, barred) in [(10, true), (15, true), (200, true), (195, false)] {
+            floor.exempt(epoch(n));
+            assert_eq!(floor.bars(epoch(n)), barred, "{n}");
+        }
+        floor.retire(epoch(195));
+        assert!(floor.bars(epoch(195)));
+    }
+}

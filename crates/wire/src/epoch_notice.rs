@@ -1,0 +1,125 @@
+//! Epoch notices tell a node about another join of its identity (docs/protocol.md section 3.12).
+
+use bytes::Bytes;
+
+use crate::error::DecodeError;
+use crate::generated as proto;
+use crate::id::{Epoch, NodeId};
+use crate::member::MemberRecord;
+
+/// What the sender of an [`EpochNotice`] believes about the join. It is not signed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum JoinState {
+    /// It left or failed, or only its messages are remembered.
+    Ended,
+    /// It is listed as alive, but may have crashed unnoticed.
+    Listed,
+    /// It has just performed a handshake.
+    Running,
+}
+
+/// A join of an identity, described to other processes that use the same identity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EpochNotice {
+    node: NodeId,
+    epoch: Epoch,
+    state: JoinState,
+    // Invariant: of this node and epoch; present unless the join has ended.
+    record: Option<MemberRecord>,
+}
+
+impl EpochNotice {
+    /// A join that is proven by its signed record.
+    #[must_use]
+    pub fn signed(record: MemberRecord, state: JoinState) -> Self {
+        Self { node: record.facts().node, epoch: record.facts().epoch, state, record: Some(record) }
+    }
+
+    /// A join whose record has expired.
+    #[must_use]
+    pub const fn unsigned(node: NodeId, epoch: Epoch) -> Self {
+        Self { node, epoch, state: JoinState::Ended, record: None }
+    }
+
+    /// The identity.
+    #[must_use]
+    pub const fn node(&self) -> NodeId {
+        self.node
+    }
+
+    /// The epoch of the join.
+    #[must_use]
+    pub const fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// What the sender believes about it.
+    #[must_use]
+    pub const fn state(&self) -> JoinState {
+        self.state
+    }
+
+    /// Its record, which the receiver must verify.
+    #[must_use]
+    pub const fn record(&self) -> Option<&MemberRecord> {
+        self.record.as_ref()
+    }
+
+    pub(crate) fn to_proto(&self) -> proto::EpochNotice {
+        let state = match self.state {
+            JoinState::Ended => proto::JoinState::Ended,
+            JoinState::Listed => proto::JoinState::Listed,
+            JoinState::Running => proto::JoinState::Running,
+        };
+        proto::EpochNotice {
+            node: Bytes::copy_from_slice(self.node.as_bytes()),
+            epoch: self.epoch.get(),
+            state: state.into(),
+            record: self.record.as_ref().map(MemberRecord::to_proto),
+        }
+    }
+
+    pub(crate) fn from_proto(message: &proto::EpochNotice) -> Result<Self, DecodeError> {
+        let (node, epoch) = (NodeId::decode("node", &message.node)?, Epoch::decode(message.epoch)?);
+        let state = match proto::JoinState::try_from(message.state) {
+            Ok(proto::JoinState::Ended) if message.record.is_none() => {
+                return Ok(Self::unsigned(node, epoch));
+            }
+            Ok(proto::JoinState::Ended) => JoinState::Ended,
+            Ok(proto::JoinState::Listed) => JoinState::Listed,
+            Ok(proto::JoinState::Running) => JoinState::Running,
+            _ => return Err(DecodeError::Invalid { field: "state", why: "unknown" }),
+        };
+        let notice = Self::signed(MemberRecord::from_field(message.record.as_ref())?, state);
+        if (notice.node, notice.epoch) != (node, epoch) {
+            return Err(DecodeError::Invalid { field: "record", why: "of another node or epoch" });
+        }
+        Ok(notice)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use super::*;
+    use crate::{MemberFacts, MemberName, Signature};
+
+    #[test]
+    fn a_notice_must_agree_with_its_record() {
+        let facts =
+            MemberFacts::new(NodeId::from_bytes([1; 32]), Epoch::new(5).unwrap(), 0, MemberName::default());
+        let record = facts.unsigned_with_instance(NonZeroU32::new(9)).sign(Signature::from_bytes([0; 64]));
+        let valid = EpochNotice::signed(record, JoinState::Running).to_proto();
+        assert_eq!(EpochNotice::from_proto(&valid).unwrap().record().unwrap().instance(), NonZeroU32::new(9));
+        for invalid in [
+            proto::EpochNotice { epoch: 6, ..valid.clone() },
+            proto::EpochNotice { node: vec![2; 32].into(), ..valid.clone() },
+            proto::EpochNotice { state: 0, ..valid.clone() },
+            proto::EpochNotice { record: None, ..valid },
+        ] {
+            assert!(EpochNotice::from_proto(&invalid).is_err(), "{invalid:?}");
+        }
+    }
+}
