@@ -1,0 +1,379 @@
+//! The files written by release 0.1.0 open with all their content.
+//!
+//! These tests use only the command and public APIs. `fixtures/README.md` describes the files.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{Seek as _, SeekFrom, Write as _};
+use std::net::SocketAddr;
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use data_encoding::HEXLOWER;
+use peerchannel::resolver::{Found, MeshKey, Registration, Resolver as _, ResolverUri};
+use peerchannel::{Cursor, Identity, MeshName, NodeId, Ticket};
+use peerchannel_resolver::ServiceResolver;
+use peerchannel_resolver_service::{DurableStore, Store as _, mesh_keys};
+use peerchannel_security::{Admission, IdentityFile, Password, StretchedPassword, verify};
+use serde_json::json;
+
+use crate::common::{ONLINE, PASSWORD, Place, Proc, peerchannel};
+use crate::{directory_uri, file_content, seed, succeed};
+
+const ANN: Member = Member {
+    id: "9dedd117fa83bc525bb3e60b58589e6808a2bc72ca304ea1234bb3f9be453876",
+    addresses: &["127.0.0.1:4401", "[::1]:4411"],
+};
+const BOB: Member = Member {
+    id: "63f7f498676ffdfc7fd5106ce5f8083b7d226d1a7400072b7f0bf994a49dce0d",
+    addresses: &["127.0.0.1:4402"],
+};
+const CY: Member = Member {
+    id: "de5b9b0c55da22857c12fac5fcb6e17942c4b7a6d2b1f7961dcb394dacc8e09c",
+    addresses: &["127.0.0.1:4403"],
+};
+
+/// When the fixtures were written: 2025-01-01 12:00 UTC.
+const WRITTEN_MS: u64 = 1_735_732_800_000;
+
+#[test]
+fn identities_keep_their_node_ids() {
+    let fixtures = Fixtures::copy();
+    for (file, member) in [("ann.key", ANN), ("bob.key", BOB), ("cy.key", CY)] {
+        assert_eq!(fixtures.run(&format!("key show {file}")).trim(), member.id);
+    }
+}
+
+#[test]
+fn epochs_continue_in_every_mesh() {
+    let fixtures = Fixtures::copy();
+    let mut identity = IdentityFile::open(fixtures.path("cy.key")).unwrap();
+    let other = Admission::open(&MeshName::new("other").unwrap());
+    for (admission, stored) in [(password_admission(), 1_735_732_805_706), (other, 1_735_732_806_182)] {
+        // The clock is behind the stored epoch, so the file decides.
+        assert_eq!(identity.next_epoch(admission.mesh(), WRITTEN_MS).unwrap().get(), stored + 1);
+    }
+}
+
+#[test]
+fn anchors_lead_to_every_former_neighbor() {
+    let fixtures = Fixtures::copy();
+    let node = |name: &str| {
+        fixtures.start(&format!("node m --password-file password --identity {name}.key"), "none")
+    };
+    let (ann, bob) = (node("ann"), node("bob"));
+    // The recorded ports may be in use. Ann and bob do not know each other, so cy needs both lines.
+    let mut anchors = fixtures.read("cy.key.anchors");
+    for (member, process) in [(ANN, &ann), (BOB, &bob)] {
+        let recorded = format!("{}\n", member.addresses.join(" "));
+        let current = format!("{}\n", vec![process.addr(); member.addresses.len()].join(" "));
+        anchors = anchors.replace(&recorded, &current);
+    }
+    fs::write(fixtures.path("cy.key.anchors"), anchors).unwrap();
+
+    let cy = node("cy");
+    for member in [ANN, BOB] {
+        cy.wait_from(0, "neighbor_up", ONLINE, |event| event["node"] == member.id);
+    }
+}
+
+#[test]
+fn tickets_keep_their_content_signatures_and_grants() {
+    let fixtures = Fixtures::copy();
+    let admission = password_admission();
+    for (file, members, expires_ms, uses) in [
+        ("find.ticket", &[ANN, CY][..], None, None),
+        ("admit.ticket", &[ANN, CY], Some(1_735_819_202_767), None),
+        ("counted.ticket", &[CY], Some(1_735_819_203_810), NonZeroU32::new(3)),
+    ] {
+        let ticket: Ticket = fixtures.read(file).parse().unwrap();
+        let facts = ticket.facts();
+        assert_eq!((facts.mesh.as_str(), facts.inviter, facts.expires_ms), ("m", CY.node(), expires_ms));
+        let nodes: Vec<_> = facts.nodes.iter().map(|node| (node.node(), node.addresses().to_vec())).collect();
+        assert_eq!(nodes, members.iter().map(|member| (member.node(), member.sockets())).collect::<Vec<_>>());
+        assert!(verify(&CY.node(), ticket.transcript().as_bytes(), ticket.signature()), "{file}");
+
+        assert_eq!(ticket.grant().is_some(), expires_ms.is_some(), "{file}");
+        if let Some((terms, secret)) = ticket.grant() {
+            assert_eq!(terms.uses, uses, "{file}");
+            // A member admits the holder only if it derives the same secret from the password.
+            assert_eq!(admission.make_grant(&terms, WRITTEN_MS).unwrap().secret, secret, "{file}");
+        }
+    }
+}
+
+#[test]
+fn cursor_keeps_its_positions() {
+    let text = Fixtures::copy().read("orders.cursor");
+    let cursor: Cursor = text.lines().next().unwrap().parse().unwrap();
+    assert_eq!((cursor.channel.as_str(), cursor.since_ms), ("orders", 1_735_732_805_086));
+    let positions: Vec<_> = cursor
+        .positions
+        .iter()
+        .map(|((node, epoch), sequence)| (*node, epoch.get(), sequence.get()))
+        .collect();
+    assert_eq!(
+        positions,
+        [
+            (BOB.node(), 1_735_732_804_484, 2),
+            (ANN.node(), 1_735_732_800_701, 3),
+            (CY.node(), 1_735_732_805_035, 0)
+        ]
+    );
+}
+
+#[test]
+fn cursor_file_resumes_a_subscription() {
+    let fixtures = Fixtures::copy();
+    let mut ann = fixtures.start("node m --password-file password --identity ann.key", "none");
+    let bob = fixtures.start("node m --password-file password", &seed(&ann));
+    ann.wait("online", ONLINE);
+    ann.send(&json!({ "cmd": "publish", "channel": "orders", "payload": "missed" }));
+    bob.wait("message", ONLINE);
+
+    let subscribe = "subscribe m --password-file password --channel orders --json --cursor orders.cursor";
+    let message = fixtures.start(subscribe, &seed(&ann)).wait("message", ONLINE).event;
+    assert_eq!((&message["payload"], &message["history"]), (&json!("missed"), &json!(true)));
+}
+
+#[tokio::test]
+async fn redb_store_keeps_its_registrations() {
+    // A separate copy: a process forked by another test may briefly inherit the file's lock.
+    let fixtures = Fixtures::copy();
+    let mut ids = BTreeMap::new();
+    let mut store = DurableStore::open(fixtures.path("directory.redb")).unwrap();
+    store
+        .load(&mut |entry| _ = ids.insert(entry.node, HEXLOWER.encode(entry.registration.as_bytes())))
+        .unwrap();
+    assert_eq!(ids[&ANN.node()], "000000000000000278b2aa3fe5d5a1ad");
+    assert_eq!(ids[&BOB.node()], "0000000000000001ebb81d2c298b076d");
+    assert_eq!(ids[&CY.node()], "00000000000000015b9967ead2908a4e");
+
+    check_directory(&Fixtures::copy(), "directory.redb").await;
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn postgres_schema_keeps_its_registrations() {
+    let postgres = match crate::common::postgres::Postgres::start() {
+        Ok(postgres) => postgres,
+        Err(reason) => return crate::common::skip("postgres_schema_keeps_its_registrations", &reason),
+    };
+    let fixtures = Fixtures::copy();
+    postgres.sql(&fixtures.read("directory.sql"));
+    postgres.sql("UPDATE peerchannel.registration SET expires = now() + interval '1 hour'");
+    check_directory(&fixtures, &postgres.url()).await;
+}
+
+/// Checks that a directory on `store` serves the recorded registrations and accepts a new one.
+async fn check_directory(fixtures: &Fixtures, store: &str) {
+    let serve = format!("resolver serve --json --listen 127.0.0.1:0 --store {store}");
+    let directory = Proc::start("directory", fixtures.command(&serve));
+    let ResolverUri::Service(service) = directory_uri(&directory).parse().unwrap() else {
+        panic!("not a service URI")
+    };
+    let client = ServiceResolver::new(Identity::generate(), service.clone());
+    let resolve = async |mesh| {
+        let mut found = client.resolve(mesh, 8).await.unwrap();
+        found.sort_by_key(|found| found.node);
+        found
+    };
+    let [other, ..] = mesh_keys(&MeshName::new("other").unwrap());
+    assert_eq!(resolve(password_mesh_key()).await, [BOB.found(), ANN.found()]);
+    assert_eq!(resolve(other).await, [CY.found()]);
+
+    let bob = ServiceResolver::new(Identity::load(fixtures.path("bob.key")).unwrap(), service);
+    let _ = bob
+        .register(&Registration { mesh: other, node: BOB.node(), addresses: BOB.sockets() })
+        .await
+        .unwrap();
+    assert_eq!(resolve(other).await, [BOB.found(), CY.found()]);
+}
+
+#[test]
+fn partial_download_resumes_without_fetching_its_pieces_again() {
+    let fixtures = Fixtures::copy();
+    let content = file_content(263_144);
+    fs::write(fixtures.path("file.bin"), &content).unwrap();
+    let node = fixtures.start("node m --open", "none");
+    let sender = fixtures.start("send-file m file.bin --open", &seed(&node));
+    sender.wait_stderr("c7bb85504cc6b9131e3d3ca64c84dd533ce9aed91d21fcd467e8932173f7123b", ONLINE);
+
+    // Damage the sender's last piece now that it is hashed. Only the fixture can supply it.
+    let mut source = File::options().write(true).open(fixtures.path("file.bin")).unwrap();
+    let modified = source.metadata().unwrap().modified().unwrap();
+    source.seek(SeekFrom::End(-1)).unwrap();
+    source.write_all(&[0]).unwrap();
+    source.set_modified(modified).unwrap();
+
+    succeed(fixtures.join("receive-files m --open --dir downloads --count 1", &seed(&node)), "");
+    assert!(fs::read(fixtures.path("downloads/file.bin")).unwrap() == content, "the copy differs");
+    assert_eq!(fs::read_dir(fixtures.path("downloads")).unwrap().count(), 1, "partial files remain");
+}
+
+#[test]
+fn ca_folder_still_admits_refuses_issues_and_revokes() {
+    let fixtures = Fixtures::copy();
+    let node = |name: &str, resolver: &str| {
+        let files = format!("--ca ca/ca.pem --crl ca/crl.pem --cert ca/{name}.pem --key ca/{name}.key");
+        fixtures.start(&format!("node m {files}"), resolver)
+    };
+    let ann = node("ann", "none");
+    fixtures.run("cert issue ca di");
+    let _members = ["bob", "di"].map(|name| {
+        let member = node(name, &seed(&ann));
+        ann.wait_from(0, "member_up", ONLINE, |event| event["name"] == name);
+        member
+    });
+    // Cy gets no CRL, so the verdict is ann's.
+    let cy = fixtures.start("node m --ca ca/ca.pem --cert ca/cy.pem --key ca/cy.key", &seed(&ann));
+    assert_eq!(cy.wait("refused", ONLINE).event["reason"], "revoked");
+
+    // The new CRL is built from the old register and must supersede the old CRL.
+    fixtures.run("cert revoke ca bob");
+    ann.wait_from(0, "expelled", ONLINE, |event| event["name"] == "bob");
+    let list = fixtures.run("cert show ca/crl.pem").replace(':', "");
+    let serials: Vec<_> =
+        list.lines().filter_map(|line| line.strip_prefix("serial")?.split_whitespace().next()).collect();
+    assert_eq!(serials, ["1c5cbf80f905115162e5d3b5777193b5", "10aac220cba88cbb2267cc6440ddc949"]);
+}
+
+#[test]
+fn config_keeps_every_value() {
+    // Later releases may add keys.
+    fn assert_contains(effective: &toml::Table, stored: &toml::Table) {
+        for (key, value) in stored {
+            match value.as_table() {
+                Some(table) => assert_contains(effective[key].as_table().unwrap(), table),
+                None => assert_eq!(effective.get(key), Some(value), "{key}"),
+            }
+        }
+    }
+    let fixtures = Fixtures::copy();
+    for file in ["password.toml", "certificate.toml"] {
+        let effective = fixtures.run(&format!("config show --config {file}"));
+        assert_contains(&effective.parse().unwrap(), &fixtures.read(file).parse().unwrap());
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn mdns_announcement_resolves_to_its_node() {
+    use std::net::Ipv4Addr;
+
+    use peerchannel_resolver::{LanOptions, LanResolver};
+    use socket2::{Domain, Socket, Type};
+
+    /// A packet sent before the resolver listens is lost. Each attempt waits up to 1.5 s.
+    const ATTEMPTS_MAX: usize = 30;
+
+    // A private port on loopback keeps the packet from the network and from other responders.
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
+    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
+    socket.set_reuse_address(true).unwrap();
+    socket.set_multicast_if_v4(&Ipv4Addr::LOCALHOST).unwrap();
+    let mut options = LanOptions::default();
+    options.interfaces = vec!["lo".into()];
+    options.port = socket.local_addr().unwrap().as_socket().unwrap().port();
+    let group = SocketAddr::from(([224, 0, 0, 251], options.port));
+    let resolver = LanResolver::new(options);
+
+    let packet = fs::read(Fixtures::copy().path("announcement.mdns")).unwrap();
+    for _ in 0..ATTEMPTS_MAX {
+        if let Err(error) = socket.send_to(&packet, &group.into()) {
+            let reason = format!("no multicast on loopback ({error})");
+            return crate::common::skip("mdns_announcement_resolves_to_its_node", &reason);
+        }
+        if let Some(found) = resolver.resolve(password_mesh_key(), 1).await.unwrap().pop() {
+            assert_eq!(found, ANN.found());
+            return;
+        }
+    }
+    panic!("the announcement was ignored");
+}
+
+/// A node that appears in the fixtures.
+struct Member {
+    id: &'static str,
+    addresses: &'static [&'static str],
+}
+
+impl Member {
+    fn node(&self) -> NodeId {
+        self.id.parse().unwrap()
+    }
+
+    fn sockets(&self) -> Vec<SocketAddr> {
+        self.addresses.iter().map(|address| address.parse().unwrap()).collect()
+    }
+
+    fn found(&self) -> Found {
+        Found { node: Some(self.node()), addresses: self.sockets() }
+    }
+}
+
+fn password_admission() -> Admission {
+    let password = Password::new(PASSWORD).unwrap();
+    Admission::password(StretchedPassword::stretch(&password, &MeshName::new("m").unwrap()).unwrap())
+}
+
+fn password_mesh_key() -> MeshKey {
+    let [_open, password, ..] = mesh_keys(&MeshName::new("m").unwrap());
+    password
+}
+
+/// A temporary copy of the fixtures, and the working directory of the commands under test.
+struct Fixtures(Place);
+
+impl Fixtures {
+    fn copy() -> Self {
+        let place = Place::new();
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures/0.1.0");
+        copy_owner_only(&source, &place.path(""));
+        Self(place)
+    }
+
+    /// `args` is split at whitespace.
+    fn command(&self, args: &str) -> Command {
+        let mut command = peerchannel(args.split_whitespace());
+        command.current_dir(self.path(""));
+        command
+    }
+
+    /// A command that joins a mesh on loopback.
+    fn join(&self, args: &str, resolver: &str) -> Command {
+        self.command(&format!("{args} --listen 127.0.0.1:0 --resolver {resolver}"))
+    }
+
+    fn start(&self, args: &str, resolver: &str) -> Proc {
+        Proc::start(args, self.join(args, resolver))
+    }
+
+    fn run(&self, args: &str) -> String {
+        succeed(self.command(args), "")
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path(name)
+    }
+}
+
+/// Copies a directory tree and restores the mode that keys need, which git does not keep.
+fn copy_owner_only(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let target = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy_owner_only(&entry.path(), &target);
+        } else {
+            fs::copy(entry.path(), &target).unwrap();
+            #[cfg(unix)]
+            fs::set_permissions(&target, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+        }
+    }
+}

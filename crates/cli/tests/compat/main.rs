@@ -1,0 +1,34 @@
+//! Compatibility with the pinned release.
+
+#![allow(clippy::unwrap_used, clippy::panic)] // Test helpers fail by panicking.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod formats;
+
+use std::process::Command;
+
+use common::{ONLINE, Proc, run};
+
+/// Runs a command that must exit with status 0, and returns its stdout.
+fn succeed(command: Command, stdin: &str) -> String {
+    let ran = run(command, stdin, ONLINE);
+    ran.expect(0, &[]);
+    ran.stdout
+}
+
+/// The resolver URI that leads to a node.
+fn seed(node: &Proc) -> String {
+    format!("static:{}", node.addr())
+}
+
+/// The resolver URI of a directory.
+fn directory_uri(directory: &Proc) -> String {
+    directory.wait("listening", ONLINE).event["resolver"].as_str().unwrap().to_owned()
+}
+
+/// File content without zero bytes, so that it differs from the holes in a partial download.
+fn file_content(size: usize) -> Vec<u8> {
+    (1..=251).cycle().take(size).collect()
+}
