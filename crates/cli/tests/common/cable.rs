@@ -112,8 +112,13 @@ impl Cable {
 
     /// The command at one end, with none of this process's settings.
     pub(crate) fn command(&self, end: usize, args: &[&str]) -> Command {
+        self.command_of(end, Path::new(env!("CARGO_BIN_EXE_peerchannel")), args)
+    }
+
+    /// Like [`command`](Self::command), with another build of the binary.
+    pub(crate) fn command_of(&self, end: usize, binary: &Path, args: &[&str]) -> Command {
         let mut command = command_of(Path::new("ip"), ["netns", "exec", &self.ends[end]]);
-        command.arg(env!("CARGO_BIN_EXE_peerchannel")).args(args);
+        command.arg(binary).args(args);
         command
     }
 

@@ -6,6 +6,7 @@
 mod common;
 
 mod formats;
+mod mixed;
 
 use std::process::Command;
 
