@@ -7,6 +7,7 @@ mod baseline;
 mod bench;
 mod ci;
 mod codegen;
+mod compat;
 mod fuzz;
 mod package;
 mod performance;
@@ -29,6 +30,10 @@ usage: cargo xtask COMMAND
                                  forbidden words, links between the docs
   codegen [--check]              compile proto/ into crates/wire/src/generated (or only compare)
   codegen --accept-breaking      the same, and make proto/ the new compatibility baseline
+  compat [api|mesh] [--old-binary FILE]
+                                 check against the pinned release: the public API (needs
+                                 cargo-semver-checks) and meshes of old and new binaries;
+                                 --old-binary uses FILE instead of building the release
   bench [ROW...] [--quick]       this library beside raw QUIC on the same workloads, in one run;
                                  `--help` names the options. --record keeps the figures and writes
                                  docs/performance.md; --check measures what is recorded again and
@@ -58,6 +63,7 @@ fn main() -> ExitCode {
         ["test", rest @ ..] => test::run(rest),
         ["bench", rest @ ..] => bench::run(rest),
         ["ci"] => ci::run(),
+        ["compat", rest @ ..] => compat::run(rest),
         ["fuzz", rest @ ..] => fuzz::run(rest),
         ["sim", rest @ ..] => {
             return sim::run(rest).unwrap_or_else(|message| {

@@ -35,7 +35,7 @@ pub(crate) fn run(depth: Depth) -> Result<(), String> {
 }
 
 /// `publish = false` is an empty list of registries.
-fn is_published(package: &Value) -> bool {
+pub(crate) fn is_published(package: &Value) -> bool {
     package["publish"].as_array().is_none_or(|registries| !registries.is_empty())
 }
 

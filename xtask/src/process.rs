@@ -1,7 +1,7 @@
 //! Starting other tools, cargo above all.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
@@ -39,7 +39,13 @@ pub(crate) fn shown(command: &Command) -> String {
 
 /// `cargo metadata` of the workspace's own packages.
 pub(crate) fn metadata() -> Result<Value, String> {
-    let output = cargo(&["metadata", "--format-version", "1", "--no-deps"])
+    metadata_of(&root())
+}
+
+/// `cargo metadata` of the packages of the workspace in a directory.
+pub(crate) fn metadata_of(workspace: &Path) -> Result<Value, String> {
+    let output = cargo_here(&["metadata", "--format-version", "1", "--no-deps"])
+        .current_dir(workspace)
         .stderr(Stdio::inherit())
         .output()
         .map_err(|e| format!("cannot start cargo metadata: {e}"))?;

@@ -1,0 +1,154 @@
+//! Compares the API of the published libraries with the release, using `cargo-semver-checks`.
+//!
+//! On its own, that tool builds the dependencies once per crate and side. It is given rustdoc JSON
+//! instead, from one build per side in a shared target directory. It then sees neither cargo features
+//! nor items re-exported from other crates, so their names are compared here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::{Release, at};
+use crate::package::is_published;
+use crate::process::{self, cargo, cargo_here};
+use crate::root;
+
+/// The flags that `cargo-semver-checks` passes when it runs rustdoc itself.
+const RUSTDOCFLAGS: &str = "-Z unstable-options --document-private-items --document-hidden-items \
+                            --output-format=json --cap-lints=allow";
+
+pub(super) fn check(release: &Release, cache: &Path) -> Result<(), String> {
+    if !cargo(&["semver-checks", "--version"]).output().is_ok_and(|output| output.status.success()) {
+        return Err("cargo-semver-checks is missing: run `cargo install --locked cargo-semver-checks`".into());
+    }
+    let build = cache.join("rustdoc");
+    let (old, new) = (Workspace::open(release.source()?)?, Workspace::open(root())?);
+    let old_docs = release.cache.join(format!("api-{}", toolchain()?));
+    if !old_docs.exists() {
+        fs::rename(old.document(&build)?, &old_docs).map_err(at(&old_docs))?;
+    }
+    let new_docs = new.document(&build)?;
+
+    let mut failures = Vec::new();
+    for (name, old_features) in &old.libraries {
+        let Some(new_features) = new.libraries.get(name) else {
+            failures.push(format!("{name}: no longer a published library"));
+            continue;
+        };
+        for feature in old_features.difference(new_features) {
+            failures.push(format!("{name}: feature `{feature}` was removed"));
+        }
+        let file = format!("{}.json", name.replace('-', "_"));
+        let (old_json, new_json) = (old_docs.join(&file), new_docs.join(&file));
+        for path in exports(&read_json(&old_json)?).difference(&exports(&read_json(&new_json)?)) {
+            failures.push(format!("{name}: `{path}` is no longer exported"));
+        }
+        // A minor release allows additions and rejects breaks, whatever the version numbers say.
+        let mut command = cargo(&["semver-checks", "--release-type", "minor"]);
+        command.arg("--baseline-rustdoc").arg(old_json).arg("--current-rustdoc").arg(new_json);
+        if process::run(&mut command).is_err() {
+            failures.push(format!("{name}: cargo-semver-checks failed, see its report above"));
+        }
+    }
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n  ")) }
+}
+
+/// One side of the comparison.
+struct Workspace {
+    root: PathBuf,
+    /// The cargo features of each published library, by package name.
+    libraries: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Workspace {
+    fn open(root: PathBuf) -> Result<Self, String> {
+        let metadata = process::metadata_of(&root)?;
+        let is_library =
+            |package: &Value| elements(&package["targets"]).any(|target| target["kind"][0] == "lib");
+        let libraries = elements(&metadata["packages"])
+            .filter(|package| is_published(package) && is_library(package))
+            .filter_map(|package| {
+                Some((
+                    package["name"].as_str()?.to_owned(),
+                    package["features"].as_object()?.keys().cloned().collect(),
+                ))
+            })
+            .collect();
+        Ok(Self { root, libraries })
+    }
+
+    /// Builds rustdoc JSON for every library and returns the directory that holds it.
+    fn document(&self, build: &Path) -> Result<PathBuf, String> {
+        let command = |args: &[&str]| {
+            let mut command = cargo_here(args);
+            command.current_dir(&self.root).arg("--target-dir").arg(build);
+            command.args(self.libraries.keys().flat_map(|name| ["--package", name]));
+            command
+        };
+        // Cargo identifies workspace members by relative path and would reuse the other side's.
+        process::run(&mut command(&["clean", "--locked"]))?;
+        process::run(
+            command(&["doc", "--locked", "--lib", "--no-deps", "--all-features"])
+                .env("CARGO_INCREMENTAL", "0")
+                .env("RUSTC_BOOTSTRAP", "1") // JSON output is unstable.
+                .env("RUSTDOCFLAGS", RUSTDOCFLAGS)
+                .env_remove("CARGO_ENCODED_RUSTDOCFLAGS"),
+        )?;
+        Ok(build.join("doc"))
+    }
+}
+
+/// The toolchain version as a file name. The rustdoc JSON format depends on it.
+fn toolchain() -> Result<String, String> {
+    let output = cargo(&["--version"]).output().map_err(|error| format!("cannot start cargo: {error}"))?;
+    Ok(String::from_utf8_lossy(&output.stdout).trim().replace(['(', ')'], "").replace(' ', "-"))
+}
+
+fn read_json(path: &Path) -> Result<Value, String> {
+    let bytes = fs::read(path).map_err(at(path))?;
+    serde_json::from_slice(&bytes).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+/// The paths of the public items and re-exports in a crate's public modules.
+fn exports(rustdoc: &Value) -> BTreeSet<String> {
+    let item = |id: &Value| &rustdoc["index"][id.to_string()];
+    let mut paths = BTreeSet::new();
+    let mut modules = vec![(String::new(), item(&rustdoc["root"]))];
+    while let Some((prefix, module)) = modules.pop() {
+        let children = elements(&module["inner"]["module"]["items"]).map(item);
+        for child in children.filter(|child| child["visibility"] == "public") {
+            let Some(name) = child["name"].as_str().or(child["inner"]["use"]["name"].as_str()) else {
+                continue;
+            };
+            paths.insert(format!("{prefix}{name}"));
+            if child["inner"]["module"].is_object() {
+                modules.push((format!("{prefix}{name}::"), child));
+            }
+        }
+    }
+    paths
+}
+
+fn elements(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn exports_include_re_exports_and_skip_private_modules() {
+        let rustdoc = json!({ "root": 0, "index": {
+            "0": { "inner": { "module": { "items": [1, 2] } } },
+            "1": { "name": "open", "visibility": "public", "inner": { "module": { "items": [3] } } },
+            "2": { "name": "closed", "visibility": "crate", "inner": { "module": { "items": [3] } } },
+            "3": { "name": null, "visibility": "public", "inner": { "use": { "name": "Bytes" } } },
+        }});
+        assert_eq!(Vec::from_iter(exports(&rustdoc)), ["open", "open::Bytes"]);
+    }
+}
