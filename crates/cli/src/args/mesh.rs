@@ -226,13 +226,14 @@ impl MeshOptions {
         fn list<T>(upper: Vec<T>, lower: Vec<T>) -> Vec<T> {
             if upper.is_empty() { lower } else { upper }
         }
+        let inherits_certificate = self.has_certificate() || !self.has_credential();
         if !self.has_credential() && !self.has_certificate() {
             self.password_file = lower.password_file;
             self.password_env = lower.password_env;
             self.ask_password = lower.ask_password;
             self.open = lower.open;
         }
-        if self.has_certificate() || !self.has_credential() {
+        if inherits_certificate {
             // Its files may be named in different places.
             self.ca = self.ca.or(lower.ca);
             self.cert = self.cert.or(lower.cert);
@@ -315,6 +316,17 @@ mod tests {
         assert!(both.ca.is_some() && both.cert.is_some() && both.password_env.is_none());
         let open = MeshOptions { open: true, ..MeshOptions::default() }.over(lower);
         assert!(!open.has_certificate());
+    }
+
+    #[test]
+    fn a_password_and_a_certificate_of_one_layer_both_apply() {
+        let file = MeshOptions {
+            ca: Some("ca.pem".into()),
+            password_env: Some("V".into()),
+            ..MeshOptions::default()
+        };
+        let effective = MeshOptions::default().over(file);
+        assert!(effective.ca.is_some() && effective.password_env.is_some());
     }
 
     #[test]
