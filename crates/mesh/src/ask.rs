@@ -9,7 +9,7 @@ use crate::incomplete::IncompleteReason;
 use crate::input::LinkId;
 use crate::node::Node;
 use crate::output::GapReason;
-use crate::repair::{ANSWER_MIN, REPAIR_MAX, RETRY};
+use crate::repair::{ANSWER_MIN, REPAIR_MAX, REPAIR_MIN, RETRY};
 use crate::time::Time;
 use crate::timers::Timer;
 use crate::trees::Branch;
@@ -36,6 +36,9 @@ impl Node {
     /// Waits for the missing messages of a stream, asks a neighbor for them, or gives them up.
     pub(crate) fn repair(&mut self, now: Time, stream: &StreamId) {
         self.report_lost_source(now, stream);
+        if self.awaits_timeline(now, stream) {
+            return self.timers.set(Timer::Repair(stream.clone()), now + REPAIR_MIN);
+        }
         self.try_another(now, stream);
         let Some(holes) = self.open_holes(now, stream) else { return };
         let Some(lack) = self.due_now(now, stream, holes) else { return };

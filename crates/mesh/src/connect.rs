@@ -423,7 +423,7 @@ impl Node {
             self.tell(Event::NeighborUp { node: peer, address });
         }
         self.send_status(now, id);
-        self.reach.came_online();
+        self.reach.came_online(now);
         self.custodians_changed(now);
         if joining {
             self.tell_or_owe_baseline(now, id);

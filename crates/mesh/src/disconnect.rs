@@ -188,12 +188,13 @@ impl Node {
         }
         let dial = dial.filter(|_| unanswered);
         self.dial_came_to_nothing(now, dial, Some(id));
+        self.history_without(now, id);
         self.links.remove(id);
         self.timers.cancel_link(id);
         for (_, inbound) in self.streams.iter_mut() {
             inbound.forget_link(id);
         }
-        self.history_without(now, id);
+
         self.fail_sent_directs(id);
         let lost = was_up && matches!(verdict, NeighborLoss::Lost(_));
         let suspected = lost && self.suspect(now, peer);

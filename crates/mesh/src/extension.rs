@@ -34,7 +34,7 @@ impl Node {
         match extension {
             Extension::Status(status) => self.on_peer_status(now, from, status),
             Extension::Timelines { streams, ends_baseline } => {
-                self.on_timelines(now, from, &streams, ends_baseline)
+                self.on_timelines(now, from, &streams, ends_baseline);
             }
             Extension::TimelineRequest(stream) => self.send_timelines(now, from, [stream]),
             Extension::CustodyRequest(request) => self.on_custody_request(now, from, request),

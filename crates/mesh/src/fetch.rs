@@ -12,6 +12,7 @@ use peerchannel_wire::{
     Batch, Body, ChannelName, Cursor, Epoch, NodeId, Position, Sequence, StreamId, StreamRange,
 };
 
+use crate::coverage::Coverage;
 use crate::input::LinkId;
 use crate::newest::Newest;
 use crate::output::GapReason;
@@ -112,8 +113,7 @@ pub(crate) struct Fetch {
     /// Somebody named as many messages as are wanted.
     pub(crate) enough: bool,
     unnamed_wanted: bool,
-    /// A limit left out streams or keys, here or at a neighbor.
-    pub(crate) truncated: bool,
+    pub(crate) coverage: Coverage,
     /// Whose messages are not for the subscription: this node's, where they would not come
     /// as they are published either.
     silent: Option<NodeId>,
@@ -150,7 +150,7 @@ impl Fetch {
             listing: Listing::Unasked,
             enough: false,
             unnamed_wanted: false,
-            truncated: false,
+            coverage: Coverage::default(),
             silent,
             pulling: None,
             idle: BTreeMap::new(),
@@ -195,7 +195,8 @@ impl Fetch {
     /// Whether the silence of neighbors may have cost messages that no gap names.
     pub(crate) fn is_unanswered(&self, others_exist: bool) -> bool {
         let unheard = self.listing == Listing::Asked || (self.listing == Listing::Unasked && others_exist);
-        let unlisted = (unheard || !self.asked.is_empty()) && (!self.enough || self.is_latest());
+        let unlisted = (unheard || !self.asked.is_empty() || self.coverage.lost_all_custodians())
+            && (!self.enough || self.is_latest());
         // An exhaustive history reports these as gaps.
         let unsent = !self.is_exhaustive() && self.parts.values().any(Part::has_timed_out);
         unlisted || unsent
@@ -233,6 +234,9 @@ impl Fetch {
                     continue;
                 }
             };
+            if first > range.last() {
+                self.coverage.note_read_stream();
+            }
             self.want(key, first, range.last());
         }
         for (key, named) in values {
@@ -261,7 +265,7 @@ impl Fetch {
             return;
         };
         if total > VALUES_MAX || (self.parts.len() >= PARTS_MAX && !self.parts.contains_key(&key)) {
-            self.truncated = true;
+            self.coverage.note_overflow();
             return;
         }
         self.values = total;
@@ -281,7 +285,9 @@ impl Fetch {
         let none = matches!(self.wanted, Wanted::Last(0));
         let unwanted = none || first > last || Some(key.0) == self.silent;
         if unwanted || (self.parts.len() >= PARTS_MAX && !self.parts.contains_key(&key)) {
-            self.truncated |= !unwanted;
+            if !unwanted {
+                self.coverage.note_overflow();
+            }
             return;
         }
         let part = self.parts.entry(key).or_insert_with(|| Part { first, began: first, ..Part::default() });

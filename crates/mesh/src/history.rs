@@ -25,6 +25,7 @@ use crate::filter::{FilterView, Origination, Verdict};
 use crate::incomplete::IncompleteReason;
 use crate::input::LinkId;
 use crate::jobs::Job;
+use crate::link::Link;
 use crate::node::Node;
 use crate::output::{Delivery, DeliveryLane, Event, GapReason, Output, Past, PastItem};
 use crate::part::Unit;
@@ -83,6 +84,11 @@ pub(crate) struct Histories {
 }
 
 impl Histories {
+    fn want_since(&mut self, channel: &ChannelName, since: Moment) {
+        let earliest = self.wanted_since.entry(channel.clone()).or_insert(since);
+        *earliest = since.min(*earliest);
+    }
+
     /// Streams of this channel that turn up late are not history if they advanced after this.
     pub(crate) fn wanted_since(&self, channel: &ChannelName) -> Option<Moment> {
         self.wanted_since.get(channel).copied()
@@ -114,10 +120,8 @@ impl Node {
         let token = self.histories.next;
         self.histories.next += 1;
         let fetch = Fetch::new(channel.clone(), wanted, own, self.config.echo, bytes_max);
-        if fetch.is_exhaustive() {
-            let since = self.moment_of(now, fetch.since_ms().unwrap_or(0));
-            let earliest = self.histories.wanted_since.entry(channel.clone()).or_insert(since);
-            *earliest = since.min(*earliest);
+        if let Some(since_ms) = fetch.since_ms().filter(|_| fetch.is_exhaustive()) {
+            self.histories.want_since(channel, self.moment_of(now, since_ms));
         }
         self.histories.fetches.insert(token, fetch);
         if self.baseline == Baseline::Known {
@@ -148,11 +152,14 @@ impl Node {
         let channel = fetch.channel.clone();
         fetch.begin(now, wall_ms, self.streams.standing(&channel));
         let part = part_of(fetch);
-        let (ranges, ends) = self.retained_history(&channel, part);
+        let (ranges, ends) = self.list_history(now, &channel, part);
         let all = !self.histories.passed_over;
         let complete = self.histories.complete_since_ms.saturating_add(CLOCKS_DIFFER_MS);
         let Some(fetch) = self.histories.fetches.get_mut(&token) else { return };
         fetch.take_list(None, &ranges, &ends);
+        if self.retention.is_truncated(&channel, part, &ranges) {
+            fetch.coverage.note_truncated_list();
+        }
         fetch.enough |= fetch.since_ms().is_some_and(|since| since > complete);
         fetch.enough &= all;
         if !fetch.enough {
@@ -195,14 +202,22 @@ impl Node {
         if list.last {
             fetch.asked.remove(&from);
             fetch.listing = Listing::Answered;
+            // One that joins along with this node knows no more than it.
+            let established =
+                |link: &Link| !link.status.is_joining() || now.since(link.since) >= LIST_WAIT_EXHAUSTIVE;
+            if self.links.get(from).is_some_and(|link| link.status.is_custodian() && established(link)) {
+                fetch.coverage.note_custodian_answer();
+            }
             fetch.enough |= fetch.is_latest();
             self.pursue_history(now, list.nonce);
         }
     }
 
     pub(crate) fn on_history_truncated(&mut self, from: LinkId, token: u64) {
-        if let Some(fetch) = self.histories.fetches.get_mut(&token) {
-            fetch.truncated |= fetch.asked.contains_key(&from);
+        if let Some(fetch) =
+            self.histories.fetches.get_mut(&token).filter(|fetch| fetch.asked.contains_key(&from))
+        {
+            fetch.coverage.note_truncated_list();
         }
     }
 
@@ -430,6 +445,11 @@ impl Node {
         let tokens: Vec<u64> = self.histories.fetches.keys().copied().collect();
         for token in tokens {
             let Some(fetch) = self.histories.fetches.get_mut(&token) else { continue };
+            if fetch.asked.contains_key(&id)
+                && self.links.get(id).is_some_and(|link| link.status.is_custodian())
+            {
+                fetch.coverage.note_custodian_lost();
+            }
             fetch.forget_link(id);
             if fetch.began.is_some() {
                 self.timers.set_by(Timer::History(token), now);
@@ -442,7 +462,12 @@ impl Node {
         // The last member of a mesh has nobody to ask: what it retains is all there is.
         let others = self.links.has_neighbors()
             || self.members.iter().any(|member| member.status != MemberStatus::Left);
-        if fetch.truncated {
+        fetch.asked.retain(|id, _| self.links.get(*id).is_some_and(|link| link.status.is_custodian()));
+        if fetch.is_latest() && !fetch.coverage.has_custodian_answer() {
+            // The members that keep the values may still turn up.
+            self.histories.want_since(&channel, Moment::EARLIEST);
+        }
+        if fetch.coverage.is_truncated() {
             self.tell(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryTruncated });
         }
         if fetch.is_unanswered(others) {

@@ -102,6 +102,9 @@ impl Node {
         if Moment::at(now).minus(age) >= self.reach.joined() {
             self.report_incomplete(now, None, IncompleteReason::LongAbsence);
         }
+        if self.reach.absent_since(now).is_some() {
+            return;
+        }
         let same_side = self.links.flooding().filter(|link| now.since(link.since) >= DETECTION);
         for id in same_side.map(|link| link.id).collect::<Vec<_>>() {
             self.send_extension(id, &Extension::PartitionLoss(age));

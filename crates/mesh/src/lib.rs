@@ -80,6 +80,7 @@ mod config;
 mod connect;
 mod coordinate;
 mod counts;
+mod coverage;
 mod custody;
 mod direct;
 mod disconnect;

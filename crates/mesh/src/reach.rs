@@ -12,16 +12,21 @@ use crate::timeline::Moment;
 /// Links are noticed to be dead this long after their last frame at most (the idle timeout, rounded up).
 pub(crate) const DETECTION: Duration = Duration::from_secs(10);
 
+/// A member is declared failed within about this time of its last frame.
+const VERDICT: Duration = Duration::from_secs(15);
+
 /// Failed members that are remembered: as many as are dialed to heal a partition.
 const FAILURES_MAX: usize = 256;
 
-/// One absence is reported once: a partition heals within this time.
+/// A returning node finds its neighbors, and a partition heals, within this time.
 const HEALING: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Reach {
     joined: Moment,
-    offline_since: Option<Moment>,
+    /// When the latest time without a neighbor began, and when it ended.
+    absent_since: Moment,
+    back: Option<Time>,
     /// The latest pause of the process: when it began and ended.
     pause: Option<(Moment, Time)>,
     /// The time of the newest message of any forgotten stream.
@@ -38,7 +43,8 @@ impl Reach {
         let joined = Moment::at(now);
         Self {
             joined,
-            offline_since: Some(joined),
+            absent_since: joined,
+            back: None,
             pause: None,
             forgotten: None,
             failures: VecDeque::new(),
@@ -47,21 +53,28 @@ impl Reach {
         }
     }
 
-    /// The process did not run for `paused`, of which the monotonic clock counted `counted`.
-    pub(crate) fn resumed(&mut self, now: Time, paused: Duration, counted: Duration) {
-        let uncounted = paused.saturating_sub(counted);
-        self.joined = self.joined.minus(uncounted);
-        self.offline_since = self.offline_since.map(|since| since.minus(uncounted));
+    /// Accounts for time that this node's clock did not count.
+    pub(crate) fn age_by(&mut self, time: Duration) {
+        let failures = self.failures.iter_mut().map(|(_, at)| at).chain(&mut self.evicted_failure);
+        for at in
+            [&mut self.joined, &mut self.absent_since].into_iter().chain(&mut self.forgotten).chain(failures)
+        {
+            *at = at.minus(time);
+        }
+    }
+
+    /// The process did not run for a while. Its links survive a short pause only.
+    pub(crate) fn resumed(&mut self, now: Time, paused: Duration) {
         self.pause = Some((Moment::at(now).minus(paused), now));
     }
 
     pub(crate) fn went_offline(&mut self, now: Time) {
         let since = self.absent_since(now).unwrap_or(Moment::at(now).minus(DETECTION));
-        self.offline_since = Some(since.max(self.joined));
+        (self.absent_since, self.back) = (since.max(self.joined), None);
     }
 
-    pub(crate) const fn came_online(&mut self) {
-        self.offline_since = None;
+    pub(crate) fn came_online(&mut self, now: Time) {
+        self.back.get_or_insert(now);
     }
 
     /// A stream whose newest message dates from `newest` was forgotten.
@@ -74,7 +87,7 @@ impl Reach {
         if self.failures.len() == FAILURES_MAX {
             self.evicted_failure = self.failures.pop_front().map(|(_, at)| at);
         }
-        self.failures.push_back((node, Moment::at(now)));
+        self.failures.push_back((node, Moment::at(now).minus(VERDICT)));
     }
 
     /// Since when a member that is not known to be alive may have been across a partition.
@@ -92,10 +105,12 @@ impl Reach {
         self.joined
     }
 
-    /// Since when this node has had no neighbor, or only links that may have died in a pause.
+    /// Since when this node has had no neighbor, or only links that may have died in a pause. An absence
+    /// counts for a while after it ended: the first neighbor may be too young to know what was missed.
     pub(crate) fn absent_since(&self, now: Time) -> Option<Moment> {
         let pause = self.pause.filter(|(_, ended)| now.since(*ended) < DETECTION);
-        self.offline_since.or(pause.map(|(began, _)| began))
+        let recent = self.back.is_none_or(|back| now.since(back) < HEALING);
+        recent.then_some(self.absent_since).or(pause.map(|(began, _)| began.max(self.joined)))
     }
 
     /// This node's status, without its role.

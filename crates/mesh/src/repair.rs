@@ -20,7 +20,7 @@ use crate::time::Time;
 use crate::timers::Timer;
 
 /// Shortest wait for a missing message to come by itself: the flood usually brings it.
-const REPAIR_MIN: Duration = Duration::from_millis(20);
+pub(crate) const REPAIR_MIN: Duration = Duration::from_millis(20);
 
 /// Longest such wait, however late messages have come of late.
 pub(crate) const REPAIR_MAX: Duration = Duration::from_secs(1);
@@ -130,7 +130,13 @@ impl Node {
         }
         let Some(missing) = missing else {
             inbound.flow.rest();
-            if inbound.repair.take().is_some() {
+            // A message whose only source disappeared is still missed, and reported in the end.
+            let next = inbound
+                .first_missing()
+                .is_none()
+                .then(|| inbound.contiguous.next())
+                .filter(|_| !inbound.is_spared());
+            if inbound.repair.take_if(|repair| Some(repair.missing) != next).is_some() {
                 self.timers.cancel(&Timer::Repair(stream.clone()));
             }
             return;
@@ -157,7 +163,7 @@ impl Node {
                 let wait = patience.max(rtt.unwrap_or_default() * 3 / 2);
                 self.timers.set(Timer::Repair(stream.clone()), now + wait);
                 if inbound.stood() == Sequence::ZERO && !inbound.dated {
-                    // It may predate this node's join. The answer arrives before the first pull is due.
+                    // It may predate this node's join.
                     let sources: Vec<LinkId> = inbound
                         .sources
                         .iter()

@@ -23,7 +23,7 @@ const ENTRY_OVERHEAD: usize = 160;
 const VALUES_SHARE: usize = 8;
 
 /// Most streams named when somebody asks for history: those of the newest messages (a guess).
-const LISTED_MAX: usize = 1024;
+pub(crate) const LISTED_MAX: usize = 1024;
 
 /// A batch and how it came.
 #[derive(Debug, Clone)]
@@ -184,6 +184,26 @@ impl Retention {
             .collect();
         others.sort_unstable_by_key(|(age, _)| std::cmp::Reverse(*age));
         (ranges, others.into_iter().take(LISTED_MAX).map(|(_, position)| position).collect())
+    }
+
+    /// Whether a limit may have kept entries out of this answer to a history request.
+    pub(crate) fn is_truncated(
+        &self,
+        channel: &ChannelName,
+        part: HistoryPart,
+        listed: &[StreamRange],
+    ) -> bool {
+        let messages = || {
+            listed
+                .iter()
+                .map(|range| range.last().get() - range.first().get() + 1)
+                .fold(0, u64::saturating_add)
+        };
+        match part {
+            HistoryPart::Latest => self.values.is_truncated(channel),
+            HistoryPart::Last(count) => listed.len() >= LISTED_MAX && messages() < u64::from(count),
+            HistoryPart::Since { .. } => listed.len() >= LISTED_MAX,
+        }
     }
 
     /// Drops the streams of which nothing came for longest, while there are more than so many:

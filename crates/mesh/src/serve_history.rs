@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use peerchannel_wire::limits::POSITIONS_MAX;
 use peerchannel_wire::{
-    Body, ControlFrame, DataFrame, Flood, HistoryAnswer, HistoryAsk, HistoryList, HistoryPull, Route,
-    Sequence, StreamRange,
+    Body, ChannelName, ControlFrame, DataFrame, Extension, Flood, HistoryAnswer, HistoryAsk, HistoryList,
+    HistoryPart, HistoryPull, Position, Route, Sequence, StreamRange,
 };
 
 use crate::inbound::Inbound;
@@ -16,6 +16,8 @@ use crate::input::LinkId;
 use crate::link::Level;
 use crate::node::Node;
 use crate::output::Output;
+use crate::reader::CLOCKS_DIFFER_MS;
+use crate::retention::LISTED_MAX;
 use crate::time::Time;
 
 /// Bytes sent for one pull, and the rest of the last batch (a guess: a round trip's worth of a
@@ -39,7 +41,10 @@ impl Node {
         if !link.history.take(now, ASKS_MAX, ASKS_WINDOW) {
             return self.overloaded("questions for history");
         }
-        let (ranges, ends) = self.retained_history(&ask.channel, ask.part);
+        let (ranges, ends) = self.list_history(now, &ask.channel, ask.part);
+        if self.retention.is_truncated(&ask.channel, ask.part, &ranges) {
+            self.send_extension(from, &Extension::HistoryTruncated(ask.nonce));
+        }
         let mut frames: Vec<HistoryList> = Vec::new();
         let frame = |ranges, ends| HistoryList { nonce: ask.nonce, ranges, ends, last: false };
         frames.extend(ranges.chunks(POSITIONS_MAX).map(|chunk| frame(chunk.to_vec(), Vec::new())));
@@ -53,6 +58,31 @@ impl Node {
         for frame in frames {
             self.control(from, ControlFrame::HistoryList(frame));
         }
+    }
+
+    /// What is retained of a channel. For a cursor, also the streams that advanced since and of which
+    /// nothing is retained: pulling them ends in a gap.
+    pub(crate) fn list_history(
+        &self,
+        now: Time,
+        channel: &ChannelName,
+        part: HistoryPart,
+    ) -> (Vec<StreamRange>, Vec<Position>) {
+        let (mut ranges, ends) = self.retained_history(channel, part);
+        if let HistoryPart::Since { ms, ends: true } = part {
+            // The request allows for clock skew. Half of that margin goes to timelines, which date late.
+            let since = self.moment_of(now, ms.saturating_add(CLOCKS_DIFFER_MS / 2));
+            let evicted = self
+                .streams
+                .iter()
+                .filter(|(stream, inbound)| stream.channel == *channel && inbound.proven)
+                .filter(|(stream, _)| self.retention.next_after(stream, Sequence::ZERO).is_none())
+                .filter_map(|(stream, inbound)| {
+                    StreamRange::new(stream.clone(), inbound.timeline.before(since).next(), inbound.stood())
+                });
+            ranges.extend(evicted.take(LISTED_MAX.saturating_sub(ranges.len())));
+        }
+        (ranges, ends)
     }
 
     pub(crate) fn on_history_pull(&mut self, now: Time, from: LinkId, pull: &HistoryPull) {

@@ -30,6 +30,8 @@ const JOIN_TIME: Duration = Duration::from_millis(100);
 pub(crate) struct Moment(i64);
 
 impl Moment {
+    pub(crate) const EARLIEST: Self = Self(i64::MIN);
+
     pub(crate) fn at(time: Time) -> Self {
         Self(micros(time.since(Time::ZERO)))
     }
@@ -90,6 +92,11 @@ impl Timeline {
             self.checkpoints.truncate(kept);
             self.record(at, position);
         }
+    }
+
+    /// Accounts for time that this node's clock did not count.
+    pub(crate) fn age_by(&mut self, time: Duration) {
+        self.checkpoints.iter_mut().for_each(|(at, _)| *at = at.minus(time));
     }
 
     /// Adds a neighbor's checkpoints.

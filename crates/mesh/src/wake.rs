@@ -46,10 +46,17 @@ impl Node {
         }
     }
 
+    /// The clock behind [`Time`] stood still for this long, as it does on most systems while the machine
+    /// sleeps. Call before `Input::Resumed`, and not for a step of the wall clock.
+    pub fn clock_stood_still(&mut self, lasted: Duration) {
+        self.reach.age_by(lasted);
+        self.streams.iter_mut().for_each(|(_, inbound)| inbound.timeline.age_by(lasted));
+        self.publishing.channels.values_mut().for_each(|outgoing| outgoing.timeline.age_by(lasted));
+    }
+
     /// The driver says that the node did not run for a while.
     pub(crate) fn on_resumed(&mut self, now: Time, paused: Duration) {
-        let counted = self.timers.next().map_or(paused, |due| now.since(due));
-        self.reach.resumed(now, paused, counted);
+        self.reach.resumed(now, paused);
         if self.health.late(now, paused) {
             self.stats.health_raised += 1;
         }

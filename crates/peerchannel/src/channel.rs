@@ -146,6 +146,16 @@ impl Channel {
         }
     }
 
+    /// Makes this node a custodian of this channel, whatever its [role](crate::Join::role): for a
+    /// short-lived program to which the channel's messages are addressed. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn take_custody(&self) -> Result<(), Left> {
+        let Ok(name) = &self.name else { return Ok(()) };
+        self.mesh.command(Command::TakeCustody(name.clone())).await
+    }
+
     /// The channel's name.
     ///
     /// # Errors

@@ -46,6 +46,8 @@ pub(crate) enum Command {
     SetFilter { channel: Option<ChannelName>, filter: Option<Box<dyn Filter>>, reply: oneshot::Sender<()> },
     /// Set how a channel's messages stand to others, and say when that is done.
     SetPriority { channel: ChannelName, priority: Priority, reply: oneshot::Sender<()> },
+    /// Be a custodian of a channel.
+    TakeCustody(ChannelName),
     /// Ask the resolvers and try one more link.
     Refresh,
     /// Take a break.

@@ -196,8 +196,8 @@ pub enum MeshEvent {
         /// Which file, and what is wrong with it.
         error: String,
     },
-    /// A file that was given for revocation lists has none of this mesh's authorities: nobody is excluded
-    /// by it, unless it is of an issuer that one of them appointed.
+    /// The issuer of a CRL is not among the known CAs. The CRL is verified and applied when a peer
+    /// presents that issuer as an intermediate CA.
     ForeignRevocations {
         /// The file.
         file: PathBuf,
@@ -417,8 +417,8 @@ impl fmt::Display for MeshEvent {
             }
             Self::ForeignRevocations { file } => write!(
                 f,
-                "{}: no authority of this mesh issued this revocation list: unless it is of an issuer that one \
-                 of them appointed, nobody is excluded by it",
+                "{}: no authority of this mesh issued this revocation list: it applies only to peers that \
+                 present its issuer as an intermediate CA",
                 file.display()
             ),
             Self::FilterPanicked => f.write_str("the propagation filter panicked: a message went nowhere"),

@@ -243,7 +243,7 @@ impl Join {
 
     /// Whether other members may rely on this node to keep their messages. A short-lived program that
     /// also subscribes should choose [`Role::Transient`]. Default: [`Role::Auto`], and a custodian
-    /// while it has a subscription.
+    /// while it subscribes, answers requests or accepts streams.
     pub fn role(mut self, role: Role) -> Self {
         self.role = role;
         self

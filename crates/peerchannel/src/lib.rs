@@ -147,7 +147,8 @@ pub use peerchannel_mesh::{
 };
 pub use peerchannel_security::{
     Applicant, CertificateError, CertificateFault, GrantError, Identity, IdentityError, PasswordError,
-    StretchError, X509File };
+    StretchError, X509File,
+};
 pub use peerchannel_transport::{BindError, DatagramSocket};
 pub use peerchannel_wire::{
     ChannelName, Cursor, DisconnectReason, Epoch, Features, MemberName, MemberStatus, MeshId, MeshName,

@@ -162,6 +162,7 @@ impl Registry {
         if !subscribed.closed {
             subscribed.streams.retain(|_, taker| !taker.is_closed());
             subscribed.streams.insert(channel.clone(), taker);
+            self.interest_may_differ();
         }
         streams
     }
@@ -177,6 +178,7 @@ impl Registry {
         if !subscribed.closed {
             subscribed.requests.retain(|_, answering| answering.is_open());
             subscribed.requests.insert(channel.clone(), answering);
+            self.interest_may_differ();
         }
         arrived
     }
@@ -219,9 +221,12 @@ impl Registry {
         behind
     }
 
-    /// Whether anybody subscribes to messages.
-    pub(crate) fn has_subscribers(&self) -> bool {
-        self.lock().feeds().any(|feed| feed.is_open())
+    /// Whether anybody subscribes to messages, answers requests or accepts streams.
+    pub(crate) fn has_consumers(&self) -> bool {
+        let mut subscribed = self.lock();
+        subscribed.requests.values().any(|answering| answering.is_open())
+            || subscribed.streams.values().any(|taker| !taker.is_closed())
+            || subscribed.feeds().any(|feed| feed.is_open())
     }
 
     /// Tells the subscriptions that it concerns of a possible loss.

@@ -131,7 +131,7 @@ impl Missed {
     pub fn log(&self) {
         match self {
             Self::Gap(_) | Self::Lagged(_) | Self::Incomplete(_) => {
-                tracing::warn!(missed = %self, "calls of a service are lost")
+                tracing::warn!(missed = %self, "calls of a service are lost");
             }
             Self::Unknown { .. } | Self::Invalid { .. } => {
                 tracing::debug!(missed = %self, "a call is ignored");

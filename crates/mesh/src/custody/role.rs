@@ -1,6 +1,9 @@
 //! Whether this node is a custodian.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
+
+use peerchannel_wire::ChannelName;
 
 use crate::time::Time;
 
@@ -30,17 +33,33 @@ pub(super) struct RoleState {
     /// Since when the node has been linked and without uncommitted messages.
     idle_since: Option<Time>,
     custodian: bool,
+    /// Channels that it keeps even while it is transient.
+    channels: BTreeSet<ChannelName>,
 }
 
 impl Default for RoleState {
     fn default() -> Self {
-        Self { role: Role::Custodian, idle_since: None, custodian: true }
+        Self { role: Role::Custodian, idle_since: None, custodian: true, channels: BTreeSet::new() }
     }
 }
 
 impl RoleState {
     pub(super) const fn set(&mut self, role: Role) {
         self.role = role;
+    }
+
+    pub(super) fn add_channel(&mut self, channel: ChannelName) {
+        self.channels.insert(channel);
+    }
+
+    pub(super) fn resign(&mut self) {
+        self.role = Role::Transient;
+        self.channels.clear();
+    }
+
+    /// Whether it answers custody requests about a channel.
+    pub(super) fn keeps(&self, channel: &ChannelName) -> bool {
+        self.custodian || self.channels.contains(channel)
     }
 
     /// Re-evaluates the role. Returns when time alone will make the node a custodian.

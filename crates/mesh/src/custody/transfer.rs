@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
 use peerchannel_wire::{
-    ControlFrame, CustodyRequest, Extension, Features, LinkKind, PeerStatus, Position, Sequence, StreamId,
-    StreamRange,
+    ChannelName, ControlFrame, CustodyRequest, Extension, Features, LinkKind, PeerStatus, Position, Sequence,
+    StreamId, StreamRange,
 };
 
 use super::Role;
@@ -26,6 +26,9 @@ const HOPS_MAX: u32 = 8;
 /// Streams asked about in one attempt: at most 100 KiB, under half of a control lane's queue.
 const STREAMS_PER_ATTEMPT: usize = 512;
 
+/// Retained batches looked at per requested range, which bounds the work that a request causes.
+const BATCHES_CHECKED_MAX: usize = 64;
+
 /// Strangers dialed per attempt at discovery (a guess).
 const DISCOVERY_DIALS: usize = 2;
 
@@ -39,9 +42,16 @@ impl Node {
         }
     }
 
+    /// Makes this node a custodian of one channel, whatever its role.
+    pub fn add_custody_channel(&mut self, channel: ChannelName) {
+        if self.leaving == Leaving::No {
+            self.custody.role.add_channel(channel);
+        }
+    }
+
     /// The node is leaving: it takes no more messages into custody and hands off those it has.
     pub(crate) fn begin_handoff(&mut self, now: Time) {
-        self.custody.role.set(Role::Transient);
+        self.custody.role.resign();
         self.custody.retry = None;
         if !self.custody.is_custodian() {
             self.announce_status(now);
@@ -211,48 +221,65 @@ impl Node {
             return self.overloaded("custody requests of a neighbor");
         }
         let nonce = request.nonce;
-        let positions = if self.custody.is_custodian() {
-            let positions: Vec<Position> =
-                request.ranges.iter().filter_map(|range| self.received(range)).collect();
-            positions.iter().for_each(|position| self.custody.take(position));
-            if request.transfer {
-                request.ranges.iter().for_each(|range| self.pull_for_custody(now, from, range));
+        let mut positions = Vec::new();
+        for range in &request.ranges {
+            if self.custody.role.keeps(&range.stream().channel) {
+                let through =
+                    if request.transfer { self.take_over(now, from, range) } else { self.received(range) };
+                positions.extend(
+                    (through >= range.first())
+                        .then(|| Position { stream: range.stream().clone(), contiguous: through }),
+                );
             }
-            positions
-        } else if request.hops_left > 0 && self.custody.routes.insert(nonce, Requester::Neighbor(from)) {
-            let hops_left = request.hops_left.min(HOPS_MAX) - 1;
-            self.ask_neighbors(now, CustodyRequest { hops_left, transfer: false, ..request }, Some(from))
-        } else {
-            return;
-        };
+        }
+        positions.iter().for_each(|position| self.custody.take(position));
+        let forwards = !self.custody.is_custodian() && request.hops_left > 0;
+        if forwards && self.custody.routes.insert(nonce, Requester::Neighbor(from)) {
+            let CustodyRequest { mut ranges, hops_left, .. } = request;
+            ranges.retain(|range| !self.custody.role.keeps(&range.stream().channel));
+            let onward =
+                CustodyRequest { nonce, ranges, hops_left: hops_left.min(HOPS_MAX) - 1, transfer: false };
+            if !onward.ranges.is_empty() {
+                positions.extend(self.ask_neighbors(now, onward, Some(from)));
+            }
+        }
         if !positions.is_empty() {
             self.send_extension(from, &Extension::CustodyReply { nonce, positions });
         }
     }
 
-    /// How much of a range this node has received, from its first message on.
-    fn received(&self, range: &StreamRange) -> Option<Position> {
-        let (stream, first) = (range.stream(), range.first());
-        let (position, whole_after) = self.stands_at(stream);
-        let begun = whole_after < first || self.retention.find(stream, first).is_some();
-        (begun && position >= first)
-            .then(|| Position { stream: stream.clone(), contiguous: position.min(range.last()) })
+    /// Up to which message of a range this node has received every one.
+    fn received(&self, range: &StreamRange) -> Sequence {
+        let (position, whole_after) = self.stands_at(range.stream());
+        let mut through = range.first().previous();
+        // What it skipped counts only if it is retained all the same, as fetched history is.
+        for _ in 0..BATCHES_CHECKED_MAX {
+            if through >= whole_after {
+                return position.min(range.last());
+            }
+            let Some(retained) = self.retention.find(range.stream(), through.next()) else { break };
+            through = retained.batch.last();
+        }
+        through.min(range.last())
     }
 
-    /// Pulls messages from a leaving neighbor, also those that predate this node's join.
-    fn pull_for_custody(&mut self, now: Time, from: LinkId, range: &StreamRange) {
-        let stream = range.stream();
-        if self.baseline != Baseline::Known || self.may_be_forgotten(stream) {
-            return;
+    /// Pulls messages from a leaving neighbor, also those that predate this node's join. Returns up to
+    /// which of them the neighbor is not needed any more.
+    fn take_over(&mut self, now: Time, from: LinkId, range: &StreamRange) -> Sequence {
+        let (stream, received) = (range.stream(), self.received(range));
+        if received == range.last() || self.baseline != Baseline::Known || self.may_be_forgotten(stream) {
+            return received;
         }
         self.note_source(now, from, stream, (range.first(), range.last()), true);
-        // Going back would stall a live stream, whose publisher still has these messages.
-        let ended =
-            self.has_ended(stream) || self.links.get(from).is_some_and(|link| link.peer == stream.origin);
-        let skipped = self.streams.get(stream).is_some_and(|inbound| inbound.contiguous >= range.last());
-        if ended && skipped && self.received(range).is_none() {
-            self.fetch_for_another(now, stream, range.first());
+        if self.stands_at(stream).0 < range.last() {
+            return received;
         }
+        // A publisher that stays retains its own messages, and going back would stall its stream.
+        if !self.has_ended(stream) && self.links.get(from).is_some_and(|link| link.peer != stream.origin) {
+            return range.last();
+        }
+        self.fetch_for_another(now, stream, received.next());
+        received
     }
 
     /// Whether a message was pulled only to be kept. Forwarded, it would look new to recent members.

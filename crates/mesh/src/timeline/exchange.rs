@@ -21,6 +21,9 @@ use crate::timers::Timer;
 /// Pause between two frames on a link: the driver reports a congested lane meanwhile.
 const FRAME_PAUSE: Duration = Duration::from_millis(1);
 
+/// How long a requested timeline may take: a few retransmissions (a guess).
+const TIMELINE_WAIT: Duration = Duration::from_secs(1);
+
 /// After this long, digests have shown every stream that a known member had before (two rounds).
 const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
 
@@ -77,6 +80,17 @@ impl Node {
         for id in concerned {
             self.send_timelines(now, id, [stream.clone()]);
         }
+    }
+
+    /// Whether the first pull of an ended stream waits for its timeline: the stream may be history.
+    pub(crate) fn awaits_timeline(&self, now: Time, stream: &StreamId) -> bool {
+        let unknown =
+            |inbound: &&Inbound| !inbound.dated && !inbound.proven && inbound.stood() == Sequence::ZERO;
+        let Some(inbound) = self.streams.get(stream).filter(unknown) else { return false };
+        let dates = |(id, _)| self.links.get(id).is_some_and(|link| link.status.joined().is_some());
+        now.since(inbound.progress) < TIMELINE_WAIT
+            && self.has_ended(stream)
+            && inbound.sources.iter().any(dates)
     }
 
     pub(crate) fn send_timelines(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel_mesh::{Config, Event, Node, Role};
+use peerchannel_mesh::{Config, Event, History, Node, Role};
 use peerchannel_wire::{Features, Sequence};
 
 use crate::world::{World, channel};
@@ -79,6 +79,8 @@ fn a_leaving_custodian_hands_off_to_a_member_that_joined_after_the_message() {
         world.run_for(pause);
         world.add(&Config::default(), vec![2]);
         world.start(3);
+        // Handed-off messages must not look new to a subscriber that began with the latest values.
+        world.with(3, |node, now| _ = node.history(now, &channel("c"), History::Latest, 1 << 20));
         world.run_for(3 * SECOND);
         leave(&mut world, &[2]);
         assert!(!handoff_failed(&world, 2));
@@ -103,7 +105,7 @@ fn custodians_that_leave_together_do_not_rely_on_each_other() {
 fn reached(world: &mut World, meanwhile: impl FnOnce(&mut World)) -> Option<(usize, usize)> {
     world.publish(0, "x");
     world.with(0, |node, now| {
-        _ = node.count_members_with(now, &channel("c"), Sequence::ZERO.next(), 3 * SECOND)
+        _ = node.count_members_with(now, &channel("c"), Sequence::ZERO.next(), 3 * SECOND);
     });
     world.run_for(SECOND);
     meanwhile(world);
@@ -128,4 +130,29 @@ fn a_member_that_left_is_not_counted_for_one_that_is_stopped() {
     world.run_for(3 * SECOND);
     world.stop(3);
     assert_eq!(reached(&mut world, |world| leave(world, &[1])), Some((1, 2)));
+}
+
+#[test]
+fn a_custodian_can_be_replaced_while_a_transient_publisher_keeps_running() {
+    let mut world = World::full(2, &Config::default());
+    set_role(&mut world, 0..1, Role::Transient);
+    world.publish(0, "x");
+    world.run_for(3 * SECOND);
+    world.add(&Config::default(), vec![1]);
+    world.start(2);
+    world.run_for(3 * SECOND);
+    leave(&mut world, &[1]);
+    assert!(!handoff_failed(&world, 1));
+}
+
+#[test]
+fn a_transient_node_commits_only_the_channels_that_it_keeps() {
+    for kept in ["c", "other"] {
+        let mut world = World::full(2, &Config::default());
+        set_role(&mut world, 1..2, Role::Transient);
+        world.node(1).add_custody_channel(channel(kept));
+        world.publish(0, "x");
+        world.run_for(3 * SECOND);
+        assert_eq!(committed(&world, 0), kept == "c");
+    }
 }

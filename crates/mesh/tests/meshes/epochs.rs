@@ -40,7 +40,7 @@ fn mesh() -> World {
 
 fn set(world: &mut World, index: usize, value: &'static str) {
     world.with(index, |node, now| {
-        _ = node.publish_keyed(now, &channel("c"), "key".into(), value.into()).unwrap()
+        _ = node.publish_keyed(now, &channel("c"), "key".into(), value.into()).unwrap();
     });
 }
 

@@ -124,8 +124,7 @@ fn what_somebody_said_who_left_during_a_split_reaches_the_other_half_too() {
                 |i: usize| world.members[i].node.as_ref().map_or(0, |node| node.stats().unhelpful_dropped);
             assert_eq!(rest().map(dropped).sum::<u64>(), 0, "nobody is asked for what cannot be verified");
             for index in rest() {
-                let told =
-                    world.saw(index, |event| matches!(event, peerchannel_mesh::Event::Incomplete { .. }));
+                let told = world.saw(index, |event| matches!(event, Event::Incomplete { .. }));
                 assert_eq!(told, heard(&world, index) == 0, "node {index} is told if it missed them");
             }
             assert_eq!(world.gaps(), 0);

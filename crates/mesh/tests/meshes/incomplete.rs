@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use peerchannel_mesh::{Config, Event, History, IncompleteReason, Input, Node};
-use peerchannel_wire::{ControlFrame, Epoch, Sequence, StreamId, StreamRange};
+use peerchannel_mesh::{Config, Event, History, IncompleteReason, Input, Node, PastItem};
+use peerchannel_wire::{ControlFrame, Cursor, Epoch, Sequence, StreamId, StreamRange};
 
 use crate::world::{World, channel, node_id};
 
@@ -60,9 +60,18 @@ fn unanswered_history_differs_from_empty_history() {
 fn messages_whose_only_source_crashed_are_reported() {
     let mut world = mesh(3, &Config::default());
     let stream = StreamId { origin: node_id(1), epoch: Epoch::new(1).unwrap(), channel: channel("c") };
-    let range = StreamRange::new(stream, Sequence::ZERO.next(), Sequence::ZERO.next()).unwrap();
-    world.input(0, Input::Control { link: world.link(0, 1), frame: ControlFrame::Announce(vec![range]) });
+    let announce = |last| {
+        ControlFrame::Announce(vec![
+            StreamRange::new(stream.clone(), Sequence::ZERO.next(), Sequence::new(last).unwrap()).unwrap(),
+        ])
+    };
+    world.publish(1, "x");
+    world.run_for(SECOND);
+    world.input(0, Input::Control { link: world.link(0, 1), frame: announce(2) });
     world.kill(1, SECOND);
+    world.run_for(5 * SECOND);
+    // A neighbor that is no further along changes nothing.
+    world.input(0, Input::Control { link: world.link(0, 2), frame: announce(1) });
     world.run_for(100 * SECOND);
     assert_eq!(reports(&world, 0), [IncompleteReason::SourceLost]);
 }
@@ -85,4 +94,51 @@ fn a_long_absence_is_reported_only_if_messages_of_that_time_were_forgotten() {
         assert_eq!(reports(&world, 0), vec![IncompleteReason::LongAbsence; usize::from(during)]);
         assert_eq!(reports(&world, 1), []);
     }
+}
+
+fn small_retention() -> Config {
+    let mut config = Config::default();
+    config.max_message = 4096;
+    config.within(1 << 17)
+}
+
+/// Starts one more node, which begins with this history.
+fn join_with(world: &mut World, history: History) -> usize {
+    let index = world.members.len();
+    world.add(&Config::default(), vec![0]);
+    world.start(index);
+    world.with(index, |node, now| _ = node.history(now, &channel("c"), history, 1 << 20));
+    world.run_until(40 * SECOND, "history", |w| !w.members[index].pasts.is_empty());
+    index
+}
+
+#[test]
+fn latest_values_that_were_evicted_are_reported() {
+    for (keys, expected) in [(2, 0), (50, 1)] {
+        let mut world = mesh(2, &small_retention());
+        for key in 0..keys {
+            world.with(1, |node, now| {
+                _ = node.publish_keyed(now, &channel("c"), key.to_string().into(), "x".into()).unwrap();
+            });
+            world.run_for(SECOND);
+        }
+        let late = join_with(&mut world, History::Latest);
+        assert_eq!(reports(&world, late), vec![IncompleteReason::HistoryTruncated; expected]);
+    }
+}
+
+#[test]
+fn after_a_cursor_a_publisher_of_which_nothing_is_retained_is_a_gap() {
+    let mut world = mesh(2, &small_retention());
+    world.publish(1, "evicted");
+    for _ in 0..50 {
+        world.run_for(SECOND);
+        world.with(1, |node, now| _ = node.publish(now, &channel("other"), vec![0; 2000].into()).unwrap());
+    }
+    world.with(1, Node::leave);
+    world.run_for(600 * SECOND);
+    let cursor =
+        Cursor { channel: channel("c"), since_ms: world.members[0].clock_ms, positions: Default::default() };
+    let late = join_with(&mut world, History::From(cursor));
+    assert!(matches!(world.members[late].pasts[&0].items[..], [PastItem::Gap { .. }]));
 }

@@ -74,7 +74,9 @@ fn time_in_which_the_monotonic_clock_stood_still_counts() {
     let mut world = late_link(2, 1);
     world.add(&Config::default(), Vec::new());
     world.start(2);
-    world.input(2, Input::Resumed { paused: 2 * SECOND });
+    world.node(2).clock_stood_still(2 * SECOND);
+    // A step of the wall clock is reported as a pause too, and must not count.
+    world.input(2, Input::Resumed { paused: 3600 * SECOND });
     introduce(&mut world, 2, 1);
     assert_eq!(world.texts(2), ["after"]);
 }

@@ -194,7 +194,7 @@ fn count(stage: &mut Stage, within: Duration) -> u64 {
     let published = stage.node.publish(stage.now, &channel, Bytes::from_static(b"x")).unwrap();
     let token = stage.node.count_members_with(stage.now, &channel, published.sequence, within).unwrap();
     stage.drain();
-    let position = peerchannel_wire::Position { stream: published.stream, contiguous: published.sequence };
+    let position = Position { stream: published.stream, contiguous: published.sequence };
     stage.control(stage.link(1), ControlFrame::Ack(vec![position]));
     token
 }

@@ -71,6 +71,7 @@ impl Driver {
                 self.publishing.sort(&self.core);
                 let _ = reply.send(());
             }
+            Command::TakeCustody(channel) => self.core.with(|core, _| core.add_custody_channel(channel)),
             Command::Refresh => self.core.with(peerchannel_mesh::Node::refresh),
             Command::Suspend => self.core.with(peerchannel_mesh::Node::suspend),
             Command::Resume => self.core.with(peerchannel_mesh::Node::resume),

@@ -27,6 +27,7 @@ mod pause;
 mod publish;
 mod rejoin;
 mod shared;
+mod sleep;
 mod start;
 mod unanswered;
 mod wake;
@@ -170,6 +171,7 @@ impl Driver {
     async fn run(mut self) {
         self.drain();
         self.carry_out_jobs();
+        let mut sleep = sleep::SleepClock::new();
         while !self.is_over() {
             let deadline = self.deadline();
             let pause = PauseWatch::begin(deadline);
@@ -177,6 +179,7 @@ impl Driver {
             let now = self.core.wake();
             // Before anything that came of it: lost links, time-outs.
             if let Some(paused) = pause.end() {
+                self.core.with(|core, _| core.clock_stood_still(sleep.take()));
                 self.resumed(paused);
             }
             self.take(wake);
@@ -423,7 +426,7 @@ impl Driver {
     fn heed_interest(&mut self) {
         if self.registry.take_interest_change() {
             let interest = self.registry.interest();
-            let subscribes = self.role == Role::Auto && self.registry.has_subscribers();
+            let subscribes = self.role == Role::Auto && self.registry.has_consumers();
             self.core.with(|core, now| {
                 core.set_interest(now, interest);
                 core.set_role(now, if subscribes { Role::Custodian } else { self.role });
