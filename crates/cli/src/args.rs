@@ -269,7 +269,8 @@ pub(crate) struct SendFileArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Prints the path of each file when it is complete and verified. Goes on where an earlier run stopped,
-overwrites nothing, and passes on to others what it has.
+overwrites nothing, and passes on to others what it has. Without --count, it exits 1 if a download
+failed or is incomplete.
 
   peerchannel receive-files kitchen --dir downloads --password-file kitchen.pass
   peerchannel receive-files ops --dir . --count 1 --timeout 10m --password-env OPS_PASSWORD")]
@@ -314,7 +315,7 @@ kind, which comes back in its answer; with one, every command is answered.
 A malformed command is answered by an `error` event. The end of stdin does not leave the mesh.
 docs/json.md explains every command and event, and each of their fields.
 Messages that nobody had acknowledged when it left are named by `uncommitted` events, and the
-exit status is 1.")]
+exit status is 1. It is also 1 after a `gap`, `incomplete` or `lagged` message event.")]
 pub(crate) struct NodeArgs {
     /// The mesh's name
     pub(crate) mesh: String,

@@ -1,4 +1,4 @@
-//! What `subscribe` did not print: warnings on stderr as it happens, and the exit status.
+//! What a command did not print: warnings on stderr as it happens, and the exit status.
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,11 @@ use crate::output::tell;
 /// Least pause between two warnings. Stdout has every report, and the final error their sum.
 const WARNING_PAUSE: Duration = Duration::from_secs(1);
 
+/// How long received messages may wait for the reader after a signal.
+pub(crate) const LAST_LINES: Duration = Duration::from_millis(200);
+
 #[derive(Debug, Default)]
-pub(super) struct Losses {
+pub(crate) struct Losses {
     lost: u64,
     incomplete: Option<IncompleteReason>,
     unprinted: bool,
@@ -19,7 +22,7 @@ pub(super) struct Losses {
 }
 
 impl Losses {
-    pub(super) fn note(&mut self, incoming: &Incoming) {
+    pub(crate) fn note(&mut self, incoming: &Incoming) {
         match incoming {
             Incoming::Gap(gap) => self.lost = self.lost.saturating_add(gap.count()),
             Incoming::Lagged(missed) => self.lost = self.lost.saturating_add(*missed),
@@ -33,11 +36,11 @@ impl Losses {
     }
 
     /// The process is stopping with received messages that the reader has not taken.
-    pub(super) const fn note_unprinted(&mut self) {
+    pub(crate) const fn note_unprinted(&mut self) {
         self.unprinted = true;
     }
 
-    pub(super) fn verdict(&self) -> Result<(), Failure> {
+    pub(crate) fn verdict(&self) -> Result<(), Failure> {
         let lost = match self.lost {
             0 => None,
             1 => Some("1 message was lost".to_owned()),

@@ -15,6 +15,7 @@ mod input;
 mod json;
 mod kept_out;
 mod loopback;
+mod losses;
 mod metrics;
 mod new_file;
 mod notes;

@@ -27,10 +27,14 @@ pub(super) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
         let why = if args.file.exists() { "not a file" } else { "there is no such file" };
         return Err(Failure::runtime(format!("{}: {why}", args.file.display())));
     }
-    let Some(mesh) = session::join_as(peerchannel::Role::Transient, &args.mesh, args.options, settings, &mut stop).await? else {
+    let Some(mesh) =
+        session::join_as(peerchannel::Role::Transient, &args.mesh, args.options, settings, &mut stop).await?
+    else {
         return Err(Failure::runtime(format!("interrupted: 0 of {} members have it", args.count)));
     };
     let contents = Contents::new(mesh.channel(channel.as_str()), ContentOptions::default());
+    // The receivers' notices are meant for this process.
+    mesh.channel(channel.as_str()).take_custody().await?;
     let mut given = Given::default();
     let sent = tokio::select! {
         sent = give(&mesh, contents, args.file, args.to.as_deref(), args.count, &mut given) => sent,
@@ -42,7 +46,7 @@ pub(super) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
         () = stop.requested() => Err(Failure::runtime("interrupted")),
         failure = watch(&mesh, mesh.events(), None) => Err(failure),
     };
-    session::leave(&mesh).await;
+    session::leave_as_consumer(&mesh, |other| *other == channel).await;
     let has = given.has.len();
     sent.map_err(|failure| match failure {
         Failure::Runtime(text) if (has as u64) < args.count => {
@@ -182,7 +186,7 @@ pub(super) async fn receive(
         () = lines.closed() => Ok(()),
     };
     drop(lines);
-    session::leave(&mesh).await;
+    session::leave_as_consumer(&mesh, |other| *other == channel).await;
     let written = written.wait().await;
     ended.and(written)
 }

@@ -16,7 +16,7 @@ pub(crate) mod words;
 use std::pin::pin;
 use std::time::Duration;
 
-use peerchannel::{Directs, Events, Mesh, MeshEvent, MetadataError, NodeId, ReloadError};
+use peerchannel::{Directs, Events, Incoming, Mesh, MeshEvent, MetadataError, NodeId, ReloadError};
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
@@ -30,6 +30,7 @@ use crate::args::{NodeArgs, Settings};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
 use crate::json::{Line, direct_error_word};
+use crate::losses::{LAST_LINES, Losses};
 use crate::output::{Closed, Lines};
 use crate::session;
 use crate::signals::Stop;
@@ -64,15 +65,25 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         sending: JoinSet::new(),
         rules: Rules::default(),
         farewell: None,
+        losses: Losses::default(),
+        unwritten: None,
         lines: lines.clone(),
         mesh,
     };
+    let work = async {
+        node.work().await?;
+        if args.lossless { node.drain().await } else { Ok(()) }
+    };
     let ended = tokio::select! {
-        ended = node.work() => ended,
+        ended = work => ended,
         () = stop.requested() => Ok(()),
         () = lines.closed() => Err(Closed),
     };
-    let result = node.end(ended, publisher).await;
+    if ended.is_ok() && timeout(LAST_LINES, node.drain()).await.is_err() {
+        node.losses.note_unprinted();
+    }
+    let complete = node.losses.verdict();
+    let result = node.end(ended, publisher).await.and(complete);
     drop(lines);
     // Why nobody reads, where that is known.
     written.wait().await.and(result)
@@ -92,6 +103,9 @@ struct Node {
     rules: Rules,
     // The `ref` of `leave`.
     farewell: Option<Value>,
+    losses: Losses,
+    // Taken from the inbox and not yet given to stdout.
+    unwritten: Option<String>,
     lines: Lines,
 }
 
@@ -137,9 +151,30 @@ impl Node {
                     // Whoever closed stdin may still want to read what comes.
                     None => self.input_ended = true,
                 },
-                incoming = self.inbox.next() => self.say(Line::from_incoming(incoming)).await?,
+                Some(incoming) = self.inbox.next() => self.print(incoming).await?,
             }
         }
+    }
+
+    async fn print(&mut self, incoming: Incoming) -> Result<(), Closed> {
+        self.losses.note(&incoming);
+        let text = self.unwritten.insert(Line::from_incoming(incoming).text()).clone();
+        self.lines.line(text).await?;
+        self.unwritten = None;
+        Ok(())
+    }
+
+    /// Writes every message received so far. Cancel safe.
+    async fn drain(&mut self) -> Result<(), Closed> {
+        self.inbox.close();
+        if let Some(text) = self.unwritten.clone() {
+            self.lines.line(text).await?;
+            self.unwritten = None;
+        }
+        while let Some(incoming) = self.inbox.next().await {
+            self.print(incoming).await?;
+        }
+        self.lines.flushed().await
     }
 
     /// Says that nobody was found.

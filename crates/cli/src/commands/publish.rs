@@ -256,7 +256,7 @@ impl Ledger {
             self.settle();
         }
         // Everything is committed: the publisher only waits for a slow member.
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// Takes note of what was committed meanwhile.

@@ -1,17 +1,16 @@
 //! `subscribe`: messages on stdout as they come.
 
-mod losses;
 mod place;
 
 use std::time::Duration;
 
 use peerchannel::{History, Incoming, Mesh, Subscription};
 
-use self::losses::Losses;
 use self::place::Place;
 use crate::args::{Settings, SubscribeArgs};
 use crate::failure::Failure;
 use crate::json::Line;
+use crate::losses::{LAST_LINES, Losses};
 use crate::output::{Closed, Lines, tell};
 use crate::printable::printable;
 use crate::session;
@@ -21,9 +20,6 @@ use crate::watch::{nobody_text, watch};
 /// Four times what members keep by default. Half of it is for the history, in which a message of 256 bytes
 /// counts twice its size; and there are as many items as fit into the bytes.
 const WITH_HISTORY: [&str; 2] = ["subscription_bytes=268435456", "subscription_items=1048576"];
-
-/// How long received messages may wait for the reader after a signal.
-const LAST_LINE: Duration = Duration::from_millis(200);
 
 /// Prints until the count, the time or a signal ends it.
 pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
@@ -81,7 +77,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         () = lines.closed() => Err(Ended::Closed),
     };
     if stopped {
-        match tokio::time::timeout(LAST_LINE, printer.finish()).await {
+        match tokio::time::timeout(LAST_LINES, printer.finish()).await {
             Ok(finished) => read = finished,
             // With a cursor, the next run prints the rest.
             Err(_) if printer.place.is_some() => {}

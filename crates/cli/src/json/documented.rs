@@ -157,7 +157,7 @@ fn lines() -> Vec<Line> {
         Line::Suspended { reference: reference() },
         Line::Resumed { reference: reference() },
         Line::MetadataSet { reference: reference() },
-        Line::stats(reference(), &MeshStats::default()),
+        Line::stats(reference(), &peerchannel::MeshStats::default()),
         Line::Left { reference: reference() },
     ]
 }

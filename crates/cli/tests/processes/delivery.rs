@@ -102,7 +102,7 @@ fn concurrent_one_shot_publishers_on_a_lan_lose_nothing() {
                 for number in numbers.by_ref().take(size) {
                     let publish = command(number % 2, "publish");
                     scope.spawn(move || {
-                        common::run(publish, &format!("{number}\n"), 3 * ONLINE).expect(0, &[])
+                        common::run(publish, &format!("{number}\n"), 3 * ONLINE).expect(0, &[]);
                     });
                 }
             });

@@ -42,41 +42,50 @@ impl Inbox {
         }
     }
 
-    /// The next item that was asked for. Waits for ever once the mesh is left. Cancel safe.
-    pub(super) async fn next(&mut self) -> Incoming {
+    /// The next item that was asked for. `None` once all subscriptions have ended. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Incoming> {
         loop {
-            let (incoming, begun) = self.any().await;
+            let (incoming, begun) = self.any().await?;
             let has = |channel: &str| {
                 self.chosen.has(channel) && !self.begun.iter().any(|(other, _)| other == channel)
             };
             if begun || channel_of(&incoming).is_none_or(has) {
-                return incoming;
+                return Some(incoming);
             }
         }
     }
 
     /// The next item of any subscription, and whether it is of one that began with history.
-    async fn any(&mut self) -> (Incoming, bool) {
+    async fn any(&mut self) -> Option<(Incoming, bool)> {
         self.turn = self.turn.wrapping_add(1);
         poll_fn(|context| {
             let count = self.begun.len() + 1;
+            let mut outcome = Poll::Ready(None);
             for place in (0..count).map(|place| (place + self.turn) % count) {
                 let (subscription, begun) = match self.begun.get_mut(place) {
                     Some((_, subscription)) => (subscription, true),
                     None => (&mut self.subscription, false),
                 };
                 // A fresh future each time: what it waits for is in the subscription.
-                if let Poll::Ready(Some(incoming)) = pin!(subscription.next()).poll(context) {
-                    return Poll::Ready((incoming, begun));
+                match pin!(subscription.next()).poll(context) {
+                    Poll::Ready(Some(incoming)) => return Poll::Ready(Some((incoming, begun))),
+                    Poll::Ready(None) => {}
+                    Poll::Pending => outcome = Poll::Pending,
                 }
             }
-            Poll::Pending
+            outcome
         })
         .await
     }
 
     pub(super) fn subscribe(&mut self, channel: &str) -> Result<(), String> {
         self.chosen.subscribe(channel)
+    }
+
+    /// Takes no new messages.
+    pub(super) fn close(&mut self) {
+        self.subscription.close();
+        self.begun.iter_mut().for_each(|(_, subscription)| subscription.close());
     }
 
     /// Begins a channel with history, anew if it was subscribed to.
