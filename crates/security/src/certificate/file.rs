@@ -131,7 +131,7 @@ impl X509File {
         match label {
             "CERTIFICATE" => self.certificates.push(CertificateDer::from_pem_slice(block).map_err(invalid)?),
             "X509 CRL" => {
-                self.crls.push(CertificateRevocationListDer::from_pem_slice(block).map_err(invalid)?)
+                self.crls.push(CertificateRevocationListDer::from_pem_slice(block).map_err(invalid)?);
             }
             "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => {
                 self.key

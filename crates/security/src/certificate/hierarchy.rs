@@ -73,7 +73,7 @@ impl Certificate {
         for extension in certificate.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::BasicConstraints(limits) => {
-                    issues_cas &= limits.path_len_constraint != Some(0)
+                    issues_cas &= limits.path_len_constraint != Some(0);
                 }
                 ParsedExtension::KeyUsage(usage) => signs_crls = usage.crl_sign(),
                 ParsedExtension::CRLDistributionPoints(points) => {
