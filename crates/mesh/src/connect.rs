@@ -196,7 +196,7 @@ impl Node {
         if let Some(link) = self.links.get_mut(id) {
             link.debt.came_to_mend = came_to_mend;
         }
-        if self.record.is_none() {
+        if self.record.is_none() || self.declines_while_displaced(id) {
             return self.refuse(now, id, RefuseReason::NodeBusy);
         }
         if connect.purpose == LinkPurpose::Direct {

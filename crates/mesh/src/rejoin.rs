@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use peerchannel_wire::limits::SEQUENCE_MAX;
 use peerchannel_wire::{
-    ChannelName, DisconnectReason, Epoch, EpochNotice, JoinState, MemberCertificate, NodeId,
+    ChannelName, DisconnectReason, Epoch, EpochNotice, Features, JoinState, MemberCertificate, NodeId,
 };
 
 use crate::allowance::Allowance;
@@ -221,7 +221,20 @@ impl Node {
         // The refusal of the next handshake is what tells the other process about this one.
         if displaced && std::mem::replace(&mut self.recovery.phase, Phase::Displaced) != Phase::Displaced {
             self.reopen_links(now);
+        } else if displaced {
+            // These neighbors accepted it before they heard of the other process.
+            for id in self.links.flooding_ids() {
+                self.drop_link(now, id, DisconnectReason::DuplicateNeighbor);
+            }
         }
+    }
+
+    /// Whether to refuse an incoming link. Older releases do not check the epoch of a node that they
+    /// dial, and would take the link as proof that the other process is still alive.
+    pub(crate) fn declines_while_displaced(&self, id: LinkId) -> bool {
+        self.recovery.phase == Phase::Displaced
+            && !self.links.has_neighbors()
+            && self.links.get(id).is_some_and(|link| !link.features.contains(Features::EPOCH_RECOVERY))
     }
 
     pub(crate) fn on_rejoin_deadline(&mut self, now: Time) {

@@ -205,3 +205,18 @@ fn an_ordinary_restart_is_no_conflict() {
     world.run_for(60 * SECOND);
     assert_eq!((epoch(&mut world, 0), conflicts(&world, 0)), (101, false));
 }
+
+#[test]
+fn an_older_member_that_dials_the_displaced_clone_does_not_delay_its_recovery() {
+    let mut world = mesh();
+    world.features = |index| if index == 2 { Features::from_bits(0x3ff) } else { Features::SUPPORTED };
+    world.cut.extend([(2, 3), (3, 2)]);
+    world.members[2].knows.push(0);
+    let clone = copy(&mut world, 150, 1);
+    world.run_for(SECOND);
+    world.with(2, Node::refresh);
+    world.run_for(60 * SECOND);
+    crash(&mut world, clone);
+    world.run_for(12 * SECOND);
+    assert_eq!(epoch(&mut world, 0), 151);
+}
