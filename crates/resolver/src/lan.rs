@@ -11,6 +11,7 @@
 
 mod browser;
 mod cache;
+mod own;
 mod record;
 
 use std::sync::{Arc, Mutex};
@@ -126,6 +127,7 @@ impl LanResolver {
                     reason: format!("one LAN resolver holds at most {REGISTRATIONS_MAX} registrations"),
                 });
             }
+            daemon.browser.note_own(&registration.addresses);
             daemon.service.register(service.clone()).map_err(machine)?;
             announced.insert(key, service);
             Ok(Lease::PERMANENT)

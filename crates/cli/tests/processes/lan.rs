@@ -83,3 +83,19 @@ fn cables_without_a_router_join_three_machines_that_two_networks_keep_apart() {
         assert!(up.iter().all(|event| event["addr"].to_string().contains("fe80::")), "{up:?}");
     }
 }
+
+#[test]
+fn two_clones_alone_on_a_network_both_report_the_conflict() {
+    let cable = match Cable::new() {
+        Ok(cable) => cable,
+        Err(why) => return skip("two_clones_alone_on_a_network_both_report_the_conflict", &why),
+    };
+    let place = Place::new();
+    let [original, copy] = ["original", "copy"].map(|name| place.path(name).display().to_string());
+    let ann = cable.node(0, "original", &place, &["--identity", &original]);
+    ann.addr();
+    std::fs::copy(&original, &copy).unwrap();
+    let clone = cable.node(1, "copy", &place, &["--identity", &copy]);
+    ann.wait("identity_conflict", FOUND);
+    clone.wait("identity_conflict", FOUND);
+}

@@ -16,6 +16,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::lan::cache::Cache;
+use crate::lan::own::OwnAddresses;
 use crate::lan::record::{self, Tag};
 use crate::lan::{SERVICE_TYPE, machine};
 use crate::resolver::{Found, ResolverError};
@@ -42,6 +43,7 @@ struct Shared {
     cache: Mutex<Cache>,
     changed: Notify,
     announced: Mutex<Announced>,
+    own: Mutex<OwnAddresses>,
 }
 
 #[derive(Debug)]
@@ -100,6 +102,11 @@ impl Browser {
         lock(&self.shared.announced)
     }
 
+    /// We are about to announce these addresses.
+    pub(super) fn note_own(&self, addresses: &[std::net::SocketAddr]) {
+        lock(&self.shared.own).add(addresses);
+    }
+
     /// The nodes of one mesh that were heard of, without ours.
     pub(super) fn others(&self, mesh: MeshKey) -> Vec<Found> {
         let mut found = lock(&self.shared.cache).found(Tag::of(mesh));
@@ -154,6 +161,12 @@ async fn follow(service: ServiceDaemon, mut events: mdns_sd::Receiver<ServiceEve
                 ServiceEvent::ServiceResolved(resolved) => match record::parse(&resolved) {
                     Some((tag, found)) => {
                         tracing::trace!(name = %resolved.fullname, "heard of a node");
+                        let ours = lock(&shared.announced)
+                            .values()
+                            .any(|own| own.get_fullname() == resolved.fullname);
+                        // Our own answers must not replace what a clone announced under the same name.
+                        let other = if ours { lock(&shared.own).foreign(&found) } else { Some(found) };
+                        let Some(found) = other else { continue };
                         lock(&shared.cache).insert(&resolved.fullname, tag, found);
                     }
                     None => {

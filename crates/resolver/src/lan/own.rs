@@ -1,0 +1,31 @@
+//! Tells this process's announcements from those of a clone, which have the same instance name.
+
+use std::collections::VecDeque;
+use std::net::{IpAddr, SocketAddr};
+
+use crate::resolver::Found;
+
+/// Addresses remembered. Earlier ones count too, as caches keep them after a network change (a guess).
+const REMEMBERED_MAX: usize = 1024;
+
+/// The addresses that this process has announced, without their IPv6 scopes.
+#[derive(Debug, Default)]
+pub(super) struct OwnAddresses(VecDeque<(IpAddr, u16)>);
+
+impl OwnAddresses {
+    pub(super) fn add(&mut self, addresses: &[SocketAddr]) {
+        for address in addresses.iter().map(|address| (address.ip(), address.port())) {
+            self.0.retain(|known| *known != address);
+            self.0.push_front(address);
+        }
+        self.0.truncate(REMEMBERED_MAX);
+    }
+
+    /// The addresses under one of our names that are not ours. They carry no node id, since a node does
+    /// not dial its own.
+    pub(super) fn foreign(&self, found: &Found) -> Option<Found> {
+        let mut addresses = found.addresses.clone();
+        addresses.retain(|address| !self.0.contains(&(address.ip(), address.port())));
+        (!addresses.is_empty()).then_some(Found { node: None, addresses })
+    }
+}
