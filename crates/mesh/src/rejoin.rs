@@ -42,6 +42,9 @@ const STARTUP: Duration = Duration::from_secs(30);
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(10);
 
+/// The same among transient neighbors, which have yet to find a custodian: several rounds of discovery.
+const DRAIN_MAX_TRANSIENT: Duration = Duration::from_secs(5);
+
 /// How long publishing waits for the driver to store an epoch (a guess: two slow fsyncs).
 const STORE_MAX: Duration = Duration::from_secs(10);
 
@@ -207,7 +210,15 @@ impl Node {
         match reaction {
             Reaction::Ignore => return,
             Reaction::Overtake => {
-                self.recovery.phase = Phase::Draining { known: notice.epoch(), until: now + DRAIN_MAX };
+                self.recovery.phase = Phase::Draining {
+                    known: notice.epoch(),
+                    until: now
+                        + if self.links.flooding().any(|link| link.status.is_custodian()) {
+                            DRAIN_MAX
+                        } else {
+                            DRAIN_MAX_TRANSIENT
+                        },
+                };
                 return self.on_rejoin_deadline(now);
             }
             Reaction::Report | Reaction::Yield => {}

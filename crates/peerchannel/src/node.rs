@@ -232,7 +232,16 @@ impl Node {
     pub(crate) async fn next_epoch(&self, mesh: MeshId, at_least: u64) -> Result<Epoch, StartError> {
         let epochs = self.owner.epochs.clone();
         let epoch = blocking(move || {
-            epochs.lock().unwrap_or_else(PoisonError::into_inner).next_epoch(&mesh, wall_ms().max(at_least))
+            let (mut epochs, now) = (epochs.lock().unwrap_or_else(PoisonError::into_inner), wall_ms());
+            epochs.next_epoch(&mesh, now.max(at_least)).and_then(|epoch| {
+                match epoch.get().saturating_sub(now) {
+                    0 | 1 => Ok(epoch),
+                    // Ahead of the clock, two restores of one image would otherwise reuse an epoch, and the
+                    // messages of the second would look like duplicates. The step shrinks as the clock catches up.
+                    ahead => epochs
+                        .next_epoch(&mesh, epoch.get() + rand::random_range(0..=(ahead / 1000).min(1 << 16))),
+                }
+            })
         });
         Ok(epoch.await??)
     }

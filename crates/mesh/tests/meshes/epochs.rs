@@ -220,3 +220,21 @@ fn an_older_member_that_dials_the_displaced_clone_does_not_delay_its_recovery() 
     world.run_for(12 * SECOND);
     assert_eq!(epoch(&mut world, 0), 151);
 }
+
+#[test]
+fn a_message_that_a_transient_node_carries_is_not_repeated_in_the_new_epoch() {
+    let mut world = mesh();
+    leave(&mut world, 0);
+    world.add(&Config::default(), Vec::new());
+    world.start(3);
+    world.with(3, |node, now| node.set_role(now, peerchannel_mesh::Role::Transient));
+    let node = copy(&mut world, 50, 3);
+    world.publish(node, "new");
+    for index in [node, 3] {
+        world.run_for(2 * SECOND);
+        world.members[index].knows.push(1);
+        world.with(index, Node::refresh);
+    }
+    world.run_for(20 * SECOND);
+    assert_eq!((world.texts(1).join(" "), epoch(&mut world, node)), ("old new".to_owned(), 101));
+}

@@ -79,3 +79,16 @@ async fn clones_that_dial_each_other_report_the_conflict() {
     event(&mut second.events(), "the conflict", is_conflict).await;
     event(&mut at_first, "the conflict", is_conflict).await;
 }
+
+#[tokio::test]
+async fn restores_of_an_image_that_is_ahead_of_the_clock_do_not_repeat_one_epoch() {
+    let mesh = mesh_id(&MeshName::new("epochs").unwrap(), CredentialKind::Open);
+    let mut epochs = std::collections::BTreeSet::new();
+    for _ in 0..4 {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("id");
+        IdentityFile::open(&path).unwrap().next_epoch(&mesh, 1 << 44).unwrap();
+        epochs.insert(join().identity(path).await.unwrap().epoch());
+    }
+    assert!(epochs.len() > 1, "{epochs:?}");
+}
