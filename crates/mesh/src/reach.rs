@@ -69,7 +69,8 @@ impl Reach {
     }
 
     pub(crate) fn went_offline(&mut self, now: Time) {
-        let since = self.absent_since(now).unwrap_or(Moment::at(now).minus(DETECTION));
+        // A brief contact does not end an absence.
+        let since = self.absence_within(now, DETECTION).unwrap_or(Moment::at(now).minus(DETECTION));
         (self.absent_since, self.back) = (since.max(self.joined), None);
     }
 
@@ -108,8 +109,12 @@ impl Reach {
     /// Since when this node has had no neighbor, or only links that may have died in a pause. An absence
     /// counts for a while after it ended: the first neighbor may be too young to know what was missed.
     pub(crate) fn absent_since(&self, now: Time) -> Option<Moment> {
+        self.absence_within(now, HEALING)
+    }
+
+    fn absence_within(&self, now: Time, window: Duration) -> Option<Moment> {
         let pause = self.pause.filter(|(_, ended)| now.since(*ended) < DETECTION);
-        let recent = self.back.is_none_or(|back| now.since(back) < HEALING);
+        let recent = self.back.is_none_or(|back| now.since(back) < window);
         recent.then_some(self.absent_since).or(pause.map(|(began, _)| began.max(self.joined)))
     }
 
