@@ -315,7 +315,7 @@ kind, which comes back in its answer; with one, every command is answered.
 A malformed command is answered by an `error` event. The end of stdin does not leave the mesh.
 docs/json.md explains every command and event, and each of their fields.
 Messages that nobody had acknowledged when it left are named by `uncommitted` events, and the
-exit status is 1. It is also 1 after a `gap`, `incomplete` or `lagged` message event.")]
+exit status is 1. With --lossless it is also 1 after any loss of incoming messages.")]
 pub(crate) struct NodeArgs {
     /// The mesh's name
     pub(crate) mesh: String,

@@ -82,7 +82,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
     if ended.is_ok() && timeout(LAST_LINES, node.drain()).await.is_err() {
         node.losses.note_unprinted();
     }
-    let complete = node.losses.verdict();
+    let complete = if args.lossless { node.losses.verdict() } else { Ok(()) };
     let result = node.end(ended, publisher).await.and(complete);
     drop(lines);
     // Why nobody reads, where that is known.

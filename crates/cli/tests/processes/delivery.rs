@@ -63,6 +63,24 @@ fn loss_is_reported_on_stderr_and_in_the_exit_status() {
 }
 
 #[test]
+fn a_lossless_node_writes_its_backlog_before_it_leaves() {
+    let mut hub = Proc::start("hub", command("node", "none", &[]));
+    hub.send(&serde_json::json!({ "cmd": "subscribe", "channel": "other" }));
+    let at = format!("static:{}", hub.addr());
+    let mut node = Proc::start_unread(
+        "node",
+        command("node", &at, &["--lossless", "--tuning", "subscription_items=100"]),
+    );
+    hub.wait("member_up", ONLINE);
+    common::run(command("publish", &at, &["--channel", "c", "--delivered"]), &"x\n".repeat(5000), ONLINE)
+        .expect(0, &[]);
+    node.send(&serde_json::json!({ "cmd": "leave" }));
+    node.read();
+    node.wait("left", ONLINE);
+    assert_eq!((node.all("message").len(), node.wait_end(ONLINE).0.code()), (5000, Some(0)));
+}
+
+#[test]
 fn unanswered_history_is_a_failure() {
     let subscribe = command("subscribe", "none", &["--channel", "c", "--history", "5", "--timeout", "200ms"]);
     common::run(subscribe, "", ONLINE).expect(1, &["history request was not answered"]);
