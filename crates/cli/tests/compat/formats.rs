@@ -234,9 +234,9 @@ fn ca_folder_still_admits_refuses_issues_and_revokes() {
     fixtures.run("cert revoke ca bob");
     ann.wait_from(0, "expelled", ONLINE, |event| event["name"] == "bob");
     let list = fixtures.run("cert show ca/crl.pem").replace(':', "");
-    let serials: Vec<_> =
+    let serials: std::collections::BTreeSet<_> =
         list.lines().filter_map(|line| line.strip_prefix("serial")?.split_whitespace().next()).collect();
-    assert_eq!(serials, ["1c5cbf80f905115162e5d3b5777193b5", "10aac220cba88cbb2267cc6440ddc949"]);
+    assert_eq!(serials, ["1c5cbf80f905115162e5d3b5777193b5", "10aac220cba88cbb2267cc6440ddc949"].into());
 }
 
 #[test]

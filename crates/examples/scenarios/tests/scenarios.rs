@@ -170,8 +170,13 @@ async fn a_picture_that_one_drops_is_in_the_folder_of_the_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_farm_finishes_the_picture_though_a_machine_dies() {
-    let (_host, place) = host("studio").await;
+    let (host, place) = host("studio").await;
+    let mut events = host.events();
     let mut machines = ["ann", "bob"].map(|name| place.start("farm", name));
+    // A machine that joins after the first attempt began cannot know of it.
+    while host.size().await.unwrap().members < 3 {
+        tokio::time::timeout(HANG, events.next()).await.unwrap();
+    }
     let mut customer = place.start("farm -- render", "customer");
     // The row in the middle takes longest: whoever begins it dies before it is done.
     const MIDDLE: &str = "row 12, attempt 1";

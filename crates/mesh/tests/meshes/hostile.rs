@@ -8,11 +8,12 @@ use bytes::Bytes;
 use peerchannel_mesh::{Config, Event, Input, LinkId, LinkOpened, Output};
 use peerchannel_wire::limits::{CHUNK_BYTES, SEQUENCE_MAX};
 use peerchannel_wire::{
-    ChannelName, Chunk, ChunkPull, ChunksLater, Connect, ControlFrame, DataFrame, DigestContent, DigestRange,
-    Disconnect, DisconnectReason, Epoch, Flood, Large, LinkKind, LinkNumber, LinkPurpose, Member,
-    MemberContent, MemberDigest, MemberFacts, MemberMark, MemberName, MemberRange, MemberStatus, MemberSum,
-    MeshId, NodeId, Pong, Position, Receipt, Refuse, RefuseReason, RollCall, Route, Sequence, Signature,
-    StreamId, StreamRange, Supply, Tree, TreeProbe, UnsignedBatch, Welcome,
+    ChannelName, Checkpoint, Chunk, ChunkPull, ChunksLater, Connect, ControlFrame, CustodyRequest, DataFrame,
+    DigestContent, DigestRange, Disconnect, DisconnectReason, Epoch, Extension, Flood, Large, LinkKind,
+    LinkNumber, LinkPurpose, Member, MemberContent, MemberDigest, MemberFacts, MemberMark, MemberName,
+    MemberRange, MemberStatus, MemberSum, MeshId, NodeId, PeerStatus, Pong, Position, Receipt, Refuse,
+    RefuseReason, RollCall, Route, Sequence, Signature, StreamId, StreamRange, StreamTimeline, Supply, Tree,
+    TreeProbe, UnsignedBatch, Welcome,
 };
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
@@ -87,7 +88,7 @@ impl Liar {
     }
 
     fn control(&mut self) -> ControlFrame {
-        match self.below(31) {
+        match self.below(36) {
             0 => ControlFrame::Connect(Connect {
                 epoch: Epoch::new(1).expect("small"),
                 purpose: LinkPurpose::Neighbor,
@@ -174,7 +175,45 @@ impl Liar {
             }
             28 => ControlFrame::Unwanted((0..4).map(|_| self.stream()).collect()),
             29 => ControlFrame::Wanted((0..4).map(|_| self.stream()).collect()),
-            _ => ControlFrame::DirectAck { nonce: self.below(9) },
+            30 => ControlFrame::DirectAck { nonce: self.below(9) },
+            _ => self.extension().to_frame(),
+        }
+    }
+
+    fn age(&mut self) -> Duration {
+        Duration::from_micros(u64::MAX >> self.below(64))
+    }
+
+    fn extension(&mut self) -> Extension {
+        match self.below(6) {
+            0 => {
+                let mut status = PeerStatus::default();
+                (status.custodian, status.uptime, status.forgotten_age) =
+                    (self.below(2) == 0, self.age(), Some(self.age()));
+                Extension::Status(status)
+            }
+            1 => {
+                let position = Position { stream: self.stream(), contiguous: self.sequence() };
+                let checkpoints = (0..16)
+                    .map(|_| Checkpoint {
+                        through: self.sequence().min(position.contiguous),
+                        age: self.age(),
+                    })
+                    .collect();
+                Extension::Timelines {
+                    streams: vec![StreamTimeline { position, checkpoints }],
+                    ends_baseline: true,
+                }
+            }
+            2 => Extension::TimelineRequest(self.stream()),
+            3 => Extension::CustodyRequest(CustodyRequest {
+                nonce: self.below(9),
+                ranges: self.ranges(),
+                hops_left: u32::MAX,
+                transfer: true,
+            }),
+            4 => Extension::CustodyReply { nonce: self.below(9), positions: self.positions() },
+            _ => Extension::PartitionLoss(self.age()),
         }
     }
 

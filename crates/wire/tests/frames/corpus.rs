@@ -7,6 +7,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use peerchannel_wire::*;
 
+const AGE: std::time::Duration = std::time::Duration::from_secs(90);
+
 /// How the bytes of an entry are to be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reader {
@@ -257,6 +259,37 @@ pub(crate) fn control_frames() -> Vec<(&'static str, ControlFrame)> {
         ("member_doubt", ControlFrame::MemberDoubt(vec![mark(4, MemberStatus::Failed)])),
         ("direct", ControlFrame::Direct { nonce: 12, payload: Bytes::from_static(b"just you") }),
         ("direct_ack", ControlFrame::DirectAck { nonce: 12 }),
+        ("status", {
+            let mut status = PeerStatus::default();
+            (status.custodian, status.uptime) = (true, AGE);
+            Extension::Status(status).to_frame()
+        }),
+        ("timelines", {
+            let checkpoints = vec![Checkpoint { through: position(2).contiguous, age: AGE }];
+            Extension::Timelines {
+                streams: vec![StreamTimeline { position: position(3), checkpoints }],
+                ends_baseline: true,
+            }
+            .to_frame()
+        }),
+        ("timeline_request", Extension::TimelineRequest(position(1).stream).to_frame()),
+        (
+            "custody_request",
+            Extension::CustodyRequest(CustodyRequest {
+                nonce: 5,
+                ranges: vec![range(1, 3)],
+                hops_left: 8,
+                transfer: true,
+            })
+            .to_frame(),
+        ),
+        ("custody_reply", Extension::CustodyReply { nonce: 5, positions: vec![position(3)] }.to_frame()),
+        ("history_truncated", Extension::HistoryTruncated(5).to_frame()),
+        ("partition_loss", Extension::PartitionLoss(AGE).to_frame()),
+        (
+            "epoch_notice",
+            Extension::EpochNotice(EpochNotice::signed(full_member(), JoinState::Ended)).to_frame(),
+        ),
         (
             "connect_far",
             ControlFrame::Connect(Connect {
