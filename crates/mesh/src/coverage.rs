@@ -1,16 +1,31 @@
 //! Whether the lists that neighbors sent for one history cover all there is.
 
+use std::collections::BTreeSet;
+
+use crate::input::LinkId;
+
 /// What is known of the answers to one history request.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage {
     custodian_answered: bool,
     custodian_lost: bool,
-    list_truncated: bool,
-    reaches_cursor: bool,
+    staying_answered: bool,
+    /// Lists that omit entries which may be unread, by open link; `None` is this node's own.
+    truncated: BTreeSet<Option<LinkId>>,
     overflowed: bool,
 }
 
 impl Coverage {
+    /// A member that stays answered, though it may have just joined.
+    pub(crate) const fn note_staying_answer(&mut self) {
+        self.staying_answered = true;
+    }
+
+    pub(crate) const fn has_staying_answer(&self) -> bool {
+        self.staying_answered
+    }
+
+    /// A custodian answered that was in the mesh before.
     pub(crate) const fn note_custodian_answer(&mut self) {
         self.custodian_answered = true;
     }
@@ -21,13 +36,17 @@ impl Coverage {
     }
 
     /// A list omits its oldest entries.
-    pub(crate) const fn note_truncated_list(&mut self) {
-        self.list_truncated = true;
+    pub(crate) fn note_truncated_list(&mut self, of: Option<LinkId>) {
+        self.truncated.insert(of);
     }
 
     /// A listed stream was read to its end already, so the older entries of a list were too.
-    pub(crate) const fn note_read_stream(&mut self) {
-        self.reaches_cursor = true;
+    pub(crate) fn note_read_stream(&mut self, of: Option<LinkId>) {
+        self.truncated.remove(&of);
+    }
+
+    pub(crate) fn forget_link(&mut self, link: LinkId) {
+        self.overflowed |= self.truncated.remove(&Some(link));
     }
 
     /// This node had no room for something that was listed.
@@ -43,7 +62,7 @@ impl Coverage {
         self.custodian_lost && !self.custodian_answered
     }
 
-    pub(crate) const fn is_truncated(&self) -> bool {
-        self.overflowed || (self.list_truncated && !self.reaches_cursor)
+    pub(crate) fn is_truncated(&self) -> bool {
+        self.overflowed || !self.truncated.is_empty()
     }
 }

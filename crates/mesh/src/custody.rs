@@ -13,6 +13,7 @@
 //! Replies are never cached, since the custodian behind one may be the next to leave. The idea is the
 //! custody transfer of delay-tolerant networks; docs/protocol.md section 4.15 has the rules.
 
+mod backfill;
 mod peer;
 mod role;
 mod search;
@@ -22,6 +23,8 @@ use std::collections::BTreeMap;
 
 use peerchannel_wire::{Position, Sequence, StreamId};
 
+pub(crate) use self::backfill::BACKFILL_NONCE;
+use self::backfill::Backfills;
 pub(crate) use self::peer::{Arrival, NeighborStatus};
 pub use self::role::Role;
 use self::role::RoleState;
@@ -36,6 +39,7 @@ pub(crate) struct Custody {
     /// Set while this node looks for a custodian.
     retry: Option<Retry>,
     routes: ReplyRoutes,
+    pub(crate) backfills: Backfills,
 }
 
 impl Custody {
@@ -46,6 +50,7 @@ impl Custody {
     /// Drops the streams that are no longer followed.
     pub(crate) fn retain(&mut self, followed: impl Fn(&StreamId) -> bool) {
         self.held.retain(|stream, _| followed(stream));
+        self.backfills.retain(followed);
     }
 
     fn take(&mut self, position: &Position) {

@@ -192,6 +192,14 @@ impl Fetch {
         self.is_exhaustive() && self.listing == Listing::Asked
     }
 
+    /// Whether all answers came from nodes that keep nothing for others, and listed nothing.
+    pub(crate) fn is_answered_by_transients_only(&self) -> bool {
+        self.listing == Listing::Answered
+            && !self.enough
+            && !self.coverage.has_staying_answer()
+            && self.parts.is_empty()
+    }
+
     /// Whether the silence of neighbors may have cost messages that no gap names.
     pub(crate) fn is_unanswered(&self, others_exist: bool) -> bool {
         let unheard = self.listing == Listing::Asked || (self.listing == Listing::Unasked && others_exist);
@@ -199,7 +207,7 @@ impl Fetch {
             && (!self.enough || self.is_latest());
         // An exhaustive history reports these as gaps.
         let unsent = !self.is_exhaustive() && self.parts.values().any(Part::has_timed_out);
-        unlisted || unsent
+        unlisted || unsent || self.is_answered_by_transients_only()
     }
 
     /// Since when it is about, by wall clocks.
@@ -235,7 +243,7 @@ impl Fetch {
                 }
             };
             if first > range.last() {
-                self.coverage.note_read_stream();
+                self.coverage.note_read_stream(neighbor);
             }
             self.want(key, first, range.last());
         }
@@ -441,6 +449,7 @@ impl Fetch {
     /// A neighbor is one no longer.
     pub(crate) fn forget_link(&mut self, link: LinkId) {
         self.asked.remove(&link);
+        self.coverage.forget_link(link);
         self.idle.remove(&link);
         self.parts.values_mut().for_each(|part| part.forget_link(link));
         self.pulling.take_if(|pulling| pulling.link == link);
@@ -526,7 +535,7 @@ impl Fetch {
         let mut positions = self.cut;
         let mut since_ms = self.began.map_or(0, |(_, wall_ms)| wall_ms);
         if let Wanted::From(cursor) = self.wanted {
-            if !self.enough && self.listing != Listing::Answered {
+            if !self.enough && !self.coverage.has_staying_answer() {
                 since_ms = cursor.since_ms; // the next run asks again for what was said since
             }
             let mut unknown = Vec::new();

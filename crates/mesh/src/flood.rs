@@ -170,7 +170,7 @@ impl Node {
             self.retention.keep(&stream, Retained { batch: batch.clone(), hops, route });
             // What brought nothing new was passed on before: without this, copies of a batch
             // with a withheld body would circle for as long as that body is missing.
-            if fresh > 0 && !self.is_handoff(&stream, batch.last()) {
+            if fresh > 0 {
                 let have = [sources, told].concat();
                 let flood = Flood { stream: stream.clone(), hops, route, batch };
                 waits = self.pass_on(now, &flood, &have) || !told.is_empty();

@@ -20,6 +20,7 @@ use peerchannel_wire::{
 };
 
 use crate::baseline::Baseline;
+use crate::custody::BACKFILL_NONCE;
 use crate::fetch::{Fetch, Key, Listing, Wanted};
 use crate::filter::{FilterView, Origination, Verdict};
 use crate::incomplete::IncompleteReason;
@@ -43,6 +44,9 @@ const LIST_WAIT_EXHAUSTIVE: Duration = Duration::from_secs(10);
 
 /// While a node finds more neighbors, it waits so long for some that know more (a guess).
 const SETTLING: Duration = Duration::from_secs(1);
+
+/// Resolvers have been asked three times by this long after the join.
+const DISCOVERY: Duration = Duration::from_secs(5);
 
 /// How often it looks whether it has to.
 const SETTLING_POLL: Duration = Duration::from_millis(50);
@@ -156,10 +160,10 @@ impl Node {
         let all = !self.histories.passed_over;
         let complete = self.histories.complete_since_ms.saturating_add(CLOCKS_DIFFER_MS);
         let Some(fetch) = self.histories.fetches.get_mut(&token) else { return };
-        fetch.take_list(None, &ranges, &ends);
         if self.retention.is_truncated(&channel, part, &ranges) {
-            fetch.coverage.note_truncated_list();
+            fetch.coverage.note_truncated_list(None);
         }
+        fetch.take_list(None, &ranges, &ends);
         fetch.enough |= fetch.since_ms().is_some_and(|since| since > complete);
         fetch.enough &= all;
         if !fetch.enough {
@@ -184,7 +188,11 @@ impl Node {
         let Some((began, _)) = fetch.began else { return };
         let looks = now.since(began) < SETTLING && !fetch.enough;
         // Values are pulled only from those who list them, and the first may not stay.
-        let wanted = if fetch.is_latest() { interest } else { looks || fetch.needs_a_list() };
+        let wanted = if fetch.is_latest() {
+            interest
+        } else {
+            looks || fetch.needs_a_list() || (!fetch.enough && !fetch.coverage.has_custodian_answer())
+        };
         if history && wanted {
             let wait = if fetch.is_exhaustive() { LIST_WAIT_EXHAUSTIVE } else { LIST_WAIT };
             fetch.asked.insert(id, now + wait);
@@ -202,13 +210,18 @@ impl Node {
         if list.last {
             fetch.asked.remove(&from);
             fetch.listing = Listing::Answered;
-            // One that joins along with this node knows no more than it.
-            let established =
-                |link: &Link| !link.status.is_joining() || now.since(link.since) >= LIST_WAIT_EXHAUSTIVE;
-            if self.links.get(from).is_some_and(|link| link.status.is_custodian() && established(link)) {
+            // A node that is transient or joins along with this node knows no more than it.
+            let informed = |link: &Link| {
+                link.status.is_custodian() && !(link.status.is_joining() && now < link.since + DISCOVERY)
+            };
+            if self.links.get(from).is_some_and(informed) {
                 fetch.coverage.note_custodian_answer();
             }
-            fetch.enough |= fetch.is_latest();
+            if self.links.get(from).is_some_and(|link| link.status.is_custodian()) {
+                fetch.coverage.note_staying_answer();
+                fetch.enough |= fetch.is_latest();
+            }
+
             self.pursue_history(now, list.nonce);
         }
     }
@@ -217,7 +230,7 @@ impl Node {
         if let Some(fetch) =
             self.histories.fetches.get_mut(&token).filter(|fetch| fetch.asked.contains_key(&from))
         {
-            fetch.coverage.note_truncated_list();
+            fetch.coverage.note_truncated_list(Some(from));
         }
     }
 
@@ -291,6 +304,10 @@ impl Node {
         // Who was read up to a cursor misses what nobody can be asked for now.
         let alone =
             neighbors.is_empty() && matches!(fetch.wanted, Wanted::From(_)) && !fetch.missing().is_empty();
+        // A one-shot publisher may be found before the members that know the past.
+        if fetch.is_answered_by_transients_only() && now < self.started + DISCOVERY {
+            return Some(now + SETTLING_POLL);
+        }
         (alone || fetch.needs_a_list()).then(|| now + SETTLING).or(lists_until)
     }
 
@@ -321,6 +338,9 @@ impl Node {
     }
 
     pub(crate) fn on_history_answer(&mut self, now: Time, from: LinkId, answer: &HistoryAnswer) {
+        if answer.nonce == BACKFILL_NONCE {
+            return self.on_backfill_answer(from, &answer.later);
+        }
         let Some(fetch) = self.histories.fetches.get_mut(&answer.nonce) else { return };
         let Some(pulling) = fetch.pulling.as_mut().filter(|p| p.link == from && !p.answered) else { return };
         pulling.answered = true;
@@ -341,6 +361,7 @@ impl Node {
         let awaits =
             |fetch: &Fetch| fetch.channel == stream.channel && fetch.awaits(from, of, *sequence, *sequence);
         self.histories.fetches.values().any(awaits)
+            || self.custody.backfills.awaits(from, stream, (*sequence, *sequence))
     }
 
     /// A part of a message came that was pulled: there is more time for the rest.
@@ -359,7 +380,9 @@ impl Node {
         let awaits =
             |fetch: &Fetch| fetch.channel == flood.stream.channel && fetch.awaits(from, key, first, last);
         // Nothing else is worth a look: it may come late, after another neighbor sent it.
-        if !self.histories.fetches.values().any(awaits) || self.certified.has_expelled(key.0) {
+        let pulled = self.histories.fetches.values().any(awaits)
+            || self.custody.backfills.awaits(from, &flood.stream, (first, last));
+        if !pulled || self.certified.has_expelled(key.0) {
             self.stats.duplicates += flood.batch.count() as u64;
             return;
         }
@@ -390,7 +413,7 @@ impl Node {
     fn keep_history(&mut self, now: Time, flood: &Flood) {
         let Flood { stream, hops, batch, .. } = flood;
         let hops = hops.saturating_add(1);
-        let (mut over, mut values_only) = (Vec::new(), true);
+        let (mut over, mut values_only) = (Vec::new(), !self.custody.backfills.is_active(stream));
         for (token, fetch) in &mut self.histories.fetches {
             if fetch.channel == stream.channel {
                 values_only &= fetch.is_latest();
@@ -425,6 +448,7 @@ impl Node {
                 self.retention.keep_values(stream, &retained);
             } else {
                 self.retention.keep(stream, retained);
+                self.custody.backfills.advance(now, stream, &self.retention);
             }
         }
         for token in over {

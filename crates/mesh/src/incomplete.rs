@@ -102,7 +102,8 @@ impl Node {
         if Moment::at(now).minus(age) >= self.reach.joined() {
             self.report_incomplete(now, None, IncompleteReason::LongAbsence);
         }
-        if self.reach.absent_since(now).is_some() {
+        // Its own absence explains the loss, and is no concern of the others.
+        if self.reach.absent_since(now).is_some_and(|since| since <= Moment::at(now).minus(age)) {
             return;
         }
         let same_side = self.links.flooding().filter(|link| now.since(link.since) >= DETECTION);

@@ -86,6 +86,7 @@ mod direct;
 mod disconnect;
 mod disproof;
 mod epoch_notices;
+mod evicted;
 mod extension;
 mod fetch;
 mod filter;

@@ -27,6 +27,7 @@ pub(crate) struct Reach {
     /// When the latest time without a neighbor began, and when it ended.
     absent_since: Moment,
     back: Option<Time>,
+    met_custodian: bool,
     /// The latest pause of the process: when it began and ended.
     pause: Option<(Moment, Time)>,
     /// The time of the newest message of any forgotten stream.
@@ -45,6 +46,7 @@ impl Reach {
             joined,
             absent_since: joined,
             back: None,
+            met_custodian: false,
             pause: None,
             forgotten: None,
             failures: VecDeque::new(),
@@ -69,13 +71,18 @@ impl Reach {
     }
 
     pub(crate) fn went_offline(&mut self, now: Time) {
-        // A brief contact does not end an absence.
-        let since = self.absence_within(now, DETECTION).unwrap_or(Moment::at(now).minus(DETECTION));
+        // A brief contact with transient nodes does not end an absence.
+        let window = if std::mem::take(&mut self.met_custodian) { Duration::ZERO } else { DETECTION };
+        let since = self.absence_within(now, window).unwrap_or(Moment::at(now).minus(DETECTION));
         (self.absent_since, self.back) = (since.max(self.joined), None);
     }
 
     pub(crate) fn came_online(&mut self, now: Time) {
         self.back.get_or_insert(now);
+    }
+
+    pub(crate) const fn note_custodian(&mut self) {
+        self.met_custodian = true;
     }
 
     /// A stream whose newest message dates from `newest` was forgotten.

@@ -48,6 +48,9 @@ const DRAIN_MAX_TRANSIENT: Duration = Duration::from_secs(5);
 /// How long publishing waits for the driver to store an epoch (a guess: two slow fsyncs).
 const STORE_MAX: Duration = Duration::from_secs(10);
 
+/// A displaced node that hears nothing of the other process for this long holds the identity again.
+const DISPLACED_MAX: Duration = Duration::from_secs(30);
+
 /// How often a lasting conflict is reported.
 const CONFLICT_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -228,6 +231,9 @@ impl Node {
             let addresses =
                 notice.record().map(|record| record.facts().addresses.clone()).unwrap_or_default();
             self.tell(Event::IdentityConflict { epoch: notice.epoch(), addresses, displaced });
+        }
+        if displaced {
+            self.timers.set(Timer::Rejoin, now + DISPLACED_MAX);
         }
         // The refusal of the next handshake is what tells the other process about this one.
         if displaced && std::mem::replace(&mut self.recovery.phase, Phase::Displaced) != Phase::Displaced {

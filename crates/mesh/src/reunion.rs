@@ -64,7 +64,7 @@ impl Node {
             .get(peer)
             .map_or(self.members.is_complete(), |member| member.status == MemberStatus::Failed);
         let partitioned = self.reach.failed_since(peer).filter(|_| unseen && !joining);
-        NeighborStatus::new(arrival, self.reach.absent_since(now).or(partitioned))
+        NeighborStatus::new(arrival, self.reach.absent_since(now).into_iter().chain(partitioned).min())
     }
 
     /// Tells a neighbor without timelines where streams stand that ended while it was gone. Wall clocks

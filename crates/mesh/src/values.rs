@@ -4,12 +4,13 @@
 //! Bounded in bytes; the values that did not change for longest make room. An empty value is kept
 //! like any other, so that it wins over older ones wherever these are still known.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use peerchannel_wire::{Batch, ChannelName, Epoch, NodeId, Sequence, StreamId, StreamRange};
 
+use crate::evicted::EvictedKeys;
 use crate::retention::Retained;
 use crate::stream_list::lower_bound;
 
@@ -19,9 +20,6 @@ const VALUE_OVERHEAD: usize = 384;
 /// Most values named when somebody asks for them: the youngest. (A guess; 8 MiB of history have
 /// room for some more of the smallest.)
 const LISTED_MAX: usize = 8192;
-
-/// Most channels remembered as having lost a value (a guess).
-const EVICTED_MAX: usize = 1024;
 
 /// A value: the last message with its key.
 #[derive(Debug)]
@@ -61,8 +59,7 @@ pub(crate) struct Values {
     turns: BTreeMap<u64, (ChannelName, Bytes)>,
     // Invariant: each value by its message.
     messages: BTreeMap<(StreamId, Sequence), Bytes>,
-    /// Channels that lost a value for lack of room. At `EVICTED_MAX` entries it stands for all.
-    evicted: BTreeSet<ChannelName>,
+    evicted: EvictedKeys,
 }
 
 impl Values {
@@ -74,7 +71,7 @@ impl Values {
             channels: BTreeMap::new(),
             turns: BTreeMap::new(),
             messages: BTreeMap::new(),
-            evicted: BTreeSet::new(),
+            evicted: EvictedKeys::default(),
         }
     }
 
@@ -98,7 +95,7 @@ impl Values {
             if batch.memory_bytes() + key.len() + VALUE_OVERHEAD > self.limit {
                 // It would drive out all others, and go itself. The older one is no value any more.
                 self.remove(&stream.channel, key);
-                self.note_eviction(&stream.channel);
+                self.evicted.insert(&stream.channel, key);
                 continue;
             }
             // The key is a slice of the original frame, which it must not keep alive.
@@ -111,27 +108,21 @@ impl Values {
                 .and_then(|value| value.retained.batch.payload_of(value.sequence))
                 .is_some_and(Bytes::is_empty);
             if !deleted {
-                self.note_eviction(&channel);
+                self.evicted.insert(&channel, &key);
             }
             self.remove(&channel, &key);
         }
     }
 
-    fn note_eviction(&mut self, channel: &ChannelName) {
-        if self.evicted.len() < EVICTED_MAX {
-            self.evicted.insert(channel.clone());
-        }
-    }
-
     /// Whether the channel may have values that [`list`](Self::list) omits.
     pub(crate) fn is_truncated(&self, channel: &ChannelName) -> bool {
-        self.evicted.len() == EVICTED_MAX
-            || self.evicted.contains(channel)
+        self.evicted.affects(channel)
             || self.channels.get(channel).is_some_and(|values| values.len() > LISTED_MAX)
     }
 
     fn insert(&mut self, stream: &StreamId, sequence: Sequence, key: Bytes, retained: Retained) {
         self.remove(&stream.channel, &key);
+        self.evicted.remove(&stream.channel, &key);
         let turn = self.next;
         self.next += 1;
         let value = Value { stream: stream.clone(), sequence, retained, turn };

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
 use peerchannel_wire::{
-    ChannelName, ControlFrame, CustodyRequest, Extension, Features, LinkKind, PeerStatus, Position, Sequence,
-    StreamId, StreamRange,
+    ChannelName, ControlFrame, CustodyRequest, Extension, Features, HistoryPull, LinkKind, PeerStatus,
+    Position, Sequence, StreamRange,
 };
 
-use super::Role;
 use super::search::{Requester, Retry};
+use super::{BACKFILL_NONCE, Role};
 use crate::baseline::Baseline;
 
 use crate::input::LinkId;
@@ -25,9 +25,6 @@ const HOPS_MAX: u32 = 8;
 
 /// Streams asked about in one attempt: at most 100 KiB, under half of a control lane's queue.
 const STREAMS_PER_ATTEMPT: usize = 512;
-
-/// Retained batches looked at per requested range, which bounds the work that a request causes.
-const BATCHES_CHECKED_MAX: usize = 64;
 
 /// Strangers dialed per attempt at discovery (a guess).
 const DISCOVERY_DIALS: usize = 2;
@@ -103,9 +100,16 @@ impl Node {
 
     pub(crate) fn on_peer_status(&mut self, now: Time, from: LinkId, status: PeerStatus) {
         let Some(link) = self.links.get_mut(from) else { return };
+        if status.custodian {
+            self.reach.note_custodian();
+        }
+        let promoted = status.custodian && !link.status.is_custodian();
         let forgot = link.status.forgot_while_apart(now, status);
         if link.status.update(now, status) {
             self.send_missed_timelines(now, from);
+        }
+        if promoted {
+            self.ask_for_history(now, from);
         }
         if let Some(age) = status.forgotten_age.filter(|_| forgot) {
             self.report_absence(now, age);
@@ -251,16 +255,13 @@ impl Node {
     /// Up to which message of a range this node has received every one.
     fn received(&self, range: &StreamRange) -> Sequence {
         let (position, whole_after) = self.stands_at(range.stream());
-        let mut through = range.first().previous();
-        // What it skipped counts only if it is retained all the same, as fetched history is.
-        for _ in 0..BATCHES_CHECKED_MAX {
-            if through >= whole_after {
-                return position.min(range.last());
-            }
-            let Some(retained) = self.retention.find(range.stream(), through.next()) else { break };
-            through = retained.batch.last();
-        }
-        through.min(range.last())
+        // What it skipped counts only if it was fetched into retention.
+        let fetched = if whole_after < range.first() {
+            whole_after
+        } else {
+            self.custody.backfills.through(range, &self.retention)
+        };
+        range.last().min(if fetched >= whole_after { position } else { fetched })
     }
 
     /// Pulls messages from a leaving neighbor, also those that predate this node's join. Returns up to
@@ -271,20 +272,23 @@ impl Node {
             return received;
         }
         self.note_source(now, from, stream, (range.first(), range.last()), true);
-        if self.stands_at(stream).0 < range.last() {
-            return received;
-        }
-        // A publisher that stays retains its own messages, and going back would stall its stream.
-        if !self.has_ended(stream) && self.links.get(from).is_some_and(|link| link.peer != stream.origin) {
-            return range.last();
-        }
-        self.fetch_for_another(now, stream, received.next());
+        let skipped =
+            StreamRange::new(stream.clone(), range.first(), self.stands_at(stream).1.min(range.last()));
+        let pull = skipped.and_then(|skipped| self.custody.backfills.want(now, from, &skipped, received));
+        self.pull_backfill(from, Vec::from_iter(pull));
         received
     }
 
-    /// Whether a message was pulled only to be kept. Forwarded, it would look new to recent members.
-    pub(crate) fn is_handoff(&self, stream: &StreamId, sequence: Sequence) -> bool {
-        self.streams.get(stream).is_some_and(|inbound| sequence <= inbound.stood()) && self.has_ended(stream)
+    pub(crate) fn on_backfill_answer(&mut self, from: LinkId, later: &[StreamRange]) {
+        let rest =
+            later.iter().filter(|rest| self.custody.backfills.continues(from, rest)).cloned().collect();
+        self.pull_backfill(from, rest);
+    }
+
+    fn pull_backfill(&mut self, from: LinkId, ranges: Vec<StreamRange>) {
+        if !ranges.is_empty() && self.speaks(from, Features::HISTORY) {
+            self.control(from, ControlFrame::HistoryPull(HistoryPull { nonce: BACKFILL_NONCE, ranges }));
+        }
     }
 
     pub(crate) fn on_custody_reply(&mut self, now: Time, nonce: u64, positions: Vec<Position>) {

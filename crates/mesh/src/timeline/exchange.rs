@@ -175,6 +175,10 @@ impl Node {
         let mut timeline = Timeline::default();
         timeline.merge(now, &told.checkpoints);
         let history = timeline.before(self.reach.joined());
+        // A restored publisher may have committed these below an epoch that is retired here.
+        if history < *contiguous {
+            self.streams.readmit(stream.origin, stream.epoch);
+        }
         let joining = self.baseline != Baseline::Known;
         let may_skip = joining || self.may_skip_late(now, &told.position, &timeline);
         let inbound = match self.streams.follow(stream, Sequence::ZERO, Evidence::Said, now) {

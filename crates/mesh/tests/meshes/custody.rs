@@ -133,16 +133,28 @@ fn a_member_that_left_is_not_counted_for_one_that_is_stopped() {
 }
 
 #[test]
-fn a_custodian_can_be_replaced_while_a_transient_publisher_keeps_running() {
-    let mut world = World::full(2, &Config::default());
-    set_role(&mut world, 0..1, Role::Transient);
-    world.publish(0, "x");
-    world.run_for(3 * SECOND);
-    world.add(&Config::default(), vec![1]);
-    world.start(2);
-    world.run_for(3 * SECOND);
-    leave(&mut world, &[1]);
-    assert!(!handoff_failed(&world, 1));
+fn a_replacement_custodian_gets_the_messages_of_a_publisher_that_still_runs() {
+    for (count, bytes) in [(1, 1), (300, 10_000), (2, 500_000)] {
+        let mut world = World::full(3, &Config::default());
+        set_role(&mut world, 0..1, Role::Transient);
+        world.run_for(3 * SECOND);
+        world.with(2, Node::suspend);
+        for _ in 0..count {
+            world.run_for(SECOND / 10);
+            world.publish(0, &"x".repeat(bytes));
+        }
+        world.run_for(3 * SECOND);
+        world.add(&Config::default(), vec![1]);
+        world.start(3);
+        world.run_for(3 * SECOND);
+        leave(&mut world, &[1]);
+        assert!(!handoff_failed(&world, 1), "{count}");
+        leave(&mut world, &[0]);
+        world.members[2].knows = vec![3];
+        world.with(2, Node::resume);
+        world.run_for(10 * SECOND);
+        assert_eq!((world.texts(2).len(), world.texts(3).len()), (count, 0));
+    }
 }
 
 #[test]

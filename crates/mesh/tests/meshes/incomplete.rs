@@ -142,3 +142,30 @@ fn after_a_cursor_a_publisher_of_which_nothing_is_retained_is_a_gap() {
     let late = join_with(&mut world, History::From(cursor));
     assert!(matches!(world.members[late].pasts[&0].items[..], [PastItem::Gap { .. }]));
 }
+
+#[test]
+fn an_empty_answer_of_a_one_shot_publisher_is_not_the_history() {
+    for custodian_found in [false, true] {
+        let mut world = mesh(1, &Config::default());
+        world.add(&Config::default(), vec![0]);
+        world.start(1);
+        world.publish(1, "old");
+        world.with(1, Node::leave);
+        world.run_for(600 * SECOND);
+        for index in [2, 3] {
+            world.add(&Config::default(), vec![2]);
+            world.start(index);
+        }
+        world.with(2, |node, now| node.set_role(now, peerchannel_mesh::Role::Transient));
+        world.with(3, |node, now| _ = node.history(now, &channel("c"), History::Last(5), 1 << 20));
+        world.run_for(3 * SECOND);
+        world.members[3].knows.extend(custodian_found.then_some(0));
+        world.with(3, Node::refresh);
+        world.run_for(10 * SECOND);
+        let outcome = (world.members[3].pasts[&0].items.len(), reports(&world, 3));
+        assert_eq!(
+            outcome,
+            if custodian_found { (1, vec![]) } else { (0, vec![IncompleteReason::HistoryUnanswered]) }
+        );
+    }
+}

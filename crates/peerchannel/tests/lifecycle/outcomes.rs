@@ -41,3 +41,12 @@ async fn a_subscription_to_an_invalid_name_yields_the_cause() {
     assert!(report.to_string().contains(&mesh.try_channel("").unwrap_err().to_string()));
     assert_eq!(subscription.next().await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_empty_history_of_a_new_mesh_is_not_incomplete() {
+    let world = World::new(0, 0.0, ms(0));
+    let (_ann, bob) = (world.join(0).await.unwrap(), world.join(1).await.unwrap());
+    let mut subscription = bob.channel("c").subscribe().history(peerchannel::History::Last(5)).await.unwrap();
+    assert!(timeout(ms(2000), subscription.next()).await.is_err());
+    assert!(subscription.cursor().is_some(), "the history has arrived");
+}

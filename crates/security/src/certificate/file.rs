@@ -138,7 +138,12 @@ impl X509File {
                     .get_or_insert(Zeroizing::new(PrivateKeyDer::from_pem_slice(block).map_err(invalid)?));
             }
             // Tools write these next to keys. They neither grant nor revoke trust.
-            "EC PARAMETERS" | "DH PARAMETERS" | "PUBLIC KEY" | "CERTIFICATE REQUEST" => {}
+            "EC PARAMETERS"
+            | "DH PARAMETERS"
+            | "PUBLIC KEY"
+            | "RSA PUBLIC KEY"
+            | "CERTIFICATE REQUEST"
+            | "NEW CERTIFICATE REQUEST" => {}
             _ => {
                 return Err(format!(
                     "unsupported PEM block {label:?}: expected CERTIFICATE, X509 CRL or PRIVATE KEY"

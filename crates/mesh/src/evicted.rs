@@ -1,0 +1,53 @@
+//! The keys whose latest value was evicted and has not been set again.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use peerchannel_wire::ChannelName;
+
+/// Most keys remembered, and most channels that stand for further ones (a guess).
+const REMEMBERED_MAX: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(crate) struct EvictedKeys {
+    keys: BTreeSet<(ChannelName, Bytes)>,
+    /// Channels with more. When full, it stands for all channels.
+    overflowed: BTreeSet<ChannelName>,
+}
+
+impl EvictedKeys {
+    pub(crate) fn insert(&mut self, channel: &ChannelName, key: &[u8]) {
+        if self.keys.len() < REMEMBERED_MAX {
+            self.keys.insert((channel.clone(), Bytes::copy_from_slice(key)));
+        } else if self.overflowed.len() < REMEMBERED_MAX {
+            self.overflowed.insert(channel.clone());
+        }
+    }
+
+    pub(crate) fn remove(&mut self, channel: &ChannelName, key: &Bytes) {
+        self.keys.remove(&(channel.clone(), key.clone()));
+    }
+
+    /// Whether a channel may lack values.
+    pub(crate) fn affects(&self, channel: &ChannelName) -> bool {
+        let next = self.keys.range((channel.clone(), Bytes::new())..).next();
+        next.is_some_and(|(other, _)| other == channel)
+            || self.overflowed.contains(channel)
+            || self.overflowed.len() == REMEMBERED_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn setting_an_evicted_key_again_makes_its_channel_whole() {
+        let [a, b] = ["a", "b"].map(|name| ChannelName::new(name).unwrap());
+        let mut evicted = EvictedKeys::default();
+        evicted.insert(&b, b"key");
+        assert!(evicted.affects(&b) && !evicted.affects(&a));
+        evicted.remove(&b, &"key".into());
+        assert!(!evicted.affects(&b));
+    }
+}
