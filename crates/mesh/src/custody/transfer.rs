@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
 use peerchannel_wire::{
-    ChannelName, ControlFrame, CustodyRequest, Extension, Features, HistoryPull, LinkKind, PeerStatus,
-    Position, Sequence, StreamRange,
+    ChannelName, ControlFrame, CustodyRequest, Extension, Features, HistoryPull, LinkKind, NodeId,
+    PeerStatus, Position, Sequence, StreamRange,
 };
 
 use super::search::{Requester, Retry};
 use super::{BACKFILL_NONCE, Role};
 use crate::baseline::Baseline;
 
+use crate::candidates::Source;
 use crate::input::LinkId;
 use crate::link::Link;
 use crate::maintain::DIALS_MAX;
+use crate::members::is_present;
 use crate::node::{Leaving, Node};
 use crate::reconcile::{COMPARED_AFTER_END, listed};
 use crate::time::Time;
@@ -25,9 +27,6 @@ const HOPS_MAX: u32 = 8;
 
 /// Streams asked about in one attempt: at most 100 KiB, under half of a control lane's queue.
 const STREAMS_PER_ATTEMPT: usize = 512;
-
-/// Strangers dialed per attempt at discovery (a guess).
-const DISCOVERY_DIALS: usize = 2;
 
 impl Node {
     /// Sets whether other members may rely on this node to keep their messages. The default is
@@ -177,11 +176,35 @@ impl Node {
             self.resolve(now);
         }
         self.candidates.hurry(now);
+        // A known member can be cut off too, when the one-shot publisher that led to it has left. The
+        // longest-running one is the likeliest custodian.
+        let free = |node| !self.links.reaches(node) && !self.avoids(node) && !self.leaves_alone(node);
+        let dialable = |node| free(node) && self.candidates.may_dial(node, now);
+        let members =
+            self.members.iter().filter(|member| is_present(member) && dialable(member.record.facts().node));
+        let oldest = members
+            .min_by_key(|member| member.record.facts().epoch)
+            .and_then(|member| member.record.address());
+        if let Some(address) = &oldest {
+            self.hear_of(now, address, Source::Hearsay);
+        }
+        self.dial_one(now, |node, _| oldest.as_ref().is_some_and(|oldest| oldest.node() == node));
+        self.dial_one(now, |_, known| !known);
+        self.dial_one(now, |_, _| true);
+    }
+
+    /// Dials a random candidate that is `wanted`, given its id and whether it is a known member.
+    fn dial_one(&mut self, now: Time, wanted: impl Fn(NodeId, bool) -> bool) {
         let (links, members, bans, avoided) = (&self.links, &self.members, &self.bans, &self.avoided);
-        let skip =
-            |node| links.reaches(node) || members.is_alive(node) || bans.has(node) || avoided.has(node);
-        let count = DIALS_MAX.saturating_sub(self.candidates.dialing()).min(DISCOVERY_DIALS);
-        for key in self.candidates.eligible(count, now, &mut self.chance, skip) {
+        let skip = |node| {
+            links.reaches(node)
+                || bans.has(node)
+                || avoided.has(node)
+                || !wanted(node, members.is_alive(node))
+        };
+        if self.candidates.dialing() < DIALS_MAX
+            && let Some(key) = self.candidates.eligible(1, now, &mut self.chance, skip).pop()
+        {
             self.dial(now, key, LinkKind::Near);
         }
     }

@@ -168,3 +168,20 @@ fn a_transient_node_commits_only_the_channels_that_it_keeps() {
         assert_eq!(committed(&world, 0), kept == "c");
     }
 }
+
+#[test]
+fn publishers_dial_a_known_custodian_after_the_node_that_led_to_it_has_left() {
+    let mut world = World::new(22, &Config::default());
+    world.cut.extend((2..22).flat_map(|index| [(0, index), (index, 0)]));
+    for index in 0..22 {
+        world.members[index].epoch = index as u64;
+        world.members[index].knows = (0..index).collect();
+        world.start(index);
+    }
+    set_role(&mut world, 1..22, Role::Transient);
+    world.run_for(120 * SECOND);
+    leave(&mut world, &[1]);
+    world.cut.retain(|(from, _)| *from == 0);
+    world.publish(2, "x");
+    world.run_until(10 * SECOND, "committed", |w| committed(w, 2));
+}
