@@ -86,7 +86,12 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     }
     let (printed, complete) = (printer.printed, printer.losses.verdict());
     drop((lines, printer));
-    session::leave_as_consumer(&mesh, |other| channel.as_ref().is_none_or(|channel| channel == other)).await;
+    // The node also commits what arrives after --count or --timeout.
+    let printed_all = mesh.stats().await.is_ok_and(|stats| stats.mesh.delivered <= printed);
+    session::leave_as_consumer(&mesh, |other| {
+        printed_all && channel.as_ref().is_none_or(|channel| channel == other)
+    })
+    .await;
     let written = written.wait().await;
     if let Some(failure) = refused {
         return Err(failure);
