@@ -54,7 +54,8 @@ impl Node {
         joining: bool,
         apart: bool,
     ) -> NeighborStatus {
-        let arrival = match (joining, apart) {
+        // After its own absence, this node may hold messages that nobody else has.
+        let arrival = match (joining, apart || self.reach.absent_since(now).is_some()) {
             (true, _) => Arrival::Joining,
             (false, true) => Arrival::Returning,
             (false, false) => Arrival::Connected,

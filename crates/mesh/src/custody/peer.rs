@@ -23,7 +23,7 @@ const TRANSIT_MAX: Duration = Duration::from_secs(10);
 pub(crate) enum Arrival {
     /// It has no baseline yet.
     Joining,
-    /// It was out of reach.
+    /// It, or this node, was out of reach.
     Returning,
     /// It was part of the same mesh all along.
     #[default]

@@ -80,3 +80,22 @@ fn time_in_which_the_monotonic_clock_stood_still_counts() {
     introduce(&mut world, 2, 1);
     assert_eq!(world.texts(2), ["after"]);
 }
+
+#[test]
+fn a_returning_custodian_offers_what_only_it_holds() {
+    let mut world = World::full(4, &Config::default());
+    world.run_for(100 * SECOND);
+    world.cut.extend([(0, 2), (2, 0), (0, 3), (3, 0), (1, 2), (2, 1), (1, 3), (3, 1)]);
+    [(0, 2), (0, 3), (1, 2), (1, 3)].into_iter().for_each(|(a, b)| world.swallow(a, b));
+    world.publish(0, "x");
+    world.with(0, Node::leave);
+    world.run_for(SECOND);
+    world.with(1, Node::suspend);
+    world.run_for(SECOND);
+    world.notice_dead();
+    world.run_for(150 * SECOND);
+    world.cut.retain(|(from, _)| *from != 1);
+    world.with(1, Node::resume);
+    world.run_for(10 * SECOND);
+    assert_eq!([world.texts(2), world.texts(3)], [["x"], ["x"]]);
+}
