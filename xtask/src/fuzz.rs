@@ -1,4 +1,4 @@
-//! Looks for inputs that break something, by coverage: libFuzzer around the targets of `fuzz/`.
+//! Looks for inputs that break something, by coverage: libFuzzer around the targets of `crates/fuzz/`.
 //!
 //! Stable Rust is enough. The instrumentation is LLVM's own and asked for by `-C` options, as
 //! `cargo fuzz run --sanitizer none` does; what a sanitizer adds is for `unsafe` code, and there is
@@ -124,7 +124,7 @@ fn build(place: &Path) -> Result<PathBuf, String> {
     let host = about.lines().find_map(|line| line.strip_prefix("host: ")).ok_or("rustc names no host")?;
     let mut command = cargo(&["build", "--release", "--manifest-path"]);
     command
-        .arg(root().join("fuzz/engine/Cargo.toml"))
+        .arg(root().join("crates/fuzz/engine/Cargo.toml"))
         .args(["--target", host, "--target-dir"])
         .arg(place)
         .env("RUSTFLAGS", INSTRUMENTED)

@@ -45,7 +45,7 @@ usage: cargo xtask COMMAND
   bench wire [FILTER]            encoding and decoding (criterion)
   fuzz [--seconds S] [--keep] [TARGET...]
                                  looks for inputs that break something, S (60) seconds for each
-                                 target; --keep adds what was found to fuzz/corpora
+                                 target; --keep adds what was found to crates/fuzz/corpora
   sim SCENARIO [OPTIONS]         thousands of nodes in virtual time; `sim --list` names the
                                  scenarios, `sim --help` the options; --debug first: with assertions
   sim suite [--quick]            the whole table of docs/simulation.md, continued where it stopped

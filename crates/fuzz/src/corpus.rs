@@ -6,7 +6,7 @@ use std::{fs, io};
 use crate::Target;
 
 /// The frames that every release must understand, a line `name hex` each.
-const GOLDEN: &str = include_str!("../../crates/wire/tests/frames/golden.txt");
+const GOLDEN: &str = include_str!("../../wire/tests/frames/golden.txt");
 
 /// Most bytes of inputs kept for one target: replaying them takes part of a second, and reading
 /// their difference in a review is possible.

@@ -13,7 +13,7 @@ usage: peerchannel-fuzz COMMAND
 
   list                   the targets, a line each: name, longest input, what is fuzzed
   unpack TARGET FOLDER   writes the known inputs into a folder, a file each
-  keep TARGET FOLDER     keeps the inputs of a folder in fuzz/corpora, the shortest first
+  keep TARGET FOLDER     keeps the inputs of a folder in crates/fuzz/corpora, the shortest first
   run TARGET FILE...     runs inputs, as to see why one fails
 ";
 

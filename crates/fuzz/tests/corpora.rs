@@ -40,7 +40,9 @@ fn replay(name: &str, mutants: usize) {
     for input in known.iter().chain(&changed) {
         if catch_unwind(AssertUnwindSafe(|| (target.run)(input))).is_err() {
             let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
-            panic!("{name} fails for this input; as a line of fuzz/corpora/{name}.txt it is replayed: {hex}");
+            panic!(
+                "{name} fails for this input; as a line of crates/fuzz/corpora/{name}.txt it is replayed: {hex}"
+            );
         }
     }
 }

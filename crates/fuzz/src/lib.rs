@@ -6,7 +6,7 @@
 //! never answers what its neighbors would have to punish). It has no chance and no clock of its
 //! own where it can do without, so that an input that was found once fails for ever.
 //!
-//! Two things run them. libFuzzer (`fuzz/engine`, a workspace of its own) looks for new inputs by
+//! Two things run them. libFuzzer (`crates/fuzz/engine`, a workspace of its own) looks for new inputs by
 //! coverage. `tests/corpora.rs` runs the known ones with every `cargo xtask test`: the seeds, which
 //! are made of the golden frames, and what fuzzing found worth keeping (`corpora/`, a line each).
 
