@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use peerchannel_mesh::Stats;
+use peerchannel_mesh::{Output, Stats};
+use peerchannel_wire::{ControlFrame, LaneEncoder};
 
 use crate::dice::mix;
 use crate::ledger::Message;
@@ -199,6 +200,23 @@ impl Watch {
         let [a, b] = &mut self.transcript;
         *a = (*a ^ now ^ (kind << 56)).wrapping_mul(0x9fb2_1c65_1e98_df25).rotate_left(23) ^ *b;
         *b = (*b ^ detail ^ (u64::from(node) << 40)).wrapping_mul(0xd6e8_feb8_6659_fd93).rotate_left(31);
+    }
+
+    /// Adds an output of a node to the transcript: its recipient, and the wire bytes of control frames.
+    /// Bodies of data frames are left out, because the ledger checks every delivery.
+    pub(crate) fn write_output(&mut self, now: u64, node: u32, output: &Output) {
+        let (link, bytes) = match output {
+            Output::Control { link, frame } => (link, frame.encode()),
+            Output::Finish { link, farewell } => (link, ControlFrame::from(farewell.clone()).encode()),
+            Output::Data { link, frame } => {
+                (link, LaneEncoder::new().encode(frame).map(|frame| frame.head).unwrap_or_default())
+            }
+            _ => return,
+        };
+        self.write(11, now, node, link.0);
+        for word in bytes.chunks(8) {
+            self.write(12, now, node, word.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)));
+        }
     }
 
     pub(crate) fn transcript(&self) -> String {

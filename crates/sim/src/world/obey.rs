@@ -43,6 +43,7 @@ impl World {
     pub(super) fn drain(&mut self, index: u32, mut core: Box<Node>) {
         loop {
             while let Some(output) = core.poll_output() {
+                self.watch.write_output(self.now, index, &output);
                 self.obey(index, &mut core, output);
             }
             let Some(fact) = self.facts.pop_front() else { break };

@@ -17,6 +17,7 @@ impl World {
         let mut outputs = VecDeque::new();
         loop {
             while let Some(output) = self.members[index].node.as_mut().and_then(Node::poll_output) {
+                self.transcript.record(self.now, index, &output);
                 outputs.push_back(output);
             }
             let Some(output) = outputs.pop_front() else { return };
@@ -203,7 +204,10 @@ impl World {
         if !takes {
             return;
         }
-        if delivery.lane == peerchannel_mesh::DeliveryLane::Reliable && !delivery.own {
+        if delivery.lane == peerchannel_mesh::DeliveryLane::Reliable
+            && !delivery.own
+            && !self.banning.contains(&index)
+        {
             let key = (index, format!("{:?}/{}", delivery.stream, self.members[index].epoch));
             if let Some(last) = self.last.get(&key) {
                 let mut due = last + 1;

@@ -1,5 +1,4 @@
 //! Meshes of a few nodes, on links with a delay and a virtual clock.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 mod bans;
 mod breaks;
@@ -12,7 +11,6 @@ mod epochs;
 mod faults;
 mod forgeries;
 mod gossip;
-mod grown;
 mod healing;
 mod history;
 mod hostile;
@@ -27,4 +25,3 @@ mod pauses;
 mod receipts;
 mod revocations;
 mod timelines;
-mod world;

@@ -32,6 +32,8 @@ use peerchannel_wire::{
     UnsignedBatch, Welcome,
 };
 
+use crate::transcript::TranscriptHash;
+
 pub const SECOND: Duration = Duration::from_secs(1);
 
 /// The node on the stage, if nothing else is said. Its id is less than those of its peers.
@@ -71,6 +73,7 @@ pub enum Did {
 pub struct Stage {
     pub now: Time,
     pub node: Node,
+    transcript: Option<TranscriptHash>,
     /// What the node did, when, and with whom.
     pub log: Vec<(Time, u16, Did)>,
     /// When it asked its resolvers.
@@ -151,6 +154,7 @@ impl Stage {
         let mut stage = Self {
             now: Time::ZERO,
             node: Node::new(config.clone(), me, [seed; 32], Time::ZERO).unwrap(),
+            transcript: TranscriptHash::if_requested(),
             log: Vec::new(),
             resolved: Vec::new(),
             events: Vec::new(),
@@ -463,6 +467,9 @@ impl Stage {
 
     pub fn drain(&mut self) {
         while let Some(output) = self.node.poll_output() {
+            if let Some(transcript) = &mut self.transcript {
+                transcript.record(self.now, 0, &output);
+            }
             self.obey(output);
         }
     }

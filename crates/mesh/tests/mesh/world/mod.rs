@@ -33,6 +33,8 @@ use peerchannel_wire::{
 
 use self::throttle::{Throttle, Way};
 
+use crate::transcript::TranscriptHash;
+
 pub const MESH: MeshId = MeshId::from_bytes([9; 32]);
 
 pub const DELAY: Duration = Duration::from_millis(5);
@@ -145,6 +147,9 @@ pub struct World {
     pub revoked: BTreeSet<(usize, usize)>,
     /// Whose records a node never comes to judge: (who judges, who is judged).
     pub unjudged: BTreeSet<(usize, usize)>,
+    /// Nodes that ban others. They skip those publishers' messages, so their order is not checked.
+    pub banning: BTreeSet<usize>,
+    pub transcript: TranscriptHash,
 }
 
 pub fn channel(name: &str) -> ChannelName {
@@ -205,6 +210,8 @@ impl World {
             certified: false,
             revoked: BTreeSet::new(),
             unjudged: BTreeSet::new(),
+            banning: BTreeSet::new(),
+            transcript: Default::default(),
         };
         for _ in 0..count {
             world.add(config, Vec::new());

@@ -1,18 +1,15 @@
 //! Compares the bytes that retention accounts for with the growth of resident memory.
-//!
-//! This is a separate test binary because concurrent tests would distort the measurement.
+
 #![cfg(target_os = "linux")]
-#![allow(clippy::unwrap_used, reason = "tests")]
 
-#[path = "rules/stage/mod.rs"]
-mod stage;
-
+use crate::stage::Stage;
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input};
 use peerchannel_wire::{ControlFrame, FrameDecoder, LaneDecoder, LaneEncoder, limits};
-use stage::Stage;
 
 const RETENTION: usize = 16 << 20;
+
+const IN_CHILD: &str = "PEERCHANNEL_MEMORY_CHILD";
 
 fn resident_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -45,6 +42,14 @@ fn filled(size: usize, count: usize) -> Stage {
 
 #[test]
 fn retention_accounts_for_the_memory_it_uses() {
+    // Concurrent tests would distort the measurement, so it runs in a child process.
+    if std::env::var_os(IN_CHILD).is_none() {
+        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+        command.args(["--exact", "memory::retention_accounts_for_the_memory_it_uses"]).env(IN_CHILD, "1");
+        let output = command.output().unwrap();
+        let report = String::from_utf8_lossy(&output.stdout);
+        return assert!(report.contains("ok. 1 passed"), "{report}");
+    }
     // Every node stays alive, so that no case reuses the memory of an earlier one.
     let cases = [(8, 1), (8, 16), (8, 256), (0, 256), (256, 1), (1024, 16)].map(|(size, count)| {
         let before = resident_bytes();

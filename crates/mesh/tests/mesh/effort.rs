@@ -3,15 +3,12 @@
 //! A process spends most of its time on the network: for 1,000 messages a second some twenty times as
 //! much as in the core. So where the core takes no more than twenty times as long for what a neighbor
 //! says, the process has at most twice the work.
-#![allow(clippy::unwrap_used, reason = "a test")]
 #![allow(clippy::disallowed_types, reason = "it measures real time")]
-
-#[path = "rules/stage/mod.rs"]
-mod stage;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::stage::{SECOND, Stage, id};
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input};
 use peerchannel_wire::{
@@ -19,7 +16,6 @@ use peerchannel_wire::{
     HistoryPart, MemberContent, MemberDigest, MemberRange, MemberSum, Position, RollCall, Route, Sequence,
     StreamId, StreamRange, Tree, UnsignedBatch,
 };
-use stage::{SECOND, Stage, id};
 
 const LIAR: u16 = 1;
 

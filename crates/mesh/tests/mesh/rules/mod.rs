@@ -1,5 +1,4 @@
 //! What one node does, rule by rule of docs/protocol.md: the test plays everybody else.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 mod amplification;
 mod candidates;
@@ -14,7 +13,6 @@ mod links;
 mod neighbors;
 mod receipts;
 mod splits;
-mod stage;
 mod streams;
 mod told;
 mod trees;
