@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Extension, StreamId};
 
+use crate::broadcast::DETECTION;
+use crate::context::Moment;
 use crate::node::Node;
 use crate::output::Event;
-use crate::reach::DETECTION;
 use crate::time::Time;
-use crate::timeline::Moment;
 
 /// A lasting cause is reported once per channel in this time.
 const REPEAT: Duration = Duration::from_secs(1);

@@ -1,0 +1,5 @@
+//! The `broadcast/chunked` files.
+
+pub(super) mod reassembly;
+pub(super) mod receive;
+pub(super) mod upload;

@@ -1,0 +1,486 @@
+//! Large messages on their way to this node: what is here, and from whom the rest comes.
+//!
+//! ```text
+//!               first chunk                       its share is here
+//!  Known ─ask─► Asked ──────────► it goes on ────────────────────────► Done
+//!    ▲            │ "later"                                             │ asked for half of
+//!    │            ├────────► Waits ─ it has time ─► Ready, if nobody    │ what another still
+//!    │            │                                 else sends yet      │ is to send
+//!    └─ pause ── Silent ◄── nothing came for a while                    ▼
+//! ```
+//! Only what is known and what follows from it; `large` sends the questions
+//! (docs/protocol.md section 4.14).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_wire::{Assembly, ChunkSet, Manifest, Put, Route, Sequence, StreamId, StreamRange, Supply};
+
+use crate::input::LinkId;
+use crate::time::Time;
+
+/// A message, by its stream and number.
+pub(crate) type MessageId = (StreamId, Sequence);
+
+/// Neighbors that are asked for parts of one message at a time.
+const SHARES: usize = 3;
+
+/// A share of fewer chunks is not split once more: half of it is on its way (a guess).
+const SPLIT_MIN: usize = 8;
+
+/// After this long one neighbor is not enough, if others have all of a message (a guess).
+const LONG: Duration = Duration::from_secs(1);
+
+/// A message of which nothing came for so long makes room for another (a guess).
+const STALLED: Duration = Duration::from_secs(2);
+
+/// How a neighbor stands to a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    /// It has the message, or gets it.
+    Known,
+    /// It is to send its share.
+    Asked,
+    /// It serves others first.
+    Waits,
+    /// It has time now.
+    Ready,
+    /// It sent its share.
+    Done,
+    /// It did not send what it was asked for.
+    Silent,
+}
+
+#[derive(Debug)]
+struct Source {
+    link: LinkId,
+    standing: Standing,
+    /// What it is to send. Shares of those that were asked do not overlap once chunks come.
+    share: ChunkSet,
+    /// When it was asked, or sent something.
+    heard: Time,
+    /// It sent the same manifest: its chunks fit, or it is to blame.
+    vouches: bool,
+    /// It has all of it.
+    whole: bool,
+}
+
+/// What to tell a neighbor: which chunks it is to send, none to stop it.
+pub(crate) type Ask = (LinkId, ChunkSet);
+
+/// A large message on its way.
+#[derive(Debug)]
+pub(crate) struct Parcel {
+    pub(crate) hops: u32,
+    pub(crate) route: Route,
+    assembly: Assembly,
+    /// Its origin signed it. Nothing is passed on before that is known.
+    pub(crate) verified: bool,
+    sources: Vec<Source>,
+    /// Neighbors that had the manifest from here: to them it is on its way.
+    pub(crate) told: Vec<LinkId>,
+    /// When the first chunk came.
+    began: Option<Time>,
+    /// When a chunk came that was missing; at first, when the manifest did.
+    pub(crate) progress: Time,
+    /// It is too large for this node, which takes no chunk of it.
+    pub(crate) refused: bool,
+}
+
+impl Parcel {
+    pub(crate) fn new(manifest: Manifestation, now: Time) -> Self {
+        let Manifestation { hops, route, manifest } = manifest;
+        let (sources, told) = (Vec::new(), Vec::new());
+        let assembly = Assembly::new(manifest);
+        let (verified, refused, began, progress) = (false, false, None, now);
+        Self { hops, route, assembly, verified, sources, told, began, progress, refused }
+    }
+
+    pub(crate) const fn manifest(&self) -> &std::sync::Arc<Manifest> {
+        self.assembly.manifest()
+    }
+
+    /// Bytes of memory it takes, or will.
+    fn cost(&self) -> usize {
+        if self.refused { 0 } else { self.manifest().size() }
+    }
+
+    pub(crate) const fn missing(&self) -> &ChunkSet {
+        self.assembly.missing()
+    }
+
+    pub(crate) fn chunk(&self, index: usize) -> Option<Bytes> {
+        self.assembly.chunk(index)
+    }
+
+    /// Whether it is to be delivered as it comes, not pulled as history.
+    pub(crate) fn is_live(&self) -> bool {
+        self.route != Route::History
+    }
+
+    /// Whether any of it is here.
+    pub(crate) const fn has_begun(&self) -> bool {
+        self.began.is_some()
+    }
+
+    /// Whether it comes, or is about to.
+    pub(crate) fn is_coming(&self) -> bool {
+        self.has_begun() || self.sources.iter().any(|source| source.standing == Standing::Asked)
+    }
+
+    pub(crate) fn has_source(&self, link: LinkId) -> bool {
+        self.sources.iter().any(|source| source.link == link)
+    }
+
+    /// Neighbors that have it or get it.
+    pub(crate) fn sources(&self) -> Vec<LinkId> {
+        self.sources.iter().map(|source| source.link).collect()
+    }
+
+    /// Nobody is known who has it.
+    pub(crate) fn is_nowhere(&self) -> bool {
+        self.sources.is_empty()
+    }
+
+    /// What is here, and its sources; those first that sent the last of it.
+    pub(crate) fn into_parts(mut self) -> (Assembly, Vec<LinkId>) {
+        self.sources.sort_by_key(|source| std::cmp::Reverse(source.heard));
+        let sources = self.sources();
+        (self.assembly, sources)
+    }
+
+    /// Tells all that were asked that nothing more is wanted.
+    pub(crate) fn stops(&self) -> Vec<Ask> {
+        let idle = |source: &&Source| matches!(source.standing, Standing::Known | Standing::Silent);
+        let asked = self.sources.iter().filter(|source| !idle(source));
+        asked.map(|source| (source.link, ChunkSet::default())).collect()
+    }
+
+    /// Whether a neighbor that sent a wrong chunk is to blame for it: it sent the manifest, too.
+    pub(crate) fn blames(&self, link: LinkId) -> bool {
+        self.sources.iter().any(|source| source.link == link && source.vouches)
+    }
+
+    /// A neighbor is said to have the message, or says so itself.
+    pub(crate) fn hear_of(&mut self, link: LinkId, whole: bool, now: Time) {
+        match self.sources.iter_mut().find(|source| source.link == link) {
+            Some(source) => {
+                source.whole |= whole;
+                if source.standing == Standing::Waits {
+                    source.standing = Standing::Ready;
+                }
+            }
+            None => {
+                let (standing, share) = (Standing::Known, ChunkSet::default());
+                self.sources.push(Source { link, standing, share, heard: now, vouches: false, whole });
+            }
+        }
+    }
+
+    /// A neighbor sent the same manifest, and says how its chunks come.
+    pub(crate) fn note(&mut self, link: LinkId, supply: Supply, now: Time) {
+        self.hear_of(link, false, now);
+        let all = || self.assembly.missing().clone();
+        let (standing, share) = match supply {
+            Supply::Asked => (Standing::Known, ChunkSet::default()),
+            Supply::Follows => (Standing::Asked, all()),
+            Supply::Later => (Standing::Waits, all()),
+        };
+        let Some(source) = self.sources.iter_mut().find(|source| source.link == link) else { return };
+        source.vouches = true;
+        // Else what it was asked for stands.
+        if supply != Supply::Asked {
+            (source.standing, source.share, source.heard) = (standing, share, now);
+        }
+    }
+
+    /// A neighbor serves others first.
+    pub(crate) fn postpone(&mut self, link: LinkId) {
+        let asked = |source: &&mut Source| source.link == link && source.standing == Standing::Asked;
+        if let Some(source) = self.sources.iter_mut().find(asked) {
+            source.standing = Standing::Waits;
+        }
+    }
+
+    /// A neighbor does not have it, or is one no longer.
+    pub(crate) fn forget(&mut self, link: LinkId) {
+        self.sources.retain(|source| source.link != link);
+    }
+
+    /// Takes a chunk. Tells what it was, and who need not send it any more.
+    pub(crate) fn put(&mut self, from: LinkId, index: usize, data: &[u8], now: Time) -> (Put, Vec<Ask>) {
+        let put = self.assembly.put(index, data);
+        if put != Put::New {
+            return (put, Vec::new());
+        }
+        self.progress = now;
+        self.began.get_or_insert(now);
+        let on_duty = self.sources.iter_mut().find(|source| source.link == from).is_some_and(|source| {
+            source.heard = now;
+            let on_duty = source.share.remove(index);
+            if on_duty {
+                source.standing = if source.share.is_empty() { Standing::Done } else { Standing::Asked };
+            }
+            on_duty
+        });
+        let mut stops = Vec::new();
+        for source in self.sources.iter_mut().filter(|s| s.link != from && s.share.contains(index)) {
+            if on_duty {
+                // It would send the same.
+                (source.standing, source.share) = (Standing::Known, ChunkSet::default());
+                stops.push((source.link, ChunkSet::default()));
+            } else {
+                // From one that was replaced meanwhile.
+                source.share.remove(index);
+                if source.share.is_empty() {
+                    source.standing = Standing::Done;
+                }
+            }
+        }
+        (put, stops)
+    }
+
+    /// Whom to ask for what now. `nearest`: the neighbors that can be asked, the nearest first.
+    pub(crate) fn next(&mut self, now: Time, nearest: &[LinkId]) -> Vec<Ask> {
+        let asked = self.sources.iter().filter(|source| source.standing == Standing::Asked);
+        let open = asked.fold(self.missing().clone(), |open, source| open.without(&source.share));
+        let place = |link: LinkId| nearest.iter().position(|near| *near == link);
+        let mut able: Vec<(usize, usize)> = self
+            .sources
+            .iter()
+            .enumerate()
+            .filter(|(_, source)| {
+                matches!(source.standing, Standing::Known | Standing::Ready | Standing::Done)
+            })
+            .filter_map(|(index, source)| Some((place(source.link)?, index)))
+            .collect();
+        able.sort_unstable();
+        if open.is_empty() {
+            return self.help(now, &able);
+        }
+        // Before anything came, one is enough: whoever sends first is kept.
+        let parts = if self.has_begun() { SHARES.min(able.len()) } else { 1 };
+        let shares = open.split(parts);
+        able.iter().zip(shares).map(|((_, index), share)| self.ask(*index, share, now)).collect()
+    }
+
+    /// Who sent its share takes half of the largest that is left. If it takes long, so does one that
+    /// has all of it: the sender may be slow, or have a slow way to the origin.
+    fn help(&mut self, now: Time, able: &[(usize, usize)]) -> Vec<Ask> {
+        let long = self.began.is_some_and(|began| now.since(began) >= LONG);
+        let helps = |source: &Source| source.standing == Standing::Done || long && source.whole;
+        let done = able.iter().find(|(_, index)| helps(&self.sources[*index]));
+        let busy = (0..self.sources.len())
+            .filter(|index| self.sources[*index].standing == Standing::Asked)
+            .max_by_key(|index| self.sources[*index].share.len());
+        let (Some((_, helper)), Some(busy)) = (done, busy) else { return Vec::new() };
+        if self.sources[busy].share.len() < SPLIT_MIN {
+            return Vec::new();
+        }
+        let mut halves = self.sources[busy].share.split(2).into_iter();
+        let (first, second) = (halves.next().unwrap_or_default(), halves.next().unwrap_or_default());
+        vec![self.ask(busy, first, now), self.ask(*helper, second, now)]
+    }
+
+    fn ask(&mut self, index: usize, share: ChunkSet, now: Time) -> Ask {
+        let source = &mut self.sources[index];
+        (source.standing, source.heard) = (Standing::Asked, now);
+        source.share.clone_from(&share);
+        (source.link, share)
+    }
+
+    /// Those that sent nothing for so long are to stop, if there is anybody else to ask. When all
+    /// were asked in vain, they are asked again.
+    pub(crate) fn give_up_silent(&mut self, now: Time, patience: impl Fn(LinkId) -> Duration) -> Vec<Ask> {
+        let mut stops = Vec::new();
+        for source in self.sources.iter_mut().filter(|source| source.standing == Standing::Asked) {
+            if now.since(source.heard) >= patience(source.link) {
+                (source.standing, source.share) = (Standing::Silent, ChunkSet::default());
+                stops.push((source.link, ChunkSet::default()));
+            }
+        }
+        let idle = |source: &Source| match source.standing {
+            Standing::Silent => true,
+            Standing::Waits => now.since(source.heard) >= patience(source.link) * 3,
+            _ => false,
+        };
+        if self.sources.iter().all(idle) {
+            for source in &mut self.sources {
+                source.standing = Standing::Known;
+            }
+        }
+        stops
+    }
+}
+
+/// A large message as a neighbor told of it.
+#[derive(Debug)]
+pub(crate) struct Manifestation {
+    pub(crate) hops: u32,
+    pub(crate) route: Route,
+    pub(crate) manifest: std::sync::Arc<Manifest>,
+}
+
+/// All large messages that are on their way to this node.
+#[derive(Debug, Default)]
+pub(crate) struct Parcels {
+    table: BTreeMap<MessageId, Parcel>,
+    // Invariant: the sizes of all.
+    bytes: usize,
+}
+
+impl Parcels {
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.table.is_empty()
+    }
+
+    pub(crate) fn get(&self, key: &MessageId) -> Option<&Parcel> {
+        self.table.get(key)
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &MessageId) -> Option<&mut Parcel> {
+        self.table.get_mut(key)
+    }
+
+    /// Those of a range of messages.
+    pub(crate) fn within(&self, range: &StreamRange) -> Vec<MessageId> {
+        let key = |sequence| (range.stream().clone(), sequence);
+        self.table.range(key(range.first())..=key(range.last())).map(|(key, _)| key.clone()).collect()
+    }
+
+    pub(crate) fn keys(&self) -> Vec<MessageId> {
+        self.table.keys().cloned().collect()
+    }
+
+    pub(crate) fn insert(&mut self, key: MessageId, parcel: Parcel) {
+        self.bytes += parcel.cost();
+        if let Some(old) = self.table.insert(key, parcel) {
+            self.bytes -= old.cost();
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &MessageId) -> Option<Parcel> {
+        let parcel = self.table.remove(key)?;
+        self.bytes -= parcel.cost();
+        Some(parcel)
+    }
+
+    /// The message that stands still for longest, if it has to make room for one of this size.
+    pub(crate) fn in_the_way(&self, now: Time, size: usize, limit: usize) -> Option<MessageId> {
+        let crowded = self.bytes + size > limit;
+        let still = self.table.iter().filter(|(_, parcel)| now.since(parcel.progress) >= STALLED);
+        still.min_by_key(|(_, parcel)| parcel.progress).map(|(key, _)| key.clone()).filter(|_| crowded)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use peerchannel_wire::UnsignedBatch;
+    use peerchannel_wire::limits::CHUNK_BYTES;
+
+    use super::*;
+
+    fn at(ms: u64) -> Time {
+        Time::ZERO + Duration::from_millis(ms)
+    }
+
+    fn parcel(chunks: usize) -> (Parcel, Bytes) {
+        let body = Bytes::from(vec![9; chunks * CHUNK_BYTES]);
+        let batch = UnsignedBatch::new(Sequence::new(1).unwrap(), 0, vec![body.clone()]).unwrap().sign(None);
+        let manifest: Arc<Manifest> = batch.manifest().unwrap().clone();
+        (Parcel::new(Manifestation { hops: 1, route: Route::OwnTree, manifest }, at(0)), body)
+    }
+
+    fn take(parcel: &mut Parcel, body: &Bytes, from: u64, index: usize, ms: u64) -> Vec<u64> {
+        let data = body.slice(index * CHUNK_BYTES..(index + 1) * CHUNK_BYTES);
+        let (put, stops) = parcel.put(LinkId(from), index, &data, at(ms));
+        assert_eq!(put, Put::New);
+        assert!(stops.iter().all(|(_, chunks)| chunks.is_empty()));
+        stops.iter().map(|(link, _)| link.0).collect()
+    }
+
+    const NEAREST: [LinkId; 4] = [LinkId(3), LinkId(1), LinkId(2), LinkId(4)];
+
+    fn sizes(asks: &[Ask]) -> Vec<(u64, usize)> {
+        asks.iter().map(|(link, chunks)| (link.0, chunks.len())).collect()
+    }
+
+    #[test]
+    fn one_is_asked_and_whoever_sends_first_is_kept() {
+        let (mut parcel, body) = parcel(8);
+        parcel.note(LinkId(1), Supply::Later, at(0));
+        assert_eq!(parcel.next(at(0), &NEAREST), [], "nobody else has it");
+        parcel.note(LinkId(2), Supply::Asked, at(0));
+        parcel.note(LinkId(3), Supply::Asked, at(0));
+        assert_eq!(sizes(&parcel.next(at(0), &NEAREST)), [(3, 8)], "the nearest");
+        assert_eq!(parcel.next(at(1), &NEAREST), []);
+        parcel.postpone(LinkId(3));
+        assert_eq!(sizes(&parcel.next(at(1), &NEAREST)), [(2, 8)]);
+        assert_eq!(take(&mut parcel, &body, 1, 0, 5), [2, 3], "others would send the same");
+        assert_eq!(take(&mut parcel, &body, 1, 1, 6), []);
+        assert_eq!(parcel.next(at(7), &NEAREST), []);
+    }
+
+    #[test]
+    fn when_the_sender_is_lost_several_send_the_rest_and_help_each_other() {
+        let (mut parcel, body) = parcel(40);
+        for link in 1..=3 {
+            parcel.note(LinkId(link), Supply::Asked, at(0));
+        }
+        parcel.note(LinkId(4), Supply::Follows, at(0));
+        for index in 0..10 {
+            assert_eq!(take(&mut parcel, &body, 4, index, 5), []);
+        }
+        parcel.forget(LinkId(4));
+        assert_eq!(sizes(&parcel.next(at(9), &NEAREST)), [(3, 10), (1, 10), (2, 10)]);
+        for index in 10..20 {
+            assert_eq!(take(&mut parcel, &body, 3, index, 10), []);
+        }
+        let asks = parcel.next(at(11), &NEAREST);
+        assert_eq!(asks.len(), 2);
+        assert!(asks.iter().all(|(_, chunks)| chunks.len() == 5));
+        assert_eq!(asks[1].0, LinkId(3), "it is done, and takes half of another's");
+    }
+
+    #[test]
+    fn who_sends_nothing_is_replaced_and_asked_again_at_last() {
+        let (mut parcel, _) = parcel(8);
+        parcel.note(LinkId(1), Supply::Follows, at(0));
+        parcel.note(LinkId(2), Supply::Asked, at(0));
+        let patience = |_| Duration::from_millis(100);
+        assert_eq!(parcel.give_up_silent(at(99), patience), []);
+        assert_eq!(sizes(&parcel.give_up_silent(at(100), patience)), [(1, 0)]);
+        assert_eq!(sizes(&parcel.next(at(100), &NEAREST)), [(2, 8)]);
+        assert_eq!(sizes(&parcel.give_up_silent(at(200), patience)), [(2, 0)]);
+        assert_eq!(sizes(&parcel.next(at(200), &NEAREST)), [(1, 8)]);
+    }
+
+    #[test]
+    fn only_what_stands_still_makes_room() {
+        let mut parcels = Parcels::default();
+        let key = |n: u64| {
+            let (origin, epoch) =
+                (peerchannel_wire::NodeId::from_bytes([1; 32]), peerchannel_wire::Epoch::new(1).unwrap());
+            let channel = peerchannel_wire::ChannelName::new("c").unwrap();
+            (StreamId { origin, epoch, channel }, Sequence::new(n).unwrap())
+        };
+        for n in 1..=2 {
+            let (mut parcel, _) = parcel(4);
+            parcel.progress = at(100 * n);
+            parcels.insert(key(n), parcel);
+        }
+        let size = 4 * CHUNK_BYTES;
+        assert_eq!(parcels.in_the_way(at(2050), size, 3 * size), None, "there is room");
+        assert_eq!(parcels.in_the_way(at(2050), size, 2 * size), None, "both come");
+        assert_eq!(parcels.in_the_way(at(2500), size, 2 * size), Some(key(1)));
+        parcels.remove(&key(1));
+        assert_eq!(parcels.bytes(), size);
+    }
+}

@@ -1,0 +1,402 @@
+//! Chunks of large messages that neighbors are to be sent, and who is served first.
+//!
+//! An uplink that is shared by many brings the message to all of them late. So of a message that
+//! takes an uplink for a while, three neighbors get chunks at a time; the others are told that it
+//! comes later, and may have it from the first three before (docs/protocol.md section 4.14).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_wire::{
+    Body, Chunk, ChunkPull, ChunkSet, ChunksLater, ControlFrame, DataFrame, Features, Large, Manifest,
+    StreamRange, Supply,
+};
+
+use super::reassembly::{MessageId, Parcel};
+use crate::context::Timer;
+use crate::input::LinkId;
+use crate::links::Level;
+use crate::node::Node;
+use crate::output::Output;
+use crate::time::Time;
+
+/// A message up to this size goes whole, and to all neighbors at once: it takes an uplink of
+/// 100 Mbit/s 20 ms for each, about as long as asking somebody else (a guess).
+const WHOLE_MAX: usize = 256 * 1024;
+
+/// Neighbors that are sent a larger message at a time. Two would let each begin sooner, four more
+/// of them begin at once (protocol.md section 4: out-degree 2 to 3).
+const SERVED_AT_ONCE: usize = 3;
+
+/// One that does not take a message within this time is served beside the next: a slow neighbor
+/// stands in nobody's way.
+const TURN: Duration = Duration::from_secs(1);
+
+/// Most messages of which a neighbor is owed chunks. It asks again for what is left out.
+pub(crate) const DUES_MAX: usize = 256;
+
+/// Bytes of chunks ordered in one go: the queue tells how full it is after each.
+const BURST: usize = 256 * 1024;
+
+/// How often is looked who is to be served next.
+pub(crate) const TICK: Duration = Duration::from_millis(100);
+
+/// Whether a message goes in chunks from here, to some neighbors at a time.
+pub(crate) const fn takes_turns(size: usize) -> bool {
+    size > WHOLE_MAX
+}
+
+/// What one neighbor is to be sent of one message.
+#[derive(Debug)]
+struct Due {
+    link: LinkId,
+    /// Empty: all is on its way to it.
+    wanted: ChunkSet,
+    /// Since when it is served; not yet, if others are first.
+    since: Option<Time>,
+}
+
+/// What all neighbors are to be sent.
+#[derive(Debug, Default)]
+pub(crate) struct Dues {
+    by_message: BTreeMap<MessageId, Vec<Due>>,
+    /// For each neighbor the messages it is owed chunks of, in turn: streams take turns, the
+    /// messages of one come one after the other.
+    by_link: BTreeMap<LinkId, VecDeque<MessageId>>,
+}
+
+impl Dues {
+    /// Most messages any neighbor is owed chunks of.
+    pub(crate) fn most(&self) -> usize {
+        self.by_link.values().map(VecDeque::len).max().unwrap_or_default()
+    }
+
+    fn due(&mut self, key: &MessageId, link: LinkId) -> Option<&mut Due> {
+        self.by_message.get_mut(key)?.iter_mut().find(|due| due.link == link)
+    }
+
+    /// Notes what a neighbor wants; it is served at once if that is its turn. `None`: it is owed
+    /// too much already.
+    fn owe(
+        &mut self,
+        key: &MessageId,
+        link: LinkId,
+        wanted: ChunkSet,
+        size: usize,
+        now: Time,
+    ) -> Option<bool> {
+        let queue = self.by_link.entry(link).or_default();
+        if !queue.contains(key) {
+            if queue.len() >= DUES_MAX {
+                return None;
+            }
+            queue.push_back(key.clone());
+        }
+        let dues = self.by_message.entry(key.clone()).or_default();
+        if let Some(due) = dues.iter_mut().find(|due| due.link == link) {
+            due.wanted = wanted;
+            return Some(due.since.is_some());
+        }
+        let now_served = may_begin(dues, size, now);
+        dues.push(Due { link, wanted, since: now_served.then_some(now) });
+        Some(now_served)
+    }
+
+    /// The neighbor wants nothing more of a message.
+    fn settle(&mut self, key: &MessageId, link: LinkId) {
+        if let Some(dues) = self.by_message.get_mut(key) {
+            dues.retain(|due| due.link != link);
+            if dues.is_empty() {
+                self.by_message.remove(key);
+            }
+        }
+        self.leave_queue(key, link);
+    }
+
+    fn leave_queue(&mut self, key: &MessageId, link: LinkId) {
+        if let Some(queue) = self.by_link.get_mut(&link) {
+            queue.retain(|other| other != key);
+            if queue.is_empty() {
+                self.by_link.remove(&link);
+            }
+        }
+    }
+
+    /// A chunk was sent: the next is of another stream, if the neighbor is owed some.
+    fn pass_turn(&mut self, key: &MessageId, link: LinkId) {
+        let Some(queue) = self.by_link.get_mut(&link) else { return };
+        if queue.iter().any(|(stream, _)| *stream != key.0) {
+            let (same, others) = std::mem::take(queue).into_iter().partition(|(stream, _)| *stream == key.0);
+            let (same, mut others): (VecDeque<MessageId>, VecDeque<MessageId>) = (same, others);
+            others.extend(same);
+            *queue = others;
+        }
+    }
+
+    /// Whether a neighbor is owed chunks.
+    pub(crate) fn is_owed(&self, link: LinkId) -> bool {
+        self.by_link.contains_key(&link)
+    }
+
+    /// Whether one more neighbor would be served at once.
+    pub(crate) fn has_time(&self, key: &MessageId, now: Time) -> bool {
+        self.by_message.get(key).is_none_or(|dues| may_begin(dues, WHOLE_MAX + 1, now))
+    }
+
+    /// Neighbors of a message whose turn it is now, if they still want it.
+    fn begin_next(&mut self, key: &MessageId, size: usize, now: Time) -> Vec<LinkId> {
+        let Some(dues) = self.by_message.get_mut(key) else { return Vec::new() };
+        let mut begun = Vec::new();
+        while may_begin(dues, size, now)
+            && let Some(due) = dues.iter_mut().find(|due| due.since.is_none())
+        {
+            (due.since, due.wanted) = (Some(now), ChunkSet::default());
+            begun.push(due.link);
+        }
+        begun
+    }
+}
+
+fn may_begin(dues: &[Due], size: usize, now: Time) -> bool {
+    let served = dues.iter().filter(|due| due.since.is_some_and(|since| now.since(since) < TURN));
+    !takes_turns(size) || served.count() < SERVED_AT_ONCE
+}
+
+impl Node {
+    /// Tells a neighbor of a large message. Its chunks follow if the neighbor certainly takes such
+    /// messages from here: nobody is sent a large body twice to find that out.
+    pub(crate) fn push_large(&mut self, now: Time, id: LinkId, mut large: Large) {
+        let key = (large.stream.clone(), large.manifest.sequence());
+        let branch = large.route.tree(key.0.origin).and_then(|tree| self.trees.get(&tree));
+        let edge = branch.is_some_and(|branch| branch.parent == Some(id) || branch.children.contains(&id));
+        let (size, chunks) = (large.manifest.size(), large.manifest.chunks());
+        // On its way to this node it may be late itself.
+        let comes = self.parcels.get(&key).is_none_or(Parcel::is_coming);
+        large.supply = Supply::Asked;
+        if edge && let Some(served) = self.dues.owe(&key, id, ChunkSet::first_of(chunks), size, now) {
+            large.supply = if served && comes { Supply::Follows } else { Supply::Later };
+        }
+        if large.hops > 0 {
+            self.stats.forwarded += 1;
+        }
+        self.order(Output::Data { link: id, frame: DataFrame::Large(large) });
+        if edge {
+            self.serve_chunks(now, id);
+            self.timers.set_by(Timer::Chunks, now + TICK);
+        }
+    }
+
+    /// Sends a message that was pulled as history and fits no frame. `false`: it cannot go there.
+    pub(crate) fn send_large_history(&mut self, now: Time, to: LinkId, key: &MessageId, hops: u32) -> bool {
+        let Some(mut large) = self.large_for(to, key) else { return false };
+        let all = ChunkSet::first_of(large.manifest.chunks());
+        let owed = self.dues.owe(key, to, all, large.manifest.size(), now);
+        (large.hops, large.route) = (hops, peerchannel_wire::Route::History);
+        large.supply = if owed.is_some() { Supply::Follows } else { Supply::Asked };
+        self.order(Output::Data { link: to, frame: DataFrame::Large(large) });
+        self.timers.set_by(Timer::Chunks, now + TICK);
+        self.serve_chunks(now, to);
+        true
+    }
+
+    pub(crate) fn on_chunk_pull(&mut self, now: Time, from: LinkId, pull: ChunkPull) {
+        if !self.speaks(from, Features::LARGE_MESSAGES) {
+            return self.violation(now, from, "a pull of chunks on a link without the feature");
+        }
+        let ChunkPull { stream, sequence, mut chunks } = pull;
+        let key = (stream, sequence);
+        if chunks.is_empty() {
+            self.dues.settle(&key, from);
+            return self.serve_next(now, &key);
+        }
+        let Some(manifest) = self.manifest_of(&key) else {
+            return self.refuse_chunks(from, &key);
+        };
+        chunks.truncate(manifest.chunks());
+        let comes = self.parcels.get(&key).is_none_or(Parcel::is_coming);
+        match self.dues.owe(&key, from, chunks, manifest.size(), now) {
+            Some(served) => {
+                if !served || !comes {
+                    let later = ChunksLater { stream: key.0, sequence: key.1 };
+                    self.control(from, ControlFrame::ChunksLater(later));
+                }
+                self.timers.set_by(Timer::Chunks, now + TICK);
+                self.serve_chunks(now, from);
+            }
+            None => self.overloaded("chunks for a neighbor"),
+        }
+    }
+
+    /// A large message for a neighbor that asked for it, without its body; `None` if it is none, or
+    /// if the neighbor takes it whole.
+    pub(crate) fn large_for(&self, to: LinkId, key: &MessageId) -> Option<Large> {
+        if !self.speaks(to, Features::LARGE_MESSAGES) {
+            return None;
+        }
+        let (hops, route) = match self.parcels.get(key) {
+            Some(parcel) => (parcel.hops, parcel.route),
+            None => {
+                let retained = self.retention.find(&key.0, key.1);
+                let retained = retained.filter(|retained| takes_turns(retained.batch.payload_bytes()))?;
+                (retained.hops, retained.route)
+            }
+        };
+        let manifest = self.manifest_of(key)?;
+        Some(Large { stream: key.0.clone(), hops, route, supply: Supply::Asked, manifest })
+    }
+
+    /// That of a message of which this node has chunks it may pass on.
+    pub(crate) fn manifest_of(&self, key: &MessageId) -> Option<std::sync::Arc<Manifest>> {
+        if let Some(parcel) = self.parcels.get(key) {
+            return Some(parcel.manifest().clone()).filter(|_| self.passes_on(key, parcel));
+        }
+        self.retention.find(&key.0, key.1)?.batch.manifest().cloned()
+    }
+
+    /// Chunks of a message that came just now go on at once.
+    pub(crate) fn pass_on_chunk(&mut self, now: Time, key: &MessageId, index: usize, data: &Bytes) {
+        let Some(dues) = self.dues.by_message.get_mut(key) else { return };
+        let mut to = Vec::new();
+        for due in dues.iter_mut().filter(|due| due.since.is_some()) {
+            let link = self.links.get_mut(due.link).filter(|l| l.carries_floods() && l.bulk == Level::Low);
+            if let Some(link) = link
+                && due.wanted.remove(index)
+            {
+                link.progress = now;
+                to.push((due.link, due.wanted.is_empty()));
+            }
+        }
+        for (link, over) in to {
+            self.send_chunk(link, key, index, data.clone());
+            if over {
+                self.all_sent(key, link);
+            }
+        }
+    }
+
+    fn send_chunk(&mut self, link: LinkId, key: &MessageId, index: usize, data: Bytes) {
+        let (stream, sequence) = key.clone();
+        let index = u32::try_from(index).unwrap_or(u32::MAX);
+        let chunk = Chunk { stream, sequence, index, data };
+        self.order(Output::Data { link, frame: DataFrame::Chunk(chunk) });
+    }
+
+    /// A neighbor is owed nothing more of a message. Where neighbors take turns it says itself
+    /// when it has all, which makes room for the next.
+    fn all_sent(&mut self, key: &MessageId, link: LinkId) {
+        let size = self.manifest_of(key).map_or(0, |manifest| manifest.size());
+        if takes_turns(size) {
+            self.dues.leave_queue(key, link);
+        } else {
+            self.dues.settle(key, link);
+        }
+    }
+
+    /// Sends a neighbor chunks that are here, while its queue is low.
+    pub(crate) fn serve_chunks(&mut self, now: Time, to: LinkId) {
+        let mut sent = 0;
+        while let Some(link) = self.links.get_mut(to)
+            && link.carries_floods()
+            && link.bulk == Level::Low
+        {
+            if sent >= BURST {
+                // After the queue has told how full it is.
+                return self.timers.set_by(Timer::Serve(to), now + Duration::from_nanos(1));
+            }
+            let Some((key, index, data)) = self.next_chunk(to) else { return };
+            sent += data.len();
+            if let Some(link) = self.links.get_mut(to) {
+                link.progress = now;
+            }
+            self.send_chunk(to, &key, index, data);
+            let over = self.dues.due(&key, to).is_some_and(|due| {
+                due.wanted.remove(index);
+                due.wanted.is_empty()
+            });
+            if over {
+                self.all_sent(&key, to);
+            }
+            self.dues.pass_turn(&key, to);
+        }
+    }
+
+    /// The next chunk a neighbor is owed and this node has.
+    fn next_chunk(&mut self, to: LinkId) -> Option<(MessageId, usize, Bytes)> {
+        let mut place = 0;
+        loop {
+            let key = self.dues.by_link.get(&to)?.get(place)?.clone();
+            place += 1;
+            let due = self.dues.due(&key, to);
+            let Some(due) = due.filter(|due| due.since.is_some() && !due.wanted.is_empty()) else { continue };
+            if let Some(parcel) = self.parcels.get(&key) {
+                let index =
+                    due.wanted.first_outside(parcel.missing()).filter(|_| self.passes_on(&key, parcel));
+                if let Some((index, data)) = index.and_then(|index| Some((index, parcel.chunk(index)?))) {
+                    return Some((key, index, data));
+                }
+                continue;
+            }
+            let index = due.wanted.first_outside(&ChunkSet::default());
+            let retained = self.retention.find(&key.0, key.1).map(|retained| &retained.batch);
+            let body = retained.and_then(|batch| match batch.messages().next() {
+                Some((_, Body::Payload(body))) => Some((batch.manifest()?, body)),
+                _ => None,
+            });
+            if let (Some(index), Some((manifest, body))) = (index, body) {
+                return Some((key, index, body.slice(manifest.place(index))));
+            }
+            self.dues.settle(&key, to);
+            place -= 1;
+            self.refuse_chunks(to, &key);
+        }
+    }
+
+    /// Tells those whose turn it is. They may get it from somebody else by now: who wants it asks.
+    fn serve_next(&mut self, now: Time, key: &MessageId) {
+        let Some(size) = self.manifest_of(key).map(|manifest| manifest.size()) else { return };
+        for link in self.dues.begin_next(key, size, now) {
+            let range = StreamRange::new(key.0.clone(), key.1, key.1);
+            self.control(link, ControlFrame::Announce(range.into_iter().collect()));
+        }
+    }
+
+    /// Looks after those who wait for their turn.
+    pub(crate) fn tend_dues(&mut self, now: Time) {
+        let keys: Vec<MessageId> = self.dues.by_message.keys().cloned().collect();
+        for key in keys {
+            let retained = self.manifest_of(&key).is_some();
+            // Who has everything and does not say so is forgotten.
+            let has_all =
+                |due: &Due| due.wanted.is_empty() && due.since.is_some_and(|since| now.since(since) >= TURN);
+            let dues = self.dues.by_message.get(&key).into_iter().flatten();
+            let over =
+                dues.filter(|due| !retained || has_all(due)).map(|due| (due.link, due.wanted.is_empty()));
+            for (link, has_all) in over.collect::<Vec<_>>() {
+                self.dues.settle(&key, link);
+                if !has_all {
+                    self.refuse_chunks(link, &key);
+                }
+            }
+            self.serve_next(now, &key);
+        }
+    }
+
+    /// Others may be asked for a message that is not retained here any more.
+    fn refuse_chunks(&mut self, to: LinkId, key: &MessageId) {
+        let range = StreamRange::new(key.0.clone(), key.1, key.1);
+        self.control(to, ControlFrame::Gone(range.into_iter().collect()));
+    }
+
+    pub(crate) fn has_dues(&self) -> bool {
+        !self.dues.by_message.is_empty()
+    }
+
+    /// A link carries nothing more.
+    pub(crate) fn forget_dues(&mut self, now: Time, id: LinkId) {
+        for key in self.dues.by_link.remove(&id).unwrap_or_default() {
+            self.dues.settle(&key, id);
+            self.serve_next(now, &key);
+        }
+    }
+}

@@ -1,0 +1,578 @@
+//! The way of a message after it was decoded, top to bottom: seen? verify, filter, retain,
+//! forward, deliver in order.
+//!
+//! Messages travel on every link but the one they came from; each node takes the first copy
+//! whose signature verifies (docs/protocol.md section 4). A neighbor whose queue is not low
+//! is told of them instead and pulls.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel_wire::{
+    Batch, Body, ControlFrame, DataFrame, Features, Flood, Large, Position, Route, Sequence, StreamId,
+    StreamRange, Supply, Tree,
+};
+
+use super::chunked::upload::takes_turns;
+use super::repair::unresponsive::Ignored;
+use super::stream::baseline::Baseline;
+use super::stream::inbound::{Held, Inbound};
+use super::stream::table::{Evidence, Unfollowed};
+use super::tree::fallback::PUSHED_MAX;
+use super::tree::interest::POSITIONS_EVERY;
+use super::tree::state::Branch;
+use crate::context::{Job, Timer};
+use crate::input::LinkId;
+use crate::links::{Level, Link};
+use crate::node::Node;
+use crate::output::{Delivery, DeliveryLane, Event, GapReason, Output};
+use crate::policy::{FilterView, Origination, Verdict};
+use crate::store::Retained;
+use crate::time::Time;
+
+/// Shortest delay before what was not pushed is announced.
+const ANNOUNCE_MIN: Duration = Duration::from_millis(5);
+
+/// After this long a few neighbors are told of what others push to them (a guess).
+const TELL_AFTER: Duration = Duration::from_millis(100);
+
+/// How many.
+const TOLD: usize = 2;
+
+/// Where every member is every other's neighbor, a newcomer is so after a few dials. Until then
+/// what is published is passed on to it.
+const NEWCOMER: Duration = Duration::from_secs(10);
+
+impl Node {
+    pub(crate) fn on_flood(&mut self, now: Time, from: LinkId, flood: Flood) {
+        let (first, last) = (flood.batch.first(), flood.batch.last());
+        let now_ms = self.wall_ms(now);
+        if flood.stream.origin == self.me.node && flood.stream.epoch >= self.me.epoch {
+            return self.had_already(now, from, &flood);
+        }
+        if self.is_unheard(now, from, flood.stream.origin) {
+            return self.keep_unheard(now, from, flood);
+        }
+        let inbound = match self.streams.follow(&flood.stream, Sequence::ZERO, Evidence::Carried, now) {
+            Ok(inbound) => inbound,
+            Err(Unfollowed::Stale) => {
+                self.report_remembered_epoch(now, from, flood.stream.origin, flood.stream.epoch);
+                return self.had_already(now, from, &flood);
+            }
+            Err(Unfollowed::Full) => return self.refuse_stream(now, &flood.stream),
+        };
+        inbound.sources.note(from, last);
+        inbound.route = flood.route;
+        inbound.heard = now;
+        if inbound.flow.backlog.is_some() {
+            self.compare_with_parent(now, from, &flood);
+        }
+        let Some(inbound) = self.streams.get_mut(&flood.stream) else { return };
+        if inbound.has_all(first, last)
+            && !inbound.is_disproved_by(first, flood.batch.published_ms(), now, now_ms)
+        {
+            return self.had_already(now, from, &flood);
+        }
+        // Of one that comes in chunks meanwhile the whole is welcome.
+        let in_chunks =
+            !self.parcels.is_empty() && self.parcels.get(&(flood.stream.clone(), first)).is_some();
+        if let Some((_, sources)) = inbound.verifying.get_mut(&first).filter(|_| !in_chunks) {
+            // Another copy of what is being verified: remembered as a source, not as seen.
+            if !sources.contains(&from) {
+                sources.push(from);
+            }
+            return self.had_already(now, from, &flood);
+        }
+        if !self.config.origin_auth {
+            return self.accept(now, flood, &[from], &[]);
+        }
+        let Some(signature) = flood.batch.signature().copied() else {
+            return self.violation(now, from, "an unsigned batch in a mesh with origin authentication");
+        };
+        if !self.jobs.has_room_of(flood.stream.origin, flood.batch.encoded().len()) {
+            // Its sender has it: it is pulled when there is room.
+            self.look_for_missing(now, &flood.stream);
+            return self.overloaded("verifications");
+        }
+        inbound.verifying.insert(first, (last, vec![from]));
+        let signer = flood.stream.origin;
+        let transcript = flood.batch.transcript(&self.me.mesh, &flood.stream);
+        let job = self.jobs.add(Job::VerifyBatch(flood));
+        self.order(Output::Verify { job, signer, transcript, signature });
+    }
+
+    pub(crate) fn on_batch_verified(&mut self, now: Time, flood: Flood, valid: bool) {
+        let sources = self
+            .streams
+            .get_mut(&flood.stream)
+            .and_then(|inbound| inbound.verified(flood.batch.first()))
+            .unwrap_or_default();
+        if valid {
+            return self.accept(now, flood, &sources, &[]);
+        }
+        self.stats.bad_signatures += 1;
+        // Every node verifies before it forwards, so the neighbor that sent this one is at
+        // fault. Others sent a copy that may be good: it will be pulled.
+        if let Some(from) = sources.first() {
+            self.violation(now, *from, "a batch with a bad signature");
+        }
+        self.look_for_missing(now, &flood.stream);
+    }
+
+    /// A batch that is authentic and brings something new. It came from `sources`, and is on its
+    /// way to those who were `told` of it.
+    pub(crate) fn accept(&mut self, now: Time, flood: Flood, sources: &[LinkId], told: &[LinkId]) {
+        let Flood { stream, hops, route, batch } = flood;
+        let hops = hops.saturating_add(1);
+        let now_ms = self.wall_ms(now);
+        // It may have made room for another while its signature was verified.
+        match self.streams.follow(&stream, Sequence::ZERO, Evidence::Carried, now) {
+            Ok(inbound) if inbound.is_disproved_by(batch.first(), batch.published_ms(), now, now_ms) => {
+                inbound.take_back((batch.first(), batch.last()), sources);
+                self.summed = None;
+            }
+            Ok(inbound) if !inbound.has_all(batch.first(), batch.last()) => {}
+            Err(Unfollowed::Full) => return self.refuse_stream(now, &stream),
+            Ok(_) | Err(Unfollowed::Stale) => return,
+        }
+        if !self.parcels.is_empty() {
+            self.supersede(&(stream.clone(), batch.first()));
+        }
+        self.learn_lateness(&stream, &batch, sources);
+        self.learn_who_keeps_back(now, &stream, &batch, sources);
+        self.skip_vain(&stream, batch.first());
+        let (fresh, barred) = self.take_in(&stream, &batch, hops, sources);
+        if fresh > 0
+            && let Some(inbound) = self.streams.get_mut(&stream)
+        {
+            inbound.flow.note(now, &batch);
+        }
+        self.note_activity(now);
+        if let Some(first) = sources.first()
+            && let Some(link) = self.links.get_mut(*first)
+        {
+            link.useful += fresh;
+            if fresh > 0 {
+                link.sent = Some(now);
+                link.ignored = Ignored::default();
+            }
+            self.note_first_copy(*first, stream.origin, route);
+        }
+        let keyed = batch.keys().next().is_some();
+        let passed_on = if barred.is_empty() {
+            Some(batch)
+        } else {
+            batch.withhold(|sequence| barred.contains(&sequence)).map(Arc::new)
+        };
+        let mut waits = false;
+        if let Some(batch) = passed_on {
+            self.retention.keep(&stream, Retained { batch: batch.clone(), hops, route });
+            // What brought nothing new was passed on before: without this, copies of a batch
+            // with a withheld body would circle for as long as that body is missing.
+            if fresh > 0 {
+                let have = [sources, told].concat();
+                let flood = Flood { stream: stream.clone(), hops, route, batch };
+                waits = self.pass_on(now, &flood, &have) || !told.is_empty();
+            }
+        }
+        // On the tree of another it may be on the way of the next message, without a word before.
+        let used = waits || route != Route::OwnTree;
+        // Messages with a key come to everybody, whatever becomes of the others.
+        if fresh > 0 && (used || !keyed) {
+            self.judge_use(now, &stream, sources, used);
+        }
+        self.advance(now, &stream);
+    }
+
+    /// Judges and holds the new messages of a batch. Returns how many there were, and which
+    /// the filter bars from being passed on.
+    fn take_in(
+        &mut self,
+        stream: &StreamId,
+        batch: &Batch,
+        hops: u32,
+        sources: &[LinkId],
+    ) -> (u64, Vec<Sequence>) {
+        let (mut fresh, mut barred) = (0, Vec::new());
+        let asked = self.streams.get(stream).and_then(|i| i.repair.as_ref()).and_then(|r| r.asked);
+        let repairing = asked.is_some_and(|asked| sources.contains(&asked));
+        // An earlier epoch of this very node is relayed, not delivered back.
+        let past = stream.origin == self.me.node || self.take_as_history(stream, batch, sources);
+        // Before the baseline is known nothing leaves the hold-back.
+        let known = self.baseline == Baseline::Known;
+        // What comes in its turn, as the whole batch does as a rule, is delivered in a moment.
+        let mut turn = self.streams.get(stream).map(|inbound| inbound.contiguous.next());
+        for (sequence, body) in batch.messages() {
+            let Body::Payload(payload) = body else { continue };
+            let room = self.config.hold_back_bytes.saturating_sub(self.streams.held_bytes);
+            let Some(inbound) = self.streams.get_mut(stream) else { break };
+            let next = known && turn == Some(sequence);
+            if next {
+                turn = Some(sequence.next());
+            }
+            let had = inbound.has(sequence);
+            // For one that came in pieces there was room before it was fetched.
+            let fits = if batch.fits_frame() {
+                inbound.may_hold(payload.len(), room)
+            } else {
+                payload.len() <= room
+            };
+            let key = batch.key(sequence).cloned().unwrap_or_default();
+            let view = FilterView {
+                channel: &stream.channel,
+                origin: stream.origin,
+                key: &key,
+                payload,
+                hops,
+                origination: Origination::Remote,
+            };
+            // Also of what is not taken: the batch is retained and passed on as a whole.
+            let verdict = self.filters.judge(&view, &self.bans);
+            if !verdict.propagates() || (had && inbound.barred_through(sequence).is_some()) {
+                barred.push(sequence);
+            }
+            if had {
+                self.stats.duplicates += 1;
+                continue;
+            }
+            if !next && !fits {
+                // The latest waits outside: it is pulled once the earlier ones are here.
+                self.overloaded("hold-back");
+                continue;
+            }
+            if verdict != Verdict::LocalAndRemote {
+                let (channel, node) = (stream.channel.as_str(), stream.origin);
+                tracing::trace!(event = "message_filtered", channel, node = %node.short(), ?verdict, "filtered");
+            }
+            if !verdict.propagates() {
+                inbound.bar(sequence);
+            }
+            let held = Held {
+                key,
+                payload: payload.clone(),
+                hops,
+                published_ms: batch.published_ms(),
+                deliver: verdict.delivers() && !past && sequence > inbound.stood(),
+                lost: None,
+            };
+            inbound.proven = true;
+            inbound.seen = inbound.seen.max(sequence);
+            let cost = held.cost();
+            inbound.hold(sequence, held);
+            self.streams.held_bytes += cost;
+            self.stats.payload_bytes_in += payload.len() as u64;
+            self.stats.repairs += u64::from(repairing);
+            fresh += 1;
+        }
+        (fresh, barred)
+    }
+
+    /// Delivers what is complete, acknowledges it to its origin, and looks for what is missing.
+    pub(crate) fn advance(&mut self, now: Time, stream: &StreamId) {
+        if self.baseline != Baseline::Known {
+            return;
+        }
+        let mut moved = false;
+        while let Some((sequence, held)) = self.streams.get_mut(stream).and_then(Inbound::pop_next) {
+            moved = true;
+            self.streams.held_bytes -= held.cost();
+            if let Some(reason) = held.lost {
+                self.lose(stream, sequence, reason);
+            }
+            if held.deliver {
+                self.stats.delivered += 1;
+                self.order(Output::Deliver(Delivery {
+                    stream: stream.clone(),
+                    sequence,
+                    lane: DeliveryLane::Reliable,
+                    hops: held.hops,
+                    published_ms: held.published_ms,
+                    key: held.key,
+                    payload: held.payload,
+                    own: false,
+                }));
+            }
+        }
+        if moved {
+            self.summed = None;
+            self.acknowledge(now, stream);
+        }
+        self.look_for_missing(now, stream);
+    }
+
+    /// A message that came in its turn and was not taken.
+    fn lose(&mut self, stream: &StreamId, sequence: Sequence, reason: GapReason) {
+        if let Some(inbound) = self.streams.get_mut(stream) {
+            inbound.whole_after = sequence;
+        }
+        self.stats.gaps += 1;
+        self.tell(Event::Gap { stream: stream.clone(), first: sequence, last: sequence, reason });
+    }
+
+    pub(crate) fn acknowledge(&mut self, now: Time, stream: &StreamId) {
+        let Some(inbound) = self.streams.get_mut(stream) else { return };
+        inbound.progress = now;
+        // What only transient nodes hold is history to nobody.
+        if self.custody.is_custodian() {
+            inbound.checkpoint(now);
+        }
+        let position = Position { stream: stream.clone(), contiguous: inbound.contiguous };
+        let to = self
+            .links
+            .flooding()
+            .find(|link| link.peer == stream.origin && link.epoch == Some(stream.epoch))
+            .map(|link| link.id);
+        if let Some(link) = to {
+            self.send_ack(link, vec![position]);
+        }
+        self.answer_calls(now, stream);
+    }
+
+    /// Tells a neighbor that is up again how far its own streams have come here.
+    pub(crate) fn send_acks(&mut self, id: LinkId) {
+        let Some(link) = self.links.get(id) else { return };
+        let positions: Vec<Position> = self
+            .streams
+            .iter()
+            .filter(|(stream, _)| stream.origin == link.peer && Some(stream.epoch) == link.epoch)
+            .map(|(stream, inbound)| Position { stream: stream.clone(), contiguous: inbound.contiguous })
+            .collect();
+        for chunk in positions.chunks(peerchannel_wire::limits::POSITIONS_MAX) {
+            self.send_ack(id, chunk.to_vec());
+        }
+    }
+
+    /// Pushes a batch to all neighbors that wait for it here, but not to those who have it. Tells
+    /// whether there are any.
+    pub(crate) fn pass_on(&mut self, now: Time, flood: &Flood, have: &[LinkId]) -> bool {
+        let (first, last) = (flood.batch.first(), flood.batch.last());
+        let Some(messages) = StreamRange::new(flood.stream.clone(), first, last) else { return false };
+        let (mut edges, mut others) = self.ways_on(now, messages, flood.route, have);
+        let waits = !edges.is_empty();
+        let is_wary = self.is_wary_of(now, flood.stream.origin, flood.route);
+        if self.goes_beside_tree(now, flood) {
+            edges.extend(self.beside_tree(flood, &mut others));
+        }
+        for id in edges {
+            self.push(now, id, flood);
+        }
+        // So far only this node has what it says itself.
+        let is_first = flood.hops == 0 && flood.stream.origin == self.me.node;
+        if flood.route == Route::OwnTree || is_wary || is_first {
+            self.tell_some(now, flood, others, is_wary);
+        }
+        waits
+    }
+
+    /// The neighbors to which messages of a route go on from here, and the others, without those who
+    /// have them.
+    pub(crate) fn ways_on(
+        &mut self,
+        now: Time,
+        messages: StreamRange,
+        route: Route,
+        have: &[LinkId],
+    ) -> (Vec<LinkId>, Vec<LinkId>) {
+        let origin = messages.stream().origin;
+        let tree = route.tree(origin);
+        if let Some(tree) = tree {
+            self.use_tree(now, tree, messages);
+        }
+        let branch = tree.and_then(|tree| self.trees.get(&tree));
+        self.links
+            .flooding()
+            .filter(|link| link.peer != origin && !have.contains(&link.id))
+            .map(|link| link.id)
+            .partition(|id| self.links.get(*id).is_some_and(|link| self.is_edge(now, link, tree, branch)))
+    }
+
+    /// Whether messages of a tree are pushed to a neighbor.
+    pub(crate) fn is_edge(
+        &self,
+        now: Time,
+        link: &Link,
+        tree: Option<Tree>,
+        branch: Option<&Branch>,
+    ) -> bool {
+        let Some(tree) = tree.filter(|_| link.features.contains(Features::TREES)) else { return true };
+        let probed = branch.filter(|branch| branch.round > 0 || branch.root == Some(self.me.node));
+        match (tree, probed) {
+            // The origin, or somebody on the way, takes it for a tree that nobody knows here.
+            (Tree::Own(origin), None) if self.links.up_to(origin).is_none() => true,
+            (Tree::Own(_), _) => {
+                // Without a probe the origin believes that everybody is its neighbor: not who came
+                // just now, unless that one says so.
+                let newcomer = probed.is_none() && now.since(link.since) < NEWCOMER;
+                branch.is_some_and(|branch| branch.children.contains(&link.id))
+                    || (newcomer && branch.is_none_or(|branch| !branch.declined.contains(&link.id)))
+            }
+            (Tree::Shared(_), None) => true,
+            (Tree::Shared(_), Some(branch)) => {
+                // A root that nobody follows is one by its own word alone.
+                let followed = branch.root == Some(self.me.node) && !branch.children.is_empty();
+                let lost = branch.parent.is_none() && !followed;
+                lost || branch.parent == Some(link.id) || branch.children.contains(&link.id)
+            }
+        }
+    }
+
+    /// Tells a few neighbors that this node has messages which others push to them: if a link of
+    /// the tree is dead, they notice long before the connection does. On a shared tree an origin tells
+    /// all of a small message: the few that it pushes to may keep it back from everybody.
+    fn tell_some(&mut self, now: Time, flood: &Flood, others: Vec<LinkId>, is_wary: bool) {
+        let (stream, first, last) = (&flood.stream, flood.batch.first(), flood.batch.last());
+        let lacks = |id: &LinkId| self.streams.get(stream).is_none_or(|i| !i.sources.has(*id, last));
+        let others: Vec<LinkId> = others.into_iter().filter(lacks).collect();
+        let waits = |id: &LinkId| self.links.get(*id).is_some_and(|l| l.announce.contains_key(stream));
+        let waiting: Vec<LinkId> = others.iter().copied().filter(waits).collect();
+        let (told, after) = match waiting.is_empty() {
+            _ if is_wary => (others, ANNOUNCE_MIN),
+            _ if flood.route != Route::OwnTree && flood.batch.payload_bytes() <= PUSHED_MAX => {
+                (others, TELL_AFTER)
+            }
+            true => (self.chance.sample(others, TOLD), TELL_AFTER),
+            false => (waiting, TELL_AFTER),
+        };
+        for id in told {
+            let Some(link) = self.links.get_mut(id) else { continue };
+            link.note_unsent(stream, first, last);
+            let delay = after.max(link.rtt / 4);
+            self.timers.set_by(Timer::Announce(id), now + delay);
+        }
+    }
+
+    /// Tells a neighbor of messages that it is not sent.
+    pub(crate) fn tell_of(&mut self, now: Time, id: LinkId, ranges: &[StreamRange]) {
+        let Some(link) = self.links.get_mut(id).filter(|_| !ranges.is_empty()) else { return };
+        for range in ranges {
+            link.note_unsent(range.stream(), range.first(), range.last());
+        }
+        let delay = ANNOUNCE_MIN.max(link.rtt / 4);
+        self.timers.set_by(Timer::Announce(id), now + delay);
+    }
+
+    /// Pushes a batch to a neighbor, or notes that it is to be announced.
+    fn push(&mut self, now: Time, id: LinkId, flood: &Flood) {
+        let (batch, hops) = (&flood.batch, flood.hops);
+        let Some(link) = self.links.get_mut(id) else { return };
+        // All neighbors of an origin hold its messages for it, and all members the latest values.
+        let sparable = hops > 0 && flood.route == Route::OwnTree && batch.keys().next().is_none();
+        if sparable && link.unwanted.contains(&flood.stream) {
+            return self.spare(now, id, &flood.stream, (batch.first(), batch.last()));
+        }
+        let in_chunks =
+            link.features.contains(Features::LARGE_MESSAGES) && takes_turns(batch.payload_bytes());
+        if in_chunks && let Some(manifest) = batch.manifest() {
+            let Flood { stream, hops, route, .. } = flood.clone();
+            let manifest = manifest.clone();
+            return self.push_large(now, id, Large { stream, hops, route, supply: Supply::Asked, manifest });
+        }
+        // Own messages wait at the door while a queue is high, so the few accepted before that
+        // was known still fit; those of others are announced instead.
+        let level = if flood.is_bulk() { link.level.max(link.bulk) } else { link.level };
+        let free = level == Level::Low || (hops == 0 && level == Level::High);
+        if free && batch.fits_frame() {
+            if hops > 0 {
+                self.stats.forwarded += batch.count() as u64;
+            }
+            self.order(Output::Data { link: id, frame: DataFrame::Flood(flood.clone()) });
+            return;
+        }
+        link.note_unsent(&flood.stream, batch.first(), batch.last());
+        let delay = ANNOUNCE_MIN.max(link.rtt / 4);
+        self.timers.set_by(Timer::Announce(id), now + delay);
+    }
+
+    /// A neighbor does without messages: it is told how far they are, in time. All neighbors of an
+    /// origin hold its messages for it.
+    fn spare(&mut self, now: Time, id: LinkId, stream: &StreamId, (first, last): (Sequence, Sequence)) {
+        let Some(link) = self.links.get_mut(id) else { return };
+        self.stats.spared += last.get() - first.get() + 1;
+        link.note_unsent(stream, first, last);
+        self.timers.set_by(Timer::Announce(id), now + POSITIONS_EVERY);
+    }
+
+    pub(crate) fn send_announce(&mut self, id: LinkId) {
+        let Some(link) = self.links.get_mut(id) else { return };
+        if !link.carries_floods() {
+            return;
+        }
+        let announced = std::mem::take(&mut link.announce);
+        let has = |stream: &StreamId, last: Sequence| {
+            stream.origin == self.me.node
+                && stream.epoch == self.me.epoch
+                && link.acked.get(&stream.channel).is_some_and(|acked| *acked >= last)
+        };
+        let ranges: Vec<StreamRange> = announced
+            .into_iter()
+            .filter(|(stream, (_, last))| !has(stream, *last))
+            .filter_map(|(stream, (first, last))| StreamRange::new(stream, first, last))
+            .collect();
+        if !ranges.is_empty() {
+            self.control(id, ControlFrame::Announce(ranges));
+        }
+    }
+
+    pub(crate) fn on_data_level(&mut self, now: Time, id: LinkId, level: Level) {
+        let Some(link) = self.links.get_mut(id) else { return };
+        if link.level == Level::Low {
+            link.high_since = now;
+        }
+        link.level = match level {
+            Level::Low => Level::Low,
+            // A later report of "high" does not soften "full".
+            level => link.level.max(level),
+        };
+        let congested = link.level == Level::Full;
+        let up = link.carries_floods();
+        let tell = up && (congested || level == Level::Low) && congested != link.told_congested;
+        if tell {
+            link.told_congested = congested;
+            self.control(id, ControlFrame::Congestion { congested });
+        }
+        if level == Level::Low && up {
+            self.send_announce(id);
+            self.serve(now, id);
+            // What a full queue refused was never announced: compare soon.
+            self.send_digest(now, id);
+            self.send_waiting(now);
+            self.tell_ready();
+        }
+    }
+
+    /// The same of large messages, which hold up nobody: each neighbor is sent them as it can.
+    pub(crate) fn on_bulk_level(&mut self, now: Time, id: LinkId, level: Level) {
+        let Some(link) = self.links.get_mut(id) else { return };
+        link.bulk = if level == Level::Low { Level::Low } else { link.bulk.max(level) };
+        if level == Level::Low && link.carries_floods() {
+            self.send_announce(id);
+            self.serve(now, id);
+            self.serve_chunks(now, id);
+            self.send_digest(now, id);
+            self.send_waiting(now);
+            self.tell_ready();
+        }
+    }
+
+    /// A copy too many.
+    fn had_already(&mut self, now: Time, from: LinkId, flood: &Flood) {
+        let was_asked_for = self.links.get(from).is_some_and(|link| link.copies_due > 0);
+        if !was_asked_for && !self.goes_beside_tree(now, flood) {
+            self.cut_after_copy(now, from, flood.stream.origin, flood.route);
+        }
+        self.count_copies(now, from, flood.batch.count());
+    }
+
+    pub(crate) fn count_copies(&mut self, now: Time, from: LinkId, count: usize) {
+        let count = count as u64;
+        self.stats.duplicates += count;
+        if let Some(link) = self.links.get_mut(from) {
+            link.duplicates += count;
+            link.sent = Some(now);
+            link.copies_due = link.copies_due.saturating_sub(1);
+            if link.tried_out.take().is_some() {
+                link.ignored = Ignored::default();
+            }
+        }
+    }
+}

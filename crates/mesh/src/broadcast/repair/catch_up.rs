@@ -1,0 +1,114 @@
+//! Neighbors that were apart: what was said meanwhile by members that are gone since.
+//!
+//! Digests leave out streams that ended, as each node forgets them in its own time. Whoever was cut
+//! off, asleep or on a break would never hear of those that ended while it was. So each end of a
+//! link to somebody who was gone tells where such streams stand; what is missed of them is then
+//! repaired like anything else, and reaches the others of that part by the flood.
+
+use std::time::Duration;
+
+use peerchannel_wire::{ControlFrame, Features, Member, MemberStatus, NodeId, Sequence, StreamId};
+
+use super::digest::{COMPARED_AFTER_END, by_weight, listed};
+use super::search::ENDED_STREAM_LIFETIME;
+use crate::input::LinkId;
+use crate::links::{Arrival, NeighborStatus};
+use crate::node::Node;
+use crate::time::Time;
+
+/// Most streams that a neighbor is told of: those that ended last.
+const TOLD_MAX: usize = 1024;
+
+/// How far wall clocks of members may differ: what ended so long before a member joined is told to it,
+/// too (a guess, as for baselines).
+const CLOCKS_APART: Duration = Duration::from_secs(60);
+
+/// Whoever came back is told by all who become its neighbors for so long, and not by the first alone.
+const LATELY: Duration = Duration::from_secs(60);
+
+impl Node {
+    /// Whether a node that becomes a neighbor may have missed something since it joined, as far as this
+    /// one knows: it was gone, or joined in another part of the mesh. To be asked before its new record
+    /// is taken.
+    pub(crate) fn was_apart(&self, now: Time, id: LinkId, peer: NodeId, joining: bool) -> bool {
+        if joining {
+            return false;
+        }
+        let heals = self.links.get(id).is_some_and(|link| link.debt.heals_until.is_some());
+        let was_gone =
+            |member: &Member| member.status != MemberStatus::Alive || member.record.facts().suspended;
+        match self.members.get(peer) {
+            _ if heals => true,
+            Some(member) if was_gone(member) => true,
+            Some(_) => self.members.since(peer).is_some_and(|at| now.since(at) < LATELY),
+            // Of a sample most are not known.
+            None => self.members.is_complete(),
+        }
+    }
+
+    /// What is known of a new neighbor before it sends its status. Call before its record is taken.
+    pub(crate) fn status_on_arrival(
+        &self,
+        now: Time,
+        peer: NodeId,
+        joining: bool,
+        apart: bool,
+    ) -> NeighborStatus {
+        // After its own absence, this node may hold messages that nobody else has.
+        let arrival = match (joining, apart || self.reach.absent_since(now).is_some()) {
+            (true, _) => Arrival::Joining,
+            (false, true) => Arrival::Returning,
+            (false, false) => Arrival::Connected,
+        };
+        let unseen = self
+            .members
+            .get(peer)
+            .map_or(self.members.is_complete(), |member| member.status == MemberStatus::Failed);
+        let partitioned = self.reach.failed_since(peer).filter(|_| unseen && !joining);
+        NeighborStatus::new(arrival, self.reach.absent_since(now).into_iter().chain(partitioned).min())
+    }
+
+    /// Tells a neighbor without timelines where streams stand that ended while it was gone. Wall clocks
+    /// decide which of them ended before it joined.
+    pub(crate) fn tell_ended(&mut self, now: Time, id: LinkId) {
+        if self.speaks(id, Features::CUSTODY) {
+            return;
+        }
+        let Some(joined) = self.links.get(id).and_then(|link| link.epoch) else { return };
+        let is_news = |at: Time| self.wall_ms(at + CLOCKS_APART) >= joined.get();
+        // Nobody could verify the others.
+        let is_certain = |origin| self.certified.own().is_none() || self.members.get(origin).is_some();
+        let age = COMPARED_AFTER_END..ENDED_STREAM_LIFETIME;
+        let mut ended: Vec<(Time, &StreamId, Sequence)> = self
+            .streams
+            .iter()
+            .filter(|(stream, inbound)| {
+                let left_out = inbound.over || self.has_ended(stream);
+                age.contains(&now.since(inbound.progress))
+                    && left_out
+                    && inbound.proven
+                    && is_news(inbound.progress)
+                    && is_certain(stream.origin)
+            })
+            .map(|(stream, inbound)| (inbound.progress, stream, inbound.contiguous))
+            .filter(|(.., contiguous)| *contiguous > Sequence::ZERO)
+            .collect();
+        if ended.is_empty() {
+            return;
+        }
+        ended.sort_unstable_by_key(|(progress, ..)| std::cmp::Reverse(*progress));
+        ended.truncate(TOLD_MAX);
+        let mut positions: Vec<(StreamId, Sequence)> =
+            ended.into_iter().map(|(_, stream, at)| (stream.clone(), at)).collect();
+        positions.sort_unstable();
+        for ranges in by_weight(listed(positions, None, None, false)) {
+            self.control(id, ControlFrame::Digest(ranges));
+        }
+    }
+
+    /// Whether a stream that ended, and that this node does not know, may be one that it forgot: what
+    /// was delivered then must not be again.
+    pub(crate) fn may_be_forgotten(&self, stream: &StreamId) -> bool {
+        self.streams.may_be_forgotten(stream) && self.has_ended(stream)
+    }
+}

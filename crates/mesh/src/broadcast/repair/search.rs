@@ -1,0 +1,353 @@
+//! Repair: noticing that messages are missing, and giving up. `ask` asks neighbors, `serve` answers.
+//!
+//! A neighbor that is asked answers with the payload, `Gone` or `NotFromMe`. When all that
+//! announced a range have refused it, or nobody served it within the repair limit, the
+//! application gets an exact gap and the stream goes on (docs/protocol.md section 4).
+
+use std::time::Duration;
+
+use peerchannel_wire::{Batch, Extension, Member, MemberStatus, Sequence, StreamId, StreamRange};
+
+use crate::broadcast::chunked::reassembly::Parcel;
+use crate::broadcast::stream::baseline::Baseline;
+use crate::broadcast::stream::inbound::Repair;
+use crate::broadcast::stream::table::{Evidence, Unfollowed};
+use crate::context::Timer;
+use crate::input::LinkId;
+use crate::membership::TOMBSTONE_LIFETIME;
+use crate::node::Node;
+use crate::output::{Event, GapReason};
+use crate::time::Time;
+
+/// Shortest wait for a missing message to come by itself: the flood usually brings it.
+pub(crate) const REPAIR_MIN: Duration = Duration::from_millis(20);
+
+/// Longest such wait, however late messages have come of late.
+pub(crate) const REPAIR_MAX: Duration = Duration::from_secs(1);
+
+/// Where neighbors keep messages back, few come by themselves.
+const WARY_MAX: Duration = Duration::from_millis(40);
+
+/// Shortest wait for an asked neighbor before another is asked.
+pub(crate) const ANSWER_MIN: Duration = Duration::from_millis(250);
+
+/// After every announcer refused: long enough for the others to answer a digest. Times the local
+/// health, as waits before other verdicts.
+const LAST_CHANCE: Duration = Duration::from_millis(2500);
+
+/// How often is looked whether a search can go on while no neighbor can be asked.
+pub(crate) const RETRY: Duration = Duration::from_secs(1);
+
+/// How often what ended long ago is looked for.
+pub(crate) const FORGET_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Streams of an epoch that is over are kept this long after their last message, for those who
+/// still miss some: they may have been apart (`reunion`). A guess: twice as long as a split that
+/// mends within seconds.
+pub(crate) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// The same where there is little room for others.
+pub(crate) const ENDED_STREAM_LIFETIME_CROWDED: Duration = Duration::from_secs(120);
+
+/// Streams of a member that failed are kept this long: it may only have been cut off, and come
+/// back in the same epoch. Without its position what it publishes then could only be dropped,
+/// or delivered twice. A guess: a night's sleep and a day's cut.
+const SILENT_STREAM_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+impl Node {
+    // ---- asking ------------------------------------------------------------
+
+    /// A neighbor has shown that it has messages of a stream, from the first to the last.
+    pub(crate) fn note_source(
+        &mut self,
+        now: Time,
+        from: LinkId,
+        stream: &StreamId,
+        (first, through): (Sequence, Sequence),
+        whole: bool,
+    ) {
+        if stream.origin == self.me.node && stream.epoch >= self.me.epoch {
+            return;
+        }
+        if self.is_spared_by(stream, from) {
+            return self.pass_over(now, from, stream, through);
+        }
+        if self.streams.rests_beyond(stream, through) {
+            return; // nothing new of a stream that is silent for long
+        }
+        if self.certified.has_expelled(stream.origin) {
+            return; // its sender has not heard yet that the origin is no member any more
+        }
+        match self.streams.follow(stream, Sequence::ZERO, Evidence::Said, now) {
+            Ok(inbound) => {
+                inbound.note_told(from, through);
+                if let Some(range) = StreamRange::new(stream.clone(), first, through) {
+                    self.note_large_source(now, from, &range, whole);
+                }
+                self.look_for_missing(now, stream);
+                if let Some(repair) = self.streams.get_mut(stream).and_then(|i| i.repair.as_mut())
+                    && first <= repair.missing
+                    && repair.missing <= through
+                {
+                    repair.shown.insert(from);
+                }
+            }
+            Err(Unfollowed::Full) => self.refuse_stream(now, stream),
+            Err(Unfollowed::Stale) => {}
+        }
+    }
+
+    pub(crate) fn on_announce(&mut self, now: Time, from: LinkId, ranges: &[StreamRange]) {
+        for range in ranges {
+            self.try_out(now, from, range.stream(), range.last());
+            // Of a large one it may have a part so far.
+            self.note_source(now, from, range.stream(), (range.first(), range.last()), false);
+            self.note_unsent(now, from, range);
+        }
+    }
+
+    /// Begins, continues or ends the search for missing messages of a stream.
+    pub(crate) fn look_for_missing(&mut self, now: Time, stream: &StreamId) {
+        if self.baseline != Baseline::Known {
+            return;
+        }
+        let Some(route) = self.streams.get(stream).map(|inbound| inbound.route) else { return };
+        let is_wary = self.is_wary_of(now, stream.origin, route);
+        let Some(inbound) = self.streams.get_mut(stream) else { return };
+        // What comes in chunks is asked for in chunks, and what is behind it has time.
+        let in_chunks =
+            |missing: &Sequence| self.parcels.get(&(stream.clone(), *missing)).is_some_and(Parcel::is_live);
+        // What neighbors keep from here is not missed.
+        let missing = inbound
+            .first_missing()
+            .filter(|next| !inbound.is_spared() && (self.parcels.is_empty() || !in_chunks(next)));
+        if let Some(repair) = &inbound.repair
+            && repair.asked.is_none()
+            && missing != Some(repair.missing)
+        {
+            // It came by itself: that is how long it is worth waiting.
+            self.lateness = (self.lateness * 7 / 8).max(now.since(repair.since)).min(REPAIR_MAX);
+        }
+        let Some(missing) = missing else {
+            inbound.flow.rest();
+            // A message whose only source disappeared is still missed, and reported in the end.
+            let next = inbound
+                .first_missing()
+                .is_none()
+                .then(|| inbound.contiguous.next())
+                .filter(|_| !inbound.is_spared());
+            if inbound.repair.take_if(|repair| Some(repair.missing) != next).is_some() {
+                self.timers.cancel(&Timer::Repair(stream.clone()));
+            }
+            return;
+        };
+        inbound.flow.wait(now, inbound.contiguous, inbound.known_through());
+        let patience = (self.lateness * 3 / 2).clamp(REPAIR_MIN, if is_wary { WARY_MAX } else { REPAIR_MAX });
+        match &mut inbound.repair {
+            Some(repair) if repair.missing == missing => {}
+            Some(repair) => {
+                // Progress: the neighbor that is serving goes on; refusals were about another.
+                let asked_to = repair.asked_to;
+                let asked = repair.asked.filter(|_| missing <= asked_to);
+                **repair = Repair { asked, asked_to, ..Repair::new(missing, now) };
+                let rtt = asked.and_then(|id| self.links.get(id)).map_or(Duration::ZERO, |l| l.rtt);
+                let wait = if asked.is_some() { ANSWER_MIN.max(rtt * 4).max(patience) } else { patience };
+                let due = inbound.flow.due(self.health.factor(now)).filter(|_| asked.is_none());
+                let look_by = inbound.flow.look_by(due.map_or(now + wait, |due| due.min(now + wait)));
+                self.timers.set(Timer::Repair(stream.clone()), look_by);
+            }
+            None => {
+                inbound.repair = Some(Box::new(Repair::new(missing, now)));
+                let rtt =
+                    inbound.sources.iter().filter_map(|(id, _)| self.links.get(id)).map(|l| l.rtt).min();
+                let wait = patience.max(rtt.unwrap_or_default() * 3 / 2);
+                self.timers.set(Timer::Repair(stream.clone()), now + wait);
+                if inbound.stood() == Sequence::ZERO && !inbound.dated {
+                    // It may predate this node's join.
+                    let sources: Vec<LinkId> = inbound
+                        .sources
+                        .iter()
+                        .map(|(id, _)| id)
+                        .filter(|id| self.links.get(*id).is_some_and(|link| link.is_up()))
+                        .collect();
+                    for id in sources {
+                        self.send_extension(id, &Extension::TimelineRequest(stream.clone()));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Learns from what came while it was being pulled: by the neighbor that was asked, or by
+    /// itself after all, so that asking was too soon.
+    pub(crate) fn learn_lateness(&mut self, stream: &StreamId, batch: &Batch, sources: &[LinkId]) {
+        let Some(repair) = self.streams.get(stream).and_then(|inbound| inbound.repair.as_ref()) else {
+            return;
+        };
+        let Some(asked) = repair.asked else { return };
+        if batch.first() <= repair.missing && repair.missing <= batch.last() {
+            self.lateness = if sources.contains(&asked) {
+                self.lateness * 7 / 8
+            } else {
+                (self.lateness * 2).clamp(REPAIR_MIN, REPAIR_MAX)
+            };
+        }
+    }
+
+    /// All that are known to have the first missing message said no, or there is nobody.
+    pub(crate) fn nobody_serves(&mut self, now: Time, stream: &StreamId) {
+        // Where processes wait for processors, answers do too.
+        let last_chance = LAST_CHANCE * self.health.factor(now);
+        let Some(inbound) = self.streams.get_mut(stream) else { return };
+        let gap_end = inbound.first_gap_end();
+        let Some(repair) = &mut inbound.repair else { return };
+        let (false, Some(gap_end)) = (repair.refused.is_empty(), gap_end) else {
+            // Whoever announced it is gone, and another's digest may name it; or it came just
+            // now and is being verified.
+            return self.timers.set(Timer::Repair(stream.clone()), now + RETRY);
+        };
+        let news = repair.refused_by_all.is_none();
+        let since = *repair.refused_by_all.get_or_insert(now);
+        if now.since(since) < last_chance {
+            self.timers.set(Timer::Repair(stream.clone()), since + last_chance);
+            if news {
+                // Others may have it without having said so.
+                self.compare_with_all(now);
+            }
+            return;
+        }
+        let reason = if repair.refused.values().any(|(reason, _)| *reason == GapReason::Filtered) {
+            GapReason::Filtered
+        } else {
+            GapReason::Gone
+        };
+        let refused_through = repair.refused.values().map(|(_, last)| *last).min();
+        let last = refused_through.map_or(gap_end, |last| last.min(gap_end));
+        self.give_up(now, stream, last, reason);
+    }
+
+    /// Reports the messages from the first missing one to `last` as lost, and goes on.
+    pub(crate) fn give_up(&mut self, now: Time, stream: &StreamId, last: Sequence, reason: GapReason) {
+        let past = stream.origin == self.me.node || self.is_forgotten_history(stream);
+        let Some(inbound) = self.streams.get_mut(stream) else { return };
+        // What was fetched for others is no loss to the application.
+        let past = past || last <= inbound.stood();
+        let first = inbound.stood().next();
+        let dropped = inbound.skip_to(last);
+        inbound.repair = None;
+        self.streams.held_bytes -= dropped;
+        if !past {
+            self.stats.gaps += last.get().saturating_sub(first.get()) + 1;
+            self.tell(Event::Gap { stream: stream.clone(), first, last, reason });
+        }
+        self.note_activity(now);
+        // It is done with here, as what is delivered is.
+        self.acknowledge(now, stream);
+        // Digests omit an ended stream of which nothing arrived.
+        if !past && self.streams.get(stream).is_some_and(|inbound| inbound.dated && !inbound.proven) {
+            self.relay_timeline(now, stream);
+        }
+        self.advance(now, stream);
+    }
+
+    pub(crate) fn on_refused_range(
+        &mut self,
+        now: Time,
+        from: LinkId,
+        ranges: &[StreamRange],
+        reason: GapReason,
+    ) {
+        if let Some(link) = self.links.get_mut(from) {
+            link.tried_out = None;
+        }
+        for range in ranges {
+            self.refused_chunks(now, from, range);
+            if self.refused_trial(now, from, range.stream()) {
+                continue;
+            }
+            let Some(inbound) = self.streams.get_mut(range.stream()) else { continue };
+            let Some(repair) = &mut inbound.repair else { continue };
+            if range.first() <= repair.missing && repair.missing <= range.last() {
+                repair.refused.insert(from, (reason, range.last()));
+                self.timers.set_by(Timer::Repair(range.stream().clone()), now);
+            }
+        }
+    }
+
+    // ---- forgetting --------------------------------------------------------
+
+    /// Forgets tombstones, and streams of epochs that ended long ago.
+    pub(crate) fn forget_old(&mut self, now: Time) {
+        self.give_up_suspended(now);
+        self.forget_unheard(now);
+        self.forget_unwanted();
+        self.forget_trees(now);
+        self.members.forget_old(now);
+        self.avoided.forget_old(now);
+        for (stream, inbound) in self.streams.iter_mut() {
+            if let Some(member) = self.members.get(stream.origin) {
+                inbound.over = is_over(member, stream);
+            } else if inbound.proven && self.certified.own().is_some() {
+                // Without its publisher's certificate nobody could verify it.
+                self.reach.forgot(inbound.timeline.newest());
+            }
+        }
+        let ended: Vec<(StreamId, bool)> = self
+            .streams
+            .iter()
+            .filter(|(stream, inbound)| {
+                let lifetime = self.stream_lifetime(stream, inbound.over);
+                lifetime.is_some_and(|lifetime| now.since(inbound.progress) >= lifetime)
+            })
+            .map(|(stream, inbound)| (stream.clone(), inbound.over || stream.origin == self.me.node))
+            .collect();
+        for (stream, over) in ended {
+            self.summed = None;
+            self.reach.forgot(self.streams.get(&stream).and_then(|inbound| inbound.timeline.newest()));
+            if over {
+                self.streams.retire(&stream);
+            } else {
+                self.streams.rest(&stream);
+            }
+            self.timers.cancel(&Timer::Repair(stream));
+        }
+        self.custody.retain(|stream| stream.origin == self.me.node || self.streams.get(stream).is_some());
+        // What they said stays as history for as long as there is room.
+        self.retention.trim(self.config.streams_max);
+        self.timers.set(Timer::Forget, now + FORGET_INTERVAL);
+    }
+
+    /// How long a stream is kept after its last message; none while its origin takes part.
+    fn stream_lifetime(&self, stream: &StreamId, over: bool) -> Option<Duration> {
+        let crowded = self.streams.len() > self.config.streams_max / 2;
+        if over || stream.origin == self.me.node {
+            let lifetime = if crowded { ENDED_STREAM_LIFETIME_CROWDED } else { ENDED_STREAM_LIFETIME };
+            return (over || self.has_ended(stream)).then_some(lifetime);
+        }
+        // Failed, or so long ago that it is not remembered, or outside of a sample.
+        let status = self.members.get(stream.origin).map(|member| member.status);
+        let silent = if crowded { TOMBSTONE_LIFETIME } else { SILENT_STREAM_LIFETIME };
+        (status != Some(MemberStatus::Alive)).then_some(silent)
+    }
+
+    /// Whether nothing more is to be expected from a stream's origin in that epoch.
+    pub(crate) fn has_ended(&self, stream: &StreamId) -> bool {
+        if stream.origin == self.me.node {
+            return stream.epoch < self.me.epoch;
+        }
+        match self.members.get(stream.origin) {
+            Some(member) => {
+                member.status != MemberStatus::Alive || member.record.facts().epoch > stream.epoch
+            }
+            // Who takes part is in a complete table. One that went before this node came, or longer
+            // ago than is remembered, is not.
+            None => self.members.is_complete(),
+        }
+    }
+}
+
+/// Whether a stream's origin itself ended that epoch: by a goodbye, or by a later one.
+fn is_over(origin: &Member, stream: &StreamId) -> bool {
+    let epoch = origin.record.facts().epoch;
+    epoch > stream.epoch || (epoch == stream.epoch && origin.status == MemberStatus::Left)
+}

@@ -1,0 +1,150 @@
+//! Serving neighbors what they ask for: the message, or why it does not come.
+
+use std::time::Duration;
+
+use peerchannel_wire::{Body, ControlFrame, DataFrame, Flood, Sequence, StreamId, StreamRange};
+
+use crate::context::Timer;
+use crate::input::LinkId;
+use crate::links::{Level, Link, SERVING_MAX};
+use crate::node::Node;
+use crate::output::Output;
+use crate::time::Time;
+
+/// Bytes served in one go. With [`SERVE_PAUSE`] at most 128 MB/s, while the queue is low.
+const SERVE_BURST: usize = 256 * 1024;
+
+/// Pause between two goes.
+const SERVE_PAUSE: Duration = Duration::from_millis(2);
+
+impl Node {
+    pub(crate) fn on_pull(&mut self, now: Time, from: LinkId, ranges: Vec<StreamRange>) {
+        let Some(link) = self.links.get_mut(from) else { return };
+        for range in ranges {
+            // A repeated question replaces the first: it is about the same stream.
+            let same = link.serving.iter().position(|waiting| {
+                waiting.stream() == range.stream()
+                    && waiting.last() >= range.first()
+                    && range.last() >= waiting.first()
+            });
+            if let Some(index) = same {
+                link.serving.remove(index);
+            }
+            if link.serving.len() >= SERVING_MAX {
+                // The oldest is what the neighbor needs next: it goes only if this continues no other.
+                if link.serving.iter_mut().rev().any(|waiting| extend(waiting, &range)) {
+                    continue;
+                }
+                link.serving.pop_front();
+            }
+            link.serving.push_back(range);
+        }
+        self.serve(now, from);
+    }
+
+    pub(crate) fn serve(&mut self, now: Time, to: LinkId) {
+        let mut budget = SERVE_BURST;
+        let low = |link: &&mut Link| link.level.max(link.bulk) == Level::Low;
+        while let Some(link) = self.links.get_mut(to).filter(|link| link.carries_floods()).filter(low) {
+            if link.serving.is_empty() {
+                return;
+            }
+            if budget == 0 {
+                return self.timers.set_by(Timer::Serve(to), now + SERVE_PAUSE);
+            }
+            let Some(range) = link.serving.pop_front() else { return };
+            let rest = self.serve_one(now, to, &range, &mut budget);
+            if let Some(rest) = rest
+                && let Some(link) = self.links.get_mut(to)
+            {
+                link.serving.push_front(rest);
+            }
+        }
+    }
+
+    /// Answers the beginning of a range; returns what is left of it.
+    fn serve_one(
+        &mut self,
+        now: Time,
+        to: LinkId,
+        range: &StreamRange,
+        budget: &mut usize,
+    ) -> Option<StreamRange> {
+        let (stream, first) = (range.stream(), range.first());
+        // The last number there is has no next one.
+        let rest = |after: Sequence| {
+            StreamRange::new(stream.clone(), after.next(), range.last()).filter(|_| after < range.last())
+        };
+        if let Some(large) = self.large_for(to, &(stream.clone(), first)) {
+            // Who asks may get it from others already: it says which chunks it wants.
+            *budget = budget.saturating_sub(large.manifest.encoded_len());
+            self.stats.served += 1;
+            self.order(Output::Data { link: to, frame: DataFrame::Large(large) });
+            return rest(first);
+        }
+        let retained = self.retention.find(stream, first);
+        if let Some(retained) = retained.filter(|retained| retained.batch.fits_frame()) {
+            let (batch, hops, route) = (retained.batch.clone(), retained.hops, retained.route);
+            *budget = budget.saturating_sub(batch.encoded().len());
+            self.stats.served += batch.count() as u64;
+            let withheld: Vec<StreamRange> = batch
+                .messages()
+                .filter(|(sequence, body)| *sequence >= first && matches!(body, Body::Withheld(_)))
+                .filter_map(|(sequence, _)| StreamRange::new(stream.clone(), sequence, sequence))
+                .collect();
+            let last = batch.last();
+            let flood = Flood { stream: stream.clone(), hops, route, batch };
+            self.order(Output::Data { link: to, frame: DataFrame::Flood(flood) });
+            for chunk in withheld.chunks(peerchannel_wire::limits::POSITIONS_MAX) {
+                self.control(to, ControlFrame::NotFromMe(chunk.to_vec()));
+            }
+            return rest(last);
+        }
+        *budget = budget.saturating_sub(1024);
+        let had_through = self.had_through(stream);
+        if first > had_through {
+            return None; // not here yet, and somebody else was asked too
+        }
+        let whole = self.retention.find(stream, first).map(|retained| retained.batch.last());
+        if whole.is_none() && self.streams.get(stream).is_some_and(|inbound| inbound.was_spared(first)) {
+            self.fetch_for_another(now, stream, first);
+            return None;
+        }
+        // One that is too large for a frame is gone for a neighbor that knows no other way.
+        let end = whole.unwrap_or_else(|| {
+            self.retention.next_after(stream, first).map_or(range.last(), Sequence::previous)
+        });
+        let end = end.min(range.last()).min(had_through);
+        let barred = self.streams.get(stream).and_then(|inbound| inbound.barred_through(first));
+        let (end, frame): (Sequence, fn(Vec<StreamRange>) -> ControlFrame) = match barred {
+            Some(through) => (end.min(through), ControlFrame::NotFromMe),
+            None => (end, ControlFrame::Gone),
+        };
+        let refused = StreamRange::new(stream.clone(), first, end)?;
+        self.control(to, frame(vec![refused]));
+        rest(end)
+    }
+
+    /// Up to where this node had a stream's messages.
+    pub(crate) fn had_through(&self, stream: &StreamId) -> Sequence {
+        if stream.origin == self.me.node && stream.epoch == self.me.epoch {
+            return self.publishing.channels.get(&stream.channel).map_or(Sequence::ZERO, |o| o.flooded);
+        }
+        self.streams.get(stream).map_or(Sequence::ZERO, |inbound| inbound.contiguous)
+    }
+
+    /// Whether messages of a stream may still come to this node.
+    pub(crate) fn follows(&self, stream: &StreamId) -> bool {
+        let own = stream.origin == self.me.node && stream.epoch == self.me.epoch;
+        own || self.streams.get(stream).is_some()
+    }
+}
+
+/// Makes a range longer by one that begins where it ends. Tells whether that is so.
+fn extend(range: &mut StreamRange, by: &StreamRange) -> bool {
+    let follows = range.last() == by.first().previous() && range.stream() == by.stream();
+    if follows && let Some(both) = StreamRange::new(by.stream().clone(), range.first(), by.last()) {
+        *range = both;
+    }
+    follows
+}

@@ -1,0 +1,135 @@
+//! How far back this node's knowledge of the mesh reaches: its join, its absences, what it forgot.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use peerchannel_wire::{NodeId, PeerStatus};
+
+use crate::context::{Allowance, Moment};
+use crate::time::Time;
+
+/// Links are noticed to be dead this long after their last frame at most (the idle timeout, rounded up).
+pub(crate) const DETECTION: Duration = Duration::from_secs(10);
+
+/// A member is declared failed within about this time of its last frame.
+const VERDICT: Duration = Duration::from_secs(15);
+
+/// Failed members that are remembered: as many as are dialed to heal a partition.
+const FAILURES_MAX: usize = 256;
+
+/// A returning node finds its neighbors, and a partition heals, within this time.
+const HEALING: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(crate) struct Reach {
+    joined: Moment,
+    /// When the latest time without a neighbor began, and when it ended.
+    absent_since: Moment,
+    back: Option<Time>,
+    met_custodian: bool,
+    /// The latest pause of the process: when it began and ended.
+    pause: Option<(Moment, Time)>,
+    /// The time of the newest message of any forgotten stream.
+    forgotten: Option<Moment>,
+    /// When members were last declared failed, oldest first. They may be across a partition.
+    failures: VecDeque<(NodeId, Moment)>,
+    /// Stands for the failures that no longer fit.
+    evicted_failure: Option<Moment>,
+    reports: Allowance,
+}
+
+impl Reach {
+    pub(crate) fn new(now: Time) -> Self {
+        let joined = Moment::at(now);
+        Self {
+            joined,
+            absent_since: joined,
+            back: None,
+            met_custodian: false,
+            pause: None,
+            forgotten: None,
+            failures: VecDeque::new(),
+            evicted_failure: None,
+            reports: Allowance::default(),
+        }
+    }
+
+    /// Accounts for time that this node's clock did not count.
+    pub(crate) fn age_by(&mut self, time: Duration) {
+        let failures = self.failures.iter_mut().map(|(_, at)| at).chain(&mut self.evicted_failure);
+        for at in
+            [&mut self.joined, &mut self.absent_since].into_iter().chain(&mut self.forgotten).chain(failures)
+        {
+            *at = at.minus(time);
+        }
+    }
+
+    /// The process did not run for a while. Its links survive a short pause only.
+    pub(crate) fn resumed(&mut self, now: Time, paused: Duration) {
+        self.pause = Some((Moment::at(now).minus(paused), now));
+    }
+
+    pub(crate) fn went_offline(&mut self, now: Time) {
+        // A brief contact with transient nodes does not end an absence.
+        let window = if std::mem::take(&mut self.met_custodian) { Duration::ZERO } else { DETECTION };
+        let since = self.absence_within(now, window).unwrap_or(Moment::at(now).minus(DETECTION));
+        (self.absent_since, self.back) = (since.max(self.joined), None);
+    }
+
+    pub(crate) fn came_online(&mut self, now: Time) {
+        self.back.get_or_insert(now);
+    }
+
+    pub(crate) const fn note_custodian(&mut self) {
+        self.met_custodian = true;
+    }
+
+    /// A stream whose newest message dates from `newest` was forgotten.
+    pub(crate) fn forgot(&mut self, newest: Option<Moment>) {
+        self.forgotten = self.forgotten.max(newest);
+    }
+
+    pub(crate) fn member_failed(&mut self, now: Time, node: NodeId) {
+        self.failures.retain(|(other, _)| *other != node);
+        if self.failures.len() == FAILURES_MAX {
+            self.evicted_failure = self.failures.pop_front().map(|(_, at)| at);
+        }
+        self.failures.push_back((node, Moment::at(now).minus(VERDICT)));
+    }
+
+    /// Since when a member that is not known to be alive may have been across a partition.
+    pub(crate) fn failed_since(&self, node: NodeId) -> Option<Moment> {
+        self.failures.iter().find(|(other, _)| *other == node).map(|(_, at)| *at).or(self.evicted_failure)
+    }
+
+    /// Whether a long absence is not reported yet.
+    pub(crate) fn admit_report(&mut self, now: Time) -> bool {
+        self.reports.take(now, 1, HEALING)
+    }
+
+    /// Messages published before this are history to this node.
+    pub(crate) const fn joined(&self) -> Moment {
+        self.joined
+    }
+
+    /// Since when this node has had no neighbor, or only links that may have died in a pause. An absence
+    /// counts for a while after it ended: the first neighbor may be too young to know what was missed.
+    pub(crate) fn absent_since(&self, now: Time) -> Option<Moment> {
+        self.absence_within(now, HEALING)
+    }
+
+    fn absence_within(&self, now: Time, window: Duration) -> Option<Moment> {
+        let pause = self.pause.filter(|(_, ended)| now.since(*ended) < DETECTION);
+        let recent = self.back.is_none_or(|back| now.since(back) < window);
+        recent.then_some(self.absent_since).or(pause.map(|(began, _)| began.max(self.joined)))
+    }
+
+    /// This node's status, without its role.
+    pub(crate) fn status(&self, now: Time) -> PeerStatus {
+        let mut status = PeerStatus::default();
+        status.was_offline = self.absent_since(now).is_some();
+        status.uptime = Moment::at(now).since(self.joined);
+        status.forgotten_age = self.forgotten.map(|at| Moment::at(now).since(at));
+        status
+    }
+}

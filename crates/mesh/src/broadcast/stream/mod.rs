@@ -1,0 +1,13 @@
+//! The `broadcast/stream` files.
+
+pub(super) mod absence;
+pub(super) mod baseline;
+pub(super) mod floor;
+pub(super) mod flow;
+pub(super) mod inbound;
+pub(super) mod replay;
+pub(super) mod rollback;
+pub(super) mod sources;
+pub(super) mod table;
+pub(super) mod timeline_queue;
+pub(super) mod timelines;

@@ -1,0 +1,62 @@
+//! What neighbors say of a stream without the origin's signature: how far it is, and that messages
+//! are gone. A node moves on by their word, and one of them may lie.
+//!
+//! A message that was published after that, under a number that was used up by then, shows it. The
+//! node goes back and takes it: nobody can silence an origin (docs/protocol.md section 4.5).
+
+use peerchannel_wire::Sequence;
+
+use super::inbound::Inbound;
+use crate::input::LinkId;
+use crate::time::Time;
+
+impl Inbound {
+    /// Whether a message of that number and time shows that this node moved on by a wrong word.
+    /// Nothing after it was ever here, so nothing comes twice.
+    pub(crate) fn is_disproved_by(&self, first: Sequence, published_ms: u64, now: Time, now_ms: u64) -> bool {
+        let unseen = self.seen < first && first <= self.contiguous;
+        if !unseen || self.is_vain() {
+            return false;
+        }
+        let ago_ms = u64::try_from(now.since(self.progress).as_millis()).unwrap_or(u64::MAX);
+        published_ms > now_ms.saturating_sub(ago_ms)
+    }
+
+    /// Goes back to before these messages, which neighbors sent. Of what others said nothing counts.
+    pub(crate) fn take_back(&mut self, (first, last): (Sequence, Sequence), from: &[LinkId]) {
+        let position = first.previous();
+        (self.contiguous, self.whole_after) = (position, position);
+        self.forget_passed_over(position);
+        self.hearsay = Sequence::ZERO;
+        self.repair = None;
+        self.timeline.truncate(position);
+        self.sources.limit(position);
+        for link in from {
+            self.sources.note(*link, last);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn only_what_was_published_later_and_never_came_disproves() {
+        let seq = |n| Sequence::new(n).unwrap();
+        let at = |secs| Time::ZERO + Duration::from_secs(secs);
+        // It came up to 5, and was said to be at 100 when the clock showed 12 s.
+        let mut inbound = Inbound::new(seq(100), at(2));
+        inbound.seen = seq(5);
+        let disproves = |inbound: &Inbound, first, ms| inbound.is_disproved_by(seq(first), ms, at(3), 13_000);
+        assert!(disproves(&inbound, 6, 12_001));
+        assert!(!disproves(&inbound, 6, 12_000), "it may have been among those");
+        assert!(!disproves(&inbound, 5, 12_001), "it was here");
+        assert!(!disproves(&inbound, 101, 12_001), "it is the next one");
+        inbound.sources.note(LinkId(1), seq(1000));
+        inbound.take_back((seq(6), seq(6)), &[LinkId(2)]);
+        assert_eq!((inbound.contiguous, inbound.known_through()), (seq(5), seq(6)));
+    }
+}

@@ -1,0 +1,334 @@
+//! The table of all streams of other origins: which are followed, which rest, which are over.
+//!
+//! Neighbors name streams, and could name any number: the table is bounded, and what only was said
+//! to exist makes room for what came (docs/protocol.md section 7).
+
+use std::collections::BTreeMap;
+
+use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
+
+use super::floor::Floor;
+use super::inbound::Inbound;
+use crate::context::{Moment, StreamList, lower_bound};
+use crate::membership::TOMBSTONE_LIFETIME;
+use crate::time::Time;
+
+/// What a stream is followed for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    /// A neighbor says that it exists.
+    Said,
+    /// A message of it arrived. When there is no room, one that was only said to exist goes.
+    Carried,
+}
+
+/// Why a stream is not followed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unfollowed {
+    /// Of an epoch that is over.
+    Stale,
+    /// A limit is reached.
+    Full,
+}
+
+/// All streams of other origins.
+#[derive(Debug)]
+pub(crate) struct Streams {
+    table: StreamList<Inbound>,
+    /// Epochs up to these are over: their streams were forgotten.
+    floors: BTreeMap<NodeId, Floor>,
+    /// The highest epoch that is over and of which that was forgotten for want of room.
+    floor_lost: Option<Epoch>,
+    /// Where streams stood that were silent for so long that nothing else of them is kept: their
+    /// origins may be there all the while, outside of a sampled table. Each with its turn.
+    dormant: BTreeMap<StreamId, (u64, Sequence)>,
+    // Invariant: the same streams by their turns, the longest silent first.
+    turns: BTreeMap<u64, StreamId>,
+    /// Epochs of which a position was forgotten for want of room: more of them is refused and
+    /// told, as it could be old or new.
+    crowded_out: BTreeMap<NodeId, Epoch>,
+    /// Bytes in all hold-backs.
+    pub(crate) held_bytes: usize,
+    streams_max: usize,
+    per_origin_max: usize,
+}
+
+impl Streams {
+    pub(crate) fn new(streams_max: usize, per_origin_max: usize) -> Self {
+        Self {
+            table: StreamList::default(),
+            floors: BTreeMap::new(),
+            floor_lost: None,
+            dormant: BTreeMap::new(),
+            turns: BTreeMap::new(),
+            crowded_out: BTreeMap::new(),
+            held_bytes: 0,
+            streams_max,
+            per_origin_max,
+        }
+    }
+
+    pub(crate) fn get(&self, id: &StreamId) -> Option<&Inbound> {
+        self.table.get(id)
+    }
+
+    pub(crate) fn get_mut(&mut self, id: &StreamId) -> Option<&mut Inbound> {
+        self.table.get_mut(id)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.table.len()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&StreamId, &Inbound)> {
+        self.table.iter()
+    }
+
+    /// See [`StreamList::between`].
+    pub(crate) fn between(
+        &self,
+        from: Option<&StreamId>,
+        until: Option<&StreamId>,
+    ) -> impl ExactSizeIterator<Item = (&StreamId, &Inbound)> {
+        self.table.between(from, until)
+    }
+
+    pub(crate) fn of_origin(&self, origin: NodeId) -> impl Iterator<Item = &Inbound> {
+        self.table.of_origin(origin).map(|(_, inbound)| inbound)
+    }
+
+    /// Where the streams of a channel stand, of which this node has more than a neighbor's word.
+    pub(crate) fn standing(
+        &self,
+        channel: &ChannelName,
+    ) -> impl Iterator<Item = ((NodeId, Epoch), Sequence)> {
+        let followed =
+            self.table.iter().filter(|(_, inbound)| inbound.proven || inbound.contiguous > Sequence::ZERO);
+        let followed = followed.map(|(id, inbound)| (id, inbound.stood()));
+        let dormant = self.dormant.iter().map(|(id, (_, stood))| (id, *stood));
+        followed
+            .chain(dormant)
+            .filter(|(id, _)| id.channel == *channel)
+            .map(|(id, at)| ((id.origin, id.epoch), at))
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&StreamId, &mut Inbound)> {
+        self.table.iter_mut()
+    }
+
+    /// Stops a debug build if an invariant does not hold.
+    pub(crate) fn check(&self) {
+        let held: usize = self.table.iter().map(|(_, inbound)| inbound.held_bytes()).sum();
+        debug_assert!(held == self.held_bytes, "{held} bytes are held back, not {}", self.held_bytes);
+        debug_assert!(self.floors.len() <= self.streams_max, "{} floors", self.floors.len());
+        debug_assert!(self.dormant.len() <= self.streams_max, "{} dormant", self.dormant.len());
+        debug_assert!(self.dormant.len() == self.turns.len(), "{} turns", self.turns.len());
+        debug_assert!(self.crowded_out.len() <= self.streams_max, "{} crowded", self.crowded_out.len());
+    }
+
+    /// Makes sure a stream is followed; a new one begins after `baseline`.
+    pub(crate) fn follow(
+        &mut self,
+        id: &StreamId,
+        baseline: Sequence,
+        evidence: Evidence,
+        now: Time,
+    ) -> Result<&mut Inbound, Unfollowed> {
+        let place = match self.table.place(id) {
+            Ok(place) => place,
+            Err(place) => {
+                self.make_room(id, place, evidence)?;
+                let (turn, stood) = self.dormant.remove(id).unwrap_or_default();
+                self.turns.remove(&turn);
+                let mut inbound = Inbound::new(baseline.max(stood), now);
+                inbound.seen = stood;
+                // A stream becomes dormant after at least this much silence.
+                inbound.timeline.record(Moment::at(now).minus(TOMBSTONE_LIFETIME), stood);
+                self.table.insert(id.clone(), inbound)
+            }
+        };
+        Ok(self.table.at_mut(place))
+    }
+
+    /// Makes room for a stream that belongs at a place, if that is allowed and necessary.
+    fn make_room(&mut self, id: &StreamId, place: usize, evidence: Evidence) -> Result<(), Unfollowed> {
+        if self.floors.get(&id.origin).is_some_and(|floor| floor.bars(id.epoch)) {
+            return Err(Unfollowed::Stale);
+        }
+        if self.crowded_out.get(&id.origin).is_some_and(|last| id.epoch <= *last) {
+            return Err(Unfollowed::Full);
+        }
+        let siblings = || {
+            let same =
+                |(other, _): &(&StreamId, &Inbound)| other.origin == id.origin && other.epoch == id.epoch;
+            let (before, after) = self.table.around(place);
+            after.take_while(same).chain(before.take_while(same))
+        };
+        let unproven = |(_, inbound): &(&StreamId, &Inbound)| !inbound.proven;
+        let crowded = siblings().count() >= self.per_origin_max;
+        let evicted = if crowded {
+            siblings().find(unproven)
+        } else if self.table.len() >= self.streams_max {
+            self.table.iter().find(unproven)
+        } else {
+            return Ok(());
+        };
+        match evicted.map(|(id, _)| id.clone()) {
+            Some(evicted) if evidence == Evidence::Carried => {
+                self.table.remove(&evicted);
+                Ok(())
+            }
+            _ => Err(Unfollowed::Full),
+        }
+    }
+
+    /// Forgets all of a silent stream but where it stood, from where it goes on if more comes.
+    pub(crate) fn rest(&mut self, id: &StreamId) {
+        let Some(inbound) = self.table.remove(id) else { return };
+        self.held_bytes -= inbound.held_bytes();
+        if inbound.stood() == Sequence::ZERO {
+            return; // it was only said to exist
+        }
+        if self.dormant.len() >= self.streams_max
+            && let Some((_, longest)) = self.turns.pop_first()
+        {
+            self.dormant.remove(&longest);
+            _ = raise(&mut self.crowded_out, &longest, self.streams_max);
+        }
+        let turn = self.turns.last_key_value().map_or(1, |(last, _)| last + 1);
+        self.turns.insert(turn, id.clone());
+        self.dormant.insert(id.clone(), (turn, inbound.stood()));
+    }
+
+    /// Whether a silent stream stood here or further when it was last heard of.
+    pub(crate) fn rests_beyond(&self, id: &StreamId, through: Sequence) -> bool {
+        self.dormant.get(id).is_some_and(|(_, stood)| *stood >= through)
+    }
+
+    /// Forgets a stream for good: nothing of its epoch or an earlier one is followed again.
+    pub(crate) fn retire(&mut self, id: &StreamId) {
+        let Some(inbound) = self.table.remove(id) else { return };
+        self.held_bytes -= inbound.held_bytes();
+        self.floors.entry(id.origin).or_default().retire(id.epoch);
+        if self.floors.len() > self.streams_max
+            && let Some((epoch, oldest)) =
+                self.floors.iter().map(|(node, floor)| (floor.highest(), *node)).min()
+        {
+            self.floors.remove(&oldest);
+            self.floor_lost = self.floor_lost.max(epoch);
+        }
+    }
+
+    /// An origin is known to have joined in this epoch: see [`Floor::exempt`].
+    pub(crate) fn readmit(&mut self, origin: NodeId, epoch: Epoch) {
+        if let Some(floor) = self.floors.get_mut(&origin) {
+            floor.exempt(epoch);
+        }
+    }
+
+    /// Whether new streams of an epoch are dropped because it is over.
+    pub(crate) fn is_retired(&self, origin: NodeId, epoch: Epoch) -> bool {
+        self.floors.get(&origin).is_some_and(|floor| floor.bars(epoch))
+    }
+
+    /// The highest epoch of an origin that is retired, dormant, or has messages here that arrived
+    /// at a time for which `counts` holds.
+    pub(crate) fn highest_epoch(&self, origin: NodeId, counts: impl Fn(Time) -> bool) -> Option<Epoch> {
+        let followed =
+            self.table.of_origin(origin).filter(|(_, inbound)| inbound.proven && counts(inbound.progress));
+        let dormant = lower_bound(origin).into_iter().flat_map(|from| self.dormant.range(from..));
+        let dormant = dormant.map(|(id, _)| id).take_while(|id| id.origin == origin);
+        let streams = followed.map(|(id, _)| id).chain(dormant).map(|id| id.epoch).max();
+        streams
+            .max(self.floors.get(&origin).and_then(Floor::highest))
+            .max(self.crowded_out.get(&origin).copied())
+    }
+
+    /// Whether a stream that is not followed, and whose epoch is over, may have been followed before.
+    pub(crate) fn may_be_forgotten(&self, id: &StreamId) -> bool {
+        self.floor_lost.is_some_and(|lost| id.epoch <= lost) && self.table.get(id).is_none()
+    }
+}
+
+/// Notes the last epoch of an origin that is over. One entry per origin that ever ended here:
+/// bounded like the streams themselves: gives the epoch that had to go.
+fn raise(last: &mut BTreeMap<NodeId, Epoch>, id: &StreamId, max: usize) -> Option<Epoch> {
+    let epoch = last.entry(id.origin).or_insert(id.epoch);
+    *epoch = (*epoch).max(id.epoch);
+    // The lowest epoch is the oldest join: least likely to be heard of again.
+    if last.len() <= max {
+        return None;
+    }
+    let oldest = last.iter().min_by_key(|(_, epoch)| **epoch).map(|(node, _)| *node)?;
+    last.remove(&oldest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seq(n: u64) -> Sequence {
+        Sequence::new(n).unwrap()
+    }
+
+    #[test]
+    fn a_silent_stream_goes_on_where_it_stood() {
+        let id = |origin| StreamId {
+            origin: NodeId::from_bytes([origin; 32]),
+            epoch: Epoch::new(1).unwrap(),
+            channel: ChannelName::new("c").unwrap(),
+        };
+        let mut streams = Streams::new(2, 2);
+        let follow = |streams: &mut Streams, id| {
+            let inbound = streams.follow(&id, Sequence::ZERO, Evidence::Carried, Time::ZERO)?;
+            inbound.proven = true;
+            Ok(inbound.contiguous.get())
+        };
+        for origin in 1..=3 {
+            assert_eq!(follow(&mut streams, id(origin)), Ok(0));
+            streams.get_mut(&id(origin)).unwrap().skip_to(seq(7));
+            streams.rest(&id(origin));
+        }
+        assert!(streams.rests_beyond(&id(2), seq(7)) && !streams.rests_beyond(&id(2), seq(8)));
+        assert_eq!(follow(&mut streams, id(2)), Ok(7));
+        assert_eq!(follow(&mut streams, id(1)), Err(Unfollowed::Full), "there was room for two");
+    }
+
+    #[test]
+    fn a_retired_epoch_never_comes_back() {
+        let id = |epoch, channel: &str| StreamId {
+            origin: NodeId::from_bytes([1; 32]),
+            epoch: Epoch::new(epoch).unwrap(),
+            channel: ChannelName::new(channel).unwrap(),
+        };
+        let mut streams = Streams::new(100, 2);
+        for channel in ["a", "b"] {
+            streams.follow(&id(5, channel), Sequence::ZERO, Evidence::Carried, Time::ZERO).unwrap().proven =
+                true;
+        }
+        let follow = |streams: &mut Streams, id| {
+            streams.follow(&id, Sequence::ZERO, Evidence::Carried, Time::ZERO).map(|_| ())
+        };
+        assert_eq!(follow(&mut streams, id(5, "c")), Err(Unfollowed::Full));
+        streams.retire(&id(5, "a"));
+        assert_eq!(follow(&mut streams, id(5, "a")), Err(Unfollowed::Stale));
+        assert_eq!(follow(&mut streams, id(4, "z")), Err(Unfollowed::Stale));
+        assert_eq!(follow(&mut streams, id(6, "a")), Ok(()));
+    }
+
+    #[test]
+    fn streams_that_were_only_said_to_exist_make_room_for_real_ones() {
+        let id = |channel: &str| StreamId {
+            origin: NodeId::from_bytes([1; 32]),
+            epoch: Epoch::new(1).unwrap(),
+            channel: ChannelName::new(channel).unwrap(),
+        };
+        let mut streams = Streams::new(100, 2);
+        let mut follow =
+            |id: &StreamId, evidence| streams.follow(id, Sequence::ZERO, evidence, Time::ZERO).is_ok();
+        assert!(follow(&id("lie"), Evidence::Said) && follow(&id("another"), Evidence::Said));
+        assert!(!follow(&id("more"), Evidence::Said));
+        assert!(follow(&id("real"), Evidence::Carried));
+        assert_eq!(streams.len(), 2);
+    }
+}

@@ -1,0 +1,220 @@
+//! When neighbors send each other timelines, and what the receiver skips.
+//!
+//! Timelines are sent to a joining neighbor, to one that was out of reach, on request, and for
+//! messages that this node will never forward because it skipped or lost them.
+
+use std::time::Duration;
+
+use peerchannel_wire::{Extension, Features, Position, Sequence, StreamId, StreamTimeline};
+
+use super::baseline::Baseline;
+use super::inbound::Inbound;
+use super::table::{Evidence, Unfollowed};
+use crate::broadcast::repair::search::ENDED_STREAM_LIFETIME_CROWDED;
+use crate::context::{Moment, Timeline, Timer};
+use crate::input::LinkId;
+use crate::links::Level;
+use crate::node::Node;
+use crate::time::Time;
+
+/// Pause between two frames on a link: the driver reports a congested lane meanwhile.
+const FRAME_PAUSE: Duration = Duration::from_millis(1);
+
+/// How long a requested timeline may take: a few retransmissions (a guess).
+const TIMELINE_WAIT: Duration = Duration::from_secs(1);
+
+/// After this long, digests have shown every stream that a known member had before (two rounds).
+const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
+
+impl Node {
+    /// Dates all messages received so far.
+    pub(crate) fn checkpoint_streams(&mut self, now: Time) {
+        for (_, inbound) in self.streams.iter_mut() {
+            inbound.checkpoint(now);
+        }
+    }
+
+    /// Sends a joining neighbor the timelines of live and recently ended streams.
+    pub(crate) fn send_dated_baseline(&mut self, now: Time, id: LinkId) {
+        let own = self.publishing.channels.keys().map(|channel| self.own_stream(channel));
+        let others =
+            self.streams.iter().filter(|(stream, inbound)| self.is_in_baseline(now, stream, inbound));
+        let streams: Vec<StreamId> = own.chain(others.map(|(stream, _)| stream.clone())).collect();
+        if let Some(link) = self.links.get_mut(id) {
+            link.timelines.end_with_baseline();
+        }
+        self.send_timelines(now, id, streams);
+    }
+
+    fn is_in_baseline(&self, now: Time, stream: &StreamId, inbound: &Inbound) -> bool {
+        let ended = inbound.over || self.has_ended(stream);
+        !ended || inbound.advanced_since(Moment::at(now).minus(ENDED_STREAM_LIFETIME_CROWDED))
+    }
+
+    /// Sends a neighbor that was out of reach the streams since its join that digests may omit.
+    pub(crate) fn send_missed_timelines(&mut self, now: Time, id: LinkId) {
+        let Some(link) = self.links.get(id) else { return };
+        let Some(joined) = link.status.joined() else { return };
+        let missed = |(stream, inbound): &(&StreamId, &Inbound)| {
+            let omitted = !inbound.proven || inbound.over || self.has_ended(stream);
+            let sent = link.status.is_joining() && self.is_in_baseline(now, stream, inbound);
+            let verifiable = self.certified.own().is_none() || self.members.get(stream.origin).is_some();
+            omitted && !sent && (verifiable || !inbound.proven) && inbound.advanced_since(joined)
+        };
+        let streams: Vec<StreamId> =
+            self.streams.iter().filter(missed).map(|(stream, _)| stream.clone()).collect();
+        self.send_timelines(now, id, streams);
+    }
+
+    /// This node passed over messages. Neighbors that joined before them must learn that they exist.
+    pub(crate) fn relay_timeline(&mut self, now: Time, stream: &StreamId) {
+        let Some(inbound) = self.streams.get(stream) else { return };
+        let concerned: Vec<LinkId> = self
+            .links
+            .flooding()
+            .filter(|link| !inbound.sources.has(link.id, inbound.stood()))
+            .filter(|link| link.status.joined().is_some_and(|joined| inbound.advanced_since(joined)))
+            .map(|link| link.id)
+            .collect();
+        for id in concerned {
+            self.send_timelines(now, id, [stream.clone()]);
+        }
+    }
+
+    /// Whether the first pull of an ended stream waits for its timeline: the stream may be history.
+    pub(crate) fn awaits_timeline(&self, now: Time, stream: &StreamId) -> bool {
+        let unknown =
+            |inbound: &&Inbound| !inbound.dated && !inbound.proven && inbound.stood() == Sequence::ZERO;
+        let Some(inbound) = self.streams.get(stream).filter(unknown) else { return false };
+        let dates = |(id, _)| self.links.get(id).is_some_and(|link| link.status.joined().is_some());
+        now.since(inbound.progress) < TIMELINE_WAIT
+            && self.has_ended(stream)
+            && inbound.sources.iter().any(dates)
+    }
+
+    pub(crate) fn send_timelines(
+        &mut self,
+        now: Time,
+        id: LinkId,
+        streams: impl IntoIterator<Item = StreamId>,
+    ) {
+        let known = streams.into_iter().filter(|stream| self.timeline_of(stream).is_some()).collect();
+        let limit = self.config.streams_max + self.config.channels_per_origin_max;
+        if let Some(link) = self.links.get_mut(id).filter(|link| link.features.contains(Features::CUSTODY)) {
+            link.timelines.extend(known, limit);
+            self.schedule_timelines(now, id);
+        }
+    }
+
+    pub(crate) fn on_control_level(&mut self, now: Time, id: LinkId, level: Level) {
+        if let Some(link) = self.links.get_mut(id) {
+            link.timelines.set_congested(level != Level::Low);
+            self.schedule_timelines(now, id);
+        }
+    }
+
+    fn schedule_timelines(&mut self, at: Time, id: LinkId) {
+        let ready = self.links.get(id).is_some_and(|link| link.carries_floods() && link.timelines.is_ready());
+        if ready && !self.timers.is_set(&Timer::Timelines(id)) {
+            self.timers.set(Timer::Timelines(id), at);
+        }
+    }
+
+    /// Sends the next frame of a link's queue.
+    pub(crate) fn flush_timelines(&mut self, now: Time, id: LinkId) {
+        let link = self.links.get_mut(id).filter(|link| link.carries_floods() && link.timelines.is_ready());
+        let Some((streams, ends_baseline)) = link.map(|link| link.timelines.next_frame()) else { return };
+        let export = |stream| {
+            let (contiguous, timeline) = self.timeline_of(&stream)?;
+            Some(StreamTimeline {
+                position: Position { stream, contiguous },
+                checkpoints: timeline.export(now, contiguous),
+            })
+        };
+        let streams = streams.into_iter().filter_map(export).collect();
+        self.send_extension(id, &Extension::Timelines { streams, ends_baseline });
+        self.schedule_timelines(now + FRAME_PAUSE, id);
+    }
+
+    /// The position and timeline of a stream that has begun. Uncommitted own messages are left out:
+    /// they are history to nobody.
+    fn timeline_of(&self, stream: &StreamId) -> Option<(Sequence, &Timeline)> {
+        let found = if self.is_own(stream) {
+            self.publishing
+                .channels
+                .get(&stream.channel)
+                .map(|outgoing| (outgoing.committed, &outgoing.timeline))
+        } else {
+            self.streams.get(stream).map(|inbound| (inbound.stood(), &inbound.timeline))
+        };
+        found.filter(|(position, _)| *position > Sequence::ZERO)
+    }
+
+    pub(crate) fn on_timelines(
+        &mut self,
+        now: Time,
+        from: LinkId,
+        streams: &[StreamTimeline],
+        ends_baseline: bool,
+    ) {
+        for timeline in streams {
+            self.take_timeline(now, from, timeline);
+        }
+        if ends_baseline {
+            self.on_baseline_end(now, from);
+        }
+    }
+
+    fn take_timeline(&mut self, now: Time, from: LinkId, told: &StreamTimeline) {
+        let Position { stream, contiguous } = &told.position;
+        let known = self.may_be_forgotten(stream) || self.streams.rests_beyond(stream, *contiguous);
+        if known || self.is_own(stream) || *contiguous == Sequence::ZERO {
+            return;
+        }
+        let mut timeline = Timeline::default();
+        timeline.merge(now, &told.checkpoints);
+        let history = timeline.before(self.reach.joined());
+        // A restored publisher may have committed these below an epoch that is retired here.
+        if history < *contiguous {
+            self.streams.readmit(stream.origin, stream.epoch);
+        }
+        let joining = self.baseline != Baseline::Known;
+        let may_skip = joining || self.may_skip_late(now, &told.position, &timeline);
+        let inbound = match self.streams.follow(stream, Sequence::ZERO, Evidence::Said, now) {
+            Ok(inbound) => inbound,
+            Err(Unfollowed::Full) if history < *contiguous => return self.refuse_stream(now, stream),
+            Err(Unfollowed::Full) => return self.overloaded("streams"),
+            Err(Unfollowed::Stale) => return,
+        };
+        inbound.dated = true;
+        if may_skip {
+            inbound.timeline.merge(now, &told.checkpoints);
+        }
+        if may_skip && history > inbound.contiguous {
+            inbound.is_past |= !joining;
+            inbound.progress = now;
+            inbound.repair = None;
+            inbound.sources.note(from, *contiguous);
+            self.streams.held_bytes -= inbound.skip_to(history);
+            self.summed = None;
+            self.relay_timeline(now, stream);
+            self.advance(now, stream);
+        }
+        self.note_source(now, from, stream, (Sequence::ZERO.next(), *contiguous), true);
+    }
+
+    /// Whether a timeline that arrives after the baseline may still mark messages as history.
+    fn may_skip_late(&self, now: Time, position: &Position, timeline: &Timeline) -> bool {
+        let stream = &position.stream;
+        let begun = self.streams.rests_beyond(stream, Sequence::ZERO)
+            || self.streams.get(stream).is_some_and(|inbound| inbound.stood() > Sequence::ZERO);
+        // Timelines are not signed: a neighbor must not hide the new stream of a familiar member.
+        let familiar = !self.has_ended(stream)
+            && self.members.since(stream.origin).is_some_and(|since| now.since(since) >= STREAMS_KNOWN_AFTER);
+        let wanted = self
+            .histories
+            .wanted_since(&stream.channel)
+            .is_some_and(|since| timeline.before(since) < position.contiguous);
+        !begun && !familiar && !wanted
+    }
+}

@@ -1,0 +1,165 @@
+//! What a node does while neighbors keep messages back: it relies on no tree alone.
+//!
+//! A tree grows along the fastest probes, and who passes probes on may pass on no messages. What is
+//! missed behind such a neighbor is found and asked for, but that takes a moment at each node on the
+//! way, and the moments add up. So a node that has met such neighbors (`unhelpful`) pushes small
+//! messages also to those that ever sent it any, tells all others at once what it has, and asks sooner
+//! for what it lacks. That costs copies, at worst as many as a flood over every link. Trees that carry much,
+//! where the honest are late too, and large messages are left alone. No edge of a tree is added for
+//! this: when it is over, all is as before.
+
+use std::time::Duration;
+
+use peerchannel_wire::{Batch, ControlFrame, Flood, NodeId, Route, Sequence, StreamId, StreamRange};
+
+use super::state::Branch;
+use crate::broadcast::repair::search::ANSWER_MIN;
+use crate::input::LinkId;
+use crate::links::Link;
+use crate::node::Node;
+use crate::time::Time;
+
+/// So long after a neighbor kept a message back a node is wary (a guess).
+const WARY_FOR: Duration = Duration::from_secs(60);
+
+/// So long before the latest message a neighbor must have sent one to be relied on. After half of it, it is
+/// tried out again, where that matters.
+const HELPS_FOR: Duration = Duration::from_secs(120);
+
+/// Streams in which a message is looked for that a neighbor can be tried out with.
+const TRIES: usize = 8;
+
+/// Messages up to this size are pushed beside the tree; others are announced. Nobody minds a copy.
+pub(crate) const PUSHED_MAX: usize = 4096;
+
+impl Node {
+    /// Whether there are neighbors that keep messages back. A node that is itself short of processor
+    /// time would see them everywhere.
+    pub(crate) fn is_wary(&self, now: Time) -> bool {
+        let lately = |at: Option<Time>| at.is_some_and(|at| now.since(at) < WARY_FOR);
+        // Where nobody helps, no message comes that could prove it.
+        self.health.factor(now) == 1 && (lately(self.avoided.kept_back) || self.is_surrounded(now))
+    }
+
+    /// Whether neighbors tell of messages, and none of them sends any.
+    pub(crate) fn is_surrounded(&self, now: Time) -> bool {
+        self.avoided.ignored.is_some_and(|at| now.since(at) < WARY_FOR)
+            && !self.links.flooding().any(|link| self.helps(link.id))
+    }
+
+    /// The same with respect to the messages of one origin. Where they are many, honest neighbors are late
+    /// with them, and copies would make that worse.
+    pub(crate) fn is_wary_of(&self, now: Time, origin: NodeId, route: Route) -> bool {
+        let branch = route.tree(origin).and_then(|tree| self.trees.get(&tree));
+        self.is_wary(now) && !branch.is_some_and(Branch::carries_much)
+    }
+
+    /// A message that was asked for has come. Whoever said it had it, never sent any and left the
+    /// question open keeps messages back. Before it came, they may have been invented.
+    pub(crate) fn learn_who_keeps_back(
+        &mut self,
+        now: Time,
+        stream: &StreamId,
+        batch: &Batch,
+        sources: &[LinkId],
+    ) {
+        let Some(inbound) = self.streams.get(stream) else { return };
+        let branch = inbound.route.tree(stream.origin).and_then(|tree| self.trees.get(&tree));
+        let Some(repair) = &inbound.repair else { return };
+        if branch.is_some_and(Branch::carries_much) {
+            return;
+        }
+        let silent =
+            |link: &Link| link.sent.is_none() && !link.ignored.is_none() && !sources.contains(&link.id);
+        if (batch.first()..=batch.last()).contains(&repair.missing)
+            && repair.tried.iter().any(|id| self.links.get(*id).is_some_and(silent))
+        {
+            self.avoided.kept_back = Some(now);
+            self.begin_choosing(now);
+        }
+    }
+
+    /// Whether a neighbor has sent messages while there were any, and left no question open since.
+    pub(crate) fn helps(&self, id: LinkId) -> bool {
+        let lately = |at| self.active.since(at) < HELPS_FOR;
+        self.links.get(id).is_some_and(|link| link.sent.is_some_and(lately) && link.ignored.is_none())
+    }
+
+    /// A neighbor that sent no message, or none for long, says that it has one which is here already, and is
+    /// asked for it: while this node is choosy, or relies on few. Who sends it is relied on from now on, and
+    /// who sends none is soon dropped. Says whether there is nothing more to ask it.
+    pub(crate) fn try_out(&mut self, now: Time, from: LinkId, stream: &StreamId, last: Sequence) -> bool {
+        let Some(link) = self.links.get(from).filter(|link| link.carries_floods()) else { return true };
+        let (asked, doubted, rtt) = (link.tried_out, !link.ignored.is_none(), link.rtt);
+        let is_tried = match link.sent {
+            Some(at) => self.active.since(at) < HELPS_FOR / 2 || !self.is_choosy(now),
+            None => !self.is_choosy(now) && !self.relies_on_few(),
+        };
+        if is_tried || self.health.factor(now) > 1 {
+            return true;
+        }
+        // Own messages have no stream that comes in, and are as good to ask for.
+        let tree = self.streams.get(stream).and_then(|inbound| inbound.route.tree(stream.origin));
+        let carries_much = tree.and_then(|tree| self.trees.get(&tree)).is_some_and(Branch::carries_much);
+        let Some(held) = self.retention.find(stream, last).filter(|_| !carries_much) else { return false };
+        let question = StreamRange::new(stream.clone(), held.batch.first(), held.batch.last());
+        if held.batch.payload_bytes() > PUSHED_MAX {
+            return false;
+        }
+        if let Some(asked) = asked {
+            if now < asked + ANSWER_MIN.max(rtt * 4) {
+                return true;
+            }
+            // Once may be chance.
+            if doubted {
+                self.avoided.kept_back = Some(now);
+                self.begin_choosing(now);
+            }
+            self.was_ignored(now, from, asked);
+        }
+        let Some(link) = self.links.get_mut(from).filter(|link| link.carries_floods()) else { return true };
+        link.tried_out = Some(now);
+        link.copies_due = link.copies_due.saturating_add(1);
+        self.control(from, ControlFrame::Pull(question.into_iter().collect()));
+        true
+    }
+
+    /// A neighbor says that it has all there is here: it is tried out with any of the latest messages.
+    pub(crate) fn try_out_any(&mut self, now: Time, from: LinkId) {
+        if !self.is_choosy(now) && !self.relies_on_few() {
+            return;
+        }
+        let known = self.streams.iter().filter(|(_, inbound)| inbound.proven);
+        let mut latest: Vec<_> =
+            known.map(|(stream, inbound)| (inbound.progress, stream, inbound.contiguous)).collect();
+        latest.sort_unstable_by_key(|(progress, ..)| std::cmp::Reverse(*progress));
+        let others = latest.into_iter().take(TRIES).map(|(_, stream, last)| (stream.clone(), last));
+        let streams: Vec<_> = others.chain(self.own_flooded()).collect();
+        for (stream, last) in streams {
+            if self.try_out(now, from, &stream, last) {
+                return;
+            }
+        }
+    }
+
+    /// Whether neighbors push a message to each other beside its tree.
+    pub(crate) fn goes_beside_tree(&self, now: Time, flood: &Flood) -> bool {
+        flood.batch.payload_bytes() <= PUSHED_MAX && self.is_wary_of(now, flood.stream.origin, flood.route)
+    }
+
+    /// Takes out of the neighbors that are no edges of a message's tree those to whom it is pushed all
+    /// the same.
+    pub(crate) fn beside_tree(&self, flood: &Flood, others: &mut Vec<LinkId>) -> Vec<LinkId> {
+        // The parent would take it for one copy too many, and cut this node from the tree.
+        let tree = flood.route.tree(flood.stream.origin);
+        let parent = tree.and_then(|tree| self.trees.get(&tree)).and_then(|branch| branch.parent);
+        others.extract_if(.., |id| Some(*id) != parent && self.helps(*id)).collect()
+    }
+
+    /// Whether probes by a neighbor are left out: messages would not come that way, and who sends
+    /// messages brings the same probes.
+    pub(crate) fn is_of_no_way(&self, now: Time, from: LinkId) -> bool {
+        let is_in_doubt = self.links.get(from).is_some_and(|link| !link.ignored.is_none());
+        is_in_doubt && self.is_wary(now) && self.links.flooding().any(|link| self.helps(link.id))
+    }
+}

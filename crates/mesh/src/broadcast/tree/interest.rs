@@ -1,0 +1,354 @@
+//! Interest: what neighbors keep to themselves, as nobody here or behind has a use for it.
+//!
+//! Only a leaf of a tree does without a stream, and no neighbor of its origin. So the messages
+//! are with every inner node of the tree, with whoever subscribed, and with all neighbors of the
+//! origin; and who does without has a neighbor that has them. History, repair and receipts rest
+//! on that (docs/protocol.md section 4.12).
+//!
+//! ```text
+//!            8 batches in vain                       Wanted, by: a subscription, somebody behind,
+//!  gets all ───────────────────► Unwanted: positions ──────────────────────────────► gets all
+//!                                                    a link to the origin, a Pull
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use peerchannel_wire::limits::POSITIONS_MAX;
+use peerchannel_wire::{
+    ChannelName, ControlFrame, Features, HistoryPart, Position, Route, Sequence, StreamId, StreamRange, Tree,
+};
+
+use crate::broadcast::stream::inbound::Inbound;
+use crate::context::Timer;
+use crate::input::LinkId;
+use crate::node::Node;
+use crate::time::Time;
+
+/// Batches in a row for which there was no use, until the stream is done without (a guess: what
+/// it costs to say so is saved by the next two).
+const VAIN_MAX: u8 = 8;
+
+/// Neighbors that do without a stream are told this often how far it is (a guess).
+pub(crate) const POSITIONS_EVERY: Duration = Duration::from_secs(1);
+
+/// Most streams a neighbor may do without. Of others it is sent everything.
+pub(crate) const UNWANTED_MAX: usize = 1024;
+
+/// The channels whose messages the application takes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum Interest {
+    /// All of them.
+    #[default]
+    Everything,
+    /// These.
+    Only(BTreeSet<ChannelName>),
+}
+
+impl Interest {
+    /// Whether it takes those of this channel.
+    #[must_use]
+    pub fn includes(&self, channel: &ChannelName) -> bool {
+        match self {
+            Self::Everything => true,
+            Self::Only(channels) => channels.contains(channel),
+        }
+    }
+}
+
+/// What this node does without, or did, of one stream.
+#[derive(Debug, Default)]
+pub(crate) struct Sparing {
+    /// Neighbors that were told so, and tell positions only.
+    by: Vec<LinkId>,
+    /// Messages after the first of these and up to the second may never have come here.
+    skipped: (Sequence, Sequence),
+    /// Up to here the application is done with the stream: what comes of it comes for others.
+    done: Sequence,
+}
+
+impl Inbound {
+    /// Whether neighbors keep its messages to themselves.
+    pub(crate) fn is_spared(&self) -> bool {
+        self.sparing.as_ref().is_some_and(|sparing| !sparing.by.is_empty())
+    }
+
+    /// Whether there was no use for it for so long that it is done without.
+    pub(crate) const fn is_vain(&self) -> bool {
+        self.vain == VAIN_MAX
+    }
+
+    /// Nothing after this one was passed over.
+    pub(crate) fn forget_passed_over(&mut self, position: Sequence) {
+        if let Some(sparing) = &mut self.sparing {
+            sparing.done = sparing.done.min(position);
+            let (after, through) = sparing.skipped;
+            sparing.skipped = (after.min(position), through.min(position));
+        }
+    }
+
+    /// Up to where the application is done with it.
+    pub(crate) fn stood(&self) -> Sequence {
+        self.sparing.as_ref().map_or(self.contiguous, |sparing| sparing.done.max(self.contiguous))
+    }
+
+    /// Whether a message may be missing because it was not wanted.
+    pub(crate) fn was_spared(&self, sequence: Sequence) -> bool {
+        let skipped = self.sparing.as_ref().map(|sparing| sparing.skipped);
+        skipped.is_some_and(|(after, through)| after < sequence && sequence <= through)
+    }
+
+    /// Moves on past messages that nobody here wants. Returns the hold-back bytes it freed.
+    fn pass_over(&mut self, through: Sequence) -> usize {
+        if through <= self.contiguous {
+            return 0;
+        }
+        let skipped = &mut self.sparing.get_or_insert_default().skipped;
+        if skipped.0 == skipped.1 {
+            skipped.0 = self.contiguous;
+        }
+        skipped.1 = through;
+        self.skip_to(through)
+    }
+
+    /// Goes back, to get messages that somebody else wants.
+    fn go_back_to(&mut self, position: Sequence) {
+        let sparing = self.sparing.get_or_insert_default();
+        sparing.done = sparing.done.max(self.contiguous);
+        sparing.skipped.1 = position.max(sparing.skipped.0);
+        self.contiguous = position;
+        self.whole_after = self.whole_after.min(position);
+    }
+
+    pub(crate) fn forget_sparing_link(&mut self, link: LinkId) {
+        if let Some(sparing) = &mut self.sparing {
+            sparing.by.retain(|by| *by != link);
+        }
+    }
+}
+
+impl Node {
+    /// Tells the channels whose messages the application takes; before, it is everything.
+    ///
+    /// Those of others are delivered all the same if they come. They need not: where nobody else
+    /// depends on this node for them, its neighbors keep them. A channel that is added begins with
+    /// what comes from now on, and perhaps with messages of the last second.
+    pub fn set_interest(&mut self, now: Time, interest: Interest) {
+        self.interest = interest;
+        let wants = |stream: &StreamId, _: &Inbound| self.interest.includes(&stream.channel);
+        let wanted = self.done_without(wants);
+        self.want_again(now, &wanted);
+        self.check_invariants();
+    }
+
+    // ---- doing without -----------------------------------------------------
+
+    /// Streams that were in vain lately, and for which this is true.
+    fn done_without(&self, of: impl Fn(&StreamId, &Inbound) -> bool) -> Vec<StreamId> {
+        let vain = self.streams.iter().filter(|(_, inbound)| inbound.vain > 0);
+        vain.filter(|(stream, inbound)| of(stream, inbound)).map(|(stream, _)| stream.clone()).collect()
+    }
+
+    /// A message of a stream that is in vain came: what is missing before it is not missed.
+    pub(crate) fn skip_vain(&mut self, stream: &StreamId, first: Sequence) {
+        if let Some(inbound) = self.streams.get_mut(stream).filter(|inbound| inbound.is_vain()) {
+            self.histories.passed_over |= first.previous() > inbound.contiguous;
+            self.streams.held_bytes -= inbound.pass_over(first.previous());
+        }
+    }
+
+    /// New messages of a stream came from these neighbors. `waits`: some other waits for them here.
+    pub(crate) fn judge_use(&mut self, now: Time, stream: &StreamId, sources: &[LinkId], waits: bool) {
+        let Some(vain) = self.streams.get(stream).map(|inbound| inbound.vain) else { return };
+        // The origin counts on all its neighbors to have what it published.
+        let linked = || self.links.flooding().any(|link| link.peer == stream.origin);
+        if waits || self.interest.includes(&stream.channel) || linked() {
+            if vain > 0 {
+                self.want_again(now, std::slice::from_ref(stream));
+            }
+            return;
+        }
+        let Some(inbound) = self.streams.get_mut(stream) else { return };
+        inbound.vain = (vain + 1).min(VAIN_MAX);
+        if inbound.vain < VAIN_MAX {
+            return;
+        }
+        let by = &mut inbound.sparing.get_or_insert_default().by;
+        let mut told = Vec::new();
+        for link in sources.iter().filter_map(|id| self.links.get(*id)) {
+            if link.features.contains(Features::INTEREST) && !by.contains(&link.id) {
+                by.push(link.id);
+                told.push(link.id);
+            }
+        }
+        for link in told {
+            self.control(link, ControlFrame::Unwanted(vec![stream.clone()]));
+        }
+    }
+
+    /// A neighbor that keeps a stream's messages says how far it is.
+    pub(crate) fn is_spared_by(&self, stream: &StreamId, link: LinkId) -> bool {
+        let sparing = self.streams.get(stream).and_then(|inbound| inbound.sparing.as_ref());
+        sparing.is_some_and(|sparing| sparing.by.contains(&link))
+    }
+
+    /// Moves on to where such a neighbor is.
+    pub(crate) fn pass_over(&mut self, now: Time, from: LinkId, stream: &StreamId, through: Sequence) {
+        let Some(inbound) = self.streams.get_mut(stream) else { return };
+        inbound.sources.note(from, through);
+        if through <= inbound.contiguous {
+            return;
+        }
+        let dropped = inbound.pass_over(through);
+        (inbound.progress, inbound.heard) = (now, now);
+        inbound.checkpoint(now);
+        let route = inbound.route;
+        self.streams.held_bytes -= dropped;
+        self.summed = None;
+        self.histories.passed_over = true;
+        // New neighbors are told of trees that are in use.
+        let branch = route.tree(stream.origin).and_then(|tree| self.trees.get_mut(&tree));
+        let parent = branch.and_then(|branch| {
+            branch.used = now;
+            branch.parent
+        });
+        if route == Route::OwnTree && parent.is_some_and(|parent| parent != from) {
+            self.leave_former_parent(now, from, stream);
+        }
+        self.answer_calls(now, stream);
+    }
+
+    /// One that sent everything would have been cut from the tree at the first copy.
+    fn leave_former_parent(&mut self, now: Time, from: LinkId, stream: &StreamId) {
+        if let Some(inbound) = self.streams.get_mut(stream) {
+            inbound.forget_sparing_link(from);
+        }
+        self.control(from, ControlFrame::Wanted(vec![stream.clone()]));
+        self.cut_after_copy(now, from, stream.origin, Route::OwnTree);
+    }
+
+    // ---- wanting again -----------------------------------------------------
+
+    /// There is a use for these streams: neighbors send their messages again, and what is due is
+    /// pulled.
+    fn want_again(&mut self, now: Time, streams: &[StreamId]) {
+        let mut told: BTreeMap<LinkId, Vec<StreamId>> = BTreeMap::new();
+        for stream in streams {
+            let Some(inbound) = self.streams.get_mut(stream) else { continue };
+            inbound.vain = 0;
+            for link in inbound.sparing.as_mut().map(|s| std::mem::take(&mut s.by)).unwrap_or_default() {
+                told.entry(link).or_default().push(stream.clone());
+            }
+        }
+        for (link, streams) in told {
+            for chunk in streams.chunks(POSITIONS_MAX) {
+                self.control(link, ControlFrame::Wanted(chunk.to_vec()));
+            }
+        }
+        for stream in streams {
+            self.look_for_missing(now, stream);
+        }
+    }
+
+    /// A neighbor takes these trees from here.
+    pub(crate) fn want_trees(&mut self, now: Time, trees: &[Tree]) {
+        let along = |stream: &StreamId, inbound: &Inbound| {
+            inbound.route.tree(stream.origin).is_some_and(|tree| trees.contains(&tree))
+        };
+        self.want_again(now, &self.done_without(along));
+    }
+
+    /// A new neighbor counts on this node for its own messages; an older one for all.
+    pub(crate) fn want_for_neighbor(&mut self, now: Time, id: LinkId) {
+        let Some(peer) = self.links.get(id).map(|link| link.peer) else { return };
+        let all = !self.speaks(id, Features::TREES);
+        self.want_again(now, &self.done_without(|stream, _| all || stream.origin == peer));
+    }
+
+    /// A neighbor asks for a message that was kept from here: it is fetched, and all after it.
+    pub(crate) fn fetch_for_another(&mut self, now: Time, stream: &StreamId, first: Sequence) {
+        let Some(inbound) = self.streams.get_mut(stream) else { return };
+        inbound.go_back_to(first.previous());
+        self.summed = None;
+        self.want_again(now, std::slice::from_ref(stream));
+        self.timers.set_by(Timer::Repair(stream.clone()), now);
+    }
+
+    // ---- neighbors that do without -----------------------------------------
+
+    pub(crate) fn on_unwanted(&mut self, now: Time, from: LinkId, streams: Vec<StreamId>) {
+        if !self.speaks(from, Features::INTEREST) {
+            return self.violation(now, from, "an unwanted stream on a link without the feature");
+        }
+        let Some(link) = self.links.get_mut(from) else { return };
+        link.unwanted.extend(streams);
+        let excess = link.unwanted.len().saturating_sub(UNWANTED_MAX);
+        for _ in 0..excess {
+            link.unwanted.pop_last();
+        }
+        if excess > 0 {
+            self.overloaded("streams a neighbor does without");
+        }
+    }
+
+    pub(crate) fn on_wanted(&mut self, now: Time, from: LinkId, streams: &[StreamId]) {
+        if !self.speaks(from, Features::INTEREST) {
+            return self.violation(now, from, "a wanted stream on a link without the feature");
+        }
+        if let Some(link) = self.links.get_mut(from) {
+            for stream in streams {
+                link.unwanted.remove(stream);
+            }
+        }
+        // What was kept from it since it was last told is due now.
+        self.send_announce(from);
+    }
+
+    pub(crate) fn forget_unwanted(&mut self) {
+        for link in self.links.iter_mut() {
+            link.unwanted.retain(|stream| self.streams.get(stream).is_some());
+        }
+    }
+
+    // ---- history -----------------------------------------------------------
+
+    /// What this node retains of a channel, without what is surely not the newest of its stream.
+    pub(crate) fn retained_history(
+        &self,
+        channel: &ChannelName,
+        part: HistoryPart,
+    ) -> (Vec<StreamRange>, Vec<Position>) {
+        let (mut ranges, ends) = self.retention.history(channel, part);
+        if matches!(part, HistoryPart::Last(_)) {
+            let later = |range: &StreamRange| {
+                let inbound = self.streams.get(range.stream());
+                inbound.is_some_and(|i| i.contiguous > range.last() && i.was_spared(range.last().next()))
+            };
+            ranges.retain(|range| !later(range));
+        }
+        (ranges, ends)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seq(n: u64) -> Sequence {
+        Sequence::new(n).unwrap()
+    }
+
+    #[test]
+    fn what_was_passed_over_can_come_again_and_is_delivered_to_nobody() {
+        let mut inbound = Inbound::new(seq(10), Time::ZERO);
+        inbound.pass_over(seq(20));
+        inbound.pass_over(seq(15));
+        let spared = |inbound: &Inbound| (1..=30).filter(|n| inbound.was_spared(seq(*n))).count();
+        assert_eq!((inbound.contiguous, spared(&inbound)), (seq(20), 10));
+        inbound.go_back_to(seq(12));
+        assert_eq!((inbound.contiguous, inbound.stood(), spared(&inbound)), (seq(12), seq(20), 2));
+        assert!(!inbound.has(seq(13)) && inbound.has(seq(12)));
+        inbound.pass_over(seq(40));
+        assert_eq!((inbound.stood(), spared(&inbound)), (seq(40), 20));
+    }
+}

@@ -1,0 +1,168 @@
+//! A stream's timeline: upper bounds on when its messages were published, on this node's clock.
+//!
+//! A joining node skips exactly the messages that a timeline proves older than its join. Timelines
+//! travel as ages, so clocks need not agree. Every approximation (transit time, rounding, thinning,
+//! clock drift) makes a message look younger: it can cause an extra delivery, never a loss.
+//! docs/protocol.md section 4.16.
+
+use std::time::Duration;
+
+use peerchannel_wire::limits::CHECKPOINTS_MAX;
+use peerchannel_wire::{Checkpoint, Sequence};
+
+use crate::time::Time;
+
+/// Clock rates differ by at most one part in this many: twice NTP's slew limit of 500 ppm.
+const DRIFT: u32 = 1000;
+
+/// Checkpoints closer than this are merged, which keeps thinning off the per-batch path.
+const RESOLUTION: Duration = Duration::from_millis(5);
+
+/// Thinning gives no extra precision to ages below this, as few joins are faster (a guess).
+const JOIN_TIME: Duration = Duration::from_millis(100);
+
+/// A point on this node's clock in microseconds. Unlike [`Time`], it can precede the clock's start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Moment(i64);
+
+impl Moment {
+    pub(crate) const EARLIEST: Self = Self(i64::MIN);
+
+    pub(crate) fn at(time: Time) -> Self {
+        Self(micros(time.since(Time::ZERO)))
+    }
+
+    pub(crate) fn minus(self, age: Duration) -> Self {
+        Self(self.0.saturating_sub(micros(age)))
+    }
+
+    /// How long ago `earlier` was; zero if it is later.
+    pub(crate) fn since(self, earlier: Self) -> Duration {
+        Duration::from_micros(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
+    }
+}
+
+fn micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
+}
+
+/// The checkpoints of one stream: dense for recent messages, sparse for old ones.
+#[derive(Debug, Default)]
+pub(crate) struct Timeline {
+    // Invariant: at most `CHECKPOINTS_MAX`; moments ascend, sequences ascend strictly.
+    checkpoints: Vec<(Moment, Sequence)>,
+}
+
+impl Timeline {
+    /// Records that the messages up to `through` were published no later than `at`.
+    pub(crate) fn record(&mut self, at: Moment, through: Sequence) {
+        let place = self.checkpoints.partition_point(|(other, _)| *other <= at);
+        if through <= self.checkpoints[..place].last().map_or(Sequence::ZERO, |(_, known)| *known) {
+            return;
+        }
+        let end = self.checkpoints.partition_point(|(_, other)| *other <= through);
+        let crowded = place >= 2 && at.since(self.checkpoints[place - 2].0) < RESOLUTION;
+        self.checkpoints.reserve_exact(1);
+        self.checkpoints.splice(place - usize::from(crowded)..end, [(at, through)]);
+        if self.checkpoints.len() > CHECKPOINTS_MAX {
+            self.thin();
+        }
+    }
+
+    /// Drops the checkpoint that leaves the shortest interval relative to its age.
+    fn thin(&mut self) {
+        let Some(&(newest, _)) = self.checkpoints.last() else { return };
+        let cost = |index: &usize| {
+            let (before, after) = (self.checkpoints[index - 1].0, self.checkpoints[index + 1].0);
+            (after.since(before).as_micros() << 16) / (newest.since(after) + JOIN_TIME).as_micros()
+        };
+        if let Some(index) = (1..self.checkpoints.len() - 1).min_by_key(cost) {
+            self.checkpoints.remove(index);
+        }
+    }
+
+    /// Withdraws what was recorded about messages after `position`.
+    pub(crate) fn truncate(&mut self, position: Sequence) {
+        let kept = self.checkpoints.partition_point(|(_, through)| *through <= position);
+        if let Some(&(at, _)) = self.checkpoints.get(kept) {
+            self.checkpoints.truncate(kept);
+            self.record(at, position);
+        }
+    }
+
+    /// Accounts for time that this node's clock did not count.
+    pub(crate) fn age_by(&mut self, time: Duration) {
+        self.checkpoints.iter_mut().for_each(|(at, _)| *at = at.minus(time));
+    }
+
+    /// Adds a neighbor's checkpoints.
+    pub(crate) fn merge(&mut self, now: Time, checkpoints: &[Checkpoint]) {
+        for Checkpoint { through, age } in checkpoints {
+            self.record(Moment::at(now).minus(*age - *age / DRIFT), *through);
+        }
+    }
+
+    /// The checkpoints for a neighbor, none beyond `position`.
+    pub(crate) fn export(&self, now: Time, position: Sequence) -> Vec<Checkpoint> {
+        let checkpoint = |&(at, through): &(Moment, Sequence)| Checkpoint {
+            through: through.min(position),
+            age: Moment::at(now).since(at),
+        };
+        self.checkpoints.iter().map(checkpoint).collect()
+    }
+
+    /// The last message that was certainly published before `moment`.
+    pub(crate) fn before(&self, moment: Moment) -> Sequence {
+        let earlier = self.checkpoints.iter().rev().find(|(at, _)| *at < moment);
+        earlier.map_or(Sequence::ZERO, |(_, through)| *through)
+    }
+
+    /// The time of the newest checkpoint.
+    pub(crate) fn newest(&self) -> Option<Moment> {
+        self.checkpoints.last().map(|(at, _)| *at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn time(ms: u64) -> Time {
+        Time::ZERO + Duration::from_millis(ms)
+    }
+
+    /// Message `n` is published at `n` ms.
+    fn timeline(times: impl Iterator<Item = u64>) -> Timeline {
+        let mut timeline = Timeline::default();
+        times.for_each(|ms| timeline.record(Moment::at(time(ms)), Sequence::new(ms).unwrap()));
+        timeline
+    }
+
+    #[test]
+    fn thinning_never_ages_a_message_and_errs_in_proportion_to_age() {
+        let end = 3_600_000;
+        let timeline = timeline((1..=end).step_by(20));
+        assert_eq!(timeline.checkpoints.len(), CHECKPOINTS_MAX);
+        for age in [10, 100, 1_000, 10_000, 100_000] {
+            let (joined, skipped) = (end - age, timeline.before(Moment::at(time(end - age))).get());
+            assert!(skipped < joined && joined - skipped <= 3 * (age + 100), "{age}: {skipped}");
+        }
+    }
+
+    #[test]
+    fn the_end_of_a_burst_survives_the_next_burst() {
+        let timeline = timeline((1..=1000).chain(5000..6000));
+        assert_eq!(timeline.before(Moment::at(time(3000))).get(), 1000);
+    }
+
+    #[test]
+    fn ages_carry_over_to_a_clock_that_started_later() {
+        let sender = timeline([1000, 9000].into_iter());
+        let mut receiver = Timeline::default();
+        receiver.merge(time(2000), &sender.export(time(10_000), Sequence::new(9000).unwrap()));
+        assert_eq!(receiver.before(Moment::at(Time::ZERO)).get(), 1000);
+        receiver
+            .merge(time(2000), &[Checkpoint { through: Sequence::new(9001).unwrap(), age: Duration::MAX }]);
+        assert_eq!(receiver.checkpoints.len(), 1, "a stronger checkpoint replaces weaker ones");
+    }
+}

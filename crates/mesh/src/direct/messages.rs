@@ -1,0 +1,334 @@
+//! Direct messages: to one member, over an existing link or one made for it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_wire::limits::DIRECT_PAYLOAD_MAX;
+use peerchannel_wire::{ControlFrame, LinkPurpose, MemberStatus, NodeId};
+
+use crate::context::Timer;
+use crate::input::{Candidate, LinkId};
+use crate::links::LinkState;
+use crate::node::{Leaving, Node};
+use crate::output::{DirectError, Event};
+use crate::time::Time;
+
+/// Direct messages that may wait for their acknowledgement: with 32 KiB each, 32 MiB.
+const PENDING_MAX: usize = 1024;
+
+/// How long a direct message may take in all.
+const DIRECT_LIMIT: Duration = Duration::from_secs(10);
+
+/// A member that does not answer so soon may be behind a router: others are asked to bring the two together.
+/// Longer than a handshake to the other side of the world.
+const HEAD_START: Duration = Duration::from_secs(1);
+
+/// A link made for direct messages closes when unused for this long.
+pub(crate) const DIRECT_IDLE: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+struct Pending {
+    to: NodeId,
+    /// `None`: only a link is wanted, for streams of the application.
+    payload: Option<Bytes>,
+    /// The link it was sent on.
+    sent: Option<LinkId>,
+}
+
+/// Direct messages on their way.
+#[derive(Debug, Default)]
+pub(crate) struct Directs {
+    next: u64,
+    pending: BTreeMap<u64, Pending>,
+}
+
+impl Directs {
+    /// Whether something waits for a link to a member.
+    pub(crate) fn wants(&self, node: NodeId) -> bool {
+        self.pending.values().any(|pending| pending.to == node && pending.sent.is_none())
+    }
+}
+
+impl Node {
+    /// Sends a message to one member. [`Event::DirectDone`] with the returned token tells
+    /// whether the member's node acknowledged it.
+    ///
+    /// # Errors
+    /// [`DirectError`]; nothing was sent then.
+    pub fn send_direct(&mut self, now: Time, to: NodeId, payload: Bytes) -> Result<u64, DirectError> {
+        if payload.len() > DIRECT_PAYLOAD_MAX {
+            return Err(DirectError::TooLarge { size: payload.len(), limit: DIRECT_PAYLOAD_MAX });
+        }
+        self.reach(now, to, Some(payload))
+    }
+
+    /// Has a member that does not answer where [`way_for_stream`](Self::way_for_stream) leads, or leads
+    /// nowhere, brought together with this node by others. [`Event::DirectDone`] with the returned token
+    /// tells when there is a link; `None`: there is one.
+    ///
+    /// # Errors
+    /// [`DirectError`]: nobody can.
+    pub fn approach(&mut self, now: Time, member: NodeId) -> Result<Option<u64>, DirectError> {
+        if self.links.up_to(member).is_some() {
+            return Ok(None);
+        }
+        match self.way_to(member) {
+            Ok(_) | Err(DirectError::Unreachable) => {}
+            Err(error) => return Err(error),
+        }
+        if self.directs.pending.len() >= PENDING_MAX {
+            return Err(DirectError::TooMany(PENDING_MAX));
+        }
+        if !self.ask_for_introduction(now, member) {
+            return Err(DirectError::Unreachable);
+        }
+        self.timers.set_by(Timer::Introduce(member), now + HEAD_START);
+        Ok(Some(self.expect(now, member, None)))
+    }
+
+    fn reach(&mut self, now: Time, to: NodeId, payload: Option<Bytes>) -> Result<u64, DirectError> {
+        let way = self.way_to(to);
+        if let Err(error) = way
+            && error != DirectError::Unreachable
+        {
+            return Err(error);
+        }
+        if self.directs.pending.len() >= PENDING_MAX {
+            return Err(DirectError::TooMany(PENDING_MAX));
+        }
+        let link = self.links.up_to(to).map(|link| link.id);
+        let is_dialed = || self.links.reaches(to) || self.dials.values().any(|dial| dial.node == Some(to));
+        if link.is_none() {
+            match way {
+                Ok(candidate) if !is_dialed() => self.dial_for_direct(to, candidate),
+                Err(error) if !is_dialed() && !self.ask_for_introduction(now, to) => return Err(error),
+                _ => {}
+            }
+            // Also where it is being dialed for another purpose, which may come to nothing.
+            self.timers.set_by(Timer::Introduce(to), now + HEAD_START);
+        }
+        let token = self.expect(now, to, payload);
+        if let Some(link) = link {
+            self.send_waiting_directs(now, to, link);
+        }
+        Ok(token)
+    }
+
+    /// Waits for a link to a member, and for what is to be sent over it.
+    fn expect(&mut self, now: Time, to: NodeId, payload: Option<Bytes>) -> u64 {
+        let token = self.directs.next;
+        self.directs.next += 1;
+        self.directs.pending.insert(token, Pending { to, payload, sent: None });
+        self.timers.set(Timer::Direct(token), now + DIRECT_LIMIT);
+        token
+    }
+
+    /// Where one member can be reached, for a stream of the application's own. A link that was made for
+    /// direct messages lives on for it.
+    ///
+    /// # Errors
+    /// [`DirectError`]: nobody needs to be asked.
+    pub fn way_for_stream(&mut self, now: Time, member: NodeId) -> Result<Candidate, DirectError> {
+        let way = self.way_to(member)?;
+        if let Some(link) = self.links.up_to(member).filter(|link| link.purpose == LinkPurpose::Direct) {
+            let id = link.id;
+            self.keep_direct_link(now, id);
+            // The other end sees no stream on the link either.
+            let nonce = self.chance.number();
+            self.control(id, ControlFrame::Ping(nonce));
+        }
+        Ok(way)
+    }
+
+    fn way_to(&self, member: NodeId) -> Result<Candidate, DirectError> {
+        if self.leaving != Leaving::No {
+            return Err(DirectError::Leaving);
+        }
+        if self.is_suspended() {
+            return Err(DirectError::Suspended);
+        }
+        if self.bans.has(member) {
+            return Err(DirectError::Banned);
+        }
+        if let Some(link) = self.links.up_to(member) {
+            return Ok(Candidate { node: Some(member), addresses: vec![link.address] });
+        }
+        let known = self.members.get(member).ok_or(DirectError::UnknownMember)?;
+        if let Some(absent) = self.absence(member) {
+            return Err(absent);
+        }
+        let address = known.record.address().ok_or(DirectError::Unreachable)?;
+        Ok(Candidate { node: Some(member), addresses: address.addresses().to_vec() })
+    }
+
+    pub(crate) fn send_waiting_directs(&mut self, now: Time, peer: NodeId, id: LinkId) {
+        let waiting: Vec<(u64, Option<Bytes>)> = self
+            .directs
+            .pending
+            .iter_mut()
+            .filter(|(_, pending)| pending.to == peer && pending.sent.is_none())
+            .map(|(token, pending)| {
+                pending.sent = Some(id);
+                (*token, pending.payload.clone())
+            })
+            .collect();
+        for (nonce, payload) in waiting {
+            match payload {
+                Some(payload) => self.control(id, ControlFrame::Direct { nonce, payload }),
+                None => self.finish_direct(nonce, Ok(())),
+            }
+        }
+        self.keep_direct_link(now, id);
+    }
+
+    /// A link for direct messages lives on while it is used.
+    pub(crate) fn keep_direct_link(&mut self, now: Time, id: LinkId) {
+        if self.links.get(id).is_some_and(|l| l.purpose == LinkPurpose::Direct && l.is_up()) {
+            self.timers.set(Timer::Link(id), now + DIRECT_IDLE);
+        }
+    }
+
+    pub(crate) fn on_direct(&mut self, now: Time, from: LinkId, nonce: u64, payload: Bytes) {
+        let Some(link) = self.links.get(from) else { return };
+        let peer = link.peer;
+        self.tell(Event::Direct { from: peer, payload });
+        self.control(from, ControlFrame::DirectAck { nonce });
+        self.keep_direct_link(now, from);
+    }
+
+    pub(crate) fn on_direct_ack(&mut self, from: LinkId, nonce: u64) {
+        if self.directs.pending.get(&nonce).is_some_and(|pending| pending.sent == Some(from)) {
+            self.finish_direct(nonce, Ok(()));
+        }
+    }
+
+    pub(crate) fn on_direct_deadline(&mut self, token: u64) {
+        if let Some(pending) = self.directs.pending.get(&token) {
+            let error = if pending.sent.is_some() { DirectError::Lost } else { DirectError::Unreachable };
+            self.finish_direct(token, Err(error));
+        }
+    }
+
+    /// The link broke: what was not acknowledged may or may not have arrived.
+    pub(crate) fn fail_sent_directs(&mut self, id: LinkId) {
+        self.fail_directs(|pending| pending.sent == Some(id), DirectError::Lost);
+    }
+
+    /// A member that was dialed for them did not answer: it may be able to dial this node.
+    pub(crate) fn no_way_to(&mut self, now: Time, node: NodeId) {
+        if self.directs.wants(node) && !self.ask_for_introduction(now, node) {
+            self.fail_waiting_directs(node);
+        }
+    }
+
+    /// It was dialed a moment ago.
+    pub(crate) fn on_head_start_over(&mut self, now: Time, node: NodeId) {
+        if !self.directs.wants(node) {
+            return;
+        }
+        if !self.links.reaches(node) {
+            self.ask_for_introduction(now, node);
+        }
+        // A link that is being made may come to nothing, and an answer may be lost.
+        self.timers.set(Timer::Introduce(node), now + HEAD_START);
+    }
+
+    pub(crate) fn fail_waiting_directs(&mut self, node: NodeId) {
+        self.fail_directs(|pending| pending.to == node && pending.sent.is_none(), DirectError::Unreachable);
+    }
+
+    /// A member refused a link. Whoever has enough neighbors may still take a message.
+    pub(crate) fn refused_by(&mut self, peer: NodeId, purpose: LinkPurpose) {
+        if !self.directs.wants(peer) || self.links.reaches(peer) {
+            return;
+        }
+        match self.way_to(peer) {
+            Ok(candidate) if purpose == LinkPurpose::Neighbor => self.dial_for_direct(peer, candidate),
+            _ => self.fail_waiting_directs(peer),
+        }
+    }
+
+    /// What waits for a link gets none.
+    pub(crate) fn fail_directs_unsent(&mut self, error: DirectError) {
+        self.fail_directs(|pending| pending.sent.is_none(), error);
+    }
+
+    /// A member left, failed or suspended: what was not sent yet will not be.
+    pub(crate) fn fail_directs_to_absent(&mut self, node: NodeId) {
+        if let Some(absent) = self.absence(node) {
+            self.fail_directs(|pending| pending.to == node && pending.sent.is_none(), absent);
+        }
+    }
+
+    /// Why a member cannot be reached, as far as its last word or that of others tells.
+    fn absence(&self, node: NodeId) -> Option<DirectError> {
+        let member = self.members.get(node)?;
+        let ends = |state: &LinkState| matches!(state, LinkState::Draining(_) | LinkState::Finishing);
+        match member.status {
+            MemberStatus::Left => Some(DirectError::MemberLeft),
+            // Whoever makes a link is there, whatever others say.
+            MemberStatus::Failed => {
+                let linking = self.links.iter().any(|link| link.peer == node && !ends(&link.state));
+                (!linking).then_some(DirectError::MemberFailed)
+            }
+            MemberStatus::Alive => member.record.facts().suspended.then_some(DirectError::MemberSuspended),
+        }
+    }
+
+    pub(crate) fn fail_all_directs(&mut self, error: DirectError) {
+        self.fail_directs(|_| true, error);
+    }
+
+    fn fail_directs(&mut self, which: impl Fn(&Pending) -> bool, error: DirectError) {
+        let failed: Vec<u64> =
+            self.directs.pending.iter().filter(|(_, p)| which(p)).map(|(token, _)| *token).collect();
+        for token in failed {
+            self.finish_direct(token, Err(error));
+        }
+    }
+
+    fn finish_direct(&mut self, token: u64, result: Result<(), DirectError>) {
+        self.directs.pending.remove(&token);
+        self.timers.cancel(&Timer::Direct(token));
+        self.tell(Event::DirectDone { token, result });
+    }
+
+    /// A frame that a link for direct messages does not carry. Earlier releases pass a report on
+    /// to the member it is about by whatever link they have; messages they never send there.
+    pub(crate) fn on_frame_of_neighbors(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
+        match frame {
+            ControlFrame::Members(mut members) => {
+                members.retain(|member| member.record.facts().node == self.me.node);
+                self.stats.direct_ignored += u64::from(members.is_empty());
+                self.on_members(now, id, members);
+            }
+            ControlFrame::Probe { .. }
+            | ControlFrame::ProbeResult { .. }
+            | ControlFrame::Congestion { .. }
+            | ControlFrame::MemberDigest(_)
+            | ControlFrame::MemberPull(_)
+            | ControlFrame::MemberDoubt(_)
+            | ControlFrame::Introduce(_)
+            | ControlFrame::Introduced(_)
+            | ControlFrame::Shuffle(_) => self.stats.direct_ignored += 1,
+            _ => self.violation(now, id, "a frame of neighbors on a link for direct messages"),
+        }
+    }
+}
+
+/// Whether a link for direct messages carries it (docs/protocol.md section 3.1). Frames of the
+/// handshake are judged by the state of the link.
+pub(crate) const fn is_direct(frame: &ControlFrame) -> bool {
+    matches!(
+        frame,
+        ControlFrame::Direct { .. }
+            | ControlFrame::DirectAck { .. }
+            | ControlFrame::Disconnect(_)
+            | ControlFrame::Ping(_)
+            | ControlFrame::Pong(_)
+            | ControlFrame::Connect(_)
+            | ControlFrame::Welcome(_)
+            | ControlFrame::Refuse(_)
+    )
+}

@@ -1,0 +1,210 @@
+//! Detects restored and cloned peers, and routes epoch notices to them.
+//!
+//! A notice goes straight to the node it concerns where there is a link, and is flooded otherwise.
+//! `rejoin` decides what that node does (docs/protocol.md section 3.12).
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use peerchannel_wire::{
+    Epoch, EpochNotice, Extension, Features, JoinState, LinkPurpose, Member, MemberRecord, MemberStatus,
+    NodeId,
+};
+
+use super::recovery::UNSIGNED_EPOCH_MAX;
+use crate::broadcast::Baseline;
+use crate::input::LinkId;
+use crate::links::{Link, LinkState};
+use crate::membership::{Change, TOMBSTONE_LIFETIME};
+use crate::node::Node;
+use crate::time::Time;
+
+/// A notice is forwarded once in this time: longer than a flood takes.
+const WINDOW: Duration = Duration::from_secs(10);
+
+/// Notices forwarded per [`WINDOW`]; each holds at most one record of 4 KiB (a guess).
+const FORWARDED_MAX: usize = 256;
+
+/// Notices that one link may send or cause per [`WINDOW`], so that it cannot use up the above.
+const PER_LINK_MAX: usize = 32;
+
+/// The notices that were forwarded recently, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct NoticeFilter(VecDeque<(Time, EpochNotice)>);
+
+impl NoticeFilter {
+    /// Whether to forward a notice. Nothing is evicted early, so no flood can loop.
+    fn admit(&mut self, now: Time, notice: &EpochNotice) -> bool {
+        self.0.retain(|(at, _)| now.since(*at) < WINDOW);
+        let admitted = self.0.len() < FORWARDED_MAX && self.0.iter().all(|(_, seen)| seen != notice);
+        if admitted {
+            self.0.push_back((now, notice.clone()));
+        }
+        admitted
+    }
+}
+
+impl Node {
+    /// Checks the record of a handshake. If the link must not come up, tells the peer why and
+    /// returns `true`.
+    pub(crate) fn reject_stale_join(
+        &mut self,
+        now: Time,
+        id: LinkId,
+        record: &MemberRecord,
+        joining: bool,
+    ) -> bool {
+        let (peer, epoch) = (record.facts().node, record.facts().epoch);
+        self.streams.readmit(peer, epoch);
+        let Some(link) = self.links.get(id).filter(|link| link.purpose == LinkPurpose::Neighbor) else {
+            return false;
+        };
+        let recovers = link.features.contains(Features::EPOCH_RECOVERY);
+        let known = self.members.get(peer);
+        let supersedes =
+            |known: &&Member| known.record.facts().epoch > epoch || share_epoch(&known.record, record);
+        let notice = if let Some(known) = known.filter(supersedes) {
+            describe(known)
+        } else {
+            // An established node is heard in its present epoch, unless that was retired.
+            let retired = self.streams.is_retired(peer, epoch);
+            // A node that is still joining cannot have published in this epoch long ago.
+            let long_ago = |at| now.since(at) >= TOMBSTONE_LIFETIME;
+            let reused = known.is_none() && self.streams.highest_epoch(peer, long_ago) == Some(epoch);
+            let stale = |highest: &Epoch| retired || (joining && (*highest > epoch || reused));
+            let Some(highest) = self.remembered_epoch(peer).filter(stale) else { return false };
+            EpochNotice::unsigned(peer, highest)
+        };
+        self.send_notice(id, &notice);
+        if notice.state() == JoinState::Listed {
+            self.route_notice(now, Some(id), &EpochNotice::signed(record.clone(), JoinState::Running));
+        }
+        recovers
+    }
+
+    /// A link is accepted: a process that still holds an older link of the same identity is told.
+    pub(crate) fn announce_replacement(&mut self, id: LinkId, record: &MemberRecord) {
+        let facts = record.facts();
+        let is_older =
+            |link: &&Link| link.id != id && link.peer == facts.node && link.epoch < Some(facts.epoch);
+        let older = self.links.flooding().find(is_older).map(|link| link.id);
+        if let Some(older) = older {
+            self.send_notice(older, &EpochNotice::signed(record.clone(), JoinState::Running));
+        }
+    }
+
+    /// Gossip cannot order two processes in one epoch, so the one that was seen second is told.
+    pub(crate) fn compare_instances(&mut self, now: Time, from: LinkId, member: &Member) {
+        let known = self.members.get(member.record.facts().node);
+        if let Some(notice) = known.filter(|known| share_epoch(&known.record, &member.record)).map(describe)
+            && self.allows_notice(now, from)
+        {
+            self.route_notice(now, None, &notice);
+        }
+    }
+
+    /// Checks a gossiped record against what its sender may not know.
+    pub(crate) fn check_member_epoch(
+        &mut self,
+        now: Time,
+        from: Option<LinkId>,
+        member: &Member,
+        change: &Change,
+    ) {
+        let (node, epoch) = (member.record.facts().node, member.record.facts().epoch);
+        let (Some(from), Some(known)) = (from, self.members.get(node)) else { return };
+        let known = known.record.facts().epoch;
+        if known > epoch && member.status == MemberStatus::Alive {
+            self.owe_records(now, from, [node]);
+        } else if known == epoch {
+            self.streams.readmit(node, epoch);
+            if matches!(change, Change::Up | Change::Back) {
+                self.report_remembered_epoch(now, from, node, epoch);
+            }
+        }
+    }
+
+    /// Tells a node that uses `epoch` about a higher one whose record has expired here.
+    pub(crate) fn report_remembered_epoch(&mut self, now: Time, from: LinkId, node: NodeId, epoch: Epoch) {
+        if node != self.me.node
+            && self.members.get(node).is_none_or(|known| known.record.facts().epoch <= epoch)
+            && let Some(highest) = self.remembered_epoch(node).filter(|highest| *highest > epoch)
+            && self.allows_notice(now, from)
+        {
+            self.route_notice(now, None, &EpochNotice::unsigned(node, highest));
+        }
+    }
+
+    pub(crate) fn on_epoch_notice(&mut self, now: Time, from: LinkId, notice: EpochNotice) {
+        let Some(link) = self.links.get(from) else { return };
+        if !link.features.contains(Features::EPOCH_RECOVERY) {
+            return self.violation(now, from, "an epoch notice on a link without its feature");
+        }
+        let (peer, handshake, floods) =
+            (link.peer, link.state == LinkState::Connecting, link.carries_floods());
+        if !self.allows_notice(now, from) {
+            return;
+        }
+        if notice.node() != self.me.node {
+            if floods {
+                self.route_notice(now, Some(from), &notice);
+            }
+            return;
+        }
+        if notice.state() == JoinState::Listed && notice.epoch() > self.me.epoch {
+            self.recovery.note_listed(peer, from);
+        }
+        // A flooded notice may be about this very join. One that precedes the baseline is not.
+        let refused = handshake || self.baseline != Baseline::Known;
+        if notice.record().is_some() || notice.epoch() > self.me.epoch || refused {
+            self.verify_notice(now, notice);
+        }
+    }
+
+    /// Gossip about this node may be about another join of it. Older releases tell it this way only.
+    pub(crate) fn on_own_statement(&mut self, now: Time, from: LinkId, member: &Member) {
+        let shared = self.record.as_ref().is_some_and(|own| share_epoch(own, &member.record));
+        if (shared || member.record.facts().epoch > self.me.epoch) && self.allows_notice(now, from) {
+            self.verify_notice(now, describe(member));
+        }
+    }
+
+    /// The highest epoch of a node that streams or retention remember, and that it would believe.
+    fn remembered_epoch(&self, node: NodeId) -> Option<Epoch> {
+        let highest = self.streams.highest_epoch(node, |_| true).max(self.retention.highest_epoch(node));
+        highest.filter(|epoch| epoch.get() <= UNSIGNED_EPOCH_MAX)
+    }
+
+    fn allows_notice(&mut self, now: Time, id: LinkId) -> bool {
+        self.links.get_mut(id).is_some_and(|link| link.debt.notices.take(now, PER_LINK_MAX, WINDOW))
+    }
+
+    fn route_notice(&mut self, now: Time, except: Option<LinkId>, notice: &EpochNotice) {
+        if !self.notices.admit(now, notice) {
+            return;
+        }
+        // A link to the process that the notice describes does not lead to its addressee.
+        let described = notice.record().is_some_and(|record| self.record_of(notice.node()) == Some(record));
+        let direct = self.links.flooding().find(|link| link.peer == notice.node() && !described);
+        let links = direct.map_or_else(|| self.links.flooding_ids(), |link| vec![link.id]);
+        for id in links.into_iter().filter(|id| Some(*id) != except) {
+            self.send_notice(id, notice);
+        }
+    }
+
+    fn send_notice(&mut self, id: LinkId, notice: &EpochNotice) {
+        if self.links.get(id).is_some_and(|link| link.features.contains(Features::EPOCH_RECOVERY)) {
+            self.control(id, Extension::EpochNotice(notice.clone()).to_frame());
+        }
+    }
+}
+
+fn describe(member: &Member) -> EpochNotice {
+    let state = if member.status == MemberStatus::Alive { JoinState::Listed } else { JoinState::Ended };
+    EpochNotice::signed(member.record.clone(), state)
+}
+
+/// Whether two records of one node were signed by different processes in the same epoch.
+fn share_epoch(a: &MemberRecord, b: &MemberRecord) -> bool {
+    a.facts().epoch == b.facts().epoch && a.instance().zip(b.instance()).is_some_and(|(a, b)| a != b)
+}

@@ -1,0 +1,296 @@
+//! How a restored or cloned node moves to a higher epoch (docs/protocol.md section 3.12).
+//!
+//! A node always overtakes a join of its identity that has ended. It overtakes one that is listed
+//! as alive only once, just after it started: that one has usually crashed. Otherwise it waits, so
+//! clones cannot outbid each other indefinitely.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel_wire::limits::SEQUENCE_MAX;
+use peerchannel_wire::{
+    ChannelName, DisconnectReason, Epoch, EpochNotice, Features, JoinState, MemberCertificate, NodeId,
+};
+
+use crate::context::{Allowance, Chance, Job, Timer};
+use crate::input::LinkId;
+use crate::links::LinkState;
+use crate::node::{Node, PAUSE_AFTER_GOODBYE};
+use crate::output::{Event, Output};
+use crate::time::Time;
+
+/// How often a displaced node dials each candidate to learn whether its identity is free.
+pub(crate) const REDIAL_DISPLACED: Duration = Duration::from_secs(3);
+
+/// The highest epoch that is believed without a signature: the year 10889. A lie leaves 31/32 of
+/// all epochs unused.
+pub(crate) const UNSIGNED_EPOCH_MAX: u64 = 1 << 48;
+
+/// Rejoins on unsigned notices per [`UNSIGNED_WINDOW`]. Members may remember different epochs.
+const UNSIGNED_BURST: usize = 4;
+const UNSIGNED_WINDOW: Duration = Duration::from_secs(240);
+
+/// How long after its first link a node counts as starting: member tables are compared by then.
+const STARTUP: Duration = Duration::from_secs(30);
+
+/// How long messages in flight may take to be acknowledged, and how often that is checked.
+const DRAIN_MAX: Duration = Duration::from_secs(1);
+const DRAIN_POLL: Duration = Duration::from_millis(10);
+
+/// The same among transient neighbors, which have yet to find a custodian: several rounds of discovery.
+const DRAIN_MAX_TRANSIENT: Duration = Duration::from_secs(5);
+
+/// How long publishing waits for the driver to store an epoch (a guess: two slow fsyncs).
+const STORE_MAX: Duration = Duration::from_secs(10);
+
+/// A displaced node that hears nothing of the other process for this long holds the identity again.
+const DISPLACED_MAX: Duration = Duration::from_secs(30);
+
+/// How often a lasting conflict is reported.
+const CONFLICT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The stream of [`Chance`] that the instance is drawn from.
+const INSTANCE_STREAM: u64 = u64::MAX;
+
+/// ```text
+///  Current ── overtake ──> Draining ── acknowledged ──> Storing ── rejoin() ──> Current
+///     │                       ^
+///     └── yield ─> Displaced ─┘ the other join has ended
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Current,
+    Displaced,
+    Draining { known: Epoch, until: Time },
+    Storing,
+}
+
+/// What to do about another join of this identity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reaction {
+    Ignore,
+    /// It runs, but this node holds the identity.
+    Report,
+    Yield,
+    Overtake,
+}
+
+/// This process's claim to its identity.
+#[derive(Debug)]
+pub(crate) struct Recovery {
+    instance: NonZeroU32,
+    phase: Phase,
+    first_link: Option<(Time, NodeId, LinkId)>,
+    may_take_over: bool,
+    unsigned: Allowance,
+    /// Limits conflict events, indexed by whether this node is displaced.
+    reports: [Allowance; 2],
+}
+
+impl Recovery {
+    pub(crate) fn new(seed: [u8; 32]) -> Self {
+        let random = u32::try_from(Chance::fork(seed, INSTANCE_STREAM).number() >> 32).ok();
+        Self {
+            instance: random.and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN),
+            phase: Phase::Current,
+            first_link: None,
+            may_take_over: true,
+            unsigned: Allowance::default(),
+            reports: Default::default(),
+        }
+    }
+
+    /// A peer accepted this node.
+    pub(crate) fn note_link(&mut self, now: Time, peer: NodeId, link: LinkId) {
+        self.first_link.get_or_insert((now, peer, link));
+    }
+
+    /// A peer lists another join as alive. If it accepted this node on an earlier link, the other
+    /// process started later and keeps the identity.
+    pub(crate) fn note_listed(&mut self, peer: NodeId, link: LinkId) {
+        self.may_take_over &= self.first_link.is_none_or(|(_, first, id)| first != peer || id == link);
+    }
+
+    fn react(&mut self, now: Time, own: Epoch, notice: &EpochNotice, online: bool) -> Reaction {
+        let (epoch, state) = (notice.epoch(), notice.state());
+        if epoch <= own && state == JoinState::Running {
+            return if self.phase == Phase::Current { Reaction::Report } else { Reaction::Ignore };
+        }
+        // While rejoining, a still higher epoch is left to the next handshake.
+        if epoch < own || epoch.get() == SEQUENCE_MAX || self.holds_messages() {
+            return Reaction::Ignore;
+        }
+        let starting = self.first_link.is_none_or(|(at, ..)| now.since(at) < STARTUP);
+        if notice.record().is_none() {
+            let credible = (starting || !online)
+                && epoch.get() <= UNSIGNED_EPOCH_MAX
+                && self.unsigned.take(now, UNSIGNED_BURST, UNSIGNED_WINDOW);
+            return if credible { Reaction::Overtake } else { Reaction::Ignore };
+        }
+        if state == JoinState::Ended {
+            return Reaction::Overtake;
+        }
+        // Of two processes in one epoch at least one must move, or gossip cannot order them.
+        let tie = epoch == own && notice.record().and_then(|record| record.instance()) < Some(self.instance);
+        let first = std::mem::take(&mut self.may_take_over) && starting;
+        if state == JoinState::Listed && (first || (tie && online)) {
+            Reaction::Overtake
+        } else {
+            Reaction::Yield
+        }
+    }
+
+    pub(crate) const fn instance(&self) -> NonZeroU32 {
+        self.instance
+    }
+
+    /// Whether new messages wait for the next epoch.
+    pub(crate) const fn holds_messages(&self) -> bool {
+        matches!(self.phase, Phase::Draining { .. } | Phase::Storing)
+    }
+
+    pub(crate) fn pause_after_refusal(&self) -> Duration {
+        if self.phase == Phase::Displaced { REDIAL_DISPLACED } else { PAUSE_AFTER_GOODBYE }
+    }
+}
+
+impl Node {
+    /// Continues in a higher epoch, in answer to [`Event::EpochStale`]. A mesh with certificates
+    /// needs one that is delegated for this epoch. Carry out all earlier outputs first.
+    ///
+    /// Links are reopened. Uncommitted messages move to the new epoch and are numbered from 1: the
+    /// sequences of a channel go down by that of its last [`Event::Committed`].
+    ///
+    /// Returns `false`, and changes nothing, if the epoch is not higher or the node has left.
+    pub fn rejoin(&mut self, now: Time, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {
+        if epoch <= self.me.epoch || self.is_closing() {
+            return false;
+        }
+        self.recovery.phase = Phase::Storing;
+        self.reopen_links(now);
+        self.jobs.cancel_batch_signatures();
+        for channel in self.own_channels() {
+            let stream = self.own_stream(&channel);
+            let Some(outgoing) = self.publishing.channels.get_mut(&channel) else { continue };
+            let committed = outgoing.committed;
+            self.publishing.ahead.note_signed(outgoing.signing_bytes);
+            outgoing.restart(self.retention.take(&stream, committed.next(), outgoing.flooded));
+            self.counts.renumber(now, &channel, committed);
+        }
+        (self.me.epoch, self.record, self.summed) = (epoch, None, None);
+        match certificate {
+            Some(certificate) => self.set_certificate(now, certificate),
+            None => self.on_own_record_due(now),
+        }
+        self.release_messages(now);
+        self.check_invariants();
+        true
+    }
+
+    /// Acts on a notice about this identity, once the signature of its record is verified.
+    pub(crate) fn verify_notice(&mut self, now: Time, notice: EpochNotice) {
+        let Some(record) = notice.record() else { return self.on_other_join(now, &notice) };
+        let own = record.instance() == Some(self.recovery.instance) && notice.epoch() <= self.me.epoch;
+        if own || !self.jobs.has_room(record.encoded_len()) {
+            return;
+        }
+        let (transcript, signature) = (record.transcript(&self.me.mesh), *record.signature());
+        let job = self.jobs.add(Job::VerifyNotice(notice));
+        self.order(Output::Verify { job, signer: self.me.node, transcript, signature });
+    }
+
+    pub(crate) fn on_other_join(&mut self, now: Time, notice: &EpochNotice) {
+        if self.is_closing() || self.is_suspended() {
+            return;
+        }
+        let online = self.links.flooding().next().is_some();
+        let reaction = self.recovery.react(now, self.me.epoch, notice, online);
+        match reaction {
+            Reaction::Ignore => return,
+            Reaction::Overtake => {
+                self.recovery.phase = Phase::Draining {
+                    known: notice.epoch(),
+                    until: now
+                        + if self.links.flooding().any(|link| link.status.is_custodian()) {
+                            DRAIN_MAX
+                        } else {
+                            DRAIN_MAX_TRANSIENT
+                        },
+                };
+                return self.on_rejoin_deadline(now);
+            }
+            Reaction::Report | Reaction::Yield => {}
+        }
+        let displaced = reaction == Reaction::Yield;
+        if self.recovery.reports[usize::from(displaced)].take(now, 1, CONFLICT_INTERVAL) {
+            let addresses =
+                notice.record().map(|record| record.facts().addresses.clone()).unwrap_or_default();
+            self.tell(Event::IdentityConflict { epoch: notice.epoch(), addresses, displaced });
+        }
+        if displaced {
+            self.timers.set(Timer::Rejoin, now + DISPLACED_MAX);
+        }
+        // The refusal of the next handshake is what tells the other process about this one.
+        if displaced && std::mem::replace(&mut self.recovery.phase, Phase::Displaced) != Phase::Displaced {
+            self.reopen_links(now);
+        } else if displaced {
+            // These neighbors accepted it before they heard of the other process.
+            for id in self.links.flooding_ids() {
+                self.drop_link(now, id, DisconnectReason::DuplicateNeighbor);
+            }
+        }
+    }
+
+    /// Whether to refuse an incoming link. Older releases do not check the epoch of a node that they
+    /// dial, and would take the link as proof that the other process is still alive.
+    pub(crate) fn declines_while_displaced(&self, id: LinkId) -> bool {
+        self.recovery.phase == Phase::Displaced
+            && !self.links.has_neighbors()
+            && self.links.get(id).is_some_and(|link| !link.features.contains(Features::EPOCH_RECOVERY))
+    }
+
+    pub(crate) fn on_rejoin_deadline(&mut self, now: Time) {
+        let Phase::Draining { known, until } = self.recovery.phase else { return self.release_messages(now) };
+        // A message that a neighbor has accepted would be delivered again in the new epoch.
+        let in_flight =
+            self.publishing.channels.values().any(|outgoing| outgoing.committed < outgoing.flooded);
+        if in_flight && now < until && self.links.flooding().next().is_some() {
+            return self.timers.set(Timer::Rejoin, now + DRAIN_POLL);
+        }
+        self.recovery.phase = Phase::Storing;
+        self.timers.set(Timer::Rejoin, now + STORE_MAX);
+        self.tell(Event::EpochStale { known });
+    }
+
+    fn release_messages(&mut self, now: Time) {
+        self.recovery.phase = Phase::Current;
+        self.timers.cancel(&Timer::Rejoin);
+        for channel in self.own_channels() {
+            self.sign_next(now, &channel);
+        }
+    }
+
+    /// Ends all links, and makes their peers eligible for the next dials.
+    fn reopen_links(&mut self, now: Time) {
+        for id in self.links.flooding_ids() {
+            self.keep_as_candidate(now, id);
+        }
+        let open = self
+            .links
+            .iter()
+            .filter(|link| !matches!(link.state, LinkState::Finishing | LinkState::Draining(_)));
+        let mut peers: Vec<NodeId> = open.map(|link| link.peer).collect();
+        peers.sort_unstable();
+        peers.dedup();
+        for peer in peers {
+            self.end_links(now, peer, None, DisconnectReason::DuplicateNeighbor);
+        }
+        self.candidates.retry_reachable(now);
+        self.timers.set_by(Timer::Maintain, now);
+    }
+
+    fn own_channels(&self) -> Vec<ChannelName> {
+        self.publishing.channels.keys().cloned().collect()
+    }
+}

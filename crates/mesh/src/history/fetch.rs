@@ -1,0 +1,578 @@
+//! One history that is being gathered: what of each stream is wanted, here, refused.
+//!
+//! Pure bookkeeping; whom to ask and when is in `history`.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
+use peerchannel_wire::{
+    Batch, Body, ChannelName, Cursor, Epoch, NodeId, Position, Sequence, StreamId, StreamRange,
+};
+
+use super::coverage::Coverage;
+use super::part::{Got, Part, Unit, count, units, values};
+use super::reader::CLOCKS_DIFFER_MS;
+use crate::context::{Span, united, without};
+use crate::input::LinkId;
+use crate::output::GapReason;
+use crate::store::Newest;
+use crate::time::Time;
+
+/// A stream of the channel.
+pub(crate) type Key = (NodeId, Epoch);
+
+/// Most streams of one history (a guess). Neighbors name them, and could name any number.
+const PARTS_MAX: usize = 4096;
+
+/// Most latest values of one history: twice what a neighbor of this release names.
+const VALUES_MAX: u64 = 16_384;
+
+/// Most ranges asked for in one pull.
+const PULL_RANGES_MAX: usize = 32;
+
+/// The same of latest values, a range each: as many as an answer has room to put off.
+const PULL_VALUES_MAX: usize = 128;
+
+/// Most streams that a cursor goes on naming though no neighbor knows them. As a rule they are over, and
+/// must not crowd out the others.
+const UNKNOWN_KEPT_MAX: usize = CURSOR_STREAMS_MAX / 4;
+
+/// What of a channel was asked for.
+#[derive(Debug)]
+pub(crate) enum Wanted {
+    Last(u32),
+    /// By wall clocks, in ms since 1970.
+    Since(u64),
+    From(Cursor),
+    /// The latest value of each key.
+    Latest,
+}
+
+/// How far it got with asking neighbors what they retain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Listing {
+    Unasked,
+    Asked,
+    /// By one of them at least.
+    Answered,
+}
+
+/// Ranges pulled from a neighbor.
+#[derive(Debug)]
+pub(crate) struct Pulling {
+    pub(crate) link: LinkId,
+    pub(crate) until: Time,
+    /// It said what it does not send.
+    pub(crate) answered: bool,
+    /// Something of it came.
+    pub(crate) brought: bool,
+    awaited: Vec<(Key, Span)>,
+}
+
+impl Pulling {
+    /// These are not awaited any more.
+    fn came(&mut self, key: Key, spans: &[Span]) {
+        let rest = |(other, awaited): (Key, Span)| {
+            let rest = if other == key { without(&[awaited], spans) } else { vec![awaited] };
+            rest.into_iter().map(move |span| (other, span))
+        };
+        self.awaited = std::mem::take(&mut self.awaited).into_iter().flat_map(rest).collect();
+    }
+
+    /// Whether all that was pulled came or was refused.
+    pub(crate) fn is_over(&self) -> bool {
+        self.answered && self.awaited.is_empty()
+    }
+}
+
+/// A history that is being gathered.
+#[derive(Debug)]
+pub(crate) struct Fetch {
+    pub(crate) channel: ChannelName,
+    pub(crate) wanted: Wanted,
+    /// When it began: the baseline was known then. What its time is by the wall clock.
+    pub(crate) began: Option<(Time, u64)>,
+    /// Where streams stood then: what lies behind is delivered as it comes.
+    cut: BTreeMap<Key, Sequence>,
+    parts: BTreeMap<Key, Part>,
+    bytes: usize,
+    /// Bytes of the batches that neighbors sent.
+    pub(crate) pulled_bytes: usize,
+    /// Beyond, the oldest are let go.
+    bytes_max: usize,
+    /// Everything published up to then was let go, in ms since 1970.
+    gone_ms: u64,
+    /// How many single messages are wanted.
+    values: u64,
+    /// Neighbors that were asked what they retain, and until when their answers are waited for.
+    pub(crate) asked: BTreeMap<LinkId, Time>,
+    pub(crate) listing: Listing,
+    /// Somebody named as many messages as are wanted.
+    pub(crate) enough: bool,
+    unnamed_wanted: bool,
+    pub(crate) coverage: Coverage,
+    /// Whose messages are not for the subscription: this node's, where they would not come
+    /// as they are published either.
+    silent: Option<NodeId>,
+    pub(crate) pulling: Option<Pulling>,
+    /// Neighbors that are not asked again, and how often others sent nothing.
+    idle: BTreeMap<LinkId, u32>,
+    pub(crate) rests_until: Time,
+}
+
+/// A neighbor that answers so often in a row without sending anything is not asked again.
+const IDLE_MAX: u32 = 10;
+
+impl Fetch {
+    pub(crate) fn new(
+        channel: ChannelName,
+        wanted: Wanted,
+        own: (Key, Sequence),
+        echo: bool,
+        bytes_max: usize,
+    ) -> Self {
+        let silent = (matches!(wanted, Wanted::From(_)) && !echo).then_some(own.0.0);
+        Self {
+            channel,
+            wanted,
+            began: None,
+            cut: BTreeMap::from([own]),
+            parts: BTreeMap::new(),
+            bytes: 0,
+            pulled_bytes: 0,
+            bytes_max,
+            gone_ms: 0,
+            values: 0,
+            asked: BTreeMap::new(),
+            listing: Listing::Unasked,
+            enough: false,
+            unnamed_wanted: false,
+            coverage: Coverage::default(),
+            silent,
+            pulling: None,
+            idle: BTreeMap::new(),
+            rests_until: Time::ZERO,
+        }
+    }
+
+    pub(crate) fn stream(&self, key: Key) -> StreamId {
+        StreamId { origin: key.0, epoch: key.1, channel: self.channel.clone() }
+    }
+
+    /// Begins where the streams of the channel stand now.
+    pub(crate) fn begin(&mut self, now: Time, wall_ms: u64, stand: impl Iterator<Item = (Key, Sequence)>) {
+        self.began = Some((now, wall_ms));
+        for (key, position) in stand {
+            self.cut.entry(key).or_insert(position);
+        }
+        if let Wanted::From(cursor) = &self.wanted {
+            let unread: Vec<(Key, Sequence)> =
+                self.cut.keys().filter_map(|key| Some((*key, read_through(cursor, *key)?))).collect();
+            for (key, read) in unread {
+                self.want(key, read.next(), Sequence::ZERO);
+            }
+        }
+    }
+
+    pub(crate) const fn is_latest(&self) -> bool {
+        matches!(self.wanted, Wanted::Latest)
+    }
+
+    /// Whether nothing may be missing without a gap. Such a history rather takes longer than do without a
+    /// neighbor; the others are as good when they begin a little later.
+    pub(crate) const fn is_exhaustive(&self) -> bool {
+        matches!(self.wanted, Wanted::From(_) | Wanted::Latest)
+    }
+
+    /// Whether it cannot know yet what it lacks, as nobody of those who were asked has answered.
+    pub(crate) fn needs_a_list(&self) -> bool {
+        self.is_exhaustive() && self.listing == Listing::Asked
+    }
+
+    /// Whether all answers came from nodes that keep nothing for others, and listed nothing.
+    pub(crate) fn is_answered_by_transients_only(&self) -> bool {
+        self.listing == Listing::Answered
+            && !self.enough
+            && !self.coverage.has_staying_answer()
+            && self.parts.is_empty()
+    }
+
+    /// Whether the silence of neighbors may have cost messages that no gap names.
+    pub(crate) fn is_unanswered(&self, others_exist: bool) -> bool {
+        let unheard = self.listing == Listing::Asked || (self.listing == Listing::Unasked && others_exist);
+        let unlisted = (unheard || !self.asked.is_empty() || self.coverage.lost_all_custodians())
+            && (!self.enough || self.is_latest());
+        // An exhaustive history reports these as gaps.
+        let unsent = !self.is_exhaustive() && self.parts.values().any(Part::has_timed_out);
+        unlisted || unsent || self.is_answered_by_transients_only()
+    }
+
+    /// Since when it is about, by wall clocks.
+    pub(crate) const fn since_ms(&self) -> Option<u64> {
+        match &self.wanted {
+            Wanted::Last(_) | Wanted::Latest => None,
+            Wanted::Since(ms) => Some(*ms),
+            Wanted::From(cursor) => Some(cursor.since_ms.saturating_sub(CLOCKS_DIFFER_MS)),
+        }
+    }
+
+    /// Somebody retains these, this node itself or a neighbor.
+    pub(crate) fn take_list(&mut self, neighbor: Option<LinkId>, ranges: &[StreamRange], ends: &[Position]) {
+        let mut listed = 0_u64;
+        let mut values: BTreeMap<Key, Vec<Span>> = BTreeMap::new();
+        for range in ranges {
+            if range.stream().channel != self.channel {
+                continue;
+            }
+            let key = (range.stream().origin, range.stream().epoch);
+            listed = listed.saturating_add(range.last().get() - range.first().get() + 1);
+            let first = match &self.wanted {
+                Wanted::From(cursor) => match read_through(cursor, key) {
+                    Some(read) => read.next(),
+                    // It goes on after the cursor, which would name it if it had begun before.
+                    None if cursor.positions.len() < CURSOR_STREAMS_MAX => Sequence::ZERO.next(),
+                    None => range.first(),
+                },
+                Wanted::Last(_) | Wanted::Since(_) => range.first(),
+                Wanted::Latest => {
+                    values.entry(key).or_default().push((range.last(), range.last()));
+                    continue;
+                }
+            };
+            if first > range.last() {
+                self.coverage.note_read_stream(neighbor);
+            }
+            self.want(key, first, range.last());
+        }
+        for (key, named) in values {
+            self.want_values(neighbor, key, named);
+        }
+        for end in ends {
+            let key = (end.stream.origin, end.stream.epoch);
+            if let Wanted::From(cursor) = &self.wanted
+                && end.stream.channel == self.channel
+                && let Some(read) = cursor.positions.get(&key)
+            {
+                self.want(key, read.next(), end.contiguous);
+            }
+        }
+        self.enough |= matches!(self.wanted, Wanted::Last(count) if listed >= u64::from(count));
+    }
+
+    /// Wants single messages of a stream, as far as they are not delivered as they come.
+    fn want_values(&mut self, neighbor: Option<LinkId>, key: Key, mut named: Vec<Span>) {
+        let cut = self.cut.get(&key).copied();
+        named.retain(|(first, _)| cut.is_none_or(|cut| *first <= cut));
+        let old = self.parts.get(&key).and_then(|part| part.values.clone()).unwrap_or_default();
+        let (had, values) = (count(&old), united([&old[..], &named].concat()));
+        let total = self.values - had + count(&values);
+        let (Some((first, _)), Some((_, last))) = (values.first().copied(), values.last().copied()) else {
+            return;
+        };
+        if total > VALUES_MAX || (self.parts.len() >= PARTS_MAX && !self.parts.contains_key(&key)) {
+            self.coverage.note_overflow();
+            return;
+        }
+        self.values = total;
+        let part = self.parts.entry(key).or_default();
+        if let Some(link) = neighbor {
+            let offered = part.offered.entry(link).or_default();
+            named.append(offered);
+            *offered = united(named);
+        }
+        (part.first, part.began, part.last, part.values) = (first, first, last, Some(values));
+    }
+
+    /// Wants a range of a stream, as far as it is not delivered as it comes.
+    fn want(&mut self, key: Key, first: Sequence, last: Sequence) {
+        // Where it stood is known: a neighbor may be behind or ahead of that.
+        let last = self.cut.get(&key).copied().unwrap_or(last);
+        let none = matches!(self.wanted, Wanted::Last(0));
+        let unwanted = none || first > last || Some(key.0) == self.silent;
+        if unwanted || (self.parts.len() >= PARTS_MAX && !self.parts.contains_key(&key)) {
+            if !unwanted {
+                self.coverage.note_overflow();
+            }
+            return;
+        }
+        let part = self.parts.entry(key).or_insert_with(|| Part { first, began: first, ..Part::default() });
+        part.last = part.last.max(last);
+        // Not back to what was let go.
+        if part.began == part.first {
+            part.first = part.first.min(first);
+            part.began = part.first;
+        }
+    }
+
+    /// Asks, once, for the end of streams of which no neighbor named anything: each may have done
+    /// without them, and gets them from another. Tells whether there are any.
+    pub(crate) fn want_unnamed(&mut self) -> bool {
+        let Wanted::Last(count) = self.wanted else { return false };
+        if self.enough || std::mem::replace(&mut self.unnamed_wanted, true) {
+            return false;
+        }
+        let unnamed =
+            self.cut.iter().filter(|(key, at)| **at > Sequence::ZERO && !self.parts.contains_key(key));
+        let unnamed: Vec<(Key, Sequence)> =
+            unnamed.map(|(key, at)| (*key, *at)).take(PULL_RANGES_MAX).collect();
+        for (key, last) in &unnamed {
+            let before = last.get().saturating_sub(u64::from(count));
+            self.want(*key, Sequence::new(before).unwrap_or_default().next(), *last);
+        }
+        !unnamed.is_empty()
+    }
+
+    /// Every range that is not here.
+    pub(crate) fn missing(&self) -> Vec<(Key, Span)> {
+        let of = |(key, part): (&Key, &Part)| {
+            part.missing().into_iter().map(|span| (*key, span)).collect::<Vec<_>>()
+        };
+        self.parts.iter().flat_map(of).collect()
+    }
+
+    /// An authentic batch.
+    pub(crate) fn insert(&mut self, key: Key, batch: &Arc<Batch>, hops: u32) {
+        let with_body = batch.messages().filter(|(_, body)| matches!(body, Body::Payload(_)));
+        let bodies = united(with_body.map(|(sequence, _)| (sequence, sequence)).collect());
+        if let Some(pulling) = &mut self.pulling {
+            pulling.came(key, &bodies);
+            pulling.brought = true;
+        }
+        let Some(part) = self.parts.get_mut(&key) else { return };
+        if batch.last() < part.first || batch.first() > part.last {
+            return;
+        }
+        // Values of one batch come each alone.
+        let alone = part.values.as_ref().and_then(|_| bodies.first());
+        let place = alone.map_or(batch.first(), |(first, _)| *first);
+        let old = part.got.get(&place);
+        if old.is_some_and(|old| count(&old.bodies) >= count(&bodies)) {
+            return;
+        }
+        if let Some(pulling) = &self.pulling {
+            self.pulled_bytes = self.pulled_bytes.saturating_add(batch.encoded().len());
+            self.idle.remove(&pulling.link);
+        }
+        let got = Got { cost: part.cost_of(batch, &bodies), batch: batch.clone(), hops, bodies };
+        self.bytes = self.bytes + got.cost - old.map_or(0, |old| old.cost);
+        part.got.insert(place, got);
+        // Otherwise nothing was let go.
+        while (self.bytes > self.bytes_max || self.gone_ms > 0) && self.let_go() {}
+    }
+
+    /// Lets go of the oldest batch if there is too much, or if a later one was let go: no hole is to be
+    /// in the middle.
+    fn let_go(&mut self) -> bool {
+        // Whoever dates a message into the future makes no other old.
+        let latest = self.began.map_or(u64::MAX, |(_, wall_ms)| wall_ms.saturating_add(CLOCKS_DIFFER_MS));
+        let heads = self.parts.iter().filter_map(|(key, part)| {
+            let (_, got) = part.got.first_key_value()?;
+            Some((got.batch.published_ms().min(latest), *key))
+        });
+        let Some((published_ms, key)) = heads.min() else { return false };
+        if self.bytes <= self.bytes_max && published_ms >= self.gone_ms {
+            return false;
+        }
+        self.gone_ms = self.gone_ms.max(published_ms);
+        let Some(part) = self.parts.get_mut(&key) else { return false };
+        let Some((_, got)) = part.got.pop_first() else { return false };
+        self.bytes -= got.cost;
+        match &mut part.values {
+            Some(values) => {
+                let others = without(&got.bodies, values);
+                let mut let_go = std::mem::take(&mut part.values_let_go);
+                let_go.extend(without(&got.bodies, &others));
+                part.values_let_go = united(let_go);
+                *values = without(values, &got.bodies);
+            }
+            None => part.first = part.first.max(got.batch.last().min(part.last).next()),
+        }
+        true
+    }
+
+    // ---- pulling -----------------------------------------------------------
+
+    /// What to pull from a neighbor; nothing if it has refused all that is missing.
+    pub(crate) fn pull(&mut self, link: LinkId, until: Time) -> Vec<StreamRange> {
+        if self.idle.get(&link).is_some_and(|times| *times >= IDLE_MAX) {
+            return Vec::new();
+        }
+        let of = |(key, part): (&Key, &Part)| {
+            part.missing_for(link).into_iter().map(|span| (*key, span)).collect::<Vec<_>>()
+        };
+        let most = if self.is_latest() { PULL_VALUES_MAX } else { PULL_RANGES_MAX };
+        let awaited: Vec<(Key, Span)> = self.parts.iter().flat_map(of).take(most).collect();
+        let range = |(key, (first, last)): &(Key, Span)| StreamRange::new(self.stream(*key), *first, *last);
+        let ranges: Vec<StreamRange> = awaited.iter().filter_map(range).collect();
+        if !ranges.is_empty() {
+            self.pulling = Some(Pulling { link, until, answered: false, brought: false, awaited });
+        }
+        ranges
+    }
+
+    /// Whether a neighbor was asked for something of this range.
+    pub(crate) fn awaits(&self, link: LinkId, key: Key, first: Sequence, last: Sequence) -> bool {
+        let pulled = self.pulling.as_ref().filter(|pulling| pulling.link == link);
+        pulled.is_some_and(|pulling| {
+            pulling.awaited.iter().any(|(other, span)| *other == key && span.0 <= last && first <= span.1)
+        })
+    }
+
+    /// The neighbor that is asked does not send these: for a reason, or not yet.
+    pub(crate) fn refuse(&mut self, ranges: &[StreamRange], reason: Option<GapReason>) {
+        let Some(pulling) = &mut self.pulling else { return };
+        for range in ranges {
+            let (key, span) = ((range.stream().origin, range.stream().epoch), (range.first(), range.last()));
+            pulling.came(key, &[span]);
+            if let (Some(reason), Some(part)) = (reason, self.parts.get_mut(&key)) {
+                part.refuse(pulling.link, span, reason);
+            }
+        }
+    }
+
+    /// The neighbor that is asked sent nothing.
+    pub(crate) fn count_idle(&mut self, weight: u32) {
+        if let Some(pulling) = self.pulling.take() {
+            let times = self.idle.entry(pulling.link).or_default();
+            *times = times.saturating_add(weight);
+        }
+    }
+
+    /// Gives those who were busy or silent another turn, where nothing may be missing. Whether there are any.
+    pub(crate) fn forgive_idle(&mut self) -> bool {
+        self.is_exhaustive() && !std::mem::take(&mut self.idle).is_empty()
+    }
+
+    /// A neighbor is one no longer.
+    pub(crate) fn forget_link(&mut self, link: LinkId) {
+        self.asked.remove(&link);
+        self.coverage.forget_link(link);
+        self.idle.remove(&link);
+        self.parts.values_mut().for_each(|part| part.forget_link(link));
+        self.pulling.take_if(|pulling| pulling.link == link);
+    }
+
+    // ---- the end -----------------------------------------------------------
+
+    /// Leaves out a stream whose messages are delivered as they come, from the first on.
+    pub(crate) fn leave_out(&mut self, comes_live: impl Fn(&StreamId) -> bool) {
+        let keys: Vec<Key> = self.parts.keys().filter(|key| !self.cut.contains_key(key)).copied().collect();
+        for key in keys {
+            if comes_live(&self.stream(key)) {
+                self.parts.remove(&key);
+                self.cut.insert(key, Sequence::ZERO);
+            }
+        }
+    }
+
+    /// What the subscription begins with, in order, and where it stands before that. Messages
+    /// that are not for this node are skipped.
+    pub(crate) fn assemble(
+        mut self,
+        mut is_for: impl FnMut(Key, &Bytes, &Bytes, u32) -> bool,
+    ) -> (Vec<(Key, Unit)>, Cursor) {
+        let keys: Vec<Key> = self.parts.keys().copied().collect();
+        if let (Wanted::From(cursor), Some(since_ms)) = (&self.wanted, self.since_ms()) {
+            // One that it does not name may turn out to have begun before it all the same.
+            let unnamed = self.parts.iter_mut().filter(|(key, _)| !cursor.positions.contains_key(key));
+            unnamed.filter(|(key, _)| key.1.get() < since_ms).for_each(|(_, part)| part.begin_at(since_ms));
+        }
+        let (latest, after_cursor) = (self.is_latest(), matches!(self.wanted, Wanted::From(_)));
+        // The latest epoch in which each publisher set each key: later epochs are visited first.
+        let mut set_in: BTreeMap<(NodeId, Bytes), Epoch> = BTreeMap::new();
+        let streams = self.parts.iter().rev().map(|(key, part)| {
+            let mut units = if latest { values(part) } else { units(part, self.cut.contains_key(key)) };
+            // Where nothing may be missing, a gap too many is better than a loss without a word.
+            units.retain(|(_, unit)| after_cursor || latest || !unit.is_hearsay());
+            units.retain(|(_, unit)| match unit {
+                Unit::Message { key: name, .. } if latest => {
+                    *set_in.entry((key.0, name.clone())).or_insert(key.1) == key.1
+                }
+                _ => true,
+            });
+            units.into_iter().rev()
+        });
+        let mut streams: Vec<_> = streams.collect();
+        streams.reverse();
+        let newest = Newest::chained(streams, |earlier, later| !latest && keys[earlier].0 == keys[later].0);
+        let limit = if let Wanted::Last(count) = self.wanted { u64::from(count) } else { u64::MAX };
+        let (mut items, mut messages) = (Vec::new(), 0);
+        let mut found = BTreeSet::new();
+        for (stream, _, unit) in newest {
+            if messages == limit {
+                break;
+            }
+            if let Unit::Message { key, payload, hops, .. } = &unit {
+                // The newest come first. One that is empty deletes what was before.
+                let old = latest && (!found.insert(key.clone()) || payload.is_empty());
+                if old || !is_for(keys[stream], key, payload, *hops) {
+                    continue;
+                }
+                messages += 1;
+            }
+            items.push((keys[stream], unit));
+        }
+        items.reverse();
+        if !after_cursor && !latest {
+            // What lies before is history, never a gap.
+            let mut begun = BTreeSet::new();
+            items.retain(|(key, unit)| {
+                if matches!(unit, Unit::Message { .. }) {
+                    begun.insert(*key);
+                }
+                begun.contains(key)
+            });
+        }
+        let cursor = self.stands_before(&items);
+        (items, cursor)
+    }
+
+    fn stands_before(self, items: &[(Key, Unit)]) -> Cursor {
+        let latest = self.is_latest();
+        let mut positions = self.cut;
+        let mut since_ms = self.began.map_or(0, |(_, wall_ms)| wall_ms);
+        if let Wanted::From(cursor) = self.wanted {
+            if !self.enough && !self.coverage.has_staying_answer() {
+                since_ms = cursor.since_ms; // the next run asks again for what was said since
+            }
+            let mut unknown = Vec::new();
+            // The neighbor that told the baseline may be behind what was read.
+            for (key, read) in cursor.positions {
+                match positions.get_mut(&key) {
+                    Some(position) => *position = read.max(*position),
+                    None if self.parts.contains_key(&key) => _ = positions.insert(key, read),
+                    None if read > Sequence::ZERO => unknown.push((key, read)),
+                    None => {}
+                }
+            }
+            // Their authors may be met later, and what was read of them must not come again.
+            unknown.sort_unstable_by_key(|((_, epoch), _)| Reverse(*epoch));
+            let room = (CURSOR_STREAMS_MAX / 2).saturating_sub(positions.len());
+            positions.extend(unknown.into_iter().take(room.min(UNKNOWN_KEPT_MAX)));
+        }
+        for (key, part) in &self.parts {
+            // What came is proven; how far a neighbor says that a stream goes is not.
+            if let Some((_, got)) = part.got.last_key_value() {
+                positions.entry(*key).or_insert(got.batch.last().min(part.last));
+            }
+        }
+        // What lies between the latest values of keys counts as read.
+        let back = if latest { &[] } else { items };
+        for (key, unit) in back.iter().rev().filter(|(_, unit)| !unit.is_hearsay()) {
+            positions.insert(*key, unit.first().previous());
+        }
+        Cursor { channel: self.channel, since_ms, positions }
+    }
+}
+
+/// How far a stream was read: not at all if its origin joined after the cursor was made.
+fn read_through(cursor: &Cursor, key: Key) -> Option<Sequence> {
+    let joined_later = key.1.get() >= cursor.since_ms.saturating_sub(CLOCKS_DIFFER_MS);
+    cursor.positions.get(&key).copied().or(joined_later.then_some(Sequence::ZERO))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,540 @@
+//! History for subscriptions that begin late: what this node retains of a channel, completed by
+//! its neighbors (docs/protocol.md section 4.11).
+//!
+//! ```text
+//!  history() ─ baseline known ─► cut ─► lists: own, neighbors' ─► pulls, one neighbor after the
+//!                                 │                               other ─► Output::History
+//!                                 └─ what lies behind it is delivered as it comes
+//! ```
+//! The cut is where the streams of the channel stand when it begins. It makes history and what
+//! comes one sequence, without a hole and without a duplicate.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_wire::{
+    ChannelName, ControlFrame, Cursor, Features, Flood, HistoryAnswer, HistoryAsk, HistoryList, HistoryPart,
+    HistoryPull, MemberStatus, NodeId, Sequence, StreamId,
+};
+
+use super::fetch::{Fetch, Key, Listing, Pulling, Wanted};
+use super::part::Unit;
+use super::reader::CLOCKS_DIFFER_MS;
+use crate::broadcast::{Baseline, MessageId};
+use crate::context::{Job, Moment, Timer};
+use crate::incomplete::IncompleteReason;
+use crate::input::LinkId;
+use crate::links::Link;
+use crate::node::Node;
+use crate::output::{Delivery, DeliveryLane, Event, GapReason, Output, Past, PastItem};
+use crate::policy::{FilterView, Origination, Verdict};
+use crate::publish::BACKFILL_NONCE;
+use crate::store::Retained;
+use crate::time::Time;
+
+/// How long neighbors have to say what they retain (a guess: some round trips).
+const LIST_WAIT: Duration = Duration::from_secs(1);
+
+/// The same where nothing may be missing: by then one that paused is back, or its link is lost.
+const LIST_WAIT_EXHAUSTIVE: Duration = Duration::from_secs(10);
+
+/// While a node finds more neighbors, it waits so long for some that know more (a guess).
+const SETTLING: Duration = Duration::from_secs(1);
+
+/// Resolvers have been asked three times by this long after the join.
+const DISCOVERY: Duration = Duration::from_secs(5);
+
+/// How often it looks whether it has to.
+const SETTLING_POLL: Duration = Duration::from_millis(50);
+
+/// How long a neighbor may send nothing of what was pulled (a guess: a message of 1 MiB at 2 Mbit/s).
+const PULL_WAIT: Duration = Duration::from_secs(5);
+
+/// How much longer than a repair a history may take that keeps coming at the least rate. What is published
+/// meanwhile waits for it (a guess: all that is retained by default, at 2 Mbit/s).
+const EARNED_MAX: Duration = Duration::from_secs(270);
+
+/// Pause after an answer that brought nothing but "later".
+const REST: Duration = Duration::from_millis(100);
+
+/// What a subscription begins with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum History {
+    /// The last so many messages of the channel, by publish time.
+    Last(u32),
+    /// What was published within this time, by the clocks of the authors.
+    Since(Duration),
+    /// What came after a subscription was read up to this cursor.
+    From(Cursor),
+    /// The latest value of each key ([`Node::publish_keyed`]), without those that were deleted.
+    Latest,
+}
+
+/// The histories that are being gathered. The application alone makes them more.
+#[derive(Debug, Default)]
+pub(crate) struct Histories {
+    next: u64,
+    fetches: BTreeMap<u64, Fetch>,
+    /// Since when this node has all that is published, by its wall clock.
+    complete_since_ms: u64,
+    /// It did without some: what it retains is not all there was.
+    pub(crate) passed_over: bool,
+    /// By channel, the earliest time from which a subscription needs every message.
+    wanted_since: BTreeMap<ChannelName, Moment>,
+}
+
+impl Histories {
+    fn want_since(&mut self, channel: &ChannelName, since: Moment) {
+        let earliest = self.wanted_since.entry(channel.clone()).or_insert(since);
+        *earliest = since.min(*earliest);
+    }
+
+    /// Streams of this channel that turn up late are not history if they advanced after this.
+    pub(crate) fn wanted_since(&self, channel: &ChannelName) -> Option<Moment> {
+        self.wanted_since.get(channel).copied()
+    }
+}
+
+impl Node {
+    /// Gathers what a subscription to a channel begins with. [`Output::History`] brings it, under
+    /// the number that this returns: the messages up to the moment at which it began, while
+    /// those after it are delivered as ever, perhaps before it.
+    ///
+    /// It begins at once, or when the first neighbor has told where the streams stand; and takes
+    /// a few round trips as a rule, `repair_limit` at most, and up to 270 s more while it comes at `min_rate`.
+    ///
+    /// `bytes_max`: of more, the oldest messages are left out; after a cursor and of the latest values, a
+    /// gap tells of them. Each message counts 256 bytes beyond its own.
+    pub fn history(&mut self, now: Time, channel: &ChannelName, wanted: History, bytes_max: usize) -> u64 {
+        let wanted = match wanted {
+            History::Last(count) => Wanted::Last(count),
+            History::Since(age) => {
+                let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+                Wanted::Since(self.wall_ms(now).saturating_sub(age))
+            }
+            History::From(cursor) => Wanted::From(cursor),
+            History::Latest => Wanted::Latest,
+        };
+        let accepted = self.publishing.channels.get(channel).map_or(Sequence::ZERO, |own| own.accepted);
+        let own = ((self.me.node, self.me.epoch), accepted);
+        let token = self.histories.next;
+        self.histories.next += 1;
+        let fetch = Fetch::new(channel.clone(), wanted, own, self.config.echo, bytes_max);
+        if let Some(since_ms) = fetch.since_ms().filter(|_| fetch.is_exhaustive()) {
+            self.histories.want_since(channel, self.moment_of(now, since_ms));
+        }
+        self.histories.fetches.insert(token, fetch);
+        if self.baseline == Baseline::Known {
+            self.begin_history(now, token);
+        }
+        token
+    }
+
+    /// When this node's wall clock showed a time.
+    pub(crate) fn moment_of(&self, now: Time, wall_ms: u64) -> Moment {
+        Moment::at(now).minus(Duration::from_millis(self.wall_ms(now).saturating_sub(wall_ms)))
+    }
+
+    /// The baseline is known, and nothing was delivered yet.
+    pub(crate) fn begin_histories(&mut self, now: Time) {
+        self.histories.complete_since_ms = self.wall_ms(now);
+        let tokens: Vec<u64> = self.histories.fetches.keys().copied().collect();
+        for token in tokens {
+            self.begin_history(now, token);
+        }
+    }
+
+    fn begin_history(&mut self, now: Time, token: u64) {
+        let wall_ms = self.wall_ms(now);
+        let Some(fetch) = self.histories.fetches.get_mut(&token).filter(|fetch| fetch.began.is_none()) else {
+            return;
+        };
+        let channel = fetch.channel.clone();
+        fetch.begin(now, wall_ms, self.streams.standing(&channel));
+        let part = part_of(fetch);
+        let (ranges, ends) = self.list_history(now, &channel, part);
+        let all = !self.histories.passed_over;
+        let complete = self.histories.complete_since_ms.saturating_add(CLOCKS_DIFFER_MS);
+        let Some(fetch) = self.histories.fetches.get_mut(&token) else { return };
+        if self.retention.is_truncated(&channel, part, &ranges) {
+            fetch.coverage.note_truncated_list(None);
+        }
+        fetch.take_list(None, &ranges, &ends);
+        fetch.enough |= fetch.since_ms().is_some_and(|since| since > complete);
+        fetch.enough &= all;
+        if !fetch.enough {
+            for link in self.links.flooding_ids() {
+                self.ask_for_list(now, link, token);
+            }
+        }
+        self.pursue_history(now, token);
+    }
+
+    /// Asks a neighbor what it retains, for every history that is still being looked for.
+    pub(crate) fn ask_for_history(&mut self, now: Time, id: LinkId) {
+        let tokens: Vec<u64> = self.histories.fetches.keys().copied().collect();
+        for token in tokens {
+            self.ask_for_list(now, id, token);
+        }
+    }
+
+    fn ask_for_list(&mut self, now: Time, id: LinkId, token: u64) {
+        let (history, interest) = (self.speaks(id, Features::HISTORY), self.speaks(id, Features::INTEREST));
+        let Some(fetch) = self.histories.fetches.get_mut(&token) else { return };
+        let Some((began, _)) = fetch.began else { return };
+        let looks = now.since(began) < SETTLING && !fetch.enough;
+        // Values are pulled only from those who list them, and the first may not stay.
+        let wanted = if fetch.is_latest() {
+            interest
+        } else {
+            looks || fetch.needs_a_list() || (!fetch.enough && !fetch.coverage.has_custodian_answer())
+        };
+        if history && wanted {
+            let wait = if fetch.is_exhaustive() { LIST_WAIT_EXHAUSTIVE } else { LIST_WAIT };
+            fetch.asked.insert(id, now + wait);
+            fetch.listing = fetch.listing.max(Listing::Asked);
+            let ask = HistoryAsk { nonce: token, channel: fetch.channel.clone(), part: part_of(fetch) };
+            self.control(id, ControlFrame::HistoryAsk(ask));
+        }
+    }
+
+    pub(crate) fn on_history_list(&mut self, now: Time, from: LinkId, list: &HistoryList) {
+        let asked =
+            self.histories.fetches.get_mut(&list.nonce).filter(|fetch| fetch.asked.contains_key(&from));
+        let Some(fetch) = asked else { return };
+        fetch.take_list(Some(from), &list.ranges, &list.ends);
+        if list.last {
+            fetch.asked.remove(&from);
+            fetch.listing = Listing::Answered;
+            // A node that is transient or joins along with this node knows no more than it.
+            let informed = |link: &Link| {
+                link.status.is_custodian() && !(link.status.is_joining() && now < link.since + DISCOVERY)
+            };
+            if self.links.get(from).is_some_and(informed) {
+                fetch.coverage.note_custodian_answer();
+            }
+            if self.links.get(from).is_some_and(|link| link.status.is_custodian()) {
+                fetch.coverage.note_staying_answer();
+                fetch.enough |= fetch.is_latest();
+            }
+
+            self.pursue_history(now, list.nonce);
+        }
+    }
+
+    pub(crate) fn on_history_truncated(&mut self, from: LinkId, token: u64) {
+        if let Some(fetch) =
+            self.histories.fetches.get_mut(&token).filter(|fetch| fetch.asked.contains_key(&from))
+        {
+            fetch.coverage.note_truncated_list(Some(from));
+        }
+    }
+
+    /// Takes the next step of a history, or sets the time for it.
+    pub(crate) fn pursue_history(&mut self, now: Time, token: u64) {
+        // Taken out meanwhile: a step looks at all the rest of the node.
+        let Some(mut fetch) = self.histories.fetches.remove(&token) else { return };
+        match self.next_step(now, token, &mut fetch) {
+            Some(until) => {
+                self.histories.fetches.insert(token, fetch);
+                self.timers.set(Timer::History(token), until);
+            }
+            None => {
+                self.timers.cancel(&Timer::History(token));
+                self.tell_history(token, fetch);
+            }
+        }
+    }
+
+    /// Until when to wait; nothing if the history is as complete as it gets.
+    fn next_step(&mut self, now: Time, token: u64, fetch: &mut Fetch) -> Option<Time> {
+        let Some((began, _)) = fetch.began else { return Some(now + SETTLING) };
+        let earned = self.config.time_at_least_rate(fetch.pulled_bytes).min(EARNED_MAX);
+        let limit = began + self.config.repair_limit + earned;
+        if now >= limit {
+            return None;
+        }
+        self.step_in_time(now, began, token, fetch).map(|until| until.min(limit))
+    }
+
+    /// The same while there is time left.
+    fn step_in_time(&mut self, now: Time, began: Time, token: u64, fetch: &mut Fetch) -> Option<Time> {
+        let lists_until = fetch.asked.values().copied().filter(|until| now < *until).min();
+        // Those that take longer are waited for while what the others listed is pulled.
+        if lists_until.is_some() && now < began + LIST_WAIT {
+            return Some(began + LIST_WAIT);
+        }
+        if !fetch.enough && now < began + SETTLING && self.may_meet_more() {
+            return Some(now + SETTLING_POLL);
+        }
+        if self.take_own_history(fetch) {
+            return Some(now + SETTLING_POLL); // an own message is being signed
+        }
+        match &fetch.pulling {
+            Some(pulling) if pulling.is_over() => fetch.pulling = None,
+            Some(pulling) if now < pulling.until => return Some(pulling.until),
+            Some(_) => fetch.count_idle(u32::MAX),
+            None => {}
+        }
+        if now < fetch.rests_until {
+            return Some(fetch.rests_until);
+        }
+        let mut neighbors: Vec<(Duration, LinkId)> = self
+            .links
+            .flooding()
+            .filter(|l| l.features.contains(Features::HISTORY))
+            .map(|l| (l.rtt, l.id))
+            .collect();
+        neighbors.sort_unstable();
+        for (_, link) in &neighbors {
+            let until = now + PULL_WAIT;
+            let ranges = fetch.pull(*link, until);
+            if !ranges.is_empty() {
+                self.control(*link, ControlFrame::HistoryPull(HistoryPull { nonce: token, ranges }));
+                return Some(until);
+            }
+        }
+        if (lists_until.is_none() && fetch.want_unnamed()) || fetch.forgive_idle() {
+            return Some(now);
+        }
+        // Who was read up to a cursor misses what nobody can be asked for now.
+        let alone =
+            neighbors.is_empty() && matches!(fetch.wanted, Wanted::From(_)) && !fetch.missing().is_empty();
+        // A one-shot publisher may be found before the members that know the past.
+        if fetch.is_answered_by_transients_only() && now < self.started + DISCOVERY {
+            return Some(now + SETTLING_POLL);
+        }
+        (alone || fetch.needs_a_list()).then(|| now + SETTLING).or(lists_until)
+    }
+
+    /// Whether neighbors are still to come that may retain more than the present ones.
+    fn may_meet_more(&self) -> bool {
+        !self.snapshot_told || self.links.flooding().count() < self.members.alive()
+    }
+
+    /// Takes what this node retains itself. Whether some of its own is not signed yet.
+    fn take_own_history(&self, fetch: &mut Fetch) -> bool {
+        let mut unsigned = false;
+        for (key, (first, last)) in fetch.missing() {
+            let stream = fetch.stream(key);
+            if first == last
+                && let Some(value) = self.retention.value(&stream, first)
+            {
+                fetch.insert(key, &value.batch, value.hops);
+                continue;
+            }
+            for retained in self.retention.between(&stream, first, last) {
+                fetch.insert(key, &retained.batch, retained.hops);
+            }
+            let own = key == (self.me.node, self.me.epoch);
+            unsigned |=
+                own && self.publishing.channels.get(&stream.channel).is_some_and(|o| o.flooded < last);
+        }
+        unsigned
+    }
+
+    pub(crate) fn on_history_answer(&mut self, now: Time, from: LinkId, answer: &HistoryAnswer) {
+        if answer.nonce == BACKFILL_NONCE {
+            return self.on_backfill_answer(from, &answer.later);
+        }
+        let Some(fetch) = self.histories.fetches.get_mut(&answer.nonce) else { return };
+        let Some(pulling) = fetch.pulling.as_mut().filter(|p| p.link == from && !p.answered) else { return };
+        pulling.answered = true;
+        fetch.refuse(&answer.later, None);
+        fetch.refuse(&answer.gone, Some(GapReason::Gone));
+        fetch.refuse(&answer.barred, Some(GapReason::Filtered));
+        if !answer.later.is_empty() && fetch.pulling.as_ref().is_some_and(|p| p.is_over() && !p.brought) {
+            fetch.count_idle(1);
+            fetch.rests_until = now + REST;
+        }
+        self.pursue_history(now, answer.nonce);
+    }
+
+    /// Whether a message was pulled as history from this neighbor.
+    pub(crate) fn awaits_history(&self, from: LinkId, key: &MessageId) -> bool {
+        let (stream, sequence) = key;
+        let of = (stream.origin, stream.epoch);
+        let awaits =
+            |fetch: &Fetch| fetch.channel == stream.channel && fetch.awaits(from, of, *sequence, *sequence);
+        self.histories.fetches.values().any(awaits)
+            || self.custody.backfills.awaits(from, stream, (*sequence, *sequence))
+    }
+
+    /// A part of a message came that was pulled: there is more time for the rest.
+    pub(crate) fn history_comes(&mut self, now: Time, stream: &StreamId) {
+        for fetch in self.histories.fetches.values_mut().filter(|fetch| fetch.channel == stream.channel) {
+            if let Some(pulling) = &mut fetch.pulling {
+                pulling.until = now + PULL_WAIT;
+            }
+        }
+    }
+
+    /// A batch that a neighbor says was pulled as history.
+    pub(crate) fn on_history_flood(&mut self, now: Time, from: LinkId, flood: Flood) {
+        let key = (flood.stream.origin, flood.stream.epoch);
+        let (first, last) = (flood.batch.first(), flood.batch.last());
+        let awaits =
+            |fetch: &Fetch| fetch.channel == flood.stream.channel && fetch.awaits(from, key, first, last);
+        // Nothing else is worth a look: it may come late, after another neighbor sent it.
+        let pulled = self.histories.fetches.values().any(awaits)
+            || self.custody.backfills.awaits(from, &flood.stream, (first, last));
+        if !pulled || self.certified.has_expelled(key.0) {
+            self.stats.duplicates += flood.batch.count() as u64;
+            return;
+        }
+        if !self.config.origin_auth {
+            return self.keep_history(now, &flood);
+        }
+        let Some(signature) = flood.batch.signature().copied() else {
+            return self.violation(now, from, "an unsigned batch in a mesh with origin authentication");
+        };
+        if !self.jobs.has_room(flood.batch.encoded().len()) {
+            return self.overloaded("verifications"); // and pulled from another
+        }
+        let transcript = flood.batch.transcript(&self.me.mesh, &flood.stream);
+        let job = self.jobs.add(Job::VerifyHistory { from, flood });
+        self.order(Output::Verify { job, signer: key.0, transcript, signature });
+    }
+
+    pub(crate) fn on_history_verified(&mut self, now: Time, from: LinkId, flood: &Flood, valid: bool) {
+        if valid {
+            return self.keep_history(now, flood);
+        }
+        self.stats.bad_signatures += 1;
+        // It verified what it retains, or did not.
+        self.violation(now, from, "a batch with a bad signature");
+    }
+
+    /// An authentic batch of the past: for who wants it, and for those who come later still.
+    fn keep_history(&mut self, now: Time, flood: &Flood) {
+        let Flood { stream, hops, batch, .. } = flood;
+        let hops = hops.saturating_add(1);
+        let (mut over, mut values_only) = (Vec::new(), !self.custody.backfills.is_active(stream));
+        for (token, fetch) in &mut self.histories.fetches {
+            if fetch.channel == stream.channel {
+                values_only &= fetch.is_latest();
+                fetch.insert((stream.origin, stream.epoch), batch, hops);
+                if let Some(pulling) = &mut fetch.pulling {
+                    pulling.until = now + PULL_WAIT;
+                }
+                if fetch.pulling.as_ref().is_some_and(Pulling::is_over) {
+                    over.push(*token);
+                }
+            }
+        }
+        let mut barred = Vec::new();
+        for (sequence, body) in batch.messages() {
+            if let peerchannel_wire::Body::Payload(payload) = body
+                && !self
+                    .judge_past(stream, &batch.key(sequence).cloned().unwrap_or_default(), payload, hops)
+                    .propagates()
+            {
+                barred.push(sequence);
+            }
+        }
+        let kept = if barred.is_empty() {
+            Some(batch.clone())
+        } else {
+            batch.withhold(|sequence| barred.contains(&sequence)).map(Arc::new)
+        };
+        if let Some(batch) = kept {
+            let retained = Retained { batch, hops, route: peerchannel_wire::Route::AllLinks };
+            if values_only {
+                // Nobody shall take the messages around them for barred.
+                self.retention.keep_values(stream, &retained);
+            } else {
+                self.retention.keep(stream, retained);
+                self.custody.backfills.advance(now, stream, &self.retention);
+            }
+        }
+        for token in over {
+            self.pursue_history(now, token);
+        }
+    }
+
+    fn judge_past(&mut self, stream: &StreamId, key: &Bytes, payload: &Bytes, hops: u32) -> Verdict {
+        let own = stream.origin == self.me.node;
+        let origination = if own { Origination::Local } else { Origination::Remote };
+        let (channel, origin) = (&stream.channel, stream.origin);
+        let view = FilterView { channel, origin, key, payload, hops, origination };
+        self.filters.judge(&view, &self.bans)
+    }
+
+    /// A neighbor is gone: others are asked for what it was to send.
+    pub(crate) fn history_without(&mut self, now: Time, id: LinkId) {
+        let tokens: Vec<u64> = self.histories.fetches.keys().copied().collect();
+        for token in tokens {
+            let Some(fetch) = self.histories.fetches.get_mut(&token) else { continue };
+            if fetch.asked.contains_key(&id)
+                && self.links.get(id).is_some_and(|link| link.status.is_custodian())
+            {
+                fetch.coverage.note_custodian_lost();
+            }
+            fetch.forget_link(id);
+            if fetch.began.is_some() {
+                self.timers.set_by(Timer::History(token), now);
+            }
+        }
+    }
+
+    fn tell_history(&mut self, token: u64, mut fetch: Fetch) {
+        let channel = fetch.channel.clone();
+        // The last member of a mesh has nobody to ask: what it retains is all there is.
+        let others = self.links.has_neighbors()
+            || self.members.iter().any(|member| member.status != MemberStatus::Left);
+        fetch.asked.retain(|id, _| self.links.get(*id).is_some_and(|link| link.status.is_custodian()));
+        if fetch.is_latest() && !fetch.coverage.has_custodian_answer() {
+            // The members that keep the values may still turn up.
+            self.histories.want_since(&channel, Moment::EARLIEST);
+        }
+        if fetch.coverage.is_truncated() {
+            self.tell(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryTruncated });
+        }
+        if fetch.is_unanswered(others) {
+            self.tell(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryUnanswered });
+            let channel = channel.as_str();
+            tracing::warn!(
+                event = "history_unanswered",
+                channel,
+                "a history request was not answered: the history may be incomplete"
+            );
+        }
+        fetch.leave_out(|stream| {
+            self.streams.get(stream).is_some_and(|inbound| inbound.proven && !inbound.is_past)
+        });
+        let stream = |(origin, epoch): Key| StreamId { origin, epoch, channel: channel.clone() };
+        let (units, read) = fetch.assemble(|of: Key, key, payload, hops| {
+            self.judge_past(&stream(of), key, payload, hops).delivers()
+        });
+        let me: NodeId = self.me.node;
+        let items = units.into_iter().map(|(key, unit)| match unit {
+            Unit::Message { sequence, published_ms, hops, key: of, payload } => PastItem::Message(Delivery {
+                stream: stream(key),
+                sequence,
+                lane: DeliveryLane::Reliable,
+                hops,
+                published_ms,
+                key: of,
+                payload,
+                own: key.0 == me,
+            }),
+            Unit::Gap { first, last, reason, hearsay } => {
+                PastItem::Gap { stream: stream(key), first, last, reason, hearsay }
+            }
+        });
+        let past = Past { items: items.collect(), read };
+        self.order(Output::History { token, past });
+    }
+}
+
+/// What to ask for.
+fn part_of(fetch: &Fetch) -> HistoryPart {
+    match &fetch.wanted {
+        Wanted::Last(count) => HistoryPart::Last((*count).max(1)),
+        Wanted::Latest => HistoryPart::Latest,
+        Wanted::Since(ms) => HistoryPart::Since { ms: *ms, ends: false },
+        Wanted::From(_) => HistoryPart::Since { ms: fetch.since_ms().unwrap_or_default(), ends: true },
+    }
+}

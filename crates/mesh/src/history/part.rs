@@ -1,0 +1,220 @@
+//! What of one stream belongs to a history: what is wanted, here, refused.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use peerchannel_wire::limits::POSITIONS_MAX;
+use peerchannel_wire::{Batch, Body, Sequence};
+
+use crate::context::{Span, united, without};
+use crate::input::LinkId;
+use crate::output::GapReason;
+
+/// What a batch costs beyond its bytes.
+const BATCH_OVERHEAD: usize = 128;
+
+/// What each message costs beyond its bytes, as an item of a history and in the queue of a subscription.
+const MESSAGE_OVERHEAD: usize = 256;
+
+/// A batch that is here.
+#[derive(Debug)]
+pub(crate) struct Got {
+    pub(crate) batch: Arc<Batch>,
+    pub(crate) hops: u32,
+    /// Which of its messages have their bodies.
+    pub(crate) bodies: Vec<Span>,
+    /// Bytes that it takes of what a history may take.
+    pub(crate) cost: usize,
+}
+
+/// What is wanted of one stream.
+#[derive(Debug, Default)]
+pub(crate) struct Part {
+    pub(crate) first: Sequence,
+    pub(crate) last: Sequence,
+    /// Of the latest values: which messages these are. Nothing between them is wanted.
+    pub(crate) values: Option<Vec<Span>>,
+    /// Those of them that were let go for want of room.
+    pub(crate) values_let_go: Vec<Span>,
+    /// Those of them that each neighbor listed, and has not refused since.
+    pub(crate) offered: BTreeMap<LinkId, Vec<Span>>,
+    /// The union of what lost links had offered: a subset of the wanted values, however many links were lost.
+    pub(crate) orphaned: Vec<Span>,
+    /// Where it began before the oldest were let go for want of room.
+    pub(crate) began: Sequence,
+    // By first sequence.
+    pub(crate) got: BTreeMap<Sequence, Got>,
+    pub(crate) refused: Vec<(LinkId, Span, GapReason)>,
+}
+
+impl Part {
+    pub(crate) fn missing(&self) -> Vec<Span> {
+        let here: Vec<Span> = self.got.values().flat_map(|got| got.bodies.iter().copied()).collect();
+        match &self.values {
+            // Each alone: only a range of one message is looked for among values, which outlive their batches.
+            Some(values) => singly(&without(values, &united(here))),
+            None if self.first > self.last => Vec::new(),
+            None => without(&[(self.first, self.last)], &united(here)),
+        }
+    }
+
+    /// What a batch takes of a history: its bytes, and more for each of these messages that is wanted.
+    pub(crate) fn cost_of(&self, batch: &Batch, bodies: &[Span]) -> usize {
+        let wanted = |(first, last): &Span| {
+            (self.last.min(*last).get() + 1).saturating_sub(self.first.max(*first).get()) as usize
+        };
+        batch.encoded().len() + BATCH_OVERHEAD + bodies.iter().map(wanted).sum::<usize>() * MESSAGE_OVERHEAD
+    }
+
+    /// What a neighbor may still have.
+    pub(crate) fn missing_for(&self, link: LinkId) -> Vec<Span> {
+        if self.values.is_some() {
+            return self.missing_of(self.offered.get(&link).map_or(&[], Vec::as_slice));
+        }
+        let of_link = self.refused.iter().filter(|(other, ..)| *other == link).map(|(_, span, _)| *span);
+        without(&self.missing(), &united(of_link.collect()))
+    }
+
+    /// Those of some values that are missing, each alone.
+    fn missing_of(&self, values: &[Span]) -> Vec<Span> {
+        let missing = self.missing();
+        without(&missing, &united(without(&missing, values)))
+    }
+
+    /// Merges the offers of a lost link. They become gaps unless another neighbor sends them.
+    pub(crate) fn forget_link(&mut self, link: LinkId) {
+        if let Some(mut offered) = self.offered.remove(&link) {
+            offered.append(&mut self.orphaned);
+            self.orphaned = united(offered);
+        }
+    }
+
+    /// A neighbor does not send these.
+    pub(crate) fn refuse(&mut self, link: LinkId, span: Span, reason: GapReason) {
+        if let Some(offered) = self.offered.get_mut(&link) {
+            *offered = without(offered, &[span]);
+            return;
+        }
+        // One that refuses bit by bit is as good as one that refuses all.
+        let all = self.refused.len() >= POSITIONS_MAX;
+        self.refused.push((link, if all { (self.first, self.last) } else { span }, reason));
+        self.refused.truncate(2 * POSITIONS_MAX);
+    }
+
+    /// Wants nothing up to the last message that was published before this time, in ms since 1970.
+    pub(crate) fn begin_at(&mut self, since_ms: u64) {
+        if let Some(old) = self.got.values().take_while(|got| got.batch.published_ms() < since_ms).last() {
+            self.first = self.first.max(old.batch.last().next());
+            self.began = self.first;
+        }
+    }
+
+    /// Whether messages are missing that no neighbor sent or refused.
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.missing().iter().any(|(first, _)| self.reason(*first) == GapReason::TimedOut)
+    }
+
+    /// Why a message of a range that starts here is not there.
+    pub(crate) fn reason(&self, first: Sequence) -> GapReason {
+        let said = |wanted: GapReason| {
+            let about = |(_, (from, to), why): &(LinkId, Span, GapReason)| {
+                *why == wanted && *from <= first && first <= *to
+            };
+            self.refused.iter().any(about)
+        };
+        match () {
+            () if said(GapReason::Filtered) => GapReason::Filtered,
+            () if said(GapReason::Gone) => GapReason::Gone,
+            () => GapReason::TimedOut,
+        }
+    }
+}
+
+/// An item of a history that is complete.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Unit {
+    Message { sequence: Sequence, published_ms: u64, hops: u32, key: Bytes, payload: Bytes },
+    Gap { first: Sequence, last: Sequence, reason: GapReason, hearsay: bool },
+}
+
+impl Unit {
+    pub(crate) const fn is_hearsay(&self) -> bool {
+        matches!(self, Self::Gap { hearsay: true, .. })
+    }
+
+    pub(crate) const fn first(&self) -> Sequence {
+        match self {
+            Self::Message { sequence, .. } => *sequence,
+            Self::Gap { first, .. } => *first,
+        }
+    }
+}
+
+pub(crate) fn count(spans: &[Span]) -> u64 {
+    spans.iter().map(|(first, last)| last.get() - first.get() + 1).sum()
+}
+
+fn singly(spans: &[Span]) -> Vec<Span> {
+    let numbers = spans.iter().flat_map(|(first, last)| first.get()..=last.get());
+    numbers.filter_map(Sequence::new).map(|sequence| (sequence, sequence)).collect()
+}
+
+/// The latest values that came of a stream, in order, each with its publish time; before them, those
+/// that did not. One that all refuse who listed it is no gap: its key has another value by now.
+pub(crate) fn values(part: &Part) -> Vec<(u64, Unit)> {
+    let wanted = part.values.iter().flatten().flat_map(|(first, last)| first.get()..=last.get());
+    let value = |number| {
+        let sequence = Sequence::new(number)?;
+        let holds = |got: &&Got| got.batch.payload_of(sequence).is_some();
+        // As a rule it came alone, under its own number.
+        let got = part.got.get(&sequence).filter(holds).or_else(|| part.got.values().find(holds))?;
+        let (published_ms, key) = (got.batch.published_ms(), got.batch.key(sequence)?.clone());
+        let payload = got.batch.payload_of(sequence)?.clone();
+        Some((published_ms, Unit::Message { sequence, published_ms, hops: got.hops, key, payload }))
+    };
+    let let_go = part.values_let_go.iter().map(|span| (*span, GapReason::TooMuch));
+    let offered = united(part.offered.values().flatten().chain(&part.orphaned).copied().collect());
+    let late = united(part.missing_of(&offered)).into_iter().map(|span| (span, GapReason::TimedOut));
+    let gap = |((first, last), reason)| {
+        (0, Unit::Gap { first, last, reason, hearsay: reason == GapReason::TimedOut })
+    };
+    let_go.chain(late).map(gap).chain(wanted.filter_map(value)).collect()
+}
+
+/// Messages and gaps of a stream in order, each with its publish time. `stood`: it is known how far the
+/// stream goes, and not just listed by a neighbor.
+pub(crate) fn units(part: &Part, stood: bool) -> Vec<(u64, Unit)> {
+    let mut units = Vec::new();
+    let mut next = part.first;
+    let first_published = part.got.values().next().map_or(u64::MAX, |got| got.batch.published_ms());
+    if part.began < part.first {
+        let (first, last) = (part.began, part.first.previous());
+        units.push((first_published, Unit::Gap { first, last, reason: GapReason::TooMuch, hearsay: false }));
+    }
+    for got in part.got.values() {
+        let published_ms = got.batch.published_ms();
+        for (sequence, body) in got.batch.messages().filter(|(sequence, _)| *sequence <= part.last) {
+            let Body::Payload(payload) = body else { continue };
+            if sequence < next {
+                continue;
+            }
+            if sequence > next {
+                let (first, last) = (next, sequence.previous());
+                units.push((
+                    published_ms,
+                    Unit::Gap { first, last, reason: part.reason(first), hearsay: false },
+                ));
+            }
+            let (hops, payload) = (got.hops, payload.clone());
+            let key = got.batch.key(sequence).cloned().unwrap_or_default();
+            units.push((published_ms, Unit::Message { sequence, published_ms, hops, key, payload }));
+            next = sequence.next();
+        }
+    }
+    if next <= part.last {
+        let (first, last) = (next, part.last);
+        units.push((u64::MAX, Unit::Gap { first, last, reason: part.reason(first), hearsay: !stood }));
+    }
+    units
+}

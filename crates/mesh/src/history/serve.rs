@@ -1,0 +1,184 @@
+//! Serving history: what this node retains of a channel, for neighbors that came late.
+//!
+//! Nothing is kept of a question: each is answered at once, and a pull by a portion that leaves
+//! the link free for what is said now. Whoever wants more asks again when it has that.
+
+use std::time::Duration;
+
+use peerchannel_wire::limits::POSITIONS_MAX;
+use peerchannel_wire::{
+    Body, ChannelName, ControlFrame, DataFrame, Extension, Flood, HistoryAnswer, HistoryAsk, HistoryList,
+    HistoryPart, HistoryPull, Position, Route, Sequence, StreamRange,
+};
+
+use super::reader::CLOCKS_DIFFER_MS;
+use crate::broadcast::Inbound;
+use crate::context::united;
+use crate::input::LinkId;
+use crate::links::Level;
+use crate::node::Node;
+use crate::output::Output;
+use crate::store::LISTED_MAX;
+use crate::time::Time;
+
+/// Bytes sent for one pull, and the rest of the last batch (a guess: a round trip's worth of a
+/// good link, a tenth of a second of a slow one).
+const PORTION: usize = 256 * 1024;
+
+/// Questions of a neighbor that are answered: so many in [`ASKS_WINDOW`]. Each costs a look at
+/// all streams that are retained; a program may subscribe to a few hundred channels at once.
+const ASKS_MAX: usize = 512;
+
+/// See [`ASKS_MAX`].
+const ASKS_WINDOW: Duration = Duration::from_secs(60);
+
+/// Refused ranges that an answer names before it puts off the rest, and at most for one batch: a
+/// frame takes 256 of all kinds.
+const NAMED_MAX: usize = 64;
+
+impl Node {
+    pub(crate) fn on_history_ask(&mut self, now: Time, from: LinkId, ask: &HistoryAsk) {
+        let Some(link) = self.links.get_mut(from) else { return };
+        if !link.history.take(now, ASKS_MAX, ASKS_WINDOW) {
+            return self.overloaded("questions for history");
+        }
+        let (ranges, ends) = self.list_history(now, &ask.channel, ask.part);
+        if self.retention.is_truncated(&ask.channel, ask.part, &ranges) {
+            self.send_extension(from, &Extension::HistoryTruncated(ask.nonce));
+        }
+        let mut frames: Vec<HistoryList> = Vec::new();
+        let frame = |ranges, ends| HistoryList { nonce: ask.nonce, ranges, ends, last: false };
+        frames.extend(ranges.chunks(POSITIONS_MAX).map(|chunk| frame(chunk.to_vec(), Vec::new())));
+        frames.extend(ends.chunks(POSITIONS_MAX).map(|chunk| frame(Vec::new(), chunk.to_vec())));
+        if frames.is_empty() {
+            frames.push(frame(Vec::new(), Vec::new()));
+        }
+        if let Some(last) = frames.last_mut() {
+            last.last = true;
+        }
+        for frame in frames {
+            self.control(from, ControlFrame::HistoryList(frame));
+        }
+    }
+
+    /// What is retained of a channel. For a cursor, also the streams that advanced since and of which
+    /// nothing is retained: pulling them ends in a gap.
+    pub(crate) fn list_history(
+        &self,
+        now: Time,
+        channel: &ChannelName,
+        part: HistoryPart,
+    ) -> (Vec<StreamRange>, Vec<Position>) {
+        let (mut ranges, ends) = self.retained_history(channel, part);
+        if let HistoryPart::Since { ms, ends: true } = part {
+            // The request allows for clock skew. Half of that margin goes to timelines, which date late.
+            let since = self.moment_of(now, ms.saturating_add(CLOCKS_DIFFER_MS / 2));
+            let evicted = self
+                .streams
+                .iter()
+                .filter(|(stream, inbound)| stream.channel == *channel && inbound.proven)
+                .filter(|(stream, _)| self.retention.next_after(stream, Sequence::ZERO).is_none())
+                .filter_map(|(stream, inbound)| {
+                    StreamRange::new(stream.clone(), inbound.timeline.before(since).next(), inbound.stood())
+                });
+            ranges.extend(evicted.take(LISTED_MAX.saturating_sub(ranges.len())));
+        }
+        (ranges, ends)
+    }
+
+    pub(crate) fn on_history_pull(&mut self, now: Time, from: LinkId, pull: &HistoryPull) {
+        let Some(link) = self.links.get(from) else { return };
+        let mut answer = HistoryAnswer { nonce: pull.nonce, ..HistoryAnswer::default() };
+        // What is said now goes first.
+        let mut budget = if link.level.max(link.bulk) == Level::Low { PORTION } else { 0 };
+        for range in &pull.ranges {
+            self.serve_history(now, from, range, &mut budget, &mut answer);
+        }
+        self.control(from, ControlFrame::HistoryAnswer(answer));
+    }
+
+    fn serve_history(
+        &mut self,
+        now: Time,
+        to: LinkId,
+        range: &StreamRange,
+        budget: &mut usize,
+        answer: &mut HistoryAnswer,
+    ) {
+        if answer.later.len() >= POSITIONS_MAX - 2 * NAMED_MAX {
+            return; // more than this release asks for at once
+        }
+        let stream = range.stream().clone();
+        let (mut first, last) = (range.first(), range.last());
+        let named = |from, to| StreamRange::new(stream.clone(), from, to);
+        while first <= last {
+            if *budget == 0 || answer.gone.len() + answer.barred.len() >= NAMED_MAX {
+                return answer.later.extend(named(first, last));
+            }
+            // One message is perhaps the latest value of a key, and alone where it is.
+            let value = if first == last { self.retention.value(&stream, first) } else { None };
+            let Some(retained) = value.or_else(|| self.retention.find(&stream, first)) else {
+                // The application would wait for the past before it gets what comes.
+                let reads = self.interest.includes(&stream.channel);
+                let skipped = |inbound: &Inbound| inbound.was_spared(first);
+                if !reads && self.streams.get(&stream).is_some_and(skipped) {
+                    self.fetch_for_another(now, &stream, first);
+                    return answer.later.extend(named(first, last));
+                }
+                let end =
+                    self.retention.next_after(&stream, first).map_or(last, Sequence::previous).min(last);
+                let inbound = self.streams.get(&stream);
+                let barred = inbound.and_then(|inbound| inbound.barred_through(first));
+                let had = self.had_through(&stream);
+                let end = match barred {
+                    Some(through) => {
+                        let end = end.min(through);
+                        answer.barred.extend(named(first, end));
+                        end
+                    }
+                    // It is on its way here too.
+                    None if first > had && self.follows(&stream) => {
+                        return answer.later.extend(named(first, last));
+                    }
+                    None => {
+                        answer.gone.extend(named(first, end));
+                        end
+                    }
+                };
+                // The last number there is has no next one.
+                if end >= last {
+                    return;
+                }
+                first = end.next();
+                continue;
+            };
+            let (batch, hops) = (retained.batch.clone(), retained.hops);
+            *budget = budget.saturating_sub(batch.encoded().len());
+            self.stats.served += batch.count() as u64;
+            let withheld = batch.messages().filter(|(_, body)| matches!(body, Body::Withheld(_)));
+            let withheld = withheld.map(|(sequence, _)| (sequence, sequence)).collect();
+            let mut withheld = united(withheld);
+            if let (true, Some(end)) = (withheld.len() > NAMED_MAX, withheld.last().copied()) {
+                // Bodies between these come all the same.
+                withheld.truncate(NAMED_MAX);
+                withheld[NAMED_MAX - 1].1 = end.1;
+            }
+            for (from, to) in withheld {
+                if from <= last && to >= first {
+                    answer.barred.extend(named(from.max(first), to.min(last)));
+                }
+            }
+            let end = batch.last();
+            if batch.fits_frame() {
+                let flood = Flood { stream: stream.clone(), hops, route: Route::History, batch };
+                self.order(Output::Data { link: to, frame: DataFrame::Flood(flood) });
+            } else if !self.send_large_history(now, to, &(stream.clone(), first), hops) {
+                answer.gone.extend(named(first, end));
+            }
+            if end >= last {
+                return;
+            }
+            first = end.next();
+        }
+    }
+}

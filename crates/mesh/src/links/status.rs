@@ -1,0 +1,88 @@
+//! What a neighbor has said of its role and uptime.
+
+use std::time::Duration;
+
+use peerchannel_wire::PeerStatus;
+
+use crate::context::{Allowance, Moment};
+use crate::time::Time;
+
+/// Custody requests accepted from one neighbor per second: a full stream table's handoff, twice.
+const REQUESTS_PER_SECOND: usize = 512;
+
+/// Least pause between two probes of a neighbor without the feature: it lists every stream.
+const PROBE_PAUSE: Duration = Duration::from_millis(250);
+
+/// A status may have been in transit this long, which makes its sender look younger (the default
+/// connect timeout). The margin only costs timelines that the neighbor turns out not to need.
+const TRANSIT_MAX: Duration = Duration::from_secs(10);
+
+/// Where a new neighbor comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Arrival {
+    /// It has no baseline yet.
+    Joining,
+    /// It, or this node, was out of reach.
+    Returning,
+    /// It was part of the same mesh all along.
+    #[default]
+    Connected,
+}
+
+/// One neighbor's status. A neighbor without the custody feature sends none and counts as a custodian.
+#[derive(Debug, Default)]
+pub(crate) struct NeighborStatus {
+    arrival: Arrival,
+    /// Since when this node may have been cut off from it.
+    apart_since: Option<Moment>,
+    joined: Option<Moment>,
+    transient: bool,
+    leaving: bool,
+    requests: Allowance,
+}
+
+impl NeighborStatus {
+    pub(crate) fn new(arrival: Arrival, apart_since: Option<Moment>) -> Self {
+        Self { arrival, apart_since, ..Self::default() }
+    }
+
+    /// Takes a status. Returns whether the neighbor is now to be told what it may have missed.
+    pub(crate) fn update(&mut self, now: Time, status: PeerStatus) -> bool {
+        (self.transient, self.leaving) = (!status.custodian, status.leaving);
+        let first = self.joined.is_none();
+        self.joined.get_or_insert(Moment::at(now).minus(status.uptime).minus(TRANSIT_MAX));
+        first && (status.was_offline || self.arrival != Arrival::Connected)
+    }
+
+    /// Whether the neighbor has forgotten messages from the time the two were apart. True once at most.
+    pub(crate) fn forgot_while_apart(&mut self, now: Time, status: PeerStatus) -> bool {
+        let forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
+        self.apart_since.take().is_some_and(|since| forgotten >= Some(since))
+    }
+
+    pub(crate) fn admit_request(&mut self, now: Time) -> bool {
+        self.requests.take(now, REQUESTS_PER_SECOND, Duration::from_secs(1))
+    }
+
+    /// Whether a neighbor without the feature, which sends no requests, may be asked for its positions.
+    pub(crate) fn admit_probe(&mut self, now: Time) -> bool {
+        self.requests.take(now, 1, PROBE_PAUSE)
+    }
+
+    /// The earliest time at which it may have joined.
+    pub(crate) const fn joined(&self) -> Option<Moment> {
+        self.joined
+    }
+
+    pub(crate) fn is_joining(&self) -> bool {
+        self.arrival == Arrival::Joining
+    }
+
+    pub(crate) const fn is_custodian(&self) -> bool {
+        !self.transient
+    }
+
+    pub(crate) const fn is_leaving(&self) -> bool {
+        self.leaving
+    }
+}

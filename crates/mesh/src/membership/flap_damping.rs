@@ -1,0 +1,57 @@
+//! Members that come back soon after they were called failed.
+//!
+//! Of a crash each neighbor knows at another time, and one may know an older record of the member
+//! than the others: it calls that one failed, hears the newer record, which brings the member back,
+//! and then that this one failed too. The application is not to see it flicker: who was told to have
+//! failed is told to be back 10 s later at the earliest.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerchannel_wire::{Epoch, Member, MemberStatus, NodeId};
+
+use super::members::Change;
+use crate::context::Timer;
+use crate::node::Node;
+use crate::output::Event;
+use crate::time::Time;
+
+/// Longer than it takes from the first neighbor that notices a crash to the last one, 3.5 s, and
+/// to its verdict, 3 s.
+const LASTING: Duration = Duration::from_secs(10);
+
+/// Members that the application was just told to have failed, and in which join. Bounded by the
+/// reports of members that are gone which neighbors may make in [`LASTING`].
+pub(crate) type JustFailed = BTreeMap<NodeId, Epoch>;
+
+impl Node {
+    /// Whether the application is told of a change now. Asking counts as telling.
+    pub(crate) fn is_to_tell(&mut self, now: Time, member: &Member, change: &Change) -> bool {
+        let facts = member.record.facts();
+        let failed = self.just_failed.get(&facts.node).copied();
+        match change {
+            Change::Up | Change::Back if failed == Some(facts.epoch) => false,
+            Change::Up | Change::Back => {
+                self.just_failed.remove(&facts.node);
+                true
+            }
+            Change::Down if failed.is_none() && member.status == MemberStatus::Failed => {
+                self.just_failed.insert(facts.node, facts.epoch);
+                self.timers.set(Timer::JustFailed(facts.node), now + LASTING);
+                true
+            }
+            _ => failed.is_none(),
+        }
+    }
+
+    /// Tells of a member that is back meanwhile.
+    pub(crate) fn on_failed_for_a_while(&mut self, node: NodeId) {
+        if self.just_failed.remove(&node).is_some()
+            && let Some(member) = self.members.get(node).filter(|member| member.status == MemberStatus::Alive)
+        {
+            let facts = member.record.facts();
+            let (name, epoch) = (facts.name.clone(), facts.epoch);
+            self.tell(Event::MemberUp { node, name, epoch });
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Leaving: commit, say goodbye with referrals, close.
+
+use std::time::Duration;
+
+use peerchannel_wire::{DisconnectReason, LinkPurpose};
+
+use super::Node;
+use crate::context::{Timer, Timers};
+use crate::input::LinkId;
+use crate::links::{Link, LinkState};
+use crate::output::{CloseCause, DirectError, Event, NeighborLoss, Output};
+use crate::time::Time;
+
+/// How far leaving has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Leaving {
+    No,
+    /// Messages wait for a custodian.
+    Committing(Handoff),
+    /// The farewells are on their way.
+    Closing,
+    Done,
+}
+
+/// How long a leaving node tries to hand off the messages in its custody.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Handoff {
+    /// Not once it knows of no member that stays.
+    WhileOthersStay,
+    UntilTimeout,
+}
+
+impl Node {
+    /// Leaves the mesh gracefully: waits up to `leave_timeout` for a custodian to take its own
+    /// messages and those in its custody, then says goodbye and closes the links. For the latter
+    /// messages it does not wait if it knows of no member that stays.
+    ///
+    /// [`Event::Left`] follows within twice `leave_timeout`, after [`Event::Uncommitted`] and
+    /// [`Event::HandoffFailed`] for whatever no custodian took.
+    pub fn leave(&mut self, now: Time) {
+        self.begin_leaving(now, self.config.leave_timeout, Handoff::WhileOthersStay);
+    }
+
+    /// Like [`leave`](Self::leave), but keeps looking for a custodian for up to `timeout`.
+    pub fn leave_within(&mut self, now: Time, timeout: Duration) {
+        self.begin_leaving(now, timeout, Handoff::UntilTimeout);
+    }
+
+    fn begin_leaving(&mut self, now: Time, timeout: Duration, handoff: Handoff) {
+        if self.leaving != Leaving::No {
+            return;
+        }
+        self.leaving = Leaving::Committing(handoff);
+        self.fail_all_directs(DirectError::Leaving);
+        if self.is_suspended() {
+            self.resume(now);
+            // Somebody must hear of it: where nobody does, the first link that comes up is told.
+            self.goodbye_wants_link = self.links.flooding().next().is_none();
+        }
+        if self.all_said() {
+            self.say_goodbye(now);
+        } else {
+            self.timers.set(Timer::Leave, now + timeout);
+            self.begin_handoff(now);
+            self.goodbye_when_all_said(now);
+        }
+        self.check_invariants();
+    }
+
+    /// Whether it is too late for new links. While own messages wait to be committed, even a
+    /// first neighbor is welcome.
+    pub(crate) fn is_closing(&self) -> bool {
+        matches!(self.leaving, Leaving::Closing | Leaving::Done)
+    }
+
+    /// Whether what this node published is committed, or at least on its way where nobody
+    /// acknowledges it.
+    fn all_said(&self) -> bool {
+        self.publishing.all_committed()
+            && !self.jobs.sign_asides()
+            && !self.goodbye_wants_link
+            && !self.awaits_handoff()
+    }
+
+    fn awaits_handoff(&self) -> bool {
+        let leavers = self.links.flooding().filter(|link| link.status.is_leaving()).count();
+        let others_stay = self.members.alive().max(self.links.flooding().count()) > leavers;
+        let patient = self.leaving == Leaving::Committing(Handoff::UntilTimeout);
+        (others_stay || patient) && self.unplaced().next().is_some()
+    }
+
+    /// Goes on leaving once nothing keeps it any more.
+    pub(crate) fn goodbye_when_all_said(&mut self, now: Time) {
+        if matches!(self.leaving, Leaving::Committing(_)) && self.all_said() {
+            self.say_goodbye(now);
+        }
+    }
+
+    /// A neighbor is there to hear the goodbye of a node that was suspended.
+    pub(crate) fn goodbye_has_link(&mut self, now: Time) {
+        if std::mem::take(&mut self.goodbye_wants_link) {
+            self.goodbye_when_all_said(now);
+        }
+    }
+
+    pub(crate) fn say_goodbye(&mut self, now: Time) {
+        self.leaving = Leaving::Closing;
+        self.report_left_behind();
+        self.timers.set(Timer::Leave, now + self.config.leave_timeout);
+        // Who was asked to be a neighbor may have accepted already, and would take this node for dead:
+        // its Welcome is answered with the goodbye.
+        let is_asked =
+            |link: &&Link| link.state == LinkState::Connecting && link.purpose == LinkPurpose::Neighbor;
+        let links: Vec<(LinkId, bool, bool)> = self
+            .links
+            .iter()
+            .filter(|link| !is_asked(link))
+            .map(|link| (link.id, link.state == LinkState::Up, link.opened_by_us()))
+            .collect();
+        for (id, up, ours) in links {
+            if up {
+                self.drop_link(now, id, DisconnectReason::LeavingMesh);
+            } else if ours {
+                // Only who was asked may refuse.
+                self.order(Output::Close { link: id, cause: CloseCause::Unwanted });
+                self.on_link_closed(now, id, NeighborLoss::Dropped(DisconnectReason::LeavingMesh));
+            } else {
+                self.refuse(now, id, peerchannel_wire::RefuseReason::LeavingMesh);
+            }
+        }
+        if self.links.is_empty() {
+            self.left();
+        }
+    }
+
+    pub(crate) fn on_leave_deadline(&mut self, now: Time) {
+        match self.leaving {
+            Leaving::Committing(_) => self.say_goodbye(now),
+            Leaving::Closing => {
+                let links: Vec<LinkId> = self.links.iter().map(|link| link.id).collect();
+                for link in links {
+                    self.order(Output::Close { link, cause: CloseCause::Done });
+                }
+                self.left();
+            }
+            Leaving::No | Leaving::Done => {}
+        }
+    }
+
+    pub(crate) fn left(&mut self) {
+        if std::mem::replace(&mut self.leaving, Leaving::Done) == Leaving::Done {
+            return;
+        }
+        self.timers = Timers::default();
+        self.tell(Event::Left);
+    }
+
+    /// Names what no custodian took. That is final at the goodbye, however long links take to close.
+    fn report_left_behind(&mut self) {
+        let events: Vec<Event> = self
+            .publishing
+            .channels
+            .iter()
+            .filter(|(_, outgoing)| outgoing.committed < outgoing.accepted)
+            .map(|(channel, outgoing)| Event::Uncommitted {
+                channel: channel.clone(),
+                first: outgoing.committed.next(),
+                last: outgoing.accepted,
+            })
+            .chain(self.unplaced().map(Event::HandoffFailed))
+            .collect();
+        for event in events {
+            self.tell(event);
+        }
+    }
+}

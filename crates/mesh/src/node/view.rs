@@ -1,0 +1,106 @@
+//! What a node tells of itself when it is asked: counters, members, neighbors.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use peerchannel_wire::{Features, LinkKind, MemberName, MemberStatus, NodeId};
+
+use super::Node;
+use super::leave::Leaving;
+use crate::membership::MemberView;
+use crate::stats::Stats;
+
+/// A neighbor as the application sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NeighborView {
+    /// The node.
+    pub node: NodeId,
+    /// Its remote address.
+    pub address: SocketAddr,
+    /// The round-trip time: the least of the recent pings, or the connection's until one was
+    /// answered.
+    pub rtt: Duration,
+    /// Whether this node dialed it.
+    pub opened_by_us: bool,
+    /// Whether the link is far: the node that dialed it drew it uniformly from all it heard of,
+    /// or of the past, to mend a split.
+    pub far: bool,
+    /// What both ends understand beyond the first release of the protocol.
+    pub features: Features,
+    /// First copies of messages that came from it.
+    pub useful: u64,
+    /// Further copies that came from it.
+    pub duplicates: u64,
+}
+
+impl Node {
+    /// Counters and sizes.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        Stats {
+            neighbors: self.links.flooding().count() as u64,
+            members: self.members.alive() as u64 + 1,
+            retained_bytes: self.retention.bytes() as u64,
+            held_back_bytes: self.streams.held_bytes as u64,
+            streams: (self.streams.len() + self.publishing.channels.len()) as u64,
+            ..self.stats
+        }
+    }
+
+    /// The members known to take part and those that recently left or failed; this node first.
+    /// Above `members_max` a uniform sample of them: see [`members_complete`](Self::members_complete).
+    pub fn members(&self) -> impl Iterator<Item = MemberView> {
+        let me = MemberView {
+            node: self.me.node,
+            name: self.me.name.clone(),
+            status: if self.leaving == Leaving::No { MemberStatus::Alive } else { MemberStatus::Left },
+            suspended: self.is_suspended(),
+            epoch: self.me.epoch,
+            addresses: self.me.addresses.clone(),
+            metadata: self.metadata.clone(),
+        };
+        std::iter::once(me).chain(self.members.iter().map(MemberView::of))
+    }
+
+    /// One member other than this node, if it is known.
+    #[must_use]
+    pub fn member(&self, node: NodeId) -> Option<MemberView> {
+        self.members.get(node).map(MemberView::of)
+    }
+
+    /// Whether [`members`](Self::members) tells of every member, rather than of a sample.
+    #[must_use]
+    pub fn members_complete(&self) -> bool {
+        self.members.is_complete()
+    }
+
+    /// How many members take part, this node included unless it is suspended: counted while the
+    /// table is complete, else estimated from the sample, within 15 % in nineteen of twenty cases.
+    #[must_use]
+    pub fn size_estimate(&self) -> usize {
+        self.members.estimate(self.me.node).saturating_sub(self.is_suspended().into())
+    }
+
+    /// The present neighbors.
+    pub fn neighbors(&self) -> impl Iterator<Item = NeighborView> {
+        self.links.flooding().map(|link| NeighborView {
+            node: link.peer,
+            address: link.address,
+            rtt: link.rtt,
+            opened_by_us: link.opened_by_us(),
+            far: link.kind == LinkKind::Far,
+            features: link.features,
+            useful: link.useful,
+            duplicates: link.duplicates,
+        })
+    }
+
+    /// The name a member shows, if it is known.
+    #[must_use]
+    pub fn name_of(&self, node: NodeId) -> Option<&MemberName> {
+        if node == self.me.node {
+            return Some(&self.me.name);
+        }
+        self.members.get(node).map(|member| &member.record.facts().name)
+    }
+}

@@ -1,0 +1,62 @@
+//! The first links of a node that joins: soon there, and with no more handshakes than it takes.
+//!
+//! Nodes often join together, and a handshake costs more than thousands of messages. So a newcomer
+//! leaves some of the links that it wants to those who dial it, and of two members of a small mesh
+//! one dials the other.
+
+use std::time::Duration;
+
+use peerchannel_wire::NodeId;
+
+use super::passive_view::HEDGE;
+use crate::context::Timer;
+use crate::node::Node;
+use crate::time::Time;
+
+/// How long after its join a node that has a neighbor does with one link less than its low limit:
+/// others that join dial it meanwhile, and what it dials and what they dial would be too many.
+/// And before it knows how large the mesh is it would dial as many as a small one has.
+/// Simulated, `churn-10` with 300 nodes: 12 links made per departure, 15 without.
+const ARRIVAL: Duration = Duration::from_secs(6);
+
+/// In a small mesh two nodes without a link hear of each other at the same time, and both want one.
+/// The one with the larger id leaves it to the other to dial, for as long as a dial is counted on.
+pub(crate) const GIVE_WAY: Duration = HEDGE;
+
+impl Node {
+    /// Until when this node does with few links: for a while after its join, once it has any, and
+    /// unless it knows all the members of a small mesh.
+    pub(crate) fn arrives_until(&self) -> Option<Time> {
+        let knows_few = self.snapshot_told && self.is_small();
+        (self.is_linked() && !knows_few).then(|| self.started + ARRIVAL)
+    }
+
+    /// Links to make at once by a node that has just joined.
+    pub(crate) fn links_at_first(&self) -> usize {
+        let low = self.config.neighbors_low;
+        low.saturating_sub(1).max(2).min(low)
+    }
+
+    /// This node knows all the members there are, and so do those that joined with it: in a small mesh
+    /// each now looks for a link to each.
+    pub(crate) fn leave_half_the_dials(&mut self, now: Time) {
+        for node in self.candidates.nodes() {
+            if self.leaves_dialing_to(node) {
+                self.candidates.pause(node, now + GIVE_WAY);
+            }
+        }
+        if self.is_small() {
+            self.timers.set_by(Timer::Maintain, now);
+        }
+    }
+
+    /// Whether a member that this node has just heard of will dial it, and need not be dialed. Not while
+    /// all neighbors join themselves: that one may know what was published before, and not know this node.
+    pub(crate) fn leaves_dialing_to(&self, other: NodeId) -> bool {
+        self.is_small() && self.is_linked() && !self.looks_for_baseline() && other < self.me.node
+    }
+
+    fn is_linked(&self) -> bool {
+        self.links.flooding().next().is_some()
+    }
+}

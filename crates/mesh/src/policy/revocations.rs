@@ -1,0 +1,137 @@
+//! Revoked grants: which tickets admit nobody any more, told to all members.
+//!
+//! Each member passes on what is news to it, and on a new link both ends tell all they know. So
+//! everybody knows a revocation as soon as it could have heard of it, and a member that was cut off
+//! honours the ticket until then (docs/protocol.md section 2.9). Whether a ticket admits is decided
+//! by admission, which is told by [`Event::GrantRevoked`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerchannel_wire::limits::{GRANT_LIFETIME_MAX, REVOCATIONS_MAX};
+use peerchannel_wire::{ControlFrame, Features, GrantId, Revocation};
+
+use crate::input::LinkId;
+use crate::links::Link;
+use crate::node::Node;
+use crate::output::Event;
+use crate::time::Time;
+
+/// Most revocations that are remembered: 24 bytes each. A guess: tickets end within a month, and few
+/// are taken back. Beyond, the one that would end first is forgotten.
+const REVOKED_MAX: usize = 1024;
+
+/// Revocations that a neighbor may tell within [`TOLD_IN`]: all there can be, and as many again.
+const TOLD_MAX: usize = 2 * REVOKED_MAX;
+const TOLD_IN: Duration = Duration::from_secs(60);
+
+/// How far the clocks of two members may be apart.
+const CLOCKS_APART: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Grants that were revoked and have not ended.
+#[derive(Debug, Default)]
+pub(crate) struct Revocations {
+    // Invariant: at most REVOKED_MAX. When each ends, in ms since 1970.
+    revoked: BTreeMap<GrantId, u64>,
+}
+
+/// What a revocation is to a member that hears of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum News {
+    /// Known, or over.
+    None,
+    /// There are as many that last longer.
+    NoRoom,
+    /// To be passed on; perhaps in place of one that would have ended first.
+    Revoked { instead: bool },
+}
+
+impl Revocations {
+    fn add(&mut self, revocation: Revocation, now_ms: u64) -> News {
+        let Revocation { grant, expires_ms } = revocation;
+        let lasts = Duration::from_millis(expires_ms.saturating_sub(now_ms));
+        // No ticket lasts longer, whatever its inviter's clock: it would never be forgotten.
+        let known = self.revoked.get(&grant).is_some_and(|known| *known >= expires_ms);
+        if lasts.is_zero() || lasts > GRANT_LIFETIME_MAX + CLOCKS_APART || known {
+            return News::None;
+        }
+        self.revoked.retain(|_, expires_ms| *expires_ms > now_ms);
+        let full = self.revoked.len() >= REVOKED_MAX;
+        if full {
+            // By the same rule everywhere, so that members do not tell each other what they forget.
+            let first = self.revoked.iter().map(|(grant, expires_ms)| (*expires_ms, *grant)).min();
+            match first.filter(|first| *first < (expires_ms, grant)) {
+                Some((_, first)) => self.revoked.remove(&first),
+                None => return News::NoRoom,
+            };
+        }
+        self.revoked.insert(grant, expires_ms);
+        News::Revoked { instead: full }
+    }
+}
+
+impl Node {
+    /// Tells all members that a grant admits nobody any more.
+    pub fn revoke(&mut self, now: Time, revocation: Revocation) {
+        self.learn_revocations(now, None, &[revocation]);
+    }
+
+    pub(crate) fn on_revocations(&mut self, now: Time, from: LinkId, revocations: &[Revocation]) {
+        let Some(link) = self.links.get_mut(from) else { return };
+        if !hears_revocations(link) {
+            return self.violation(now, from, "revocations on a link without the feature");
+        }
+        let told = revocations.iter().take_while(|_| link.revocations.take(now, TOLD_MAX, TOLD_IN)).count();
+        if told < revocations.len() {
+            self.overloaded("revoked tickets of a neighbor");
+        }
+        self.learn_revocations(now, Some(from), &revocations[..told]);
+    }
+
+    fn learn_revocations(&mut self, now: Time, from: Option<LinkId>, revocations: &[Revocation]) {
+        let now_ms = self.wall_ms(now);
+        let mut news = Vec::new();
+        for revocation in revocations {
+            match self.revocations.add(*revocation, now_ms) {
+                News::None => {}
+                News::NoRoom => self.overloaded("revoked tickets"),
+                News::Revoked { instead } => {
+                    if instead {
+                        self.overloaded("revoked tickets");
+                    }
+                    news.push(*revocation);
+                    self.tell(Event::GrantRevoked(*revocation));
+                }
+            }
+        }
+        let others: Vec<LinkId> = self
+            .links
+            .flooding()
+            .filter(|link| Some(link.id) != from && hears_revocations(link))
+            .map(|link| link.id)
+            .collect();
+        for link in others {
+            self.tell_revocations(link, &news);
+        }
+    }
+
+    /// Tells a new neighbor all there are.
+    pub(crate) fn introduce_revocations(&mut self, to: LinkId) {
+        if self.links.get(to).is_some_and(hears_revocations) {
+            let revocation =
+                |(grant, expires_ms): (&GrantId, &u64)| Revocation { grant: *grant, expires_ms: *expires_ms };
+            let all: Vec<Revocation> = self.revocations.revoked.iter().map(revocation).collect();
+            self.tell_revocations(to, &all);
+        }
+    }
+
+    fn tell_revocations(&mut self, to: LinkId, revocations: &[Revocation]) {
+        for some in revocations.chunks(REVOCATIONS_MAX) {
+            self.control(to, ControlFrame::Revocations(some.to_vec()));
+        }
+    }
+}
+
+const fn hears_revocations(link: &Link) -> bool {
+    link.features.contains(Features::GRANTS)
+}

@@ -1,0 +1,64 @@
+//! Custody: which members answer for a message once its publisher is gone.
+//!
+//! A message is committed when a *custodian* other than its publisher has it. A custodian that leaves
+//! first finds another one for the messages it took, or reports that it could not. Transient nodes
+//! forward messages like any other, but their acknowledgements only open the publish window.
+//!
+//! ```text
+//!  publisher ◄── Ack ─────────────────────────────────────── custodian    (the usual case)
+//!  publisher or leaver ── CustodyRequest ──► transient ──► custodian
+//!                      ◄─ CustodyReply ─────           ◄──
+//! ```
+//!
+//! Replies are never cached, since the custodian behind one may be the next to leave. The idea is the
+//! custody transfer of delay-tolerant networks; docs/protocol.md section 4.15 has the rules.
+
+pub(super) mod backfill;
+pub(super) mod role;
+pub(super) mod search;
+pub(super) mod transfer;
+
+use std::collections::BTreeMap;
+
+use peerchannel_wire::{Position, Sequence, StreamId};
+
+use self::backfill::Backfills;
+use self::role::RoleState;
+use self::search::{ReplyRoutes, Retry};
+
+/// This node's part in custody.
+#[derive(Debug, Default)]
+pub(crate) struct Custody {
+    role: RoleState,
+    /// The last message of each stream that this node answers for. Pruned with the stream table.
+    held: BTreeMap<StreamId, Sequence>,
+    /// Set while this node looks for a custodian.
+    retry: Option<Retry>,
+    routes: ReplyRoutes,
+    pub(crate) backfills: Backfills,
+}
+
+impl Custody {
+    pub(crate) const fn is_custodian(&self) -> bool {
+        self.role.is_custodian()
+    }
+
+    /// Drops the streams that are no longer followed.
+    pub(crate) fn retain(&mut self, followed: impl Fn(&StreamId) -> bool) {
+        self.held.retain(|stream, _| followed(stream));
+        self.backfills.retain(followed);
+    }
+
+    fn take(&mut self, position: &Position) {
+        match self.held.get_mut(&position.stream) {
+            Some(held) => *held = position.contiguous.max(*held),
+            None => _ = self.held.insert(position.stream.clone(), position.contiguous),
+        }
+    }
+
+    /// Another custodian took these messages. Returns whether that ends custody of their stream.
+    fn release(&mut self, position: &Position) -> bool {
+        let covered = self.held.get(&position.stream).is_some_and(|held| *held <= position.contiguous);
+        covered && self.held.remove(&position.stream).is_some()
+    }
+}

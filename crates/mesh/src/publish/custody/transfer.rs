@@ -1,0 +1,335 @@
+//! The custody protocol: announcing the role, asking for a custodian, and answering as one.
+
+use std::time::Duration;
+
+use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
+use peerchannel_wire::{
+    ChannelName, ControlFrame, CustodyRequest, Extension, Features, HistoryPull, LinkKind, NodeId,
+    PeerStatus, Position, Sequence, StreamRange,
+};
+
+use super::backfill::BACKFILL_NONCE;
+use super::role::Role;
+use super::search::{Requester, Retry};
+use crate::broadcast::{Baseline, COMPARED_AFTER_END, listed};
+use crate::context::Timer;
+use crate::input::LinkId;
+use crate::links::Link;
+use crate::membership::is_present;
+use crate::node::{Leaving, Node};
+use crate::overlay::{DIALS_MAX, Source};
+use crate::time::Time;
+
+/// Transient nodes that a request may cross: more than the diameter of a mesh of 10,000.
+const HOPS_MAX: u32 = 8;
+
+/// Streams asked about in one attempt: at most 100 KiB, under half of a control lane's queue.
+const STREAMS_PER_ATTEMPT: usize = 512;
+
+impl Node {
+    /// Sets whether other members may rely on this node to keep their messages. The default is
+    /// [`Role::Custodian`]. Has no effect once the node is leaving.
+    pub fn set_role(&mut self, now: Time, role: Role) {
+        if self.leaving == Leaving::No {
+            self.custody.role.set(role);
+            self.update_custody(now);
+        }
+    }
+
+    /// Makes this node a custodian of one channel, whatever its role.
+    pub fn add_custody_channel(&mut self, channel: ChannelName) {
+        if self.leaving == Leaving::No {
+            self.custody.role.add_channel(channel);
+        }
+    }
+
+    /// The node is leaving: it takes no more messages into custody and hands off those it has.
+    pub(crate) fn begin_handoff(&mut self, now: Time) {
+        self.custody.role.resign();
+        self.custody.retry = None;
+        if !self.custody.is_custodian() {
+            self.announce_status(now);
+        }
+        self.update_custody(now);
+    }
+
+    /// Re-evaluates the role, and asks for a custodian if one is needed and an attempt is due.
+    pub(crate) fn update_custody(&mut self, now: Time) {
+        if self.is_closing() {
+            return;
+        }
+        let was_custodian = self.custody.is_custodian();
+        let (linked, committed) = (self.links.has_neighbors(), self.publishing.all_committed());
+        if let Some(at) = self.custody.role.update(now, self.started, linked, committed) {
+            self.timers.set_by(Timer::Custody, at);
+        }
+        if self.custody.is_custodian() != was_custodian {
+            self.announce_status(now);
+        }
+        let stranded = !committed && linked && !self.links.flooding().any(|link| link.status.is_custodian());
+        if stranded || self.unplaced().next().is_some() {
+            self.search_custodian(now);
+        } else {
+            self.custody.retry = None;
+        }
+    }
+
+    fn announce_status(&mut self, now: Time) {
+        let custodian = self.custody.is_custodian();
+        if custodian {
+            self.checkpoint_streams(now);
+        }
+        for id in self.links.flooding_ids() {
+            self.send_status(now, id);
+            if custodian {
+                // Earlier acknowledgements committed nothing.
+                self.send_acks(id);
+            }
+        }
+    }
+
+    pub(crate) fn send_status(&mut self, now: Time, id: LinkId) {
+        let mut status = self.reach.status(now);
+        status.custodian = self.custody.is_custodian();
+        status.leaving = self.leaving != Leaving::No;
+        self.send_extension(id, &Extension::Status(status));
+    }
+
+    pub(crate) fn on_peer_status(&mut self, now: Time, from: LinkId, status: PeerStatus) {
+        let Some(link) = self.links.get_mut(from) else { return };
+        if status.custodian {
+            self.reach.note_custodian();
+        }
+        let promoted = status.custodian && !link.status.is_custodian();
+        let forgot = link.status.forgot_while_apart(now, status);
+        if link.status.update(now, status) {
+            self.send_missed_timelines(now, from);
+        }
+        if promoted {
+            self.ask_for_history(now, from);
+        }
+        if let Some(age) = status.forgotten_age.filter(|_| forgot) {
+            self.report_absence(now, age);
+        }
+        self.custodians_changed(now);
+    }
+
+    /// A neighbor came, went or changed its role.
+    pub(crate) fn custodians_changed(&mut self, now: Time) {
+        if let Some(retry) = &mut self.custody.retry {
+            retry.hurry(now);
+        }
+        if !self.is_closing() {
+            self.timers.set_by(Timer::Custody, now);
+        }
+    }
+
+    /// Acknowledges messages to their publisher, and takes custody if that commits them.
+    pub(crate) fn send_ack(&mut self, to: LinkId, positions: Vec<Position>) {
+        // A publisher without the feature takes every acknowledgement for a commit.
+        if self.custody.is_custodian() || !self.speaks(to, Features::CUSTODY) {
+            positions.iter().for_each(|position| self.custody.take(position));
+        }
+        self.control(to, ControlFrame::Ack(positions));
+    }
+
+    /// The retained messages for which this leaving node has not found another custodian yet.
+    pub(crate) fn unplaced(&self) -> impl Iterator<Item = StreamRange> {
+        let held = self.custody.held.iter().take_while(|_| self.leaving != Leaving::No);
+        held.filter_map(|(stream, last)| {
+            let first = self.retention.next_after(stream, Sequence::ZERO)?;
+            StreamRange::new(stream.clone(), first, *last)
+        })
+    }
+
+    fn search_custodian(&mut self, now: Time) {
+        let rtt = self.links.flooding().map(|link| link.rtt).min().unwrap_or_default();
+        let retry = self.custody.retry.get_or_insert(Retry::new(now));
+        let attempt = retry.attempt(now, rtt);
+        self.timers.set_by(Timer::Custody, retry.due());
+        let Some(elapsed) = attempt else { return };
+        if retry.discover(now) {
+            self.discover_custodians(now);
+        }
+        let ranges: Vec<StreamRange> =
+            self.uncommitted().chain(self.unplaced()).take(STREAMS_PER_ATTEMPT).collect();
+        // Messages are copied only if the first attempt found nobody who has them.
+        let transfer = self.leaving != Leaving::No && elapsed > Duration::ZERO;
+        for ranges in ranges.chunks(EXTENSION_STREAMS_MAX) {
+            let nonce = self.chance.number();
+            self.custody.routes.insert(nonce, Requester::Local);
+            let request = CustodyRequest { nonce, ranges: ranges.to_vec(), hops_left: HOPS_MAX, transfer };
+            for position in self.ask_neighbors(now, request, None) {
+                self.custody.release(&position);
+            }
+        }
+    }
+
+    /// Transient nodes can satisfy each other's need for neighbors: look for members outside of them.
+    fn discover_custodians(&mut self, now: Time) {
+        if self.is_suspended() {
+            return;
+        }
+        if !self.resolving {
+            self.resolve(now);
+        }
+        self.candidates.hurry(now);
+        // A known member can be cut off too, when the one-shot publisher that led to it has left. The
+        // longest-running one is the likeliest custodian.
+        let free = |node| !self.links.reaches(node) && !self.avoids(node) && !self.leaves_alone(node);
+        let dialable = |node| free(node) && self.candidates.may_dial(node, now);
+        let members =
+            self.members.iter().filter(|member| is_present(member) && dialable(member.record.facts().node));
+        let oldest = members
+            .min_by_key(|member| member.record.facts().epoch)
+            .and_then(|member| member.record.address());
+        if let Some(address) = &oldest {
+            self.hear_of(now, address, Source::Hearsay);
+        }
+        self.dial_one(now, |node, _| oldest.as_ref().is_some_and(|oldest| oldest.node() == node));
+        self.dial_one(now, |_, known| !known);
+        self.dial_one(now, |_, _| true);
+    }
+
+    /// Dials a random candidate that is `wanted`, given its id and whether it is a known member.
+    fn dial_one(&mut self, now: Time, wanted: impl Fn(NodeId, bool) -> bool) {
+        let (links, members, bans, avoided) = (&self.links, &self.members, &self.bans, &self.avoided);
+        let skip = |node| {
+            links.reaches(node)
+                || bans.has(node)
+                || avoided.has(node)
+                || !wanted(node, members.is_alive(node))
+        };
+        if self.candidates.dialing() < DIALS_MAX
+            && let Some(key) = self.candidates.eligible(1, now, &mut self.chance, skip).pop()
+        {
+            self.dial(now, key, LinkKind::Near);
+        }
+    }
+
+    /// Sends a request to all neighbors but one. Those without the feature are asked for their positions
+    /// instead, in time for the next attempt; returns what they are known to have by now.
+    fn ask_neighbors(&mut self, now: Time, request: CustodyRequest, except: Option<LinkId>) -> Vec<Position> {
+        let is_legacy = |link: &&Link| !link.features.contains(Features::CUSTODY);
+        let placed = |range: &&StreamRange| {
+            self.links.flooding().filter(is_legacy).any(|link| self.has_shown(now, link, range))
+        };
+        let end = |range: &StreamRange| Position { stream: range.stream().clone(), contiguous: range.last() };
+        let placed: Vec<Position> = request.ranges.iter().filter(placed).map(end).collect();
+        let probe = placed.len() < request.ranges.len();
+        let frame = Extension::CustodyRequest(request);
+        for id in self.links.flooding_ids().into_iter().filter(|id| Some(*id) != except) {
+            if self.speaks(id, Features::CUSTODY) {
+                self.send_extension(id, &frame);
+            } else if probe && self.links.get_mut(id).is_some_and(|link| link.status.admit_probe(now)) {
+                self.control(id, ControlFrame::Digest(listed(Vec::new(), None, None, true)));
+            }
+        }
+        placed
+    }
+
+    /// Whether a neighbor without the feature has these messages, as far as its frames show.
+    fn has_shown(&self, now: Time, link: &Link, range: &StreamRange) -> bool {
+        if self.is_own(range.stream()) {
+            return link.acked.get(&range.stream().channel).is_some_and(|acked| *acked >= range.last());
+        }
+        self.streams.get(range.stream()).is_some_and(|inbound| {
+            // Digests no longer list such a stream, but were compared for as long as they did.
+            let compared =
+                link.since <= inbound.progress && now.since(inbound.progress) >= COMPARED_AFTER_END;
+            compared || inbound.sources.has(link.id, range.last())
+        })
+    }
+
+    pub(crate) fn on_custody_request(&mut self, now: Time, from: LinkId, request: CustodyRequest) {
+        if !self.links.get_mut(from).is_some_and(|link| link.status.admit_request(now)) {
+            return self.overloaded("custody requests of a neighbor");
+        }
+        let nonce = request.nonce;
+        let mut positions = Vec::new();
+        for range in &request.ranges {
+            if self.custody.role.keeps(&range.stream().channel) {
+                let through =
+                    if request.transfer { self.take_over(now, from, range) } else { self.received(range) };
+                positions.extend(
+                    (through >= range.first())
+                        .then(|| Position { stream: range.stream().clone(), contiguous: through }),
+                );
+            }
+        }
+        positions.iter().for_each(|position| self.custody.take(position));
+        let forwards = !self.custody.is_custodian() && request.hops_left > 0;
+        if forwards && self.custody.routes.insert(nonce, Requester::Neighbor(from)) {
+            let CustodyRequest { mut ranges, hops_left, .. } = request;
+            ranges.retain(|range| !self.custody.role.keeps(&range.stream().channel));
+            let onward =
+                CustodyRequest { nonce, ranges, hops_left: hops_left.min(HOPS_MAX) - 1, transfer: false };
+            if !onward.ranges.is_empty() {
+                positions.extend(self.ask_neighbors(now, onward, Some(from)));
+            }
+        }
+        if !positions.is_empty() {
+            self.send_extension(from, &Extension::CustodyReply { nonce, positions });
+        }
+    }
+
+    /// Up to which message of a range this node has received every one.
+    fn received(&self, range: &StreamRange) -> Sequence {
+        let (position, whole_after) = self.stands_at(range.stream());
+        // What it skipped counts only if it was fetched into retention.
+        let fetched = if whole_after < range.first() {
+            whole_after
+        } else {
+            self.custody.backfills.through(range, &self.retention)
+        };
+        range.last().min(if fetched >= whole_after { position } else { fetched })
+    }
+
+    /// Pulls messages from a leaving neighbor, also those that predate this node's join. Returns up to
+    /// which of them the neighbor is not needed any more.
+    fn take_over(&mut self, now: Time, from: LinkId, range: &StreamRange) -> Sequence {
+        let (stream, received) = (range.stream(), self.received(range));
+        if received == range.last() || self.baseline != Baseline::Known || self.may_be_forgotten(stream) {
+            return received;
+        }
+        self.note_source(now, from, stream, (range.first(), range.last()), true);
+        let skipped =
+            StreamRange::new(stream.clone(), range.first(), self.stands_at(stream).1.min(range.last()));
+        let pull = skipped.and_then(|skipped| self.custody.backfills.want(now, from, &skipped, received));
+        self.pull_backfill(from, Vec::from_iter(pull));
+        received
+    }
+
+    pub(crate) fn on_backfill_answer(&mut self, from: LinkId, later: &[StreamRange]) {
+        let rest =
+            later.iter().filter(|rest| self.custody.backfills.continues(from, rest)).cloned().collect();
+        self.pull_backfill(from, rest);
+    }
+
+    fn pull_backfill(&mut self, from: LinkId, ranges: Vec<StreamRange>) {
+        if !ranges.is_empty() && self.speaks(from, Features::HISTORY) {
+            self.control(from, ControlFrame::HistoryPull(HistoryPull { nonce: BACKFILL_NONCE, ranges }));
+        }
+    }
+
+    pub(crate) fn on_custody_reply(&mut self, now: Time, nonce: u64, positions: Vec<Position>) {
+        match self.custody.routes.route(nonce) {
+            Some(Requester::Local) => {
+                let mut progress = false;
+                for position in &positions {
+                    progress |= self.leaving != Leaving::No && self.custody.release(position);
+                    progress |= self.is_own(&position.stream)
+                        && self.commit(now, &position.stream.channel, position.contiguous);
+                }
+                if progress && let Some(retry) = &mut self.custody.retry {
+                    retry.progress(now);
+                }
+                self.after_acknowledgement(now);
+            }
+            Some(Requester::Neighbor(id)) if self.links.get(id).is_some_and(Link::is_up) => {
+                self.send_extension(id, &Extension::CustodyReply { nonce, positions });
+            }
+            _ => {}
+        }
+    }
+}

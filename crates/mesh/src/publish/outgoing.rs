@@ -1,0 +1,384 @@
+//! This node's own streams: numbering, gathering into batches, and who acknowledged what.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_wire::limits::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, INTERACTIVE_BODY_MAX, KEYED_BATCH_MAX};
+use peerchannel_wire::{Batch, Body, ChannelName, Sequence, UnsignedBatch};
+
+use super::active_publishers::Sharers;
+use super::budget::Ahead;
+use super::window::{Priority, TurnedAway};
+use crate::context::Timeline;
+use crate::time::Time;
+
+/// Batches of one stream that are signed at once; after that many, one in [`PACE`], or when a
+/// neighbor has acknowledged all before. Each batch costs every receiver a signature check, about
+/// 50 µs (measured), so an unpaced loop of small messages would be bound by that alone.
+const BURST: u32 = 4;
+
+/// See [`BURST`]. A message that stands alone is never delayed.
+const PACE: Duration = Duration::from_millis(1);
+
+/// What a message costs of the window at least, so that empty ones are bounded too.
+const MESSAGE_COST_MIN: usize = 64;
+
+/// What a batch costs of the window at least. A batch of one small message takes about 550 bytes
+/// of retention, and a full window of them must still fit there.
+const BATCH_COST_MIN: usize = 192;
+
+/// Bytes that are signed however soon: no more fit into a batch.
+const WORTH_SIGNING: usize = BATCH_BYTES_MAX;
+
+/// One channel this node publishes in.
+#[derive(Debug, Default)]
+pub(crate) struct Outgoing {
+    /// The last accepted message.
+    pub(crate) accepted: Sequence,
+    /// The last message whose batch is signed, retained and sent.
+    pub(crate) flooded: Sequence,
+    /// The last message that a custodian has.
+    pub(crate) committed: Sequence,
+    /// When messages were committed.
+    pub(crate) timeline: Timeline,
+    /// The last message every neighbor that keeps up acknowledged.
+    confirmed: Sequence,
+    // Accepted, not yet in a batch: keys and payloads.
+    gathering: VecDeque<(Bytes, Bytes)>,
+    gathered_bytes: usize,
+    // When a batch would be due if each had waited for its turn.
+    turn: Time,
+    signing: Option<UnsignedBatch>,
+    /// What of it counts as being signed: nothing, if it takes another queue than small messages.
+    pub(crate) signing_bytes: usize,
+    // (last sequence, bytes) of batches above `confirmed`.
+    unconfirmed: VecDeque<(Sequence, usize)>,
+    /// Payload bytes above `confirmed`, small messages counted as [`MESSAGE_COST_MIN`].
+    pub(crate) unconfirmed_bytes: usize,
+    /// What all members make of it.
+    pub(crate) spread: Spread,
+    /// How its messages stand to those of other channels.
+    pub(crate) priority: Priority,
+    /// The last local and volatile message.
+    pub(crate) local: Sequence,
+    pub(crate) volatile: Sequence,
+}
+
+/// How far all members are with a stream, in bytes from its beginning; small messages count as in
+/// the window.
+#[derive(Debug, Default)]
+pub(crate) struct Spread {
+    /// What was sent.
+    pub(crate) flooded: u64,
+    /// Up to where was asked.
+    pub(crate) called: u64,
+    /// Up to where all have it that keep up.
+    pub(crate) reached: u64,
+}
+
+impl Spread {
+    /// Notes a batch that was sent.
+    pub(crate) fn note(&mut self, batch: &Batch) {
+        let cost = |body: &Body| match body {
+            Body::Payload(payload) => payload.len().max(MESSAGE_COST_MIN) as u64,
+            Body::Withheld(_) => 0,
+        };
+        self.flooded += batch.messages().map(|(_, body)| cost(body)).sum::<u64>().max(BATCH_COST_MIN as u64);
+    }
+}
+
+impl Outgoing {
+    /// Numbers a message. An empty key is none.
+    pub(crate) fn accept(&mut self, key: Bytes, payload: Bytes) -> Sequence {
+        self.accepted = self.accepted.next();
+        let cost = payload.len().max(MESSAGE_COST_MIN);
+        self.unconfirmed_bytes += cost;
+        self.unconfirmed.push_back((self.accepted, cost));
+        self.gathered_bytes += payload.len();
+        self.gathering.push_back((key, payload));
+        self.accepted
+    }
+
+    /// When the next batch may be signed, if it is worth waiting for more messages.
+    pub(crate) fn gather_until(&self, now: Time) -> Option<Time> {
+        if self.committed == self.flooded || self.gathering.is_empty() {
+            return None;
+        }
+        let early = self.turn.since(now).saturating_sub((BURST - 1) * PACE);
+        (!early.is_zero() && self.gathered_bytes < WORTH_SIGNING).then(|| now + early)
+    }
+
+    /// Bytes of the message that the next batch begins with, if none is being signed.
+    pub(crate) fn next_size(&self) -> Option<usize> {
+        let first = self.gathering.front().filter(|_| self.signing.is_none());
+        first.map(|(_, payload)| payload.len())
+    }
+
+    /// Bytes of all that waits to be in a batch.
+    pub(crate) const fn gathered_bytes(&self) -> usize {
+        self.gathered_bytes
+    }
+
+    /// The next batch to sign, if none is being signed and something is waiting.
+    pub(crate) fn next_batch(&mut self, now: Time, published_ms: u64) -> Option<&UnsignedBatch> {
+        if self.signing.is_some() || self.gathering.is_empty() {
+            return None;
+        }
+        let first = self.accepted.get() - self.gathering.len() as u64 + 1;
+        let (mut bytes, mut after_large) = (0, false);
+        let (mut payloads, mut keys) = (Vec::new(), Vec::new());
+        while let Some((key, payload)) = self.gathering.front() {
+            let keyed = !key.is_empty() || !keys.is_empty();
+            let most = if keyed { KEYED_BATCH_MAX } else { BATCH_MESSAGES_MAX };
+            let full = bytes + payload.len() > BATCH_BYTES_MAX || payloads.len() >= most;
+            // A large message stands alone: it travels in chunks.
+            let large = payload.len() > INTERACTIVE_BODY_MAX;
+            if (full || large || after_large) && !payloads.is_empty() {
+                break;
+            }
+            after_large = large;
+            bytes += payload.len();
+            let Some((key, payload)) = self.gathering.pop_front() else { break };
+            if !key.is_empty() {
+                keys.push((u32::try_from(payloads.len()).unwrap_or(u32::MAX), key));
+            }
+            payloads.push(payload);
+        }
+        self.gathered_bytes -= bytes;
+        if let Some((_, cost)) = self.unconfirmed.iter_mut().nth_back(self.gathering.len()) {
+            let counted = payloads.iter().map(|payload| payload.len().max(MESSAGE_COST_MIN)).sum();
+            let extra = BATCH_COST_MIN.saturating_sub(counted);
+            *cost += extra;
+            self.unconfirmed_bytes += extra;
+        }
+        self.turn = self.turn.max(now) + PACE;
+        let batch = UnsignedBatch::new(Sequence::new(first)?, published_ms, payloads)?
+            .with_keys(keys)
+            .in_background(self.priority == Priority::Background);
+        Some(self.signing.insert(batch))
+    }
+
+    /// Bytes of the largest message above `confirmed`.
+    pub(crate) fn largest_unconfirmed(&self) -> usize {
+        self.unconfirmed.iter().map(|(_, bytes)| *bytes).max().unwrap_or_default()
+    }
+
+    /// Starts the stream of a new epoch with the uncommitted messages, numbered from 1. `signed` are
+    /// their batches; messages that retention has evicted keep a number, so receivers report a gap.
+    pub(crate) fn restart(&mut self, signed: Vec<Arc<Batch>>) {
+        let old = std::mem::take(self);
+        let mut messages = Vec::new();
+        for batch in signed.into_iter().chain(old.signing.map(|batch| Arc::new(batch.sign(None)))) {
+            for (sequence, body) in batch.messages().filter(|(sequence, _)| *sequence > old.committed) {
+                if let Body::Payload(payload) = body {
+                    messages.push((batch.key(sequence).cloned().unwrap_or_default(), payload.clone()));
+                }
+            }
+        }
+        messages.extend(old.gathering);
+        let evicted = (old.accepted.get() - old.committed.get()).saturating_sub(messages.len() as u64);
+        self.accepted = Sequence::new(evicted).unwrap_or_default();
+        self.flooded = self.accepted;
+        self.priority = old.priority;
+        // The byte count goes on, because open roll calls refer to it.
+        let sent = old.spread.flooded;
+        self.spread = Spread { flooded: sent, called: sent, reached: sent };
+        for (key, payload) in messages {
+            self.accept(key, payload);
+        }
+    }
+
+    /// The batch that was being signed.
+    pub(crate) fn take_signing(&mut self) -> Option<UnsignedBatch> {
+        self.signing.take()
+    }
+
+    /// Notes that every neighbor that keeps up has acknowledged up to `through`.
+    pub(crate) fn confirm(&mut self, through: Sequence) {
+        self.confirmed = self.confirmed.max(through.min(self.accepted));
+        while let Some((last, bytes)) = self.unconfirmed.front() {
+            if *last > self.confirmed {
+                break;
+            }
+            self.unconfirmed_bytes -= bytes;
+            self.unconfirmed.pop_front();
+        }
+    }
+}
+
+/// An origin that published so many messages within [`ACTIVE_WINDOW`] gets a tree of its own
+/// (a guess)...
+const ACTIVE_MESSAGES: u32 = 8;
+
+/// See [`ACTIVE_MESSAGES`].
+const ACTIVE_WINDOW: Duration = Duration::from_secs(60);
+
+/// ... and uses it until it was silent for so long.
+const SILENT: Duration = Duration::from_secs(120);
+
+/// How busy this node is as an origin.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    since: Time,
+    messages: u32,
+    last: Time,
+}
+
+impl Activity {
+    pub(crate) fn note(&mut self, now: Time) {
+        if !self.is_high(now) && now.since(self.since) > ACTIVE_WINDOW {
+            self.since = now;
+            self.messages = 0;
+        }
+        self.messages = self.messages.saturating_add(1);
+        self.last = now;
+    }
+
+    /// Whether a tree of its own is worth growing.
+    pub(crate) fn is_high(&self, now: Time) -> bool {
+        self.messages >= ACTIVE_MESSAGES && now.since(self.last) < SILENT
+    }
+}
+
+/// All channels this node publishes in.
+#[derive(Debug, Default)]
+pub(crate) struct Publishing {
+    pub(crate) channels: BTreeMap<ChannelName, Outgoing>,
+    pub(crate) turned_away: TurnedAway,
+    pub(crate) activity: Activity,
+    pub(crate) sharers: Sharers,
+    pub(crate) ahead: Ahead,
+}
+
+impl Publishing {
+    pub(crate) fn unconfirmed_bytes(&self) -> usize {
+        self.channels.values().map(|outgoing| outgoing.unconfirmed_bytes).sum()
+    }
+
+    /// Bytes that were sent and that some member lacks which keeps up, as far as is known.
+    pub(crate) fn unreached_bytes(&self) -> u64 {
+        self.channels.values().map(|outgoing| outgoing.spread.flooded - outgoing.spread.reached).sum()
+    }
+
+    pub(crate) fn all_committed(&self) -> bool {
+        self.channels.values().all(|outgoing| outgoing.committed == outgoing.accepted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_gather_while_a_batch_is_signed() {
+        let mut outgoing = Outgoing::default();
+        outgoing.accept(Bytes::new(), Bytes::from_static(b"1"));
+        assert!(outgoing.next_batch(Time::ZERO, 0).is_some());
+        for _ in 0..3 {
+            outgoing.accept(Bytes::new(), Bytes::from_static(b"x"));
+        }
+        assert!(outgoing.next_batch(Time::ZERO, 0).is_none(), "one at a time, so that order is kept");
+        assert_eq!(outgoing.take_signing().unwrap().sign(None).last().get(), 1);
+        outgoing.next_batch(Time::ZERO, 0);
+        let batch = outgoing.take_signing().unwrap().sign(None);
+        assert_eq!((batch.first().get(), batch.last().get()), (2, 4));
+    }
+
+    #[test]
+    fn a_burst_of_batches_makes_the_next_messages_gather_for_a_moment() {
+        let mut outgoing = Outgoing::default();
+        for _ in 0..BURST {
+            outgoing.accept(Bytes::new(), Bytes::from_static(b"x"));
+            assert_eq!(outgoing.gather_until(Time::ZERO), None, "the first ones go at once");
+            outgoing.next_batch(Time::ZERO, 0);
+            outgoing.flooded = outgoing.take_signing().unwrap().sign(None).last();
+        }
+        outgoing.accept(Bytes::new(), Bytes::from_static(b"x"));
+        let until = Time::ZERO + PACE;
+        assert_eq!(outgoing.gather_until(Time::ZERO), Some(until));
+        assert_eq!(outgoing.gather_until(until), None);
+        let flooded = std::mem::replace(&mut outgoing.committed, outgoing.flooded);
+        assert_eq!(outgoing.gather_until(Time::ZERO), None, "a neighbor has all that was sent");
+        outgoing.committed = flooded;
+        outgoing.accept(Bytes::new(), Bytes::from(vec![0; WORTH_SIGNING]));
+        assert_eq!(outgoing.gather_until(Time::ZERO), None, "enough gathered already");
+    }
+
+    #[test]
+    fn a_batch_is_cut_by_bytes_but_never_empty() {
+        let mut outgoing = Outgoing::default();
+        for _ in 0..3 {
+            outgoing.accept(Bytes::new(), Bytes::from(vec![0; BATCH_BYTES_MAX / 2 + 1]));
+        }
+        outgoing.accept(Bytes::new(), Bytes::from(vec![0; BATCH_BYTES_MAX * 2]));
+        let mut counts = Vec::new();
+        while outgoing.next_batch(Time::ZERO, 0).is_some() {
+            counts.push(outgoing.take_signing().unwrap().sign(None).count());
+        }
+        assert_eq!(counts, [1, 1, 1, 1]);
+    }
+
+    #[test]
+    fn a_batch_with_keys_is_short() {
+        let mut outgoing = Outgoing::default();
+        for n in 0..60 {
+            outgoing.accept(if n < 30 { Bytes::new() } else { "key".into() }, "x".into());
+        }
+        let mut counts = Vec::new();
+        while outgoing.next_batch(Time::ZERO, 0).is_some() {
+            let batch = outgoing.take_signing().unwrap().sign(None);
+            counts.push((batch.count(), batch.keys().count()));
+        }
+        assert_eq!(counts, [(30, 0), (16, 16), (14, 14)]);
+    }
+
+    #[test]
+    fn an_origin_is_active_from_its_eighth_message_until_it_falls_silent() {
+        let at = |secs| Time::ZERO + Duration::from_secs(secs);
+        let mut activity = Activity::default();
+        for second in 0..7 {
+            activity.note(at(100 + 20 * second));
+            assert!(!activity.is_high(at(100 + 20 * second)), "slower than eight in a minute");
+        }
+        for _ in 0..8 {
+            activity.note(at(300));
+        }
+        assert!(activity.is_high(at(419)) && !activity.is_high(at(420)));
+        activity.note(at(500));
+        assert!(!activity.is_high(at(500)), "it begins anew");
+    }
+
+    #[test]
+    fn confirmed_bytes_leave_the_window() {
+        let mut outgoing = Outgoing::default();
+        for _ in 0..4 {
+            outgoing.accept(Bytes::new(), Bytes::from_static(b"12345"));
+        }
+        outgoing.confirm(Sequence::new(3).unwrap());
+        outgoing.confirm(Sequence::new(1).unwrap());
+        assert_eq!(outgoing.unconfirmed_bytes, MESSAGE_COST_MIN, "small ones count too");
+        outgoing.confirm(Sequence::new(99).unwrap());
+        assert_eq!(outgoing.unconfirmed_bytes, 0);
+    }
+
+    #[test]
+    fn a_restart_renumbers_signed_signing_and_gathered_messages() {
+        let mut outgoing = Outgoing::default();
+        let mut signed = Vec::new();
+        for payload in ["committed", "evicted", "signed", "signing"] {
+            signed.extend(outgoing.take_signing().map(|batch| Arc::new(batch.sign(None))));
+            outgoing.accept("key".into(), payload.into());
+            outgoing.next_batch(Time::ZERO, 0);
+        }
+        assert_eq!(outgoing.unconfirmed_bytes, 4 * BATCH_COST_MIN);
+        outgoing.accept("key".into(), "gathered".into());
+        outgoing.committed = Sequence::ZERO.next();
+        outgoing.restart(signed.split_off(2));
+        let batch = outgoing.next_batch(Time::ZERO, 0).unwrap().clone().sign(None);
+        let payloads: Vec<_> = batch.keys().filter_map(|(sequence, _)| batch.payload_of(sequence)).collect();
+        assert_eq!(payloads, ["signed", "signing", "gathered"]);
+        assert_eq!(batch.first().get(), 2);
+    }
+}

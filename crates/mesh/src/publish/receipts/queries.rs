@@ -1,0 +1,322 @@
+//! What an origin does with roll calls: `publish` slows down to the members that keep up, and
+//! the application learns how many have a message (docs/protocol.md section 4.6).
+
+use std::time::Duration;
+
+use peerchannel_wire::{ChannelName, Features, RollCall, Route, Sequence, StreamRange};
+use thiserror::Error;
+
+use super::aggregation::Call;
+use crate::context::Timer;
+use crate::links::Link;
+use crate::node::Node;
+use crate::output::Event;
+use crate::publish::outgoing::Outgoing;
+use crate::time::Time;
+
+/// An own stream is asked about so often while a window is published: what arrived makes room a
+/// part at a time.
+const PARTS: usize = 16;
+
+/// Smallest part: a roll call costs each member some 90 bytes.
+const PART_MIN: usize = 64 * 1024;
+
+/// Questions of the application that wait for their answer at a time.
+const COUNTS_MAX: usize = 4096;
+
+/// Roll calls for them that are open at a time; later questions share the next one.
+const CALLS_AT_ONCE: usize = 16;
+
+/// When not everybody had it, the members are asked again after this long, and then after twice
+/// as long each time.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Longest such pause; after this long they are asked again too if a call has not ended, as it
+/// may wait for somebody who is gone.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// As many questions wait for their answers as may: this number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error("{0} questions wait for their answer, which is the limit: ask about the last message only")]
+pub struct TooManyCounts(pub usize);
+
+/// A question of the application: how many have a message?
+#[derive(Debug)]
+struct Count {
+    token: u64,
+    channel: ChannelName,
+    sequence: Sequence,
+    until: Time,
+    /// How many there are; none before this node knows them.
+    of: Option<usize>,
+    /// The most there were.
+    most: usize,
+    /// The most that had it at a time.
+    have: usize,
+    /// The same since the number of members last changed.
+    confirmed: usize,
+    /// That number, and whether it has changed.
+    members: Option<usize>,
+    churned: bool,
+    /// The last call for it.
+    call: Option<u64>,
+    /// It came to its end.
+    answered: bool,
+    /// When the next one is due, and the pause after that.
+    again: Time,
+    pause: Duration,
+}
+
+impl Count {
+    fn note(&mut self, have: usize) {
+        self.have = self.have.max(have);
+        self.confirmed = self.confirmed.max(have);
+    }
+}
+
+/// All of them.
+#[derive(Debug, Default)]
+pub(crate) struct Counts {
+    next: u64,
+    waiting: Vec<Count>,
+}
+
+impl Counts {
+    /// The messages of a channel above `committed` are numbered from 1 in a new epoch. Questions
+    /// about earlier ones end with what is known.
+    pub(crate) fn renumber(&mut self, now: Time, channel: &ChannelName, committed: Sequence) {
+        for count in self.waiting.iter_mut().filter(|count| count.channel == *channel) {
+            count.sequence =
+                Sequence::new(count.sequence.get().saturating_sub(committed.get())).unwrap_or_default();
+            if count.sequence == Sequence::ZERO {
+                count.until = now;
+            }
+        }
+    }
+}
+
+impl Node {
+    // ---- how many have a message -------------------------------------------
+
+    /// Counts the members that have a reliable message of this node. [`Event::Reached`] with the
+    /// returned token tells when all of them do, or what is known after `within`.
+    ///
+    /// Each call costs every member some 90 bytes, and more if some lack the message; calls for
+    /// several messages at a time are one.
+    ///
+    /// # Errors
+    /// [`TooManyCounts`] if 4096 wait already.
+    pub fn count_members_with(
+        &mut self,
+        now: Time,
+        channel: &ChannelName,
+        sequence: Sequence,
+        within: Duration,
+    ) -> Result<u64, TooManyCounts> {
+        if self.counts.waiting.len() >= COUNTS_MAX {
+            return Err(TooManyCounts(COUNTS_MAX));
+        }
+        let token = self.counts.next;
+        self.counts.next += 1;
+        // One that the filter kept here reaches nobody.
+        let until = if sequence == Sequence::ZERO { now } else { now + within };
+        self.counts.waiting.push(Count {
+            token,
+            channel: channel.clone(),
+            sequence,
+            until,
+            of: None,
+            most: 0,
+            have: 0,
+            confirmed: 0,
+            members: None,
+            churned: false,
+            call: None,
+            answered: false,
+            again: now,
+            pause: PAUSE,
+        });
+        self.tend_counts(now);
+        self.check_invariants();
+        Ok(token)
+    }
+
+    /// Answers what can be answered, and asks for the rest.
+    pub(crate) fn tend_counts(&mut self, now: Time) {
+        if self.counts.waiting.is_empty() {
+            return;
+        }
+        self.answer_counts(now);
+        while self.counts_under_way() < CALLS_AT_ONCE {
+            let Some(channel) = self.next_to_count(now) else { break };
+            self.call_to_count(now, &channel);
+        }
+        let next = self.counts.waiting.iter().map(|count| count.until).min();
+        if let Some(next) = next {
+            self.timers.set_by(Timer::Calls, next.min(now + PAUSE));
+        }
+    }
+
+    /// Ends the questions whose answer is known, or whose time is over.
+    fn answer_counts(&mut self, now: Time) {
+        let informed = self.snapshot_told && self.links.has_neighbors();
+        let complete = self.members.is_complete();
+        let others = self.size_estimate().saturating_sub(1);
+        let mut waiting = std::mem::take(&mut self.counts.waiting);
+        waiting.retain_mut(|count| {
+            if count.members.is_some_and(|before| before != others) && complete {
+                // A member that left or joined must not stand in for one that lacks the message.
+                (count.confirmed, count.answered, count.churned) = (0, false, true);
+                (count.call, count.again) = (None, count.again.min(now + PAUSE));
+            }
+            count.members = informed.then_some(others);
+            count.most = count.most.max(others);
+            // Who joins later does not get it; who goes meanwhile need not.
+            let of = if informed { *count.of.insert(count.of.unwrap_or(others).min(others)) } else { others };
+            let over = now >= count.until;
+            if let Some(call) = count.call.and_then(|nonce| self.roll_calls.get(nonce)) {
+                count.note(self.members_with(call));
+            }
+            // Of more members than are known their number is an estimate: one full round is all.
+            let everybody = count.confirmed >= of.max(1) && (count.answered || !count.churned);
+            let committed = self
+                .publishing
+                .channels
+                .get(&count.channel)
+                .is_some_and(|own| own.committed >= count.sequence);
+
+            let done = committed && informed && (everybody || (!complete && count.answered));
+            if over || done {
+                // Earlier answers may include members that are gone, so they never prove that all have it.
+                let have = count.confirmed.max(count.have.min(of.checked_sub(1).unwrap_or(usize::MAX)));
+                let members = if !committed {
+                    0
+                } else if complete {
+                    have.min(count.most)
+                } else {
+                    have
+                };
+                self.tell(Event::Reached { token: count.token, members, of: of.max(members) });
+            }
+            !over && !done
+        });
+        self.counts.waiting = waiting;
+    }
+
+    /// A channel in which something is to be counted now.
+    fn next_to_count(&self, now: Time) -> Option<ChannelName> {
+        let due = self.counts.waiting.iter().filter(|count| self.is_due(now, count));
+        due.map(|count| count.channel.clone()).next()
+    }
+
+    fn is_due(&self, now: Time, count: &Count) -> bool {
+        let flooded = self.publishing.channels.get(&count.channel).map(|outgoing| outgoing.flooded);
+        count.again <= now && flooded.is_some_and(|last| count.sequence <= last)
+    }
+
+    fn counts_under_way(&self) -> usize {
+        self.roll_calls.iter().filter(|call| call.asker.is_none() && call.count).count()
+    }
+
+    /// One call for all questions about a channel.
+    fn call_to_count(&mut self, now: Time, channel: &ChannelName) {
+        let nonce = self.chance.number();
+        let mut waiting = std::mem::take(&mut self.counts.waiting);
+        let about = waiting.iter_mut().filter(|count| count.channel == *channel && self.is_due(now, count));
+        let mut range: Option<(Sequence, Sequence)> = None;
+        let mut again = false;
+        for count in about {
+            let (first, last) = range.unwrap_or((count.sequence, count.sequence));
+            range = Some((first.min(count.sequence), last.max(count.sequence)));
+            // Trees may have been broken: from the second time on everybody asks everybody.
+            again |= count.call.is_some();
+            count.call = Some(nonce);
+            count.again = now + PAUSE_MAX;
+        }
+        self.counts.waiting = waiting;
+        let route = if again { Route::AllLinks } else { self.own_route(now) };
+        if let Some((first, last)) = range
+            && let Some(messages) = StreamRange::new(self.own_stream(channel), first, last)
+        {
+            self.call_roll(now, RollCall { nonce, messages, route, count: true });
+        }
+    }
+
+    // ---- how far all are ---------------------------------------------------
+
+    /// Asks how far the members are, once another part of the window was published; and at once
+    /// if somebody waits to publish more.
+    pub(crate) fn ask_how_far(&mut self, now: Time) {
+        let window = self.config.publish_window_bytes;
+        let part = (window / PARTS).max(PART_MIN).min(window / 4) as u64;
+        let turned_away = self.publishing.turned_away;
+        let due = |(_, outgoing): &(&ChannelName, &Outgoing)| {
+            let more = outgoing.spread.flooded - outgoing.spread.called;
+            more >= part || (turned_away.any() && more > 0)
+        };
+        let due = self.publishing.channels.iter().filter(due);
+        let due: Vec<(ChannelName, Sequence)> =
+            due.map(|(channel, outgoing)| (channel.clone(), outgoing.flooded)).collect();
+        for (channel, last) in due {
+            let (nonce, route) = (self.chance.number(), self.own_route(now));
+            if let Some(messages) = StreamRange::new(self.own_stream(&channel), last, last) {
+                self.call_roll(now, RollCall { nonce, messages, route, count: false });
+            }
+        }
+    }
+
+    /// Bytes that members may lack which keep up. Twice what neighbors may, as theirs are on the
+    /// way for longer; and half of this node's share of three quarters of what is retained, as those
+    /// who published before it had larger ones. At least two of the largest messages.
+    pub(crate) fn far_window(&self) -> u64 {
+        let share = self.config.retention_bytes / 8 * 3 / self.publishing.sharers.count();
+        (self.config.publish_window_bytes * 2).min(share).max(self.config.max_message * 2) as u64
+    }
+
+    /// Whether so much of what was sent has arrived that more may be published.
+    pub(crate) fn is_reached(&self) -> bool {
+        let window = self.far_window();
+        self.publishing.unreached_bytes() <= window - window / 8
+    }
+
+    fn call_roll(&mut self, now: Time, call: RollCall) {
+        let Some(outgoing) = self.publishing.channels.get_mut(&call.messages.stream().channel) else {
+            return;
+        };
+        let mut bytes = 0;
+        if outgoing.flooded == call.messages.last() {
+            bytes = outgoing.spread.flooded;
+            outgoing.spread.called = bytes;
+        }
+        self.stats.roll_calls += 1;
+        self.begin_call(now, None, call, bytes);
+    }
+
+    /// An own call has come to its end.
+    pub(crate) fn on_roll(&mut self, now: Time, call: &Call) {
+        let channel = &call.messages.stream().channel;
+        if let Some(outgoing) = self.publishing.channels.get_mut(channel) {
+            outgoing.spread.reached = outgoing.spread.reached.max(call.bytes);
+        }
+        let have = self.members_with(call);
+        for count in self.counts.waiting.iter_mut().filter(|count| count.call == Some(call.nonce)) {
+            count.note(have);
+            count.answered = true;
+            count.again = count.again.min(now + count.pause);
+            count.pause = (count.pause * 2).min(PAUSE_MAX);
+        }
+        self.tend_counts(now);
+        self.tell_ready();
+    }
+
+    /// How many have the messages of an own call, as far as is known. Neighbors of earlier
+    /// releases are not asked: they acknowledge.
+    fn members_with(&self, call: &Call) -> usize {
+        let channel = &call.messages.stream().channel;
+        let older = |link: &&Link| !link.features.contains(Features::RECEIPTS);
+        let acked =
+            |link: &&Link| link.acked.get(channel).is_some_and(|acked| *acked >= call.messages.last());
+        let acknowledged = self.links.flooding().filter(older).filter(acked).count();
+        usize::try_from(call.behind(|_| true)).unwrap_or(usize::MAX).saturating_add(acknowledged)
+    }
+}

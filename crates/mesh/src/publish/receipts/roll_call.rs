@@ -1,0 +1,297 @@
+//! Roll calls: an origin learns how far all members are, by sums and not by a word from each.
+//!
+//! A call goes the way the messages went. Each node answers the neighbor that asked first, for
+//! itself and for all whom it asked in turn, and tells others that it has nothing to add: so
+//! nobody is counted twice, whatever the links look like. Who does not keep up is left behind
+//! by the neighbor next to it, which knows best (docs/protocol.md section 4.6).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use peerchannel_wire::{
+    ControlFrame, Features, NodeId, Receipt, RollCall, Route, Sequence, StreamId, StreamRange,
+};
+
+use super::aggregation::{Asked, Before, Call, Pace};
+use crate::broadcast::Inbound;
+use crate::context::Timer;
+use crate::input::LinkId;
+use crate::node::Node;
+use crate::time::Time;
+
+/// How often progress is told and paces are looked at, while a call is open.
+const TICK: Duration = Duration::from_millis(250);
+
+/// When members are counted, those that do not keep up are waited for this long: they may have
+/// caught up meanwhile.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// Who was not asked here [`slow_after`](crate::Config::slow_after) ago and lacks what was there then comes
+/// from another neighbor. It has to take something within this time, a quarter of the least rate: else
+/// each that it turns to would wait for it as long as the first (a guess).
+const LATE: Duration = Duration::from_secs(2);
+
+/// A call ends after this long, whatever is missing: 8 MiB at 64 KiB/s take 128 s.
+const LIFETIME: Duration = Duration::from_secs(180);
+
+/// Calls one neighbor may pass on in [`ALLOWED_IN`]: 16 for each 8 MiB of an origin, or 500 MB/s
+/// of all origins behind it.
+const ALLOWED: usize = 1024;
+
+/// See [`ALLOWED`].
+const ALLOWED_IN: Duration = Duration::from_secs(1);
+
+impl Node {
+    // ---- being asked -------------------------------------------------------
+
+    pub(crate) fn on_roll_call(&mut self, now: Time, from: LinkId, call: RollCall) {
+        let Some(link) = self.links.get_mut(from) else { return };
+        if !link.features.contains(Features::RECEIPTS) {
+            return self.violation(now, from, "a roll call on a link without the feature");
+        }
+        let allowed = link.calls.take(now, ALLOWED, ALLOWED_IN);
+        if !allowed {
+            self.overloaded("roll calls of a neighbor");
+        }
+        let stream = call.messages.stream();
+        if !allowed || stream.origin == self.me.node || self.roll_calls.knows(call.nonce) {
+            // Whoever asked first counts this node.
+            let (position, nonce) = (self.comes_to(Some(from), &call.messages), call.nonce);
+            let receipt = Receipt { nonce, position, members: 0, complete: true };
+            return self.control(from, ControlFrame::Receipt(receipt));
+        }
+        self.begin_call(now, Some(from), call, 0);
+    }
+
+    /// Asks all whom the call goes on to.
+    pub(crate) fn begin_call(&mut self, now: Time, asker: Option<LinkId>, call: RollCall, bytes: u64) {
+        if let Some(crowding) = self.roll_calls.crowding() {
+            self.overloaded("roll calls");
+            self.end_call(now, crowding);
+        }
+        let here = self.comes_to(asker, &call.messages);
+        let to = self.onward(now, asker, call.messages.stream().origin, call.route);
+        for link in &to {
+            self.control(*link, ControlFrame::RollCall(call.clone()));
+        }
+        let RollCall { nonce, messages, count, .. } = call;
+        let asked = to.into_iter().map(|link| Asked::new(link, now, here)).collect();
+        let (had, told) = (self.stands_at(messages.stream()).0, (Sequence::ZERO, 0));
+        self.roll_calls.begin(Call { nonce, asker, messages, had, count, since: now, asked, bytes, told });
+        self.timers.set_by(Timer::Calls, now + TICK);
+        self.end_if_done(now, nonce);
+    }
+
+    /// The neighbors to which messages of this origin and route go on from here.
+    fn onward(&self, now: Time, asker: Option<LinkId>, origin: NodeId, route: Route) -> Vec<LinkId> {
+        let tree = route.tree(origin);
+        let branch = tree.and_then(|tree| self.trees.get(&tree));
+        let others = self.links.flooding().filter(|link| Some(link.id) != asker && link.peer != origin);
+        others
+            .filter(|link| link.features.contains(Features::RECEIPTS))
+            .filter(|link| self.is_edge(now, link, tree, branch))
+            .map(|link| link.id)
+            .collect()
+    }
+
+    /// Up to where this node has a stream, and after which message nothing of it is missing.
+    pub(crate) fn stands_at(&self, stream: &StreamId) -> (Sequence, Sequence) {
+        if stream.origin == self.me.node && stream.epoch == self.me.epoch {
+            let flooded = self.publishing.channels.get(&stream.channel).map(|outgoing| outgoing.flooded);
+            return (flooded.unwrap_or_default(), Sequence::ZERO);
+        }
+        let inbound = self.streams.get(stream);
+        inbound.map_or_else(Default::default, |inbound| (inbound.contiguous, inbound.whole_after))
+    }
+
+    /// Up to where this node is done with a stream that is asked about. If it does without it, the
+    /// neighbor that keeps it knows best whether it is there.
+    fn comes_to(&self, asker: Option<LinkId>, messages: &StreamRange) -> Sequence {
+        let position = self.stands_at(messages.stream()).0;
+        let kept = asker.is_some_and(|asker| self.is_spared_by(messages.stream(), asker));
+        if kept { position.max(messages.last()) } else { position }
+    }
+
+    /// The position that answers a call. One that paces the publisher waits for the application too.
+    fn position_for(&self, call: &Call) -> Sequence {
+        let position = self.comes_to(call.asker, &call.messages);
+        let consumed = self.streams.get(call.messages.stream()).and_then(|inbound| inbound.consumed);
+        consumed.filter(|_| !call.count).map_or(position, |consumed| consumed.min(position))
+    }
+
+    fn does_without(&self, stream: &StreamId) -> bool {
+        self.streams.get(stream).is_some_and(Inbound::is_spared)
+    }
+
+    // ---- answering ---------------------------------------------------------
+
+    /// A stream came further here: calls may have waited for that.
+    pub(crate) fn answer_calls(&mut self, now: Time, stream: &StreamId) {
+        if self.roll_calls.is_empty() {
+            return;
+        }
+        let about = self.roll_calls.iter().filter(|call| call.messages.stream() == stream);
+        let nonces: Vec<u64> = about.map(|call| call.nonce).collect();
+        for nonce in nonces {
+            self.end_if_done(now, nonce);
+        }
+    }
+
+    pub(crate) fn on_receipt(&mut self, now: Time, from: LinkId, receipt: Receipt) {
+        let Receipt { nonce, position, members, complete } = receipt;
+        if !self.speaks(from, Features::RECEIPTS) {
+            return self.violation(now, from, "a receipt on a link without the feature");
+        }
+        let Some((since, last)) = self.roll_calls.note(from, nonce, position, (members, complete), now)
+        else {
+            return;
+        };
+        if position >= last
+            && now.since(since) < self.config.slow_after
+            && let Some(link) = self.links.get_mut(from)
+        {
+            link.keeps_up = true;
+        }
+        self.end_if_done(now, nonce);
+    }
+
+    /// Ends a call once this node, and all behind it that keep up, have come so far.
+    fn end_if_done(&mut self, now: Time, nonce: u64) {
+        let Some(call) = self.roll_calls.get(nonce) else { return };
+        let patient = call.count && now.since(call.since) < GRACE;
+        let waits = |id| patient || self.links.get(id).is_some_and(|link| link.keeps_up);
+        let here = self.position_for(call) >= call.messages.last();
+        if here && !call.owing().any(waits) || now.since(call.since) >= LIFETIME {
+            self.end_call(now, nonce);
+        }
+    }
+
+    fn end_call(&mut self, now: Time, nonce: u64) {
+        let Some(call) = self.roll_calls.end(nonce) else { return };
+        match call.asker {
+            Some(asker) => {
+                let (position, members) = self.count(&call);
+                let receipt = Receipt { nonce, position, members, complete: true };
+                self.control(asker, ControlFrame::Receipt(receipt));
+            }
+            None => self.on_roll(now, &call),
+        }
+    }
+
+    /// Where this node is, and how many have the messages: itself, unless it published them, and
+    /// those behind it.
+    fn count(&self, call: &Call) -> (Sequence, u32) {
+        let (stream, last) = (call.messages.stream(), call.messages.last());
+        let (position, whole_after) = (self.position_for(call), self.stands_at(stream).1);
+        let here = last <= position;
+        let whole = whole_after < call.messages.first() || self.does_without(stream);
+        // Those that do without have what this node keeps for them, and nothing before.
+        let waits = |id| !here && self.links.get(id).is_some_and(|link| link.unwanted.contains(stream));
+        let has_all = here && whole && call.asker.is_some();
+        (position, call.behind(|link| !waits(link)).saturating_add(u32::from(has_all)))
+    }
+
+    // ---- time --------------------------------------------------------------
+
+    /// Looks after everything that is open.
+    pub(crate) fn tend_calls(&mut self, now: Time) {
+        self.judge_paces(now);
+        let nonces: Vec<u64> = self.roll_calls.iter().map(|call| call.nonce).collect();
+        for nonce in nonces {
+            self.end_if_done(now, nonce);
+        }
+        self.tell_progress();
+        self.tend_counts(now);
+        if !self.roll_calls.is_empty() {
+            self.timers.set_by(Timer::Calls, now + TICK);
+        }
+    }
+
+    /// A neighbor that lacks what this node had 10 s ago, and took less than the least rate since,
+    /// is left behind: origins wait for it no more.
+    fn judge_paces(&mut self, now: Time) {
+        let mut calls = std::mem::take(&mut self.roll_calls);
+        let within = |span: Duration| self.config.min_rate as u128 * span.as_millis() / 1000;
+        let (least, little) = (within(self.config.slow_after), within(LATE) / 4);
+        let before = calls.before(now, self.config.slow_after);
+        // This node was asleep: what they answered is still to be read.
+        let asleep = now < self.withheld_until;
+        for call in calls.iter_mut() {
+            let stream = call.messages.stream().clone();
+            let here = self.stands_at(&stream).0;
+            let before = before.get(&stream);
+            for asked in &mut call.asked {
+                let next = self.retention.find(&stream, asked.position().next());
+                let next =
+                    self.config.time_at_least_rate(next.map_or(0, |retained| retained.batch.encoded().len()));
+                let took =
+                    |after, through, least| through > after && self.come_to(&stream, after, through, least);
+                let comes_late =
+                    |before: &Before| asked.position() < before.had && !before.asked.contains(&asked.link);
+                let stalls = !asleep
+                    && before.is_some_and(comes_late)
+                    && asked.taken_in(now, LATE + next).is_some_and(|(from, to)| !took(from, to, little));
+                let pace = asked.pace(now, next.max(self.config.slow_after), here);
+                let is_behind = match pace {
+                    Pace::Behind(after, through) if asleep || took(after, through, least) => {
+                        asked.restart(now, here);
+                        false
+                    }
+                    Pace::Behind(..) => true,
+                    Pace::Fine => stalls,
+                };
+                if let Some(link) = self.links.get_mut(asked.link).filter(|_| is_behind) {
+                    self.stats.left_behind += u64::from(link.keeps_up);
+                    link.keeps_up = false;
+                }
+            }
+        }
+        self.roll_calls = calls;
+    }
+
+    /// Whether the messages after one up to another come to so many bytes. Those that are not
+    /// retained any more were as large as the others.
+    fn come_to(&self, stream: &StreamId, after: Sequence, through: Sequence, least: u128) -> bool {
+        let (mut bytes, mut found, mut next) = (0, 0, after.next());
+        while next <= through && bytes < least {
+            if let Some(retained) = self.retention.find(stream, next) {
+                bytes += retained.batch.encoded().len() as u128;
+                found += retained.batch.count() as u128;
+                next = retained.batch.last().next();
+            } else {
+                let Some(first) = self.retention.next_after(stream, next) else { break };
+                next = first;
+            }
+        }
+        let all = u128::from(through.get().saturating_sub(after.get()));
+        bytes * all >= least * found.min(all)
+    }
+
+    /// Tells askers what is new. Where this node is, it says once for each stream.
+    fn tell_progress(&mut self) {
+        let mut calls = std::mem::take(&mut self.roll_calls);
+        let mut said: BTreeSet<(LinkId, StreamId)> = BTreeSet::new();
+        for call in calls.iter_mut() {
+            let Some(asker) = call.asker else { continue };
+            let (position, members) = self.count(call);
+            let first = said.insert((asker, call.messages.stream().clone()));
+            if members > call.told.1 || (first && position > call.told.0) {
+                call.told = (position, members);
+                let receipt = Receipt { nonce: call.nonce, position, members, complete: false };
+                self.control(asker, ControlFrame::Receipt(receipt));
+            }
+        }
+        self.roll_calls = calls;
+    }
+
+    /// A link carries nothing more.
+    pub(crate) fn lose_calls(&mut self, now: Time, id: LinkId) {
+        for nonce in self.roll_calls.lose(id) {
+            self.roll_calls.end(nonce);
+        }
+        let nonces: Vec<u64> = self.roll_calls.iter().map(|call| call.nonce).collect();
+        for nonce in nonces {
+            self.end_if_done(now, nonce);
+        }
+    }
+}

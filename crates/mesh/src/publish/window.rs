@@ -1,0 +1,165 @@
+//! When a publisher has to wait: how much may be on its way, and which channels go first.
+//!
+//! What is published in a channel of the background waits for everything else: here, where it has
+//! half of the window, and on every link, where it goes on the bulk lane (docs/protocol.md
+//! section 4.6).
+
+use peerchannel_wire::limits::INTERACTIVE_BODY_MAX;
+use peerchannel_wire::{ChannelName, Features};
+
+use super::outgoing::Outgoing;
+use crate::broadcast::takes_turns;
+use crate::links::{Level, Link};
+use crate::node::Node;
+use crate::output::Event;
+use crate::publish_error::PublishError;
+use crate::time::Time;
+
+/// How a channel's messages stand to those of others, of all that this node publishes.
+///
+/// Within a channel messages stay in order, whatever its priority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[non_exhaustive]
+pub enum Priority {
+    /// At once. The default.
+    #[default]
+    Normal,
+    /// When there is room beside those of other channels: logs, backups, what nobody waits for.
+    /// While others fill the links it may wait for ever.
+    Background,
+}
+
+impl Priority {
+    const ALL: [Self; 2] = [Self::Normal, Self::Background];
+}
+
+/// The smallest message of each priority that was turned away: tell when it is worth trying again.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct TurnedAway([Option<usize>; 2]);
+
+impl TurnedAway {
+    fn note(&mut self, priority: Priority, size: usize) {
+        let smallest = &mut self.0[priority as usize];
+        *smallest = Some(smallest.map_or(size, |smallest| smallest.min(size)));
+    }
+
+    pub(crate) fn any(self) -> bool {
+        self.0.iter().any(Option::is_some)
+    }
+}
+
+impl Node {
+    /// Sets how the messages of one of this node's channels stand to those of its others, from the
+    /// next one on. Where it publishes in as many channels as it may, nothing happens: it could not
+    /// publish in another anyway.
+    pub fn set_priority(&mut self, channel: &ChannelName, priority: Priority) {
+        let channels = &mut self.publishing.channels;
+        if channels.len() < self.config.channels_per_origin_max || channels.contains_key(channel) {
+            channels.entry(channel.clone()).or_default().priority = priority;
+        }
+    }
+
+    /// How the messages of a channel stand to those of this node's other channels.
+    pub fn priority(&self, channel: &ChannelName) -> Priority {
+        self.publishing.channels.get(channel).map(|outgoing| outgoing.priority).unwrap_or_default()
+    }
+
+    /// Whether a message of this size may be published now; if not, [`Event::PublishReady`] follows.
+    pub(crate) fn check_window(
+        &mut self,
+        now: Time,
+        channel: &ChannelName,
+        size: usize,
+    ) -> Result<(), PublishError> {
+        let priority = self.priority(channel);
+        if !self.links.has_neighbors() {
+            let (held, limit) = (self.publishing.unconfirmed_bytes(), self.config.held_alone_bytes);
+            // As below: half of it, or one message that is larger than that.
+            let (share, most) = (self.in_background().0, limit / 2);
+            let (held, limit) = match priority {
+                Priority::Background if held + size <= limit && share > 0 => (share, most),
+                _ => (held, limit),
+            };
+            if held + size > limit {
+                self.publishing.turned_away.note(priority, size);
+                return Err(PublishError::HeldFull { held, limit });
+            }
+            return Ok(());
+        }
+        self.count_sharers(now);
+        if !self.has_room(priority, size) {
+            self.publishing.turned_away.note(priority, size);
+            self.watch_slow(now);
+            self.ask_how_far(now);
+            return Err(PublishError::Busy);
+        }
+        Ok(())
+    }
+
+    fn has_room(&self, priority: Priority, size: usize) -> bool {
+        let (window, far) = (self.config.publish_window_bytes, self.far_window());
+        let (unconfirmed, unreached) =
+            (self.publishing.unconfirmed_bytes(), self.publishing.unreached_bytes());
+        let fits = unconfirmed + size <= window && unreached + size as u64 <= far;
+        // Half of it is left to the others. One that is larger than that goes alone.
+        let (near, spread) = self.in_background();
+        let in_share = priority == Priority::Normal
+            || (near == 0 || near + size <= window / 2) && (spread == 0 || spread + size as u64 <= far / 2);
+        fits && in_share && !self.queues_are_high(priority, size)
+    }
+
+    /// Bytes of the background that neighbors lack, and that members lack.
+    fn in_background(&self) -> (usize, u64) {
+        let background = |outgoing: &&Outgoing| outgoing.priority == Priority::Background;
+        let of_them = self.publishing.channels.values().filter(background);
+        of_them.fold((0, 0), |(near, far), outgoing| {
+            (near + outgoing.unconfirmed_bytes, far + outgoing.spread.flooded - outgoing.spread.reached)
+        })
+    }
+
+    /// A neighbor that keeps up has a full queue on the lane that such a message takes: own messages
+    /// wait rather than overflow it.
+    fn queues_are_high(&self, priority: Priority, size: usize) -> bool {
+        let takes_bulk = size > INTERACTIVE_BODY_MAX || priority == Priority::Background;
+        let is_high = |link: &Link| {
+            let in_chunks = link.features.contains(Features::LARGE_MESSAGES) && takes_turns(size);
+            // Chunks fill what room there is: beside them a message waits for a full queue only.
+            let limit = if self.dues.is_owed(link.id) { Level::Full } else { Level::High };
+            let bulk = takes_bulk && !in_chunks && link.bulk >= limit;
+            bulk || link.level != Level::Low
+        };
+        self.links.flooding().any(|link| !link.slow && link.keeps_up && is_high(link))
+    }
+
+    /// Tells publishers that were turned away once there is room again.
+    pub(crate) fn tell_ready(&mut self) {
+        let mut ready = false;
+        for priority in Priority::ALL {
+            let Some(size) = self.publishing.turned_away.0[priority as usize] else { continue };
+            if self.has_much_room(priority, size) {
+                self.publishing.turned_away.0[priority as usize] = None;
+                ready = true;
+            }
+        }
+        if ready {
+            self.tell(Event::PublishReady);
+        }
+    }
+
+    /// Whether half is free, so that publishers are not woken for one message each.
+    fn has_much_room(&self, priority: Priority, size: usize) -> bool {
+        let unconfirmed = self.publishing.unconfirmed_bytes();
+        if !self.links.has_neighbors() {
+            return unconfirmed <= self.config.held_alone_bytes / 2;
+        }
+        let window = self.config.publish_window_bytes;
+        let (near, far) = self.in_background();
+        let in_share = priority == Priority::Normal || (near <= window / 4 && far <= self.far_window() / 4);
+        let fits = self.publishing.unreached_bytes() + size as u64 <= self.far_window();
+        unconfirmed <= window / 2
+            && in_share
+            && fits
+            && self.is_reached()
+            && !self.queues_are_high(priority, size)
+    }
+}

@@ -1,0 +1,365 @@
+//! Retention: verbatim batches kept to serve others, bounded by bytes.
+//!
+//! When full, the origin that holds the most gives up its oldest batch, by sequence and among
+//! its streams by when it came: a loud origin cannot push out the quiet ones (docs/protocol.md
+//! section 4, retention).
+
+mod evicted;
+mod newest;
+mod values;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use peerchannel_wire::{
+    Batch, Body, ChannelName, Epoch, HistoryPart, NodeId, Position, Route, Sequence, StreamId, StreamRange,
+};
+
+pub(crate) use self::newest::Newest;
+use self::values::Values;
+use crate::context::StreamList;
+
+/// What a batch costs beyond [`Batch::memory_bytes`]: its map entry, reference counts and
+/// allocator headers. Measured by `tests/memory.rs`.
+const ENTRY_OVERHEAD: usize = 160;
+
+/// The latest values of keys take at most this part of it (a guess).
+const VALUES_SHARE: usize = 8;
+
+/// Most streams named when somebody asks for history: those of the newest messages (a guess).
+pub(crate) const LISTED_MAX: usize = 1024;
+
+/// A batch and how it came.
+#[derive(Debug, Clone)]
+pub(crate) struct Retained {
+    pub(crate) batch: Arc<Batch>,
+    /// Links it had travelled when it reached this node.
+    pub(crate) hops: u32,
+    /// Along which links it went on.
+    pub(crate) route: Route,
+}
+
+/// Batches of one stream by their first sequence, each with when it was kept.
+type Ring = BTreeMap<Sequence, (u64, Retained)>;
+
+/// The rings of one mesh.
+#[derive(Debug)]
+pub(crate) struct Retention {
+    limit: usize,
+    bytes: usize,
+    next: u64,
+    // Invariant: no ring is empty.
+    rings: StreamList<Ring>,
+    // Bytes by origin.
+    origins: BTreeMap<NodeId, usize>,
+    // Invariant: one entry per origin, with its bytes.
+    largest: BTreeSet<(usize, NodeId)>,
+    values: Values,
+}
+
+impl Retention {
+    pub(crate) fn new(limit: usize) -> Self {
+        Self {
+            limit,
+            bytes: 0,
+            next: 0,
+            rings: StreamList::default(),
+            origins: BTreeMap::new(),
+            largest: BTreeSet::new(),
+            values: Values::new(limit / VALUES_SHARE),
+        }
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes + self.values.bytes()
+    }
+
+    /// Origins of which so many bytes are retained, or more.
+    pub(crate) fn origins_with(&self, bytes: usize) -> impl Iterator<Item = &NodeId> {
+        self.largest.iter().rev().take_while(move |(share, _)| *share >= bytes).map(|(_, origin)| origin)
+    }
+
+    /// Keeps a batch. Of two with the same first sequence the one with more payloads stays.
+    pub(crate) fn keep(&mut self, stream: &StreamId, retained: Retained) {
+        self.keep_values(stream, &retained);
+        let first = retained.batch.first();
+        if let Some((_, old)) = self.rings.get(stream).and_then(|ring| ring.get(&first)) {
+            if payloads(&old.batch) >= payloads(&retained.batch) {
+                return;
+            }
+            self.remove(stream, first);
+        }
+        let age = self.next;
+        self.next += 1;
+        self.count(stream.origin, cost(&retained), 0);
+        let place = self.rings.place(stream);
+        let place = place.unwrap_or_else(|_| self.rings.insert(stream.clone(), Ring::new()));
+        self.rings.at_mut(place).insert(first, (age, retained));
+        self.shrink();
+    }
+
+    /// Keeps only what is the latest value of a key.
+    pub(crate) fn keep_values(&mut self, stream: &StreamId, retained: &Retained) {
+        self.values.keep(stream, retained);
+        self.shrink();
+    }
+
+    /// A message alone, if it is the latest value of its key.
+    pub(crate) fn value(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
+        self.values.get(stream, sequence)
+    }
+
+    /// The batch that holds this message.
+    pub(crate) fn find(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
+        let (_, (_, retained)) = self.rings.get(stream)?.range(..=sequence).next_back()?;
+        (retained.batch.last() >= sequence).then_some(retained)
+    }
+
+    /// The first sequence after this one that is retained.
+    pub(crate) fn next_after(&self, stream: &StreamId, sequence: Sequence) -> Option<Sequence> {
+        self.rings.get(stream)?.range(sequence.next()..).next().map(|(first, _)| *first)
+    }
+
+    /// The batches that hold messages of this range.
+    pub(crate) fn between(
+        &self,
+        stream: &StreamId,
+        first: Sequence,
+        last: Sequence,
+    ) -> impl Iterator<Item = &Retained> {
+        let ring = self.rings.get(stream);
+        let start = self.find(stream, first).map_or(first, |retained| retained.batch.first());
+        ring.into_iter()
+            .flat_map(move |ring| ring.range(start..=last.max(start)))
+            .map(|(_, (_, retained))| retained)
+    }
+
+    /// What is retained of a part of a channel, by streams; and, if that was asked for, how far
+    /// its other streams go.
+    pub(crate) fn history(
+        &self,
+        channel: &ChannelName,
+        part: HistoryPart,
+    ) -> (Vec<StreamRange>, Vec<Position>) {
+        if part == HistoryPart::Latest {
+            return (self.values.list(channel), Vec::new());
+        }
+        let streams: Vec<(&StreamId, &Ring)> =
+            self.rings.iter().filter(|(stream, _)| stream.channel == *channel).collect();
+        let batches = streams.iter().map(|(_, ring)| {
+            ring.values().rev().map(|(_, retained)| (retained.batch.published_ms(), &retained.batch))
+        });
+        // A query by time must not miss earlier epochs because a later one had a slow clock.
+        let newest = Newest::chained(batches, |earlier, later| {
+            matches!(part, HistoryPart::Last(_)) && streams[earlier].0.origin == streams[later].0.origin
+        });
+        let (mut left, since) = match part {
+            HistoryPart::Last(count) => (count as usize, 0),
+            HistoryPart::Since { ms, .. } => (usize::MAX, ms),
+            HistoryPart::Latest => (0, 0),
+        };
+        let mut found: BTreeMap<usize, (Sequence, Sequence)> = BTreeMap::new();
+        for (stream, published, batch) in newest {
+            if left == 0 || published < since || (found.len() == LISTED_MAX && !found.contains_key(&stream)) {
+                break;
+            }
+            let count = payloads(batch);
+            // Of a batch with more than is wanted, the last.
+            let first = if count > left { batch.last().get() - left as u64 + 1 } else { batch.first().get() };
+            left = left.saturating_sub(count);
+            let range = found.entry(stream).or_insert((batch.first(), batch.last()));
+            range.0 = Sequence::new(first).unwrap_or(range.0);
+        }
+        let range = |(stream, (first, last)): (&usize, &(Sequence, Sequence))| {
+            StreamRange::new(streams[*stream].0.clone(), *first, *last)
+        };
+        let ranges = found.iter().filter_map(range).collect();
+        if !matches!(part, HistoryPart::Since { ends: true, .. }) {
+            return (ranges, Vec::new());
+        }
+        let mut others: Vec<(u64, Position)> = streams
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| !found.contains_key(index))
+            .filter_map(|(_, (stream, ring))| {
+                let (age, retained) = ring.values().next_back()?;
+                Some((*age, Position { stream: (*stream).clone(), contiguous: retained.batch.last() }))
+            })
+            .collect();
+        others.sort_unstable_by_key(|(age, _)| std::cmp::Reverse(*age));
+        (ranges, others.into_iter().take(LISTED_MAX).map(|(_, position)| position).collect())
+    }
+
+    /// Whether a limit may have kept entries out of this answer to a history request.
+    pub(crate) fn is_truncated(
+        &self,
+        channel: &ChannelName,
+        part: HistoryPart,
+        listed: &[StreamRange],
+    ) -> bool {
+        let messages = || {
+            listed
+                .iter()
+                .map(|range| range.last().get() - range.first().get() + 1)
+                .fold(0, u64::saturating_add)
+        };
+        match part {
+            HistoryPart::Latest => self.values.is_truncated(channel),
+            HistoryPart::Last(count) => listed.len() >= LISTED_MAX && messages() < u64::from(count),
+            HistoryPart::Since { .. } => listed.len() >= LISTED_MAX,
+        }
+    }
+
+    /// Drops the streams of which nothing came for longest, while there are more than so many:
+    /// each costs memory beyond its batches.
+    pub(crate) fn trim(&mut self, streams_max: usize) {
+        let excess = self.rings.len().saturating_sub(streams_max);
+        if excess == 0 {
+            return;
+        }
+        let age = |ring: &Ring| ring.values().map(|(age, _)| *age).max();
+        let mut ages: Vec<(Option<u64>, StreamId)> =
+            self.rings.iter().map(|(stream, ring)| (age(ring), stream.clone())).collect();
+        ages.sort_unstable();
+        for (_, stream) in ages.into_iter().take(excess) {
+            self.forget(&stream);
+        }
+    }
+
+    /// The highest epoch of an origin of which a message or a value is retained.
+    pub(crate) fn highest_epoch(&self, origin: NodeId) -> Option<Epoch> {
+        self.rings
+            .of_origin(origin)
+            .map(|(stream, _)| stream.epoch)
+            .max()
+            .max(self.values.highest_epoch(origin))
+    }
+
+    /// Removes and returns the batches that hold messages of a range.
+    pub(crate) fn take(&mut self, stream: &StreamId, first: Sequence, last: Sequence) -> Vec<Arc<Batch>> {
+        let batches: Vec<_> =
+            self.between(stream, first, last).map(|retained| retained.batch.clone()).collect();
+        for batch in &batches {
+            self.remove(stream, batch.first());
+        }
+        batches
+    }
+
+    /// Drops everything of a stream.
+    fn forget(&mut self, stream: &StreamId) {
+        let Some(ring) = self.rings.remove(stream) else { return };
+        let bytes = ring.values().map(|(_, retained)| cost(retained)).sum();
+        self.count(stream.origin, 0, bytes);
+    }
+
+    fn shrink(&mut self) {
+        while self.bytes() > self.limit {
+            let Some((_, origin)) = self.largest.last().copied() else { return };
+            let Some((stream, first)) = self.oldest(origin) else { return };
+            self.remove(&stream, first);
+        }
+    }
+
+    /// Of the first batches of an origin's streams, the one that is here for the longest time.
+    fn oldest(&self, origin: NodeId) -> Option<(StreamId, Sequence)> {
+        let firsts = self.rings.of_origin(origin).filter_map(|(stream, ring)| {
+            let (first, (age, _)) = ring.first_key_value()?;
+            Some((*age, stream, *first))
+        });
+        firsts.min().map(|(_, stream, first)| (stream.clone(), first))
+    }
+
+    fn remove(&mut self, stream: &StreamId, first: Sequence) {
+        let Some(ring) = self.rings.get_mut(stream) else { return };
+        let Some((_, retained)) = ring.remove(&first) else { return };
+        if ring.is_empty() {
+            self.rings.remove(stream);
+        }
+        self.count(stream.origin, 0, cost(&retained));
+    }
+
+    /// Moves an origin's share.
+    fn count(&mut self, origin: NodeId, more: usize, less: usize) {
+        let share = self.origins.entry(origin).or_default();
+        self.largest.remove(&(*share, origin));
+        *share = *share + more - less;
+        self.bytes = self.bytes + more - less;
+        if *share == 0 {
+            self.origins.remove(&origin);
+        } else {
+            self.largest.insert((*share, origin));
+        }
+    }
+}
+
+fn cost(retained: &Retained) -> usize {
+    retained.batch.memory_bytes() + ENTRY_OVERHEAD
+}
+
+fn payloads(batch: &Batch) -> usize {
+    batch.messages().filter(|(_, body)| matches!(body, Body::Payload(_))).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use peerchannel_wire::{ChannelName, Epoch, UnsignedBatch};
+
+    use super::*;
+
+    fn stream(origin: u8) -> StreamId {
+        StreamId {
+            origin: NodeId::from_bytes([origin; 32]),
+            epoch: Epoch::new(1).unwrap(),
+            channel: ChannelName::new("c").unwrap(),
+        }
+    }
+
+    fn retained(first: u64, bodies: &[usize]) -> Retained {
+        let bodies = bodies.iter().map(|size| Bytes::from(vec![0; *size])).collect();
+        let batch = UnsignedBatch::new(Sequence::new(first).unwrap(), 0, bodies).unwrap().sign(None);
+        Retained { batch: Arc::new(batch), hops: 0, route: Route::AllLinks }
+    }
+
+    fn seq(n: u64) -> Sequence {
+        Sequence::new(n).unwrap()
+    }
+
+    #[test]
+    fn a_message_is_found_inside_its_batch() {
+        let mut ring = Retention::new(1 << 20);
+        ring.keep(&stream(1), retained(5, &[1, 1, 1]));
+        assert!(ring.find(&stream(1), seq(4)).is_none());
+        assert_eq!(ring.find(&stream(1), seq(7)).unwrap().batch.first(), seq(5));
+        assert!(ring.find(&stream(1), seq(8)).is_none());
+        assert_eq!(ring.next_after(&stream(1), seq(2)), Some(seq(5)));
+        ring.forget(&stream(1));
+        assert_eq!(ring.bytes(), 0);
+    }
+
+    #[test]
+    fn the_loudest_origin_loses_its_oldest_first() {
+        let mut ring = Retention::new(10_000);
+        ring.keep(&stream(1), retained(1, &[500]));
+        for first in 1..=30 {
+            ring.keep(&stream(2), retained(first, &[1000]));
+            assert!(ring.bytes() <= 10_000);
+        }
+        assert!(ring.find(&stream(1), seq(1)).is_some(), "the quiet origin keeps its message");
+        assert!(ring.find(&stream(2), seq(1)).is_none());
+        assert!(ring.find(&stream(2), seq(30)).is_some());
+    }
+
+    #[test]
+    fn the_fuller_of_two_copies_stays() {
+        let mut ring = Retention::new(1 << 20);
+        let full = retained(1, &[10, 10]);
+        let withheld = full.batch.withhold(|s| s == seq(1)).unwrap();
+        let part = Retained { batch: Arc::new(withheld), ..full };
+        ring.keep(&stream(1), part.clone());
+        ring.keep(&stream(1), full);
+        ring.keep(&stream(1), part);
+        let kept = &ring.find(&stream(1), seq(1)).unwrap().batch;
+        assert_eq!(payloads(kept), 2);
+    }
+}

@@ -1,0 +1,263 @@
+//! The latest value of each key of a channel, apart from the retention of streams: a value that
+//! seldom changes outlives what is said around it (docs/protocol.md section 4.13).
+//!
+//! Bounded in bytes; the values that did not change for longest make room. An empty value is kept
+//! like any other, so that it wins over older ones wherever these are still known.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use peerchannel_wire::{Batch, ChannelName, Epoch, NodeId, Sequence, StreamId, StreamRange};
+
+use super::Retained;
+use super::evicted::EvictedKeys;
+use crate::context::lower_bound;
+
+/// What a value costs beyond its bytes: three map entries and reference counts.
+const VALUE_OVERHEAD: usize = 384;
+
+/// Most values named when somebody asks for them: the youngest. (A guess; 8 MiB of history have
+/// room for some more of the smallest.)
+const LISTED_MAX: usize = 8192;
+
+/// A value: the last message with its key.
+#[derive(Debug)]
+struct Value {
+    stream: StreamId,
+    sequence: Sequence,
+    /// The message with the hashes of the others of its batch.
+    retained: Retained,
+    turn: u64,
+}
+
+impl Value {
+    fn cost(&self, key: &Bytes) -> usize {
+        self.retained.batch.memory_bytes() + key.len() + VALUE_OVERHEAD
+    }
+
+    /// Whether a message comes after it in the history of a channel.
+    fn is_before(&self, stream: &StreamId, sequence: Sequence, batch: &Batch) -> bool {
+        let place = |stream: &StreamId, batch: &Batch| -> (u64, NodeId, Epoch) {
+            (batch.published_ms(), stream.origin, stream.epoch)
+        };
+        if self.stream.origin == stream.origin {
+            return (self.stream.epoch, self.sequence) < (stream.epoch, sequence); // whatever its clock says
+        }
+        place(&self.stream, &self.retained.batch) < place(stream, batch)
+    }
+}
+
+/// The values of one mesh.
+#[derive(Debug)]
+pub(crate) struct Values {
+    limit: usize,
+    bytes: usize,
+    next: u64,
+    channels: BTreeMap<ChannelName, BTreeMap<Bytes, Value>>,
+    // Invariant: each value by its turn.
+    turns: BTreeMap<u64, (ChannelName, Bytes)>,
+    // Invariant: each value by its message.
+    messages: BTreeMap<(StreamId, Sequence), Bytes>,
+    evicted: EvictedKeys,
+}
+
+impl Values {
+    pub(crate) fn new(limit: usize) -> Self {
+        Self {
+            limit,
+            bytes: 0,
+            next: 0,
+            channels: BTreeMap::new(),
+            turns: BTreeMap::new(),
+            messages: BTreeMap::new(),
+            evicted: EvictedKeys::default(),
+        }
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Keeps those of a batch that are the latest of their keys.
+    pub(crate) fn keep(&mut self, stream: &StreamId, retained: &Retained) {
+        let batch = &retained.batch;
+        for (sequence, key) in batch.keys() {
+            let old = self.channels.get(&stream.channel).and_then(|values| values.get(key));
+            if old.is_some_and(|old| !old.is_before(stream, sequence, batch)) {
+                continue;
+            }
+            let alone =
+                if batch.count() == 1 { Some(batch.clone()) } else { batch.alone(sequence).map(Arc::new) };
+            // Its body may have been withheld.
+            let has_body = |batch: &Arc<Batch>| batch.payload_of(sequence).is_some();
+            let Some(batch) = alone.filter(has_body) else { continue };
+            if batch.memory_bytes() + key.len() + VALUE_OVERHEAD > self.limit {
+                // It would drive out all others, and go itself. The older one is no value any more.
+                self.remove(&stream.channel, key);
+                self.evicted.insert(&stream.channel, key);
+                continue;
+            }
+            // The key is a slice of the original frame, which it must not keep alive.
+            self.insert(stream, sequence, Bytes::copy_from_slice(key), Retained { batch, ..*retained });
+        }
+        while self.bytes > self.limit {
+            let Some((_, (channel, key))) = self.turns.pop_first() else { return };
+            let value = self.channels.get(&channel).and_then(|values| values.get(&key));
+            let deleted = value
+                .and_then(|value| value.retained.batch.payload_of(value.sequence))
+                .is_some_and(Bytes::is_empty);
+            if !deleted {
+                self.evicted.insert(&channel, &key);
+            }
+            self.remove(&channel, &key);
+        }
+    }
+
+    /// Whether the channel may have values that [`list`](Self::list) omits.
+    pub(crate) fn is_truncated(&self, channel: &ChannelName) -> bool {
+        self.evicted.affects(channel)
+            || self.channels.get(channel).is_some_and(|values| values.len() > LISTED_MAX)
+    }
+
+    fn insert(&mut self, stream: &StreamId, sequence: Sequence, key: Bytes, retained: Retained) {
+        self.remove(&stream.channel, &key);
+        self.evicted.remove(&stream.channel, &key);
+        let turn = self.next;
+        self.next += 1;
+        let value = Value { stream: stream.clone(), sequence, retained, turn };
+        self.bytes += value.cost(&key);
+        self.turns.insert(turn, (stream.channel.clone(), key.clone()));
+        self.messages.insert((stream.clone(), sequence), key.clone());
+        self.channels.entry(stream.channel.clone()).or_default().insert(key, value);
+    }
+
+    fn remove(&mut self, channel: &ChannelName, key: &Bytes) {
+        let Some(values) = self.channels.get_mut(channel) else { return };
+        let Some(value) = values.remove(key) else { return };
+        if values.is_empty() {
+            self.channels.remove(channel);
+        }
+        self.bytes -= value.cost(key);
+        self.turns.remove(&value.turn);
+        self.messages.remove(&(value.stream, value.sequence));
+    }
+
+    /// Where the values of a channel are.
+    pub(crate) fn list(&self, channel: &ChannelName) -> Vec<StreamRange> {
+        let mut values: Vec<&Value> =
+            self.channels.get(channel).into_iter().flat_map(BTreeMap::values).collect();
+        if values.len() > LISTED_MAX {
+            values.sort_unstable_by_key(|value| std::cmp::Reverse(value.turn));
+        }
+        let range = |value: &Value| StreamRange::new(value.stream.clone(), value.sequence, value.sequence);
+        values.into_iter().take(LISTED_MAX).filter_map(range).collect()
+    }
+
+    /// The highest epoch in which an origin set one of the values.
+    pub(crate) fn highest_epoch(&self, origin: NodeId) -> Option<Epoch> {
+        let streams =
+            self.messages.range((lower_bound(origin)?, Sequence::ZERO)..).map(|((stream, _), _)| stream);
+        streams.take_while(|stream| stream.origin == origin).last().map(|stream| stream.epoch)
+    }
+
+    /// The message, if it is a value.
+    pub(crate) fn get(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
+        let key = self.messages.get(&(stream.clone(), sequence))?;
+        Some(&self.channels.get(&stream.channel)?.get(key)?.retained)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::{Route, UnsignedBatch};
+
+    use super::*;
+
+    fn stream(origin: u8) -> StreamId {
+        StreamId {
+            origin: NodeId::from_bytes([origin; 32]),
+            epoch: Epoch::new(1).unwrap(),
+            channel: ChannelName::new("c").unwrap(),
+        }
+    }
+
+    fn seq(n: u64) -> Sequence {
+        Sequence::new(n).unwrap()
+    }
+
+    /// Messages of a batch: key and body.
+    fn batch(first: u64, published_ms: u64, messages: &[(&str, &str)]) -> Retained {
+        let bodies = messages.iter().map(|(_, body)| Bytes::copy_from_slice(body.as_bytes())).collect();
+        let keys = (0..).zip(messages).filter(|(_, (key, _))| !key.is_empty());
+        let keys = keys.map(|(index, (key, _))| (index, Bytes::copy_from_slice(key.as_bytes()))).collect();
+        let unsigned = UnsignedBatch::new(seq(first), published_ms, bodies).unwrap().with_keys(keys);
+        Retained { batch: Arc::new(unsigned.sign(None)), hops: 1, route: Route::AllLinks }
+    }
+
+    fn kept(values: &Values) -> Vec<(u8, u64)> {
+        let ranges = values.list(&ChannelName::new("c").unwrap());
+        ranges.iter().map(|range| (range.stream().origin.as_bytes()[0], range.first().get())).collect()
+    }
+
+    #[test]
+    fn of_each_key_the_last_stays_in_the_order_of_history() {
+        let mut values = Values::new(1 << 20);
+        values.keep(&stream(1), &batch(1, 10, &[("a", "old"), ("", "no key"), ("b", "x"), ("a", "new")]));
+        assert_eq!(kept(&values), [(1, 4), (1, 3)]);
+        let alone = values.get(&stream(1), seq(4)).unwrap();
+        assert_eq!(alone.batch.payload_of(seq(4)), Some(&"new".into()));
+        assert!(alone.batch.payload_of(seq(3)).is_none() && values.get(&stream(1), seq(1)).is_none());
+        values.keep(&stream(2), &batch(1, 9, &[("a", "earlier")]));
+        assert_eq!(kept(&values), [(1, 4), (1, 3)]);
+        values.keep(&stream(2), &batch(2, 11, &[("a", "")]));
+        values.keep(&stream(1), &batch(5, 3, &[("b", "its clock was set back")]));
+        assert_eq!(kept(&values), [(2, 2), (1, 5)]);
+    }
+
+    #[test]
+    fn one_that_is_too_large_drives_out_only_the_older_of_its_key() {
+        let mut values = Values::new(10_000);
+        values.keep(&stream(1), &batch(1, 1, &[("a", "x"), ("b", "x")]));
+        values.keep(&stream(1), &batch(3, 2, &[("a", &"x".repeat(9_700))]));
+        assert_eq!(kept(&values), [(1, 2)]);
+    }
+
+    #[test]
+    fn what_did_not_change_for_longest_makes_room() {
+        let mut values = Values::new(10_000);
+        for n in 1..=100 {
+            values.keep(&stream(1), &batch(n, n, &[(&format!("key {n}"), "x")]));
+            values.keep(&stream(2), &batch(n, n, &[("busy", "x")]));
+            assert!(values.bytes() <= 10_000);
+        }
+        let kept = kept(&values);
+        assert!(kept.contains(&(2, 100)) && kept.contains(&(1, 100)) && !kept.contains(&(1, 1)));
+        assert_eq!((values.turns.len(), values.messages.len()), (kept.len(), kept.len()));
+        for (channel, key) in values.turns.clone().into_values() {
+            values.remove(&channel, &key);
+        }
+        assert_eq!(values.bytes(), 0);
+    }
+
+    #[test]
+    fn a_later_epoch_wins_regardless_of_the_clock() {
+        let later = StreamId { epoch: Epoch::new(2).unwrap(), ..stream(1) };
+        let runs = [(stream(1), batch(7, 50, &[("a", "old")])), (later, batch(1, 10, &[("a", "new")]))];
+        for order in [[0, 1], [1, 0]] {
+            let mut values = Values::new(1 << 20);
+            for run in order {
+                values.keep(&runs[run].0, &runs[run].1);
+            }
+            assert_eq!(kept(&values), [(1, 1)]);
+        }
+    }
+
+    #[test]
+    fn a_value_does_not_keep_its_original_batch_alive() {
+        let mut values = Values::new(1 << 20);
+        let original = batch(1, 1, &[("a", "x"), ("", "unrelated")]);
+        values.keep(&stream(1), &original);
+        assert!(original.batch.key(seq(1)).unwrap().is_unique());
+    }
+}
