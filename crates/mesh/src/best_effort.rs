@@ -10,6 +10,7 @@ use peerchannel_wire::{
 use crate::context::Job;
 use crate::input::{JobId, LinkId};
 use crate::links::Level;
+use crate::membership::Certification;
 use crate::node::Node;
 use crate::output::{Delivery, DeliveryLane, Output};
 use crate::policy::{FilterView, Origination};
@@ -91,7 +92,7 @@ impl Node {
     // ---- hop-limited -------------------------------------------------------
 
     /// Sends an own message to the neighbors. `hops` is at least 1.
-    pub(crate) fn send_local(&mut self, _now: Time, message: Aside, hops: u32) {
+    pub(crate) fn send_local(&mut self, message: Aside, hops: u32) {
         let local = Local { hops_left: hops.saturating_sub(1), hops: 0, message };
         self.asides.note(seen_key(&local.message), hops);
         self.pass_on_local(&local, None);
@@ -105,7 +106,7 @@ impl Node {
             self.stats.duplicates += 1;
             return;
         }
-        if self.is_unheard(now, from, origin) {
+        if self.lacks_certificate(now, from, origin) {
             return;
         }
         if let Some(Verification { job, signer, transcript, signature }) =
@@ -160,7 +161,7 @@ impl Node {
 
     // ---- volatile ----------------------------------------------------------
 
-    pub(crate) fn send_volatile(&mut self, _now: Time, message: Aside, remaining_ms: u32) {
+    pub(crate) fn send_volatile(&mut self, message: Aside, remaining_ms: u32) {
         self.asides.note(seen_key(&message), u32::MAX);
         self.pass_on_volatile(&Volatile { remaining_ms, hops: 0, message }, None);
     }
@@ -172,7 +173,7 @@ impl Node {
             self.stats.duplicates += 1;
             return;
         }
-        if self.is_unheard(now, from, origin) {
+        if self.lacks_certificate(now, from, origin) {
             return;
         }
         if let Some(Verification { job, signer, transcript, signature }) =
@@ -239,7 +240,7 @@ impl Node {
             return None;
         }
         let Some(signature) = message.signature().copied() else {
-            self.violation(now, from, "an unsigned message in a mesh with origin authentication");
+            self.report_violation(now, from, "an unsigned message in a mesh with origin authentication");
             return None;
         };
         let content = message.content();
@@ -255,7 +256,7 @@ impl Node {
 
     fn bad_aside(&mut self, now: Time, from: LinkId) {
         self.stats.bad_signatures += 1;
-        self.violation(now, from, "a message with a bad signature");
+        self.report_violation(now, from, "a message with a bad signature");
     }
 
     /// Asks the filter once, delivers, and says whether to pass it on.
@@ -286,6 +287,15 @@ impl Node {
         }
         verdict.propagates()
     }
+
+    /// Whether messages of this publisher are not accepted, or not yet. Asks for an unknown one's record.
+    fn lacks_certificate(&mut self, now: Time, link: LinkId, origin: NodeId) -> bool {
+        let certification = self.certification(origin);
+        if certification == Certification::Unknown {
+            self.best_effort_event(now, BestEffortEvent::UnknownPublisher { link, origin });
+        }
+        certification != Certification::Accepted
+    }
 }
 
 struct Verification {
@@ -293,6 +303,13 @@ struct Verification {
     signer: NodeId,
     transcript: peerchannel_wire::Transcript,
     signature: peerchannel_wire::Signature,
+}
+
+/// What this component reports to `node`, which routes it to other components.
+#[derive(Debug)]
+pub(crate) enum BestEffortEvent {
+    /// A neighbor forwarded a message of a publisher whose certificate is not known.
+    UnknownPublisher { link: LinkId, origin: NodeId },
 }
 
 #[cfg(test)]

@@ -71,6 +71,7 @@ mod history;
 mod incomplete;
 mod input;
 mod links;
+mod me;
 mod membership;
 mod node;
 mod output;
@@ -88,8 +89,9 @@ pub use context::STOPPED;
 pub use history::{History, Reader};
 pub use incomplete::IncompleteReason;
 pub use input::{Candidate, DialFailure, DialId, Input, JobId, Lane, LinkId, LinkLoss, LinkOpened};
+pub use me::Me;
 pub use membership::{MemberView, MetadataTooLong};
-pub use node::{Me, NeighborView, Node};
+pub use node::{NeighborView, Node};
 pub use output::{
     CloseCause, Delivery, DeliveryLane, DirectError, Event, Farewell, GapReason, MemberLoss, NeighborLoss,
     Output, Past, PastItem, VOLATILE_LIFETIME,

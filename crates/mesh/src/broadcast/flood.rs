@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_wire::{
-    Batch, Body, ControlFrame, DataFrame, Features, Flood, Large, Position, Route, Sequence, StreamId,
+    Batch, Body, ControlFrame, DataFrame, Features, Flood, Large, NodeId, Route, Sequence, StreamId,
     StreamRange, Supply, Tree,
 };
 
+use super::BroadcastEvent;
 use super::chunked::upload::takes_turns;
-use super::repair::unresponsive::Ignored;
 use super::stream::baseline::Baseline;
 use super::stream::inbound::{Held, Inbound};
 use super::stream::table::{Evidence, Unfollowed};
@@ -56,7 +56,10 @@ impl Node {
         let inbound = match self.streams.follow(&flood.stream, Sequence::ZERO, Evidence::Carried, now) {
             Ok(inbound) => inbound,
             Err(Unfollowed::Stale) => {
-                self.report_remembered_epoch(now, from, flood.stream.origin, flood.stream.epoch);
+                self.broadcast_event(
+                    now,
+                    BroadcastEvent::StaleStream { link: from, stream: flood.stream.clone() },
+                );
                 return self.had_already(now, from, &flood);
             }
             Err(Unfollowed::Full) => return self.refuse_stream(now, &flood.stream),
@@ -87,7 +90,11 @@ impl Node {
             return self.accept(now, flood, &[from], &[]);
         }
         let Some(signature) = flood.batch.signature().copied() else {
-            return self.violation(now, from, "an unsigned batch in a mesh with origin authentication");
+            return self.report_violation(
+                now,
+                from,
+                "an unsigned batch in a mesh with origin authentication",
+            );
         };
         if !self.jobs.has_room_of(flood.stream.origin, flood.batch.encoded().len()) {
             // Its sender has it: it is pulled when there is room.
@@ -114,7 +121,7 @@ impl Node {
         // Every node verifies before it forwards, so the neighbor that sent this one is at
         // fault. Others sent a copy that may be good: it will be pulled.
         if let Some(from) = sources.first() {
-            self.violation(now, *from, "a batch with a bad signature");
+            self.report_violation(now, *from, "a batch with a bad signature");
         }
         self.look_for_missing(now, &flood.stream);
     }
@@ -148,13 +155,9 @@ impl Node {
             inbound.flow.note(now, &batch);
         }
         self.note_activity(now);
-        if let Some(first) = sources.first()
-            && let Some(link) = self.links.get_mut(*first)
-        {
-            link.useful += fresh;
+        if let Some(first) = sources.first().filter(|first| self.links.get(**first).is_some()) {
             if fresh > 0 {
-                link.sent = Some(now);
-                link.ignored = Ignored::default();
+                self.note_first_copies(now, *first, fresh);
             }
             self.note_first_copy(*first, stream.origin, route);
         }
@@ -313,33 +316,10 @@ impl Node {
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         inbound.progress = now;
         // What only transient nodes hold is history to nobody.
-        if self.custody.is_custodian() {
+        if self.custodian {
             inbound.checkpoint(now);
         }
-        let position = Position { stream: stream.clone(), contiguous: inbound.contiguous };
-        let to = self
-            .links
-            .flooding()
-            .find(|link| link.peer == stream.origin && link.epoch == Some(stream.epoch))
-            .map(|link| link.id);
-        if let Some(link) = to {
-            self.send_ack(link, vec![position]);
-        }
-        self.answer_calls(now, stream);
-    }
-
-    /// Tells a neighbor that is up again how far its own streams have come here.
-    pub(crate) fn send_acks(&mut self, id: LinkId) {
-        let Some(link) = self.links.get(id) else { return };
-        let positions: Vec<Position> = self
-            .streams
-            .iter()
-            .filter(|(stream, _)| stream.origin == link.peer && Some(stream.epoch) == link.epoch)
-            .map(|(stream, inbound)| Position { stream: stream.clone(), contiguous: inbound.contiguous })
-            .collect();
-        for chunk in positions.chunks(peerchannel_wire::limits::POSITIONS_MAX) {
-            self.send_ack(id, chunk.to_vec());
-        }
+        self.broadcast_event(now, BroadcastEvent::Advanced(stream.clone()));
     }
 
     /// Pushes a batch to all neighbors that wait for it here, but not to those who have it. Tells
@@ -423,7 +403,9 @@ impl Node {
         let (stream, first, last) = (&flood.stream, flood.batch.first(), flood.batch.last());
         let lacks = |id: &LinkId| self.streams.get(stream).is_none_or(|i| !i.sources.has(*id, last));
         let others: Vec<LinkId> = others.into_iter().filter(lacks).collect();
-        let waits = |id: &LinkId| self.links.get(*id).is_some_and(|l| l.announce.contains_key(stream));
+        let waits = |id: &LinkId| {
+            self.links.get(*id).is_some_and(|l| self.broadcast_peers.of(l).announce.contains_key(stream))
+        };
         let waiting: Vec<LinkId> = others.iter().copied().filter(waits).collect();
         let (told, after) = match waiting.is_empty() {
             _ if is_wary => (others, ANNOUNCE_MIN),
@@ -434,8 +416,8 @@ impl Node {
             false => (waiting, TELL_AFTER),
         };
         for id in told {
-            let Some(link) = self.links.get_mut(id) else { continue };
-            link.note_unsent(stream, first, last);
+            let Some(link) = self.links.get(id) else { continue };
+            self.broadcast_peers.of_mut(link).note_unsent(stream, first, last);
             let delay = after.max(link.rtt / 4);
             self.timers.set_by(Timer::Announce(id), now + delay);
         }
@@ -443,9 +425,9 @@ impl Node {
 
     /// Tells a neighbor of messages that it is not sent.
     pub(crate) fn tell_of(&mut self, now: Time, id: LinkId, ranges: &[StreamRange]) {
-        let Some(link) = self.links.get_mut(id).filter(|_| !ranges.is_empty()) else { return };
+        let Some(link) = self.links.get(id).filter(|_| !ranges.is_empty()) else { return };
         for range in ranges {
-            link.note_unsent(range.stream(), range.first(), range.last());
+            self.broadcast_peers.of_mut(link).note_unsent(range.stream(), range.first(), range.last());
         }
         let delay = ANNOUNCE_MIN.max(link.rtt / 4);
         self.timers.set_by(Timer::Announce(id), now + delay);
@@ -454,10 +436,10 @@ impl Node {
     /// Pushes a batch to a neighbor, or notes that it is to be announced.
     fn push(&mut self, now: Time, id: LinkId, flood: &Flood) {
         let (batch, hops) = (&flood.batch, flood.hops);
-        let Some(link) = self.links.get_mut(id) else { return };
+        let Some(link) = self.links.get(id) else { return };
         // All neighbors of an origin hold its messages for it, and all members the latest values.
         let sparable = hops > 0 && flood.route == Route::OwnTree && batch.keys().next().is_none();
-        if sparable && link.unwanted.contains(&flood.stream) {
+        if sparable && self.broadcast_peers.of(link).unwanted.contains(&flood.stream) {
             return self.spare(now, id, &flood.stream, (batch.first(), batch.last()));
         }
         let in_chunks =
@@ -478,7 +460,7 @@ impl Node {
             self.order(Output::Data { link: id, frame: DataFrame::Flood(flood.clone()) });
             return;
         }
-        link.note_unsent(&flood.stream, batch.first(), batch.last());
+        self.broadcast_peers.of_mut(link).note_unsent(&flood.stream, batch.first(), batch.last());
         let delay = ANNOUNCE_MIN.max(link.rtt / 4);
         self.timers.set_by(Timer::Announce(id), now + delay);
     }
@@ -486,22 +468,22 @@ impl Node {
     /// A neighbor does without messages: it is told how far they are, in time. All neighbors of an
     /// origin hold its messages for it.
     fn spare(&mut self, now: Time, id: LinkId, stream: &StreamId, (first, last): (Sequence, Sequence)) {
-        let Some(link) = self.links.get_mut(id) else { return };
+        let Some(link) = self.links.get(id) else { return };
         self.stats.spared += last.get() - first.get() + 1;
-        link.note_unsent(stream, first, last);
+        self.broadcast_peers.of_mut(link).note_unsent(stream, first, last);
         self.timers.set_by(Timer::Announce(id), now + POSITIONS_EVERY);
     }
 
     pub(crate) fn send_announce(&mut self, id: LinkId) {
-        let Some(link) = self.links.get_mut(id) else { return };
+        let Some(link) = self.links.get(id) else { return };
         if !link.carries_floods() {
             return;
         }
-        let announced = std::mem::take(&mut link.announce);
+        let announced = std::mem::take(&mut self.broadcast_peers.of_mut(link).announce);
         let has = |stream: &StreamId, last: Sequence| {
             stream.origin == self.me.node
                 && stream.epoch == self.me.epoch
-                && link.acked.get(&stream.channel).is_some_and(|acked| *acked >= last)
+                && self.acked_by(id, &stream.channel) >= last
         };
         let ranges: Vec<StreamRange> = announced
             .into_iter()
@@ -513,50 +495,10 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_data_level(&mut self, now: Time, id: LinkId, level: Level) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        if link.level == Level::Low {
-            link.high_since = now;
-        }
-        link.level = match level {
-            Level::Low => Level::Low,
-            // A later report of "high" does not soften "full".
-            level => link.level.max(level),
-        };
-        let congested = link.level == Level::Full;
-        let up = link.carries_floods();
-        let tell = up && (congested || level == Level::Low) && congested != link.told_congested;
-        if tell {
-            link.told_congested = congested;
-            self.control(id, ControlFrame::Congestion { congested });
-        }
-        if level == Level::Low && up {
-            self.send_announce(id);
-            self.serve(now, id);
-            // What a full queue refused was never announced: compare soon.
-            self.send_digest(now, id);
-            self.send_waiting(now);
-            self.tell_ready();
-        }
-    }
-
-    /// The same of large messages, which hold up nobody: each neighbor is sent them as it can.
-    pub(crate) fn on_bulk_level(&mut self, now: Time, id: LinkId, level: Level) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        link.bulk = if level == Level::Low { Level::Low } else { link.bulk.max(level) };
-        if level == Level::Low && link.carries_floods() {
-            self.send_announce(id);
-            self.serve(now, id);
-            self.serve_chunks(now, id);
-            self.send_digest(now, id);
-            self.send_waiting(now);
-            self.tell_ready();
-        }
-    }
-
     /// A copy too many.
     fn had_already(&mut self, now: Time, from: LinkId, flood: &Flood) {
-        let was_asked_for = self.links.get(from).is_some_and(|link| link.copies_due > 0);
+        let was_asked_for =
+            self.links.get(from).is_some_and(|link| self.broadcast_peers.of(link).copies_due > 0);
         if !was_asked_for && !self.goes_beside_tree(now, flood) {
             self.cut_after_copy(now, from, flood.stream.origin, flood.route);
         }
@@ -566,13 +508,30 @@ impl Node {
     pub(crate) fn count_copies(&mut self, now: Time, from: LinkId, count: usize) {
         let count = count as u64;
         self.stats.duplicates += count;
-        if let Some(link) = self.links.get_mut(from) {
-            link.duplicates += count;
-            link.sent = Some(now);
-            link.copies_due = link.copies_due.saturating_sub(1);
-            if link.tried_out.take().is_some() {
-                link.ignored = Ignored::default();
-            }
+        let Some(link) = self.links.get(from) else { return };
+        let neighbor = self.broadcast_peers.of_mut(link);
+        neighbor.copies_due = neighbor.copies_due.saturating_sub(1);
+        if neighbor.tried_out.take().is_some() {
+            self.note_test_passed(from);
         }
+        self.note_copies(now, from, count);
+    }
+
+    /// The neighbors to which a roll call goes on: those that get the messages of this origin and route from here.
+    pub(crate) fn onward(
+        &self,
+        now: Time,
+        asker: Option<LinkId>,
+        origin: NodeId,
+        route: Route,
+    ) -> Vec<LinkId> {
+        let tree = route.tree(origin);
+        let branch = tree.and_then(|tree| self.trees.get(&tree));
+        let others = self.links.flooding().filter(|link| Some(link.id) != asker && link.peer != origin);
+        others
+            .filter(|link| link.features.contains(Features::RECEIPTS))
+            .filter(|link| self.is_edge(now, link, tree, branch))
+            .map(|link| link.id)
+            .collect()
     }
 }

@@ -7,7 +7,7 @@ use peerchannel_wire::{
     UnsignedMember, Volatile,
 };
 
-use crate::broadcast::MessageId;
+use super::stream_list::MessageId;
 use crate::input::{JobId, LinkId};
 
 /// Most verifications in flight. What arrives beyond is dropped and repaired: a neighbor

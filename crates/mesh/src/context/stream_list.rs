@@ -5,7 +5,7 @@
 //! neighboring cache lines; ids that begin alike are told apart by the rest, which costs an
 //! adversary who makes them alike on purpose no more than a walk down a tree would cost.
 
-use peerchannel_wire::{ChannelName, Epoch, NodeId, StreamId};
+use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
 
 /// Values by stream.
 #[derive(Debug)]
@@ -117,6 +117,9 @@ impl<T> StreamList<T> {
 fn pair<T>((_, row): &(u64, Box<(StreamId, T)>)) -> (&StreamId, &T) {
     (&row.0, &row.1)
 }
+
+/// A message, by its stream and number.
+pub(crate) type MessageId = (StreamId, Sequence);
 
 #[cfg(test)]
 mod tests {

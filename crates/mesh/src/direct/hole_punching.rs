@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{ControlFrame, Features, Introduce, Introduced, NodeAddress, NodeId};
 
-use crate::context::Allowance;
+use crate::context::{Allowance, Leaving};
 use crate::input::{Candidate, LinkId};
 use crate::links::Link;
-use crate::node::{Leaving, Node};
+use crate::node::Node;
 use crate::output::Output;
 use crate::time::Time;
 
@@ -152,7 +152,7 @@ impl Node {
         }
         let nonce = self.chance.number();
         self.introductions.add((nonce, to), None, now);
-        let (caller, dialable) = (self.me.node, self.neighborhood.dialable);
+        let (caller, dialable) = (self.me.node, self.was_dialed());
         let question = Introduce { nonce, node: to, caller, seen: None, dialable };
         for link in self.introducers(None) {
             self.control(link, ControlFrame::Introduce(question.clone()));
@@ -167,9 +167,9 @@ impl Node {
     }
 
     pub(crate) fn on_introduce(&mut self, now: Time, from: LinkId, mut question: Introduce) {
-        let Some(link) = self.links.get_mut(from) else { return };
+        let Some(link) = self.links.get(from) else { return };
         if !introduces(link) {
-            return self.violation(now, from, "an introduction on a link without the feature");
+            return self.report_violation(now, from, "an introduction on a link without the feature");
         }
         let key = (question.nonce, question.node);
         let is_wanted = question.node == self.me.node;
@@ -187,11 +187,11 @@ impl Node {
         {
             return;
         }
-        let Some(link) = self.links.get_mut(from) else { return };
+        let Some(link) = self.links.get(from) else { return };
         let allowed = if is_own {
-            link.introductions.0.take(now, OWN_MAX, WINDOW)
+            self.introduction_limits.of_mut(link).0.take(now, OWN_MAX, WINDOW)
         } else {
-            link.introductions.1.take(now, OTHERS_MAX, WINDOW)
+            self.introduction_limits.of_mut(link).1.take(now, OTHERS_MAX, WINDOW)
         };
         if !allowed {
             return self.overloaded("introductions of a neighbor");
@@ -252,7 +252,7 @@ impl Node {
 
     pub(crate) fn on_introduced(&mut self, now: Time, from: LinkId, answer: Introduced) {
         if !self.links.get(from).is_some_and(introduces) {
-            return self.violation(now, from, "an introduction on a link without the feature");
+            return self.report_violation(now, from, "an introduction on a link without the feature");
         }
         let key = (answer.nonce, answer.node.node());
         let Some(question) = self.introductions.get(key, now) else { return };

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::limits::DIRECT_PAYLOAD_MAX;
-use peerchannel_wire::{ControlFrame, LinkPurpose, MemberStatus, NodeId};
+use peerchannel_wire::{ControlFrame, LinkKind, LinkPurpose, MemberStatus, NodeId};
 
-use crate::context::Timer;
+use crate::context::{Dial, Errand, Leaving, Timer};
 use crate::input::{Candidate, LinkId};
 use crate::links::LinkState;
-use crate::node::{Leaving, Node};
-use crate::output::{DirectError, Event};
+use crate::node::Node;
+use crate::output::{DirectError, Event, Output};
 use crate::time::Time;
 
 /// Direct messages that may wait for their acknowledgement: with 32 KiB each, 32 MiB.
@@ -23,9 +23,6 @@ const DIRECT_LIMIT: Duration = Duration::from_secs(10);
 /// A member that does not answer so soon may be behind a router: others are asked to bring the two together.
 /// Longer than a handshake to the other side of the world.
 const HEAD_START: Duration = Duration::from_secs(1);
-
-/// A link made for direct messages closes when unused for this long.
-pub(crate) const DIRECT_IDLE: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 struct Pending {
@@ -182,13 +179,6 @@ impl Node {
         self.keep_direct_link(now, id);
     }
 
-    /// A link for direct messages lives on while it is used.
-    pub(crate) fn keep_direct_link(&mut self, now: Time, id: LinkId) {
-        if self.links.get(id).is_some_and(|l| l.purpose == LinkPurpose::Direct && l.is_up()) {
-            self.timers.set(Timer::Link(id), now + DIRECT_IDLE);
-        }
-    }
-
     pub(crate) fn on_direct(&mut self, now: Time, from: LinkId, nonce: u64, payload: Bytes) {
         let Some(link) = self.links.get(from) else { return };
         let peer = link.peer;
@@ -212,6 +202,7 @@ impl Node {
 
     /// The link broke: what was not acknowledged may or may not have arrived.
     pub(crate) fn fail_sent_directs(&mut self, id: LinkId) {
+        self.introduction_limits.remove(id);
         self.fail_directs(|pending| pending.sent == Some(id), DirectError::Lost);
     }
 
@@ -294,41 +285,14 @@ impl Node {
         self.tell(Event::DirectDone { token, result });
     }
 
-    /// A frame that a link for direct messages does not carry. Earlier releases pass a report on
-    /// to the member it is about by whatever link they have; messages they never send there.
-    pub(crate) fn on_frame_of_neighbors(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
-        match frame {
-            ControlFrame::Members(mut members) => {
-                members.retain(|member| member.record.facts().node == self.me.node);
-                self.stats.direct_ignored += u64::from(members.is_empty());
-                self.on_members(now, id, members);
-            }
-            ControlFrame::Probe { .. }
-            | ControlFrame::ProbeResult { .. }
-            | ControlFrame::Congestion { .. }
-            | ControlFrame::MemberDigest(_)
-            | ControlFrame::MemberPull(_)
-            | ControlFrame::MemberDoubt(_)
-            | ControlFrame::Introduce(_)
-            | ControlFrame::Introduced(_)
-            | ControlFrame::Shuffle(_) => self.stats.direct_ignored += 1,
-            _ => self.violation(now, id, "a frame of neighbors on a link for direct messages"),
-        }
+    /// Links that carry direct messages only.
+    pub(crate) fn dial_for_direct(&mut self, node: NodeId, candidate: Candidate) {
+        debug_assert!(
+            self.links.iter().all(|l| l.peer != node || l.purpose == LinkPurpose::Direct || !l.is_up())
+        );
+        let errand = Errand::Direct;
+        let dial =
+            self.register_dial(Dial { candidate: None, node: Some(node), kind: LinkKind::Near, errand });
+        self.order(Output::Dial { dial, candidate });
     }
-}
-
-/// Whether a link for direct messages carries it (docs/protocol.md section 3.1). Frames of the
-/// handshake are judged by the state of the link.
-pub(crate) const fn is_direct(frame: &ControlFrame) -> bool {
-    matches!(
-        frame,
-        ControlFrame::Direct { .. }
-            | ControlFrame::DirectAck { .. }
-            | ControlFrame::Disconnect(_)
-            | ControlFrame::Ping(_)
-            | ControlFrame::Pong(_)
-            | ControlFrame::Connect(_)
-            | ControlFrame::Welcome(_)
-            | ControlFrame::Refuse(_)
-    )
 }

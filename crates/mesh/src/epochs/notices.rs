@@ -12,10 +12,9 @@ use peerchannel_wire::{
 };
 
 use super::recovery::UNSIGNED_EPOCH_MAX;
-use crate::broadcast::Baseline;
 use crate::input::LinkId;
 use crate::links::{Link, LinkState};
-use crate::membership::{Change, TOMBSTONE_LIFETIME};
+use crate::membership::{TOMBSTONE_LIFETIME, share_epoch};
 use crate::node::Node;
 use crate::time::Time;
 
@@ -55,7 +54,7 @@ impl Node {
         joining: bool,
     ) -> bool {
         let (peer, epoch) = (record.facts().node, record.facts().epoch);
-        self.streams.readmit(peer, epoch);
+
         let Some(link) = self.links.get(id).filter(|link| link.purpose == LinkPurpose::Neighbor) else {
             return false;
         };
@@ -83,8 +82,9 @@ impl Node {
     }
 
     /// A link is accepted: a process that still holds an older link of the same identity is told.
-    pub(crate) fn announce_replacement(&mut self, id: LinkId, record: &MemberRecord) {
+    pub(crate) fn announce_replacement(&mut self, now: Time, id: LinkId, record: &MemberRecord) {
         let facts = record.facts();
+        self.recovery.note_link(now, facts.node, id);
         let is_older =
             |link: &&Link| link.id != id && link.peer == facts.node && link.epoch < Some(facts.epoch);
         let older = self.links.flooding().find(is_older).map(|link| link.id);
@@ -94,33 +94,9 @@ impl Node {
     }
 
     /// Gossip cannot order two processes in one epoch, so the one that was seen second is told.
-    pub(crate) fn compare_instances(&mut self, now: Time, from: LinkId, member: &Member) {
-        let known = self.members.get(member.record.facts().node);
-        if let Some(notice) = known.filter(|known| share_epoch(&known.record, &member.record)).map(describe)
-            && self.allows_notice(now, from)
-        {
-            self.route_notice(now, None, &notice);
-        }
-    }
-
-    /// Checks a gossiped record against what its sender may not know.
-    pub(crate) fn check_member_epoch(
-        &mut self,
-        now: Time,
-        from: Option<LinkId>,
-        member: &Member,
-        change: &Change,
-    ) {
-        let (node, epoch) = (member.record.facts().node, member.record.facts().epoch);
-        let (Some(from), Some(known)) = (from, self.members.get(node)) else { return };
-        let known = known.record.facts().epoch;
-        if known > epoch && member.status == MemberStatus::Alive {
-            self.owe_records(now, from, [node]);
-        } else if known == epoch {
-            self.streams.readmit(node, epoch);
-            if matches!(change, Change::Up | Change::Back) {
-                self.report_remembered_epoch(now, from, node, epoch);
-            }
+    pub(crate) fn on_instance_conflict(&mut self, now: Time, from: LinkId, known: &Member) {
+        if self.allows_notice(now, from) {
+            self.route_notice(now, None, &describe(known));
         }
     }
 
@@ -138,7 +114,7 @@ impl Node {
     pub(crate) fn on_epoch_notice(&mut self, now: Time, from: LinkId, notice: EpochNotice) {
         let Some(link) = self.links.get(from) else { return };
         if !link.features.contains(Features::EPOCH_RECOVERY) {
-            return self.violation(now, from, "an epoch notice on a link without its feature");
+            return self.report_violation(now, from, "an epoch notice on a link without its feature");
         }
         let (peer, handshake, floods) =
             (link.peer, link.state == LinkState::Connecting, link.carries_floods());
@@ -155,7 +131,7 @@ impl Node {
             self.recovery.note_listed(peer, from);
         }
         // A flooded notice may be about this very join. One that precedes the baseline is not.
-        let refused = handshake || self.baseline != Baseline::Known;
+        let refused = handshake || !self.knows_baseline();
         if notice.record().is_some() || notice.epoch() > self.me.epoch || refused {
             self.verify_notice(now, notice);
         }
@@ -176,7 +152,7 @@ impl Node {
     }
 
     fn allows_notice(&mut self, now: Time, id: LinkId) -> bool {
-        self.links.get_mut(id).is_some_and(|link| link.debt.notices.take(now, PER_LINK_MAX, WINDOW))
+        self.links.get(id).is_some_and(|link| self.notice_limits.of_mut(link).take(now, PER_LINK_MAX, WINDOW))
     }
 
     fn route_notice(&mut self, now: Time, except: Option<LinkId>, notice: &EpochNotice) {
@@ -184,7 +160,9 @@ impl Node {
             return;
         }
         // A link to the process that the notice describes does not lead to its addressee.
-        let described = notice.record().is_some_and(|record| self.record_of(notice.node()) == Some(record));
+        let described = notice.record().is_some_and(|record| {
+            self.members.get(notice.node()).map(|member| &member.record) == Some(record)
+        });
         let direct = self.links.flooding().find(|link| link.peer == notice.node() && !described);
         let links = direct.map_or_else(|| self.links.flooding_ids(), |link| vec![link.id]);
         for id in links.into_iter().filter(|id| Some(*id) != except) {
@@ -197,14 +175,13 @@ impl Node {
             self.control(id, Extension::EpochNotice(notice.clone()).to_frame());
         }
     }
+
+    pub(crate) fn drop_epochs_link(&mut self, id: LinkId) {
+        self.notice_limits.remove(id);
+    }
 }
 
 fn describe(member: &Member) -> EpochNotice {
     let state = if member.status == MemberStatus::Alive { JoinState::Listed } else { JoinState::Ended };
     EpochNotice::signed(member.record.clone(), state)
-}
-
-/// Whether two records of one node were signed by different processes in the same epoch.
-fn share_epoch(a: &MemberRecord, b: &MemberRecord) -> bool {
-    a.facts().epoch == b.facts().epoch && a.instance().zip(b.instance()).is_some_and(|(a, b)| a != b)
 }

@@ -5,18 +5,15 @@
 //! clones cannot outbid each other indefinitely.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_wire::limits::SEQUENCE_MAX;
-use peerchannel_wire::{
-    ChannelName, DisconnectReason, Epoch, EpochNotice, Features, JoinState, MemberCertificate, NodeId,
-};
+use peerchannel_wire::{Epoch, EpochNotice, Features, JoinState, NodeId};
 
-use crate::context::{Allowance, Chance, Job, Timer};
+use super::EpochsEvent;
+use crate::context::{Allowance, Job, Timer};
 use crate::input::LinkId;
-use crate::links::LinkState;
-use crate::node::{Node, PAUSE_AFTER_GOODBYE};
+use crate::node::Node;
 use crate::output::{Event, Output};
 use crate::time::Time;
 
@@ -49,9 +46,6 @@ const DISPLACED_MAX: Duration = Duration::from_secs(30);
 
 /// How often a lasting conflict is reported.
 const CONFLICT_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The stream of [`Chance`] that the instance is drawn from.
-const INSTANCE_STREAM: u64 = u64::MAX;
 
 /// ```text
 ///  Current ── overtake ──> Draining ── acknowledged ──> Storing ── rejoin() ──> Current
@@ -89,10 +83,9 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    pub(crate) fn new(seed: [u8; 32]) -> Self {
-        let random = u32::try_from(Chance::fork(seed, INSTANCE_STREAM).number() >> 32).ok();
+    pub(crate) fn new(instance: NonZeroU32) -> Self {
         Self {
-            instance: random.and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN),
+            instance,
             phase: Phase::Current,
             first_link: None,
             may_take_over: true,
@@ -141,53 +134,18 @@ impl Recovery {
         }
     }
 
-    pub(crate) const fn instance(&self) -> NonZeroU32 {
-        self.instance
-    }
-
     /// Whether new messages wait for the next epoch.
     pub(crate) const fn holds_messages(&self) -> bool {
         matches!(self.phase, Phase::Draining { .. } | Phase::Storing)
     }
 
-    pub(crate) fn pause_after_refusal(&self) -> Duration {
-        if self.phase == Phase::Displaced { REDIAL_DISPLACED } else { PAUSE_AFTER_GOODBYE }
+    /// Whether another process holds this identity.
+    pub(crate) fn is_displaced(&self) -> bool {
+        self.phase == Phase::Displaced
     }
 }
 
 impl Node {
-    /// Continues in a higher epoch, in answer to [`Event::EpochStale`]. A mesh with certificates
-    /// needs one that is delegated for this epoch. Carry out all earlier outputs first.
-    ///
-    /// Links are reopened. Uncommitted messages move to the new epoch and are numbered from 1: the
-    /// sequences of a channel go down by that of its last [`Event::Committed`].
-    ///
-    /// Returns `false`, and changes nothing, if the epoch is not higher or the node has left.
-    pub fn rejoin(&mut self, now: Time, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {
-        if epoch <= self.me.epoch || self.is_closing() {
-            return false;
-        }
-        self.recovery.phase = Phase::Storing;
-        self.reopen_links(now);
-        self.jobs.cancel_batch_signatures();
-        for channel in self.own_channels() {
-            let stream = self.own_stream(&channel);
-            let Some(outgoing) = self.publishing.channels.get_mut(&channel) else { continue };
-            let committed = outgoing.committed;
-            self.publishing.ahead.note_signed(outgoing.signing_bytes);
-            outgoing.restart(self.retention.take(&stream, committed.next(), outgoing.flooded));
-            self.counts.renumber(now, &channel, committed);
-        }
-        (self.me.epoch, self.record, self.summed) = (epoch, None, None);
-        match certificate {
-            Some(certificate) => self.set_certificate(now, certificate),
-            None => self.on_own_record_due(now),
-        }
-        self.release_messages(now);
-        self.check_invariants();
-        true
-    }
-
     /// Acts on a notice about this identity, once the signature of its record is verified.
     pub(crate) fn verify_notice(&mut self, now: Time, notice: EpochNotice) {
         let Some(record) = notice.record() else { return self.on_other_join(now, &notice) };
@@ -218,7 +176,7 @@ impl Node {
                             DRAIN_MAX_TRANSIENT
                         },
                 };
-                return self.on_rejoin_deadline(now);
+                return self.epochs_event(now, EpochsEvent::Overtaking);
             }
             Reaction::Report | Reaction::Yield => {}
         }
@@ -230,15 +188,11 @@ impl Node {
         }
         if displaced {
             self.timers.set(Timer::Rejoin, now + DISPLACED_MAX);
-        }
-        // The refusal of the next handshake is what tells the other process about this one.
-        if displaced && std::mem::replace(&mut self.recovery.phase, Phase::Displaced) != Phase::Displaced {
-            self.reopen_links(now);
-        } else if displaced {
-            // These neighbors accepted it before they heard of the other process.
-            for id in self.links.flooding_ids() {
-                self.drop_link(now, id, DisconnectReason::DuplicateNeighbor);
-            }
+            let before = std::mem::replace(&mut self.recovery.phase, Phase::Displaced);
+            self.epochs_event(
+                now,
+                if before == Phase::Displaced { EpochsEvent::StillDisplaced } else { EpochsEvent::Displaced },
+            );
         }
     }
 
@@ -250,47 +204,28 @@ impl Node {
             && self.links.get(id).is_some_and(|link| !link.features.contains(Features::EPOCH_RECOVERY))
     }
 
-    pub(crate) fn on_rejoin_deadline(&mut self, now: Time) {
-        let Phase::Draining { known, until } = self.recovery.phase else { return self.release_messages(now) };
+    /// Waits for messages in flight, then asks the driver for a higher epoch. Returns `false` if the node
+    /// is not draining, so that the deadline ends a displacement or the wait for the driver.
+    pub(crate) fn drain_epoch(&mut self, now: Time, in_flight: bool) -> bool {
+        let Phase::Draining { known, until } = self.recovery.phase else { return false };
         // A message that a neighbor has accepted would be delivered again in the new epoch.
-        let in_flight =
-            self.publishing.channels.values().any(|outgoing| outgoing.committed < outgoing.flooded);
         if in_flight && now < until && self.links.flooding().next().is_some() {
-            return self.timers.set(Timer::Rejoin, now + DRAIN_POLL);
+            self.timers.set(Timer::Rejoin, now + DRAIN_POLL);
+        } else {
+            self.hold_for_epoch();
+            self.timers.set(Timer::Rejoin, now + STORE_MAX);
+            self.tell(Event::EpochStale { known });
         }
-        self.recovery.phase = Phase::Storing;
-        self.timers.set(Timer::Rejoin, now + STORE_MAX);
-        self.tell(Event::EpochStale { known });
+        true
     }
 
-    fn release_messages(&mut self, now: Time) {
+    /// New messages wait until [`end_rejoin`](Self::end_rejoin).
+    pub(crate) fn hold_for_epoch(&mut self) {
+        self.recovery.phase = Phase::Storing;
+    }
+
+    pub(crate) fn end_rejoin(&mut self) {
         self.recovery.phase = Phase::Current;
         self.timers.cancel(&Timer::Rejoin);
-        for channel in self.own_channels() {
-            self.sign_next(now, &channel);
-        }
-    }
-
-    /// Ends all links, and makes their peers eligible for the next dials.
-    fn reopen_links(&mut self, now: Time) {
-        for id in self.links.flooding_ids() {
-            self.keep_as_candidate(now, id);
-        }
-        let open = self
-            .links
-            .iter()
-            .filter(|link| !matches!(link.state, LinkState::Finishing | LinkState::Draining(_)));
-        let mut peers: Vec<NodeId> = open.map(|link| link.peer).collect();
-        peers.sort_unstable();
-        peers.dedup();
-        for peer in peers {
-            self.end_links(now, peer, None, DisconnectReason::DuplicateNeighbor);
-        }
-        self.candidates.retry_reachable(now);
-        self.timers.set_by(Timer::Maintain, now);
-    }
-
-    fn own_channels(&self) -> Vec<ChannelName> {
-        self.publishing.channels.keys().cloned().collect()
     }
 }

@@ -16,21 +16,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::{
     ChannelName, ControlFrame, Cursor, Features, Flood, HistoryAnswer, HistoryAsk, HistoryList, HistoryPart,
-    HistoryPull, MemberStatus, NodeId, Sequence, StreamId,
+    HistoryPull, MemberStatus, NodeId, StreamId,
 };
 
+use super::HistoryEvent;
 use super::fetch::{Fetch, Key, Listing, Pulling, Wanted};
 use super::part::Unit;
 use super::reader::CLOCKS_DIFFER_MS;
-use crate::broadcast::{Baseline, MessageId};
-use crate::context::{Job, Moment, Timer};
+use crate::context::{Job, MessageId, Moment, Timer};
 use crate::incomplete::IncompleteReason;
 use crate::input::LinkId;
 use crate::links::Link;
 use crate::node::Node;
 use crate::output::{Delivery, DeliveryLane, Event, GapReason, Output, Past, PastItem};
 use crate::policy::{FilterView, Origination, Verdict};
-use crate::publish::BACKFILL_NONCE;
 use crate::store::Retained;
 use crate::time::Time;
 
@@ -79,22 +78,6 @@ pub(crate) struct Histories {
     fetches: BTreeMap<u64, Fetch>,
     /// Since when this node has all that is published, by its wall clock.
     complete_since_ms: u64,
-    /// It did without some: what it retains is not all there was.
-    pub(crate) passed_over: bool,
-    /// By channel, the earliest time from which a subscription needs every message.
-    wanted_since: BTreeMap<ChannelName, Moment>,
-}
-
-impl Histories {
-    fn want_since(&mut self, channel: &ChannelName, since: Moment) {
-        let earliest = self.wanted_since.entry(channel.clone()).or_insert(since);
-        *earliest = since.min(*earliest);
-    }
-
-    /// Streams of this channel that turn up late are not history if they advanced after this.
-    pub(crate) fn wanted_since(&self, channel: &ChannelName) -> Option<Moment> {
-        self.wanted_since.get(channel).copied()
-    }
 }
 
 impl Node {
@@ -117,24 +100,19 @@ impl Node {
             History::From(cursor) => Wanted::From(cursor),
             History::Latest => Wanted::Latest,
         };
-        let accepted = self.publishing.channels.get(channel).map_or(Sequence::ZERO, |own| own.accepted);
+        let accepted = self.last_accepted(channel);
         let own = ((self.me.node, self.me.epoch), accepted);
         let token = self.histories.next;
         self.histories.next += 1;
         let fetch = Fetch::new(channel.clone(), wanted, own, self.config.echo, bytes_max);
         if let Some(since_ms) = fetch.since_ms().filter(|_| fetch.is_exhaustive()) {
-            self.histories.want_since(channel, self.moment_of(now, since_ms));
+            self.want_since(channel, self.moment_of(now, since_ms));
         }
         self.histories.fetches.insert(token, fetch);
-        if self.baseline == Baseline::Known {
+        if self.knows_baseline() {
             self.begin_history(now, token);
         }
         token
-    }
-
-    /// When this node's wall clock showed a time.
-    pub(crate) fn moment_of(&self, now: Time, wall_ms: u64) -> Moment {
-        Moment::at(now).minus(Duration::from_millis(self.wall_ms(now).saturating_sub(wall_ms)))
     }
 
     /// The baseline is known, and nothing was delivered yet.
@@ -155,7 +133,7 @@ impl Node {
         fetch.begin(now, wall_ms, self.streams.standing(&channel));
         let part = part_of(fetch);
         let (ranges, ends) = self.list_history(now, &channel, part);
-        let all = !self.histories.passed_over;
+        let all = !self.passed_over;
         let complete = self.histories.complete_since_ms.saturating_add(CLOCKS_DIFFER_MS);
         let Some(fetch) = self.histories.fetches.get_mut(&token) else { return };
         if self.retention.is_truncated(&channel, part, &ranges) {
@@ -329,16 +307,12 @@ impl Node {
                 fetch.insert(key, &retained.batch, retained.hops);
             }
             let own = key == (self.me.node, self.me.epoch);
-            unsigned |=
-                own && self.publishing.channels.get(&stream.channel).is_some_and(|o| o.flooded < last);
+            unsigned |= own && self.is_unsigned(&stream.channel, last);
         }
         unsigned
     }
 
     pub(crate) fn on_history_answer(&mut self, now: Time, from: LinkId, answer: &HistoryAnswer) {
-        if answer.nonce == BACKFILL_NONCE {
-            return self.on_backfill_answer(from, &answer.later);
-        }
         let Some(fetch) = self.histories.fetches.get_mut(&answer.nonce) else { return };
         let Some(pulling) = fetch.pulling.as_mut().filter(|p| p.link == from && !p.answered) else { return };
         pulling.answered = true;
@@ -359,7 +333,7 @@ impl Node {
         let awaits =
             |fetch: &Fetch| fetch.channel == stream.channel && fetch.awaits(from, of, *sequence, *sequence);
         self.histories.fetches.values().any(awaits)
-            || self.custody.backfills.awaits(from, stream, (*sequence, *sequence))
+            || self.backfills().awaits(from, stream, (*sequence, *sequence))
     }
 
     /// A part of a message came that was pulled: there is more time for the rest.
@@ -379,7 +353,7 @@ impl Node {
             |fetch: &Fetch| fetch.channel == flood.stream.channel && fetch.awaits(from, key, first, last);
         // Nothing else is worth a look: it may come late, after another neighbor sent it.
         let pulled = self.histories.fetches.values().any(awaits)
-            || self.custody.backfills.awaits(from, &flood.stream, (first, last));
+            || self.backfills().awaits(from, &flood.stream, (first, last));
         if !pulled || self.certified.has_expelled(key.0) {
             self.stats.duplicates += flood.batch.count() as u64;
             return;
@@ -388,7 +362,11 @@ impl Node {
             return self.keep_history(now, &flood);
         }
         let Some(signature) = flood.batch.signature().copied() else {
-            return self.violation(now, from, "an unsigned batch in a mesh with origin authentication");
+            return self.report_violation(
+                now,
+                from,
+                "an unsigned batch in a mesh with origin authentication",
+            );
         };
         if !self.jobs.has_room(flood.batch.encoded().len()) {
             return self.overloaded("verifications"); // and pulled from another
@@ -404,14 +382,14 @@ impl Node {
         }
         self.stats.bad_signatures += 1;
         // It verified what it retains, or did not.
-        self.violation(now, from, "a batch with a bad signature");
+        self.report_violation(now, from, "a batch with a bad signature");
     }
 
     /// An authentic batch of the past: for who wants it, and for those who come later still.
     fn keep_history(&mut self, now: Time, flood: &Flood) {
         let Flood { stream, hops, batch, .. } = flood;
         let hops = hops.saturating_add(1);
-        let (mut over, mut values_only) = (Vec::new(), !self.custody.backfills.is_active(stream));
+        let (mut over, mut values_only) = (Vec::new(), !self.backfills().is_active(stream));
         for (token, fetch) in &mut self.histories.fetches {
             if fetch.channel == stream.channel {
                 values_only &= fetch.is_latest();
@@ -446,7 +424,7 @@ impl Node {
                 self.retention.keep_values(stream, &retained);
             } else {
                 self.retention.keep(stream, retained);
-                self.custody.backfills.advance(now, stream, &self.retention);
+                self.history_event(now, HistoryEvent::Retained(stream.clone()));
             }
         }
         for token in over {
@@ -464,6 +442,7 @@ impl Node {
 
     /// A neighbor is gone: others are asked for what it was to send.
     pub(crate) fn history_without(&mut self, now: Time, id: LinkId) {
+        self.history_limits.remove(id);
         let tokens: Vec<u64> = self.histories.fetches.keys().copied().collect();
         for token in tokens {
             let Some(fetch) = self.histories.fetches.get_mut(&token) else { continue };
@@ -487,7 +466,7 @@ impl Node {
         fetch.asked.retain(|id, _| self.links.get(*id).is_some_and(|link| link.status.is_custodian()));
         if fetch.is_latest() && !fetch.coverage.has_custodian_answer() {
             // The members that keep the values may still turn up.
-            self.histories.want_since(&channel, Moment::EARLIEST);
+            self.want_since(&channel, Moment::EARLIEST);
         }
         if fetch.coverage.is_truncated() {
             self.tell(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryTruncated });

@@ -38,8 +38,8 @@ const NAMED_MAX: usize = 64;
 
 impl Node {
     pub(crate) fn on_history_ask(&mut self, now: Time, from: LinkId, ask: &HistoryAsk) {
-        let Some(link) = self.links.get_mut(from) else { return };
-        if !link.history.take(now, ASKS_MAX, ASKS_WINDOW) {
+        let Some(link) = self.links.get(from) else { return };
+        if !self.history_limits.of_mut(link).take(now, ASKS_MAX, ASKS_WINDOW) {
             return self.overloaded("questions for history");
         }
         let (ranges, ends) = self.list_history(now, &ask.channel, ask.part);

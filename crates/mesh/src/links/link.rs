@@ -26,31 +26,19 @@
 //! are void, in Finishing all frames (docs/protocol.md section 3). A duplicate that its peer
 //! dropped stays in Draining while the link that replaces it is being made.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use peerchannel_wire::{
-    Balance, ChannelName, Connect, Coordinate, DisconnectReason, Epoch, Features, LinkKind, LinkNumber,
-    LinkPurpose, NodeId, Position, Sequence, StreamId, StreamRange,
+    Balance, Connect, Coordinate, DisconnectReason, Epoch, Features, LinkKind, LinkNumber, LinkPurpose,
+    NodeId,
 };
 
 use super::status::NeighborStatus;
 use super::vivaldi::RoundTrips;
-use crate::broadcast::{Ignored, TimelineQueue};
-use crate::context::Allowance;
 use crate::input::{DialId, LinkId};
-use crate::membership::Debt;
 use crate::output::NeighborLoss;
-use crate::overlay::Credit;
 use crate::time::Time;
-
-/// Most ranges a neighbor's pulls may leave waiting. A pull beyond drops the oldest: the
-/// neighbor asks again.
-pub(crate) const SERVING_MAX: usize = 256;
-
-/// Most streams with something to announce on a link; beyond, the digest tells.
-pub(crate) const ANNOUNCE_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LinkState {
@@ -76,19 +64,9 @@ pub(crate) enum Level {
     Full,
 }
 
-/// How a link that was opened by the other side came in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Urgency {
-    /// Its opener had other neighbors, or we opened it.
-    None,
-    /// Its opener had no other neighbor.
-    Urgent,
-    /// The same, and another neighbor made room for it.
-    MadeRoom,
-}
-
-/// One link. What every frame and every look at all links asks for comes first and stays
-/// together: two cache lines of about ten.
+/// One link. Other components get only `&Link`, and keep their own state in a `PerLink`.
+///
+/// Fields that every frame reads come first, so that they share cache lines.
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct Link {
@@ -105,10 +83,6 @@ pub(crate) struct Link {
     pub(crate) bulk: Level,
     /// We told the neighbor that we announce instead of pushing.
     pub(crate) told_congested: bool,
-    /// A neighbor that does not keep up no longer slows `publish` down.
-    pub(crate) slow: bool,
-    /// Of messages of any origin it took what came, or the least rate of it: origins wait for it.
-    pub(crate) keeps_up: bool,
     /// It is over, and only stands for its peer until the link that replaces it is up.
     pub(crate) replaced: bool,
     pub(crate) lanes_finished: u8,
@@ -117,47 +91,16 @@ pub(crate) struct Link {
     pub(crate) rtt: Duration,
     /// When its last control frame came.
     pub(crate) heard: Time,
-    /// Questions for messages that it left open.
-    pub(crate) ignored: Ignored,
-    /// When a message last came by it that was new here, or known.
-    pub(crate) sent: Option<Time>,
-    /// Since when it is asked for a message only to see whether it sends any (`wary`).
-    pub(crate) tried_out: Option<Time>,
-    /// Copies that it was asked for in this way and that did not come yet.
-    pub(crate) copies_due: u8,
-    /// First copies of messages that came by this link.
-    pub(crate) useful: u64,
-    /// Further copies.
-    pub(crate) duplicates: u64,
     pub(crate) epoch: Option<Epoch>,
     pub(crate) dial: Option<DialId>,
     pub(crate) since: Time,
-    pub(crate) digest_interval: Duration,
     pub(crate) address: SocketAddr,
     pub(crate) number: LinkNumber,
     /// What both ends understand beyond the first release.
     pub(crate) features: Features,
     /// Why it will be reported down, if that was decided before it closed.
     pub(crate) verdict: Option<NeighborLoss>,
-    /// It joined knowing as little as we: it is owed a baseline, with our own streams as they
-    /// stood when the link came up.
-    pub(crate) owed_baseline: Option<Vec<Position>>,
-    /// It sent a baseline as a transient node, whose timelines lag behind.
-    pub(crate) provisional_baseline: bool,
     pub(crate) status: NeighborStatus,
-    pub(crate) timelines: TimelineQueue,
-    /// Ranges accepted while the level was not low, to be announced.
-    pub(crate) announce: BTreeMap<StreamId, (Sequence, Sequence)>,
-    /// Ranges the neighbor pulled and that are still to be served.
-    pub(crate) serving: VecDeque<StreamRange>,
-    /// Streams the neighbor does without: it is told their positions.
-    pub(crate) unwanted: BTreeSet<StreamId>,
-    /// Own streams: what the neighbor acknowledged.
-    pub(crate) acked: BTreeMap<ChannelName, Sequence>,
-    /// When the neighbor last acknowledged something new, or had nothing to acknowledge.
-    pub(crate) progress: Time,
-    /// What is owed to the neighbor of the member table.
-    pub(crate) debt: Debt,
     /// The nonce and time of a test that was not answered yet.
     pub(crate) ping: Option<(u64, Time)>,
     /// The same of a ping that measures the link.
@@ -170,26 +113,12 @@ pub(crate) struct Link {
     pub(crate) coordinate: Option<Coordinate>,
     /// What links the neighbor says it could lose.
     pub(crate) balance: Option<Balance>,
-    /// Shuffles the neighbor may still send.
-    pub(crate) shuffles: Credit,
-    /// Introductions the neighbor may still ask for, and pass on.
-    pub(crate) introductions: (Allowance, Allowance),
-    /// Tree probes it may still send.
-    pub(crate) probes: Allowance,
-    /// The same of trees that carry nothing.
-    pub(crate) silent_probes: Allowance,
-    /// Questions for history the neighbor may still ask.
-    pub(crate) history: Allowance,
-    /// Roll calls the neighbor may still pass on.
-    pub(crate) calls: Allowance,
-    /// Streams whose positions the neighbor may still have compared.
-    pub(crate) compared: Allowance,
-    /// Trees in which it may still ask for messages.
-    pub(crate) grafts: Allowance,
-    /// Revoked tickets the neighbor may still tell of.
-    pub(crate) revocations: Allowance,
-    /// Whether its opener had no other neighbor, and if another link was dropped for it.
-    pub(crate) urgency: Urgency,
+    /// The nonce of a ping that must be answered for the link to stay.
+    pub(crate) confirming: Option<u64>,
+    /// The link was made to heal a partition, and is not dropped before this time.
+    pub(crate) heals_until: Option<Time>,
+    /// The neighbor opened it to heal a partition, and was accepted for that alone.
+    pub(crate) came_to_mend: bool,
 }
 
 impl Link {
@@ -221,19 +150,14 @@ impl Link {
             )
     }
 
-    /// Notes that the neighbor should hear of a range it was not sent.
-    pub(crate) fn note_unsent(&mut self, stream: &StreamId, first: Sequence, last: Sequence) {
-        if let Some(range) = self.announce.get_mut(stream) {
-            if first <= range.1.next() && range.0 <= last.next() {
-                *range = (range.0.min(first), range.1.max(last));
-            } else if last > range.1 {
-                // Nothing is said of what lies between: it may be missing here too. Of the earlier
-                // ones the neighbor learns by the gap.
-                *range = (first, last);
-            }
-        } else if self.announce.len() < ANNOUNCE_MAX {
-            self.announce.insert(stream.clone(), (first, last));
-        }
+    /// Whether it was made to mend a split, and may not have yet.
+    pub(crate) fn mends(&self, now: Time) -> bool {
+        self.heals_until.is_some_and(|until| now < until)
+    }
+
+    /// Whether both ends compare tables.
+    pub(crate) fn compares(&self) -> bool {
+        self.carries_floods() && self.features.contains(Features::MEMBERSHIP)
     }
 }
 
@@ -250,28 +174,28 @@ pub(crate) struct Links {
 impl Links {
     pub(crate) fn insert(&mut self, link: Link) {
         let (id, link) = (link.id, Box::new(link));
-        match self.place(id) {
-            Ok(place) => self.table[place].1 = link,
-            Err(place) => self.table.insert(place, (id, link)),
+        match self.index_of(id) {
+            Ok(index) => self.table[index].1 = link,
+            Err(index) => self.table.insert(index, (id, link)),
         }
     }
 
     pub(crate) fn remove(&mut self, id: LinkId) -> Option<Box<Link>> {
-        let place = self.place(id).ok()?;
-        Some(self.table.remove(place).1)
+        let index = self.index_of(id).ok()?;
+        Some(self.table.remove(index).1)
     }
 
     pub(crate) fn get(&self, id: LinkId) -> Option<&Link> {
-        let place = self.place(id).ok()?;
-        Some(&self.table[place].1)
+        let index = self.index_of(id).ok()?;
+        Some(&self.table[index].1)
     }
 
     pub(crate) fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {
-        let place = self.place(id).ok()?;
-        Some(&mut self.table[place].1)
+        let index = self.index_of(id).ok()?;
+        Some(&mut self.table[index].1)
     }
 
-    fn place(&self, id: LinkId) -> Result<usize, usize> {
+    fn index_of(&self, id: LinkId) -> Result<usize, usize> {
         self.table.binary_search_by_key(&id, |(id, _)| *id)
     }
 

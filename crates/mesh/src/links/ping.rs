@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Balance, Connect, ControlFrame, Coordinate, Features, Pong, Welcome};
+use peerchannel_wire::{Balance, ControlFrame, Coordinate, Features, Pong};
 
 use crate::input::LinkId;
 use crate::node::Node;
@@ -46,22 +46,22 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_ping(&mut self, now: Time, id: LinkId, nonce: u64) {
+    pub(crate) fn on_ping(&mut self, now: Time, id: LinkId, nonce: u64, balance: Balance) {
         self.keep_direct_link(now, id);
         let pong = if self.speaks(id, Features::NEIGHBORHOOD) {
-            Pong { nonce, coordinate: self.place.told(), balance: Some(self.balance()) }
+            Pong { nonce, coordinate: self.place.told(), balance: Some(balance) }
         } else {
             Pong::plain(nonce)
         };
         self.control(id, ControlFrame::Pong(pong));
     }
 
-    /// Takes what a pong tells; whether it answers a ping of another purpose is for others.
-    pub(crate) fn on_measured(&mut self, now: Time, id: LinkId, pong: &Pong) {
-        let Some(link) = self.links.get_mut(id) else { return };
+    /// Takes what a pong tells; returns whether it completed a measurement.
+    pub(crate) fn on_measured(&mut self, now: Time, id: LinkId, pong: &Pong) -> bool {
+        let Some(link) = self.links.get_mut(id) else { return false };
         link.coordinate = pong.coordinate.or(link.coordinate);
         link.balance = pong.balance.or(link.balance);
-        let Some((_, sent)) = link.measuring.filter(|(nonce, _)| *nonce == pong.nonce) else { return };
+        let Some((_, sent)) = link.measuring.filter(|(nonce, _)| *nonce == pong.nonce) else { return false };
         link.measuring = None;
         link.round_trips.add(now.since(sent));
         link.rtt = link.round_trips.least().unwrap_or(link.rtt);
@@ -69,7 +69,7 @@ impl Node {
         let springs: Vec<(Coordinate, Duration)> =
             measured.filter_map(|link| Some((link.coordinate?, link.rtt))).collect();
         self.place.settle(&springs, &mut self.chance);
-        self.prune_answered(now, id);
+        true
     }
 
     /// What this node tells of its place in a handshake, where the other side knows the word.
@@ -77,28 +77,23 @@ impl Node {
         self.place.told().filter(|_| self.speaks(id, Features::NEIGHBORHOOD))
     }
 
-    pub(crate) fn learn_place_by_connect(&mut self, id: LinkId, connect: &Connect) {
+    /// Sends a ping that must be answered for the link to stay.
+    pub(crate) fn confirm_link(&mut self, id: LinkId) {
+        let nonce = self.chance.number();
         if let Some(link) = self.links.get_mut(id) {
-            link.coordinate = connect.coordinate;
+            link.confirming = Some(nonce);
         }
+        self.control(id, ControlFrame::Ping(nonce));
     }
 
-    pub(crate) fn learn_place_by_welcome(&mut self, id: LinkId, welcome: &Welcome) {
-        if let Some(link) = self.links.get_mut(id) {
-            link.coordinate = welcome.coordinate;
+    /// Matches a pong to a confirmation or to the test of a duplicate. Returns whether it passed such a test.
+    pub(crate) fn note_pong(&mut self, now: Time, id: LinkId, nonce: u64) -> bool {
+        let Some(link) = self.links.get_mut(id) else { return false };
+        if link.confirming.take_if(|expected| *expected == nonce).is_some() {
+            return false;
         }
-    }
-
-    /// Whether both ends of a link know a feature.
-    pub(crate) fn speaks(&self, id: LinkId, feature: Features) -> bool {
-        self.links.get(id).is_some_and(|link| link.features.contains(feature))
-    }
-
-    /// What links this node could lose.
-    pub(crate) fn balance(&self) -> Balance {
-        // Those that came to mend a split are no reason for others to go.
-        let links = self.links.flooding().filter(|link| !link.debt.came_to_mend).count();
-        let above = |limit: usize| u32::try_from(links.saturating_sub(limit)).unwrap_or(u32::MAX);
-        Balance { spare: above(self.config.neighbors_low), surplus: above(self.wanted()) }
+        let Some((_, sent)) = link.ping.take_if(|(expected, _)| *expected == nonce) else { return false };
+        link.rtt = now.since(sent);
+        true
     }
 }

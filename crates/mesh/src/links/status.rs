@@ -4,14 +4,8 @@ use std::time::Duration;
 
 use peerchannel_wire::PeerStatus;
 
-use crate::context::{Allowance, Moment};
+use crate::context::Moment;
 use crate::time::Time;
-
-/// Custody requests accepted from one neighbor per second: a full stream table's handoff, twice.
-const REQUESTS_PER_SECOND: usize = 512;
-
-/// Least pause between two probes of a neighbor without the feature: it lists every stream.
-const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
 /// A status may have been in transit this long, which makes its sender look younger (the default
 /// connect timeout). The margin only costs timelines that the neighbor turns out not to need.
@@ -38,7 +32,6 @@ pub(crate) struct NeighborStatus {
     joined: Option<Moment>,
     transient: bool,
     leaving: bool,
-    requests: Allowance,
 }
 
 impl NeighborStatus {
@@ -58,15 +51,6 @@ impl NeighborStatus {
     pub(crate) fn forgot_while_apart(&mut self, now: Time, status: PeerStatus) -> bool {
         let forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
         self.apart_since.take().is_some_and(|since| forgotten >= Some(since))
-    }
-
-    pub(crate) fn admit_request(&mut self, now: Time) -> bool {
-        self.requests.take(now, REQUESTS_PER_SECOND, Duration::from_secs(1))
-    }
-
-    /// Whether a neighbor without the feature, which sends no requests, may be asked for its positions.
-    pub(crate) fn admit_probe(&mut self, now: Time) -> bool {
-        self.requests.take(now, 1, PROBE_PAUSE)
     }
 
     /// The earliest time at which it may have joined.

@@ -15,13 +15,14 @@ use peerchannel_wire::{
     ControlFrame, MemberContent, MemberDigest, MemberMark, MemberRange, MemberStatus, MemberSum, NodeId,
 };
 
+use super::MembershipEvent;
 use super::members::rank_of;
 use super::range_sums::Range;
 use super::table::Row;
-use crate::context::Timer;
+use crate::context::{Leaving, Timer};
 use crate::input::LinkId;
 use crate::links::Link;
-use crate::node::{Leaving, Node};
+use crate::node::Node;
 use crate::output::Event;
 use crate::time::Time;
 
@@ -78,9 +79,9 @@ impl Node {
         if !self.snapshot_told && !self.timers.is_set(&Timer::Snapshot) {
             self.timers.set(Timer::Snapshot, now + SNAPSHOT_LIMIT);
         }
-        let Some(link) = self.links.get_mut(id) else { return };
+        let Some(link) = self.links.get(id) else { return };
         let (compares, ours) = (link.compares(), link.opened_by_us());
-        let heals = link.debt.heals_until.is_some();
+        let heals = link.heals_until.is_some();
         if heals && ours {
             self.stats.reservoir_merges += 1;
         }
@@ -92,30 +93,31 @@ impl Node {
         // A newcomer asks one neighbor at a time for the whole table.
         let asked = self.rumors.snapshot_asked.is_some_and(|at| now.since(at) < SNAPSHOT_TURN);
         if ours && !self.snapshot_told && asked && !heals {
-            if let Some(link) = self.links.get_mut(id) {
-                link.debt.compare_at = now + SNAPSHOT_TURN;
+            if let Some(link) = self.links.get(id) {
+                self.member_peers.of_mut(link).compare_at = now + SNAPSHOT_TURN;
             }
         } else if ours {
             self.rumors.snapshot_asked = Some(now);
             self.compare_members(now, id);
-        } else if let Some(link) = self.links.get_mut(id) {
-            link.debt.compare_at = now + COMPARE_AGAIN;
+        } else if let Some(link) = self.links.get(id) {
+            self.member_peers.of_mut(link).compare_at = now + COMPARE_AGAIN;
         }
         self.start_paying(now, id);
     }
 
     /// Compares tables on a link, if it is time.
     pub(crate) fn compare_members_if_due(&mut self, now: Time, id: LinkId) {
-        if self.links.get(id).is_some_and(|link| now >= link.debt.compare_at) {
+        if self.links.get(id).is_some_and(|link| now >= self.member_peers.of(link).compare_at) {
             self.compare_members(now, id);
         }
     }
 
     pub(crate) fn compare_members(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get_mut(id).filter(|link| link.compares()) else { return };
-        link.debt.compare_at = now + if link.debt.agreed { COMPARE_AGREED } else { COMPARE_AGAIN };
-        if link.debt.differs {
-            let at = link.debt.compare_at;
+        let Some(link) = self.links.get(id).filter(|link| link.compares()) else { return };
+        self.member_peers.of_mut(link).compare_at =
+            now + if self.member_peers.of(link).agreed { COMPARE_AGREED } else { COMPARE_AGAIN };
+        if self.member_peers.of(link).differs {
+            let at = self.member_peers.of(link).compare_at;
             self.timers.set_by(Timer::Digest(id), at);
         }
         let level = self.members.level();
@@ -176,7 +178,7 @@ impl Node {
             return;
         }
         if !are_in_order(&digest.ranges) {
-            return self.violation(now, from, "ranges of a member digest out of order");
+            return self.report_violation(now, from, "ranges of a member digest out of order");
         }
         self.hear_level(now, from, &digest);
         if digest.ranges.is_empty() {
@@ -242,8 +244,8 @@ impl Node {
             return;
         }
         let full = (digest.members as usize).saturating_mul(4) >= self.config.members_max;
-        if let Some(link) = self.links.get_mut(from) {
-            link.debt.claims = Some((digest.level, full));
+        if let Some(link) = self.links.get(from) {
+            self.member_peers.of_mut(link).claims = Some((digest.level, full));
         }
         if let Some(level) = self.claimed_level(true).filter(|level| *level > self.members.level() + 1) {
             self.members.set_level(level);
@@ -255,7 +257,7 @@ impl Node {
     /// The level in the middle of those that neighbors claim; of two, the lower. Of those whose
     /// table is not full it may be left open how far they should go.
     pub(crate) fn claimed_level(&self, full_only: bool) -> Option<u32> {
-        let claims = self.links.flooding().filter_map(|link| link.debt.claims);
+        let claims = self.links.flooding().filter_map(|link| self.member_peers.of(link).claims);
         let mut levels: Vec<u32> =
             claims.map(|(level, full)| if full || !full_only { level } else { 0 }).collect();
         levels.sort_unstable();
@@ -264,18 +266,18 @@ impl Node {
 
     /// Who begins on a new link learns that there is nothing to learn; later it need not know.
     fn tell_agreement(&mut self, id: LinkId, level: u32) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        if !std::mem::replace(&mut link.debt.agreement_told, true) {
+        let Some(link) = self.links.get(id) else { return };
+        if !std::mem::replace(&mut self.member_peers.of_mut(link).agreement_told, true) {
             let members = u32::try_from(self.members.alive() + 1).unwrap_or(u32::MAX);
             self.control(id, ControlFrame::MemberDigest(MemberDigest { level, members, ranges: vec![] }));
         }
     }
 
     fn note_agreement(&mut self, now: Time, id: LinkId, same: bool) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        link.debt.agreed = same;
+        let Some(link) = self.links.get(id) else { return };
+        self.member_peers.of_mut(link).agreed = same;
         if same {
-            link.debt.differs = false;
+            self.member_peers.of_mut(link).differs = false;
             self.members_known(now);
         } else {
             self.note_difference(now, id);
@@ -284,11 +286,12 @@ impl Node {
 
     /// Tables differ: they are compared until they do not, and then both ends are told.
     fn note_difference(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        link.debt.differs = true;
-        link.debt.agreement_told = false;
-        link.debt.compare_at = link.debt.compare_at.min(now + COMPARE_AGAIN);
-        let at = link.debt.compare_at;
+        let Some(link) = self.links.get(id) else { return };
+        self.member_peers.of_mut(link).differs = true;
+        self.member_peers.of_mut(link).agreement_told = false;
+        self.member_peers.of_mut(link).compare_at =
+            self.member_peers.of(link).compare_at.min(now + COMPARE_AGAIN);
+        let at = self.member_peers.of(link).compare_at;
         self.timers.set_by(Timer::Digest(id), at);
     }
 
@@ -297,7 +300,7 @@ impl Node {
         if !std::mem::replace(&mut self.snapshot_told, true) {
             self.timers.cancel(&Timer::Snapshot);
             self.rumors.forget_snapshot();
-            self.leave_half_the_dials(now);
+            self.membership_event(now, MembershipEvent::Synced);
             let members = self.members.estimate(self.me.node);
             self.tell(Event::MembersKnown { members, complete: self.members.is_complete() });
         }
@@ -306,8 +309,8 @@ impl Node {
     /// Tells a neighbor the whole range, but what it says itself meanwhile.
     fn owe_all(&mut self, now: Time, id: LinkId, level: u32, range: Range) {
         self.stats.members_merged += 1;
-        if let Some(link) = self.links.get_mut(id) {
-            link.debt.compare_after = true;
+        if let Some(link) = self.links.get(id) {
+            self.gossip.of_mut(link).compare_after = true;
         }
         let nodes: Vec<NodeId> = self.members.compared(level, range, now).map(Row::node).collect();
         self.owe_records(now, id, nodes);
@@ -370,7 +373,7 @@ impl Node {
             wanted.retain(|node| self.rumors.may_ask(*node, now));
         }
         // Who joined with this node knows as little.
-        let informed = || self.links.get(from).is_some_and(|link| !link.debt.newcomer);
+        let informed = || self.links.get(from).is_some_and(|link| !self.member_peers.of(link).newcomer);
         let listed_all = whole == Some((None, None)) && informed();
         if listed_all && !self.snapshot_told && self.rumors.lacks_of_snapshot(&wanted) {
             self.members_known(now);
@@ -436,8 +439,9 @@ impl Node {
             return false;
         }
         let burst = DOUBTS_BURST + self.members.len();
-        let link = self.links.get_mut(from);
-        let able = link.is_some_and(|link| link.debt.questioned.take(now, burst, DOUBTS_WINDOW));
+        let link = self.links.get(from);
+        let able = link
+            .is_some_and(|link| self.member_peers.of_mut(link).questioned.take(now, burst, DOUBTS_WINDOW));
         if !able {
             self.overloaded("doubts about members");
         }

@@ -9,11 +9,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{
-    ControlFrame, DisconnectReason, Epoch, Flood, Member, MemberCertificate, MemberRecord, MemberStatus,
-    NodeId,
-};
+use peerchannel_wire::{ControlFrame, Member, MemberCertificate, MemberStatus, NodeId};
 
+use super::MembershipEvent;
 use crate::context::Job;
 use crate::input::LinkId;
 use crate::links::Link;
@@ -21,12 +19,17 @@ use crate::node::Node;
 use crate::output::{Event, MemberLoss, Output};
 use crate::time::Time;
 
-/// Bytes of messages that may wait for the certificates of their origins. A guess: a hundred
-/// members that join at once and speak at once.
-const WAITING_BYTES_MAX: usize = 1 << 20;
+/// How long a neighbor may go without a verified record.
+const UNPROVEN_MAX: Duration = Duration::from_secs(10);
 
-/// How long they wait. What came too early is found again by comparing streams.
-const WAITING_MAX: Duration = Duration::from_secs(10);
+/// Whether the messages of a publisher are accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Certification {
+    Accepted,
+    /// Its record has not arrived yet.
+    Unknown,
+    Expelled,
+}
 
 /// Expelled nodes that are remembered. Whoever is forgotten is judged by its record again.
 const EXPELLED_MAX: usize = 4096;
@@ -36,27 +39,10 @@ const EXPELLED_MAX: usize = 4096;
 pub(crate) struct Certified {
     /// This node's certificate; without one the mesh asks for none.
     own: Option<Arc<MemberCertificate>>,
-    // Invariant: the oldest first.
-    waiting: VecDeque<Waiting>,
-    // Invariant: the sizes of all of them.
-    waiting_bytes: usize,
+
     expelled: BTreeSet<NodeId>,
     // Invariant: the same nodes, the longest expelled first.
     expelled_in_turn: VecDeque<NodeId>,
-}
-
-#[derive(Debug)]
-struct Waiting {
-    since: Time,
-    from: LinkId,
-    flood: Flood,
-}
-
-impl Waiting {
-    /// What it takes, so that many small ones do not take more than a few large ones.
-    fn size(&self) -> usize {
-        size_of::<Self>() + self.flood.batch.encoded().len()
-    }
 }
 
 impl Certified {
@@ -77,41 +63,6 @@ impl Certified {
         {
             self.expelled.remove(&longest);
         }
-        self.waiting.retain(|waiting| waiting.flood.stream.origin != node);
-        self.count_waiting();
-    }
-
-    fn wait(&mut self, waiting: Waiting) -> bool {
-        self.forget_late(waiting.since);
-        self.waiting_bytes += waiting.size();
-        self.waiting.push_back(waiting);
-        let fits = self.waiting_bytes <= WAITING_BYTES_MAX;
-        while self.waiting_bytes > WAITING_BYTES_MAX && self.forget_oldest() {}
-        fits
-    }
-
-    fn forget_oldest(&mut self) -> bool {
-        let oldest = self.waiting.pop_front();
-        self.waiting_bytes -= oldest.as_ref().map_or(0, Waiting::size);
-        oldest.is_some()
-    }
-
-    fn take_waiting(&mut self, node: NodeId) -> Vec<Waiting> {
-        let all = std::mem::take(&mut self.waiting).into_iter();
-        let (ready, rest): (Vec<_>, Vec<_>) = all.partition(|waiting| waiting.flood.stream.origin == node);
-        self.waiting = rest.into();
-        self.count_waiting();
-        ready
-    }
-
-    fn forget_late(&mut self, now: Time) {
-        while self.waiting.front().is_some_and(|oldest| now.since(oldest.since) >= WAITING_MAX) {
-            self.forget_oldest();
-        }
-    }
-
-    fn count_waiting(&mut self) {
-        self.waiting_bytes = self.waiting.iter().map(Waiting::size).sum();
     }
 }
 
@@ -129,24 +80,6 @@ impl Node {
         self.sign_own_record();
     }
 
-    /// The records of other members, for those who judge them again. Also of those that are said to
-    /// be gone: messages of them may still come, and a neighbor could say it of itself.
-    pub fn records(&self) -> impl Iterator<Item = &MemberRecord> {
-        self.members.iter().map(|member| &member.record)
-    }
-
-    /// The record of one other member, gone or not.
-    #[must_use]
-    pub fn record_of(&self, node: NodeId) -> Option<&MemberRecord> {
-        self.members.get(node).map(|member| &member.record)
-    }
-
-    /// Whether a node takes part, or has a link whatever is said of it.
-    #[must_use]
-    pub fn is_there(&self, node: NodeId) -> bool {
-        self.members.is_alive(node) || self.links.up_to(node).is_some()
-    }
-
     /// Orders that a record is verified.
     pub(crate) fn verify_member(&mut self, from: LinkId, member: Member) {
         let record = member.record.clone();
@@ -159,64 +92,49 @@ impl Node {
         });
     }
 
-    /// Whether nothing of an origin is taken, or not yet. Its record is asked for.
-    pub(crate) fn is_unheard(&mut self, now: Time, from: LinkId, origin: NodeId) -> bool {
-        if self.certified.own.is_none() || origin == self.me.node {
-            return false;
-        }
-        if self.certified.has_expelled(origin) {
-            return true;
-        }
-        // Of a sample not everybody's record is kept.
-        let unknown = self.members.is_complete() && self.members.get(origin).is_none();
-        if unknown && self.links.get(from).is_some_and(Link::compares) && self.rumors.may_ask(origin, now) {
-            self.control(from, ControlFrame::MemberPull(vec![origin]));
-        }
-        unknown
-    }
-
-    /// Keeps a batch whose origin has shown no certificate yet.
-    pub(crate) fn keep_unheard(&mut self, now: Time, from: LinkId, flood: Flood) {
-        if self.certified.has_expelled(flood.stream.origin) {
-            return;
-        }
-        if !self.certified.wait(Waiting { since: now, from, flood }) {
-            self.overloaded("messages of members without a certificate");
-        }
-    }
-
-    /// A record is genuine, and its certificate is accepted.
-    pub(crate) fn hear(&mut self, now: Time, node: NodeId) {
-        if self.certified.expelled.remove(&node) {
-            self.certified.expelled_in_turn.retain(|expelled| *expelled != node);
-        }
-        if !self.certified.waiting.is_empty() && self.members.get(node).is_some() {
-            for Waiting { from, flood, .. } in self.certified.take_waiting(node) {
-                // What a link brought that is gone is found again by comparing streams.
-                if self.links.get(from).is_some() {
-                    self.on_flood(now, from, flood);
-                }
-            }
-        }
-    }
-
     /// A record is genuine, but its certificate is not accepted: not any more, not yet, or not
     /// here. Whoever passed it on may have an older revocation list, and is not to blame.
-    pub(crate) fn on_unwelcome(&mut self, now: Time, member: &Member) {
+    /// Returns whether to expel its join.
+    pub(crate) fn is_unwelcome_join(&self, member: &Member) -> bool {
         let facts = member.record.facts();
         // Somebody may replay an old record of a member that is known by a newer one. In a join of
         // its own a member is not what it was before.
         let known = self.members.get(facts.node).map(|known| known.record.facts().epoch);
-        if member.status == MemberStatus::Alive && known < Some(facts.epoch) {
-            self.expel(now, facts.node, Some(facts.epoch));
+        member.status == MemberStatus::Alive && known < Some(facts.epoch)
+    }
+
+    pub(crate) fn certification(&self, origin: NodeId) -> Certification {
+        if self.certified.own.is_none() || origin == self.me.node {
+            return Certification::Accepted;
+        }
+        if self.certified.has_expelled(origin) {
+            return Certification::Expelled;
+        }
+        // A sampled table does not hold every record.
+        let unknown = self.members.is_complete() && self.members.get(origin).is_none();
+        if unknown { Certification::Unknown } else { Certification::Accepted }
+    }
+
+    /// Asks a neighbor for the record of a publisher whose messages it forwards.
+    pub(crate) fn request_record(&mut self, now: Time, from: LinkId, origin: NodeId) {
+        if self.links.get(from).is_some_and(Link::compares) && self.rumors.may_ask(origin, now) {
+            self.control(from, ControlFrame::MemberPull(vec![origin]));
         }
     }
 
-    /// Ends what there is with a node whose certificate is not accepted any more; `epoch` limits
-    /// it to links of one join.
-    pub(crate) fn expel(&mut self, now: Time, node: NodeId, epoch: Option<Epoch>) {
+    /// A record is genuine, and its certificate is accepted.
+    pub(crate) fn note_certified(&mut self, now: Time, node: NodeId) {
+        if self.certified.expelled.remove(&node) {
+            self.certified.expelled_in_turn.retain(|expelled| *expelled != node);
+        }
+        if self.certified.own.is_some() {
+            self.membership_event(now, MembershipEvent::Certified(node));
+        }
+    }
+
+    /// Removes a member whose certificate is no longer accepted.
+    pub(crate) fn expel_member(&mut self, node: NodeId) {
         self.certified.expel(node);
-        self.end_links(now, node, epoch, DisconnectReason::Expelled);
         let inside = self.members.is_inside(node);
         let told_as_gone = self.just_failed.remove(&node).is_some();
         if let Some(member) = self.members.expel(node)
@@ -228,28 +146,19 @@ impl Node {
             self.tell(Event::MemberDown { node, name, loss: MemberLoss::Expelled });
         }
         self.acquit(node);
-        self.forget_candidate(node);
-        self.reservoir.forget(node);
-        self.fail_waiting_directs(node);
-        self.member_places_changed(now);
     }
 
-    /// Forgets messages of members that never showed a certificate, and ends the links of
-    /// neighbors that did so in admission alone: without a record nobody could judge them again.
-    pub(crate) fn forget_unheard(&mut self, now: Time) {
-        self.certified.forget_late(now);
+    /// Links whose peer showed a certificate only in admission. Without a record it could never be revoked.
+    pub(crate) fn unproven_links(&self, now: Time) -> Vec<LinkId> {
         if self.certified.own.is_none() {
-            return;
+            return Vec::new();
         }
         let complete = self.members.is_complete();
         let unproven = |link: &&Link| {
-            // Of a sample only neighbors are kept.
+            // A sampled table holds neighbors, but not the peers of direct links.
             let should_be_known = link.is_up() && (complete || link.carries_floods());
-            should_be_known && now.since(link.since) >= WAITING_MAX && self.members.get(link.peer).is_none()
+            should_be_known && now.since(link.since) >= UNPROVEN_MAX && self.members.get(link.peer).is_none()
         };
-        let links: Vec<LinkId> = self.links.iter().filter(unproven).map(|link| link.id).collect();
-        for id in links {
-            self.drop_link(now, id, DisconnectReason::NotUsefulNeighbor);
-        }
+        self.links.iter().filter(unproven).map(|link| link.id).collect()
     }
 }

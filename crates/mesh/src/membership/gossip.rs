@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peerchannel_wire::limits::POSITIONS_MAX;
-use peerchannel_wire::{ControlFrame, Features, Member, MemberMark, MemberStatus, NodeId};
+use peerchannel_wire::{ControlFrame, Member, MemberMark, MemberStatus, NodeId};
 
 use super::rumor::{EAGER, HINT_PAUSE};
-use crate::context::{Allowance, Timer};
+use crate::context::Timer;
 use crate::input::LinkId;
 use crate::links::Link;
 use crate::node::Node;
@@ -33,7 +33,7 @@ const PACE_MAX: Duration = Duration::from_millis(100);
 /// Bytes of records in one frame. A frame may exceed it by one record.
 const FRAME_BYTES: usize = 16 * 1024;
 
-/// What a link's two ends owe each other of their tables.
+/// The records and doubts that wait to be sent on one link.
 #[derive(Debug, Default)]
 pub(crate) struct Debt {
     /// Members whose record changed. Bounded by the table, as the others are.
@@ -47,31 +47,6 @@ pub(crate) struct Debt {
     pause: Duration,
     /// When the last is sent, tables are compared once more.
     pub(crate) compare_after: bool,
-    /// When tables are to be compared next.
-    pub(crate) compare_at: Time,
-    /// The last comparison found no difference.
-    pub(crate) agreed: bool,
-    /// The last one found one: tables are compared soon again, however quiet the link is.
-    pub(crate) differs: bool,
-    /// The neighbor was told so once.
-    pub(crate) agreement_told: bool,
-    /// The level of the sample that the neighbor keeps, and whether it is well filled, as it says.
-    pub(crate) claims: Option<(u32, bool)>,
-    /// Reports and doubts about members that the neighbor may still bring.
-    pub(crate) ends: Allowance,
-    pub(crate) questioned: Allowance,
-    /// Questions about suspects that are still passed on for the neighbor.
-    pub(crate) asks: Allowance,
-    /// Epoch notices that the neighbor may still send or cause.
-    pub(crate) notices: Allowance,
-    /// The nonce of a ping that must be answered for the link to stay.
-    pub(crate) confirming: Option<u64>,
-    /// The link was made to mend a split: not to be dropped before.
-    pub(crate) heals_until: Option<Time>,
-    /// The neighbor was joining when the link came up: it knew as little as any newcomer.
-    pub(crate) newcomer: bool,
-    /// The neighbor opened it for that, and was taken in for nothing else.
-    pub(crate) came_to_mend: bool,
 }
 
 impl Debt {
@@ -86,23 +61,11 @@ impl Debt {
     }
 }
 
-impl Link {
-    /// Whether it was made to mend a split, and may not have yet.
-    pub(crate) fn mends(&self, now: Time) -> bool {
-        self.debt.heals_until.is_some_and(|until| now < until)
-    }
-
-    /// Whether both ends compare tables.
-    pub(crate) fn compares(&self) -> bool {
-        self.carries_floods() && self.features.contains(Features::MEMBERSHIP)
-    }
-}
-
 impl Node {
     /// A neighbor told of a member itself: it is owed nothing of it.
     pub(crate) fn settle(&mut self, id: LinkId, node: NodeId) {
-        if let Some(link) = self.links.get_mut(id) {
-            link.debt.settle(node);
+        if let Some(link) = self.links.get(id) {
+            self.gossip.of_mut(link).settle(node);
         }
         self.rumors.note_known(node, id);
     }
@@ -175,10 +138,11 @@ impl Node {
     }
 
     fn owe(&mut self, now: Time, id: LinkId, what: impl FnOnce(&mut Debt)) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        what(&mut link.debt);
-        if link.carries_floods() && !link.debt.is_empty() {
-            let at = now.max(link.debt.sent + link.debt.pause);
+        let Some(link) = self.links.get(id) else { return };
+        let debt = self.gossip.of_mut(link);
+        what(debt);
+        if link.carries_floods() && !debt.is_empty() {
+            let at = now.max(debt.sent + debt.pause);
             self.timers.set_by(Timer::Owed(id), at);
         }
     }
@@ -189,9 +153,9 @@ impl Node {
     }
 
     pub(crate) fn pay(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get_mut(id).filter(|link| link.carries_floods()) else { return };
+        let Some(link) = self.links.get(id).filter(|link| link.carries_floods()) else { return };
         let compares = link.compares();
-        let debt = &mut link.debt;
+        let debt = self.gossip.of_mut(link);
         let busy = now.since(debt.sent) <= debt.pause * 2;
         let pause = if busy { (debt.pause * 2).min(PACE_MAX) } else { PACE };
         (debt.sent, debt.pause) = (now, self.chance.jitter(pause));
@@ -225,5 +189,13 @@ impl Node {
         } else if compare {
             self.compare_members(now, id);
         }
+    }
+
+    /// Sends this node's record on a link at once, followed by whatever else is queued.
+    pub(crate) fn flush_own_record(&mut self, now: Time, id: LinkId) {
+        let Some(record) = self.record.clone() else { return };
+        self.control(id, ControlFrame::Members(vec![Member { status: MemberStatus::Alive, record }]));
+        self.settle(id, self.me.node);
+        self.pay(now, id);
     }
 }

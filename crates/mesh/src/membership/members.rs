@@ -16,7 +16,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_wire::{Epoch, Member, MemberMark, MemberName, MemberStatus, MemberSum, MeshId, NodeId};
+use peerchannel_wire::{
+    Epoch, Member, MemberMark, MemberName, MemberRecord, MemberStatus, MemberSum, MeshId, NodeId,
+};
 
 use super::table::{Row, Table};
 use crate::time::Time;
@@ -465,6 +467,17 @@ const fn rank_of_status(status: MemberStatus) -> u8 {
         MemberStatus::Failed => 1,
         MemberStatus::Left => 2,
     }
+}
+
+/// Whether a member takes a break, as far as is known.
+pub(crate) fn takes_break(members: &Members, node: NodeId) -> bool {
+    let member = members.get(node).filter(|member| member.status == MemberStatus::Alive);
+    member.is_some_and(|member| member.record.facts().suspended)
+}
+
+/// Whether two records of one node were signed by different processes in the same epoch.
+pub(crate) fn share_epoch(a: &MemberRecord, b: &MemberRecord) -> bool {
+    a.facts().epoch == b.facts().epoch && a.instance().zip(b.instance()).is_some_and(|(a, b)| a != b)
 }
 
 #[cfg(test)]

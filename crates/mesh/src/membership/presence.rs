@@ -7,29 +7,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
-use peerchannel_wire::limits::MEMBER_METADATA_MAX;
 use peerchannel_wire::{
-    Epoch, Features, LinkPurpose, Member, MemberFacts, MemberMark, MemberName, MemberRecord, MemberStatus,
-    NodeId,
+    Epoch, Features, LinkPurpose, Member, MemberMark, MemberRecord, MemberStatus, NodeId,
 };
-use thiserror::Error;
 
-use super::members::{Change, FACTS_INTERVAL, rank};
-use crate::context::{Allowance, Job, Timer};
+use super::MembershipEvent;
+use super::members::{Change, FACTS_INTERVAL, rank, share_epoch};
+use crate::context::{Leaving, Timer};
 use crate::input::LinkId;
-use crate::links::LinkState;
-use crate::node::{Leaving, Node};
-use crate::output::{Event, MemberLoss, Output};
+use crate::node::Node;
+use crate::output::{Event, MemberLoss};
 use crate::time::Time;
-
-/// Own changes that come closer together than this are one change.
-const OWN_PAUSE: Duration = Duration::from_millis(100);
-
-/// By when it is told at the latest that this node can be dialed. Nobody waits for it, and a
-/// change of every record costs a mesh of a thousand as much as that all join once more: so it
-/// goes with the next change, or takes its time. Until then those know that met the node.
-const DIALABLE_WITHIN: Duration = Duration::from_secs(12 * 3600);
 
 /// How often a node whose sample has room looks whether a finer one fits.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -40,116 +28,10 @@ const ENDS_BURST: usize = 64;
 /// In this time all of them come back: a mesh whose members all fail is told of in one burst.
 const ENDS_WINDOW: Duration = Duration::from_secs(60);
 
-/// Own refutations at once: what others pass on of one member.
-const REFUTATIONS_BURST: usize = 5;
-
-/// In this time they come back; beyond, one a second.
-const REFUTATIONS_WINDOW: Duration = Duration::from_secs(5);
-
-/// What a refutation beyond the burst waits.
-const REFUTATION_PAUSE: Duration = Duration::from_secs(1);
-
 /// Over how long those that belong to a finer sample again say so.
 const ANNOUNCE_WITHIN: Duration = Duration::from_secs(3);
 
-/// Metadata that is too long. Nothing has changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("metadata of {size} bytes: a member may have {limit}, because every member keeps it")]
-#[non_exhaustive]
-pub struct MetadataTooLong {
-    /// Its size in bytes.
-    pub size: usize,
-    /// The limit in bytes.
-    pub limit: usize,
-}
-
 impl Node {
-    // ---- our own record ----------------------------------------------------
-
-    /// Shows another name from now on. Changes within a tenth of a second are one.
-    pub fn set_name(&mut self, now: Time, name: MemberName) {
-        if self.me.name != name {
-            self.me.name = name;
-            self.change_own_record(now, Duration::ZERO);
-        }
-    }
-
-    /// Says something of this node to all members, in place of what was said before: at most
-    /// 512 bytes, which every member keeps. Changes within a tenth of a second are one; more
-    /// than one a second, after the first five, may take seconds to spread.
-    ///
-    /// # Errors
-    /// [`MetadataTooLong`], and nothing changes.
-    pub fn set_metadata(&mut self, now: Time, metadata: Bytes) -> Result<(), MetadataTooLong> {
-        if metadata.len() > MEMBER_METADATA_MAX {
-            return Err(MetadataTooLong { size: metadata.len(), limit: MEMBER_METADATA_MAX });
-        }
-        if self.metadata != metadata {
-            self.metadata = metadata;
-            self.change_own_record(now, Duration::ZERO);
-        }
-        Ok(())
-    }
-
-    pub(crate) fn own_facts(&self) -> MemberFacts {
-        MemberFacts {
-            addresses: self.me.addresses.clone(),
-            metadata: self.metadata.clone(),
-            dialable: self.dialable,
-            suspended: self.is_suspended(),
-            certificate: self.certified.own().cloned(),
-            ..MemberFacts::new(self.me.node, self.me.epoch, self.incarnation, self.me.name.clone())
-        }
-    }
-
-    pub(crate) fn sign_own_record(&mut self) {
-        let unsigned = self.own_facts().unsigned_with_instance(Some(self.recovery.instance()));
-        let transcript = unsigned.transcript(&self.me.mesh);
-        let job = self.jobs.add(Job::SignMember(unsigned));
-        self.order(Output::Sign { job, transcript });
-    }
-
-    /// Has a change signed and told, with whatever else changes by then.
-    pub(crate) fn change_own_record(&mut self, now: Time, within: Duration) {
-        let at = (now + within).max(self.own_changed + OWN_PAUSE);
-        self.timers.set_by(Timer::OwnRecord, at);
-    }
-
-    pub(crate) fn on_own_record_due(&mut self, now: Time) {
-        self.own_changed = now;
-        self.incarnation = self.incarnation.saturating_add(1);
-        self.sign_own_record();
-    }
-
-    pub(crate) fn on_record_signed(&mut self, now: Time, record: MemberRecord) {
-        if record.facts().incarnation != self.incarnation {
-            return; // a newer one is being signed
-        }
-        let suspended = record.facts().suspended;
-        self.record = Some(record);
-        self.spread(now, self.me.node, None);
-        if suspended {
-            return self.go_on_break(now);
-        }
-        let waiting: Vec<LinkId> = self
-            .links
-            .iter()
-            .filter(|l| l.opened_by_us() && l.state == LinkState::Awaiting)
-            .map(|l| l.id)
-            .collect();
-        for link in waiting {
-            self.send_connect(now, link);
-        }
-    }
-
-    /// Somebody dialed this node: whoever is to be checked by a dial may be.
-    pub(crate) fn found_dialable(&mut self, now: Time) {
-        if !std::mem::replace(&mut self.dialable, true) {
-            let within = self.chance.within(DIALABLE_WITHIN);
-            self.change_own_record(now, within);
-        }
-    }
-
     // ---- what others say ---------------------------------------------------
 
     pub(crate) fn on_members(&mut self, now: Time, from: LinkId, members: Vec<Member>) {
@@ -168,10 +50,19 @@ impl Node {
         let node = record.facts().node;
         if node == self.me.node {
             self.refute(now, &record, status);
-            return self.on_own_statement(now, from, &Member { status, record });
+            return self.membership_event(
+                now,
+                MembershipEvent::OwnRecordSeen { link: from, member: Member { status, record } },
+            );
         }
         let member = Member { status, record };
-        self.compare_instances(now, from, &member);
+        if let Some(known) = self.members.get(node).filter(|known| share_epoch(&known.record, &member.record))
+        {
+            self.membership_event(
+                now,
+                MembershipEvent::InstanceConflict { link: from, known: known.clone() },
+            );
+        }
         let known = self.members.get(node);
         if status == MemberStatus::Alive && known.is_some_and(|known| rank(known) == rank(&member)) {
             // What most neighbors say of a change: the same as the first.
@@ -199,18 +90,20 @@ impl Node {
         if valid {
             let node = member.record.facts().node;
             self.take_statement(now, from, member);
-            return self.hear(now, node);
+            return self.note_certified(now, node);
         }
         self.stats.bad_signatures += 1;
         // Whoever passes on a record has checked it, or should have.
-        self.violation(now, from, "a member record with a bad signature");
+        self.report_violation(now, from, "a member record with a bad signature");
     }
 
     /// Whether a neighbor may tell of one more member that is gone: others tell it too, and what
     /// is missed shows when tables are compared.
     fn may_report_end(&mut self, now: Time, from: LinkId) -> bool {
         let burst = ENDS_BURST + self.members.len();
-        self.links.get_mut(from).is_some_and(|link| link.debt.ends.take(now, burst, ENDS_WINDOW))
+        self.links
+            .get(from)
+            .is_some_and(|link| self.member_peers.of_mut(link).ends.take(now, burst, ENDS_WINDOW))
     }
 
     fn take_statement(&mut self, now: Time, from: LinkId, member: Member) {
@@ -276,10 +169,7 @@ impl Node {
                     self.tell(Event::MemberDown { node, name: facts.name.clone(), loss });
                 }
                 if !left {
-                    self.reach.member_failed(now, node);
-                }
-                if !left && self.reservoir.lost_member(now, self.members.alive()) {
-                    self.split_suspected(now);
+                    self.membership_event(now, MembershipEvent::Failed { node, alive: self.members.alive() });
                 }
             }
             // Told as failed already, and gone in any case.
@@ -291,22 +181,8 @@ impl Node {
         }
         if member.status == MemberStatus::Alive {
             self.acquit(node);
-            if let Some(address) = member.record.address()
-                && !facts.suspended
-            {
-                if self.members.is_complete() || self.links.reaches(node) {
-                    self.hear_of_member(now, &address);
-                }
-                self.reservoir.remember(&record, now);
-            }
-            self.member_places_changed(now);
-        } else {
-            self.forget_candidate(node);
         }
-        if facts.suspended {
-            self.forget_candidate(node);
-        }
-        self.fail_directs_to_absent(node);
+        self.membership_event(now, MembershipEvent::Changed(member.clone()));
         // A neighbor outside the sample is nobody else's business.
         if !inside {
             return;
@@ -361,8 +237,8 @@ impl Node {
         }
         if self.members.lower_level() {
             for id in self.links.flooding_ids() {
-                if let Some(link) = self.links.get_mut(id) {
-                    link.debt.compare_at = now;
+                if let Some(link) = self.links.get(id) {
+                    self.member_peers.of_mut(link).compare_at = now;
                 }
             }
             if outside && self.members.is_inside(self.me.node) {
@@ -377,28 +253,6 @@ impl Node {
         self.timers.set(Timer::Sample, now + pause);
     }
 
-    /// Someone believes that this node is gone, or knows an older state of it. A higher
-    /// incarnation than its own is not from it, and proves nothing.
-    fn refute(&mut self, now: Time, record: &MemberRecord, status: MemberStatus) {
-        let facts = record.facts();
-        let about_now = (facts.epoch, facts.incarnation) == (self.me.epoch, self.incarnation);
-        if about_now && status != MemberStatus::Alive && self.leaving == Leaving::No {
-            self.refute_within(now, Duration::ZERO);
-        }
-    }
-
-    /// Has a new incarnation told within a time, or as soon as others would pass it on.
-    pub(crate) fn refute_within(&mut self, now: Time, within: Duration) {
-        self.stats.refutations += 1;
-        if self.refuting.incarnation != Some(self.incarnation) {
-            let able = self.refuting.allowance.take(now, REFUTATIONS_BURST, REFUTATIONS_WINDOW);
-            self.refuting.incarnation = Some(self.incarnation);
-            self.refuting.not_before = if able { now } else { now + REFUTATION_PAUSE };
-        }
-        let within = within.max(self.refuting.not_before.since(now));
-        self.change_own_record(now, within);
-    }
-
     /// Whoever suspended and did not come back is called failed by those that know it longest.
     pub(crate) fn give_up_suspended(&mut self, now: Time) {
         if self.is_suspended() || self.leaving != Leaving::No {
@@ -410,39 +264,62 @@ impl Node {
         }
     }
 
-    /// A member said goodbye to the join of this epoch; it may have joined again meanwhile.
-    pub(crate) fn on_member_left(&mut self, now: Time, node: NodeId, epoch: Epoch) {
+    /// A member said goodbye to the join of this epoch. Returns `false` if that is not its latest known join.
+    pub(crate) fn on_member_left(&mut self, now: Time, node: NodeId, epoch: Epoch) -> bool {
         self.jobs.note_left(node, epoch);
-        if let Some(member) = self.members.get(node).filter(|m| m.record.facts().epoch == epoch).cloned() {
-            self.apply(now, None, &Member { status: MemberStatus::Left, ..member });
-            self.members.set_linked(node, false);
-            // Its own word. Others say the same unsigned, and could keep a split from healing.
-            self.reservoir.forget(node);
+        let Some(member) = self.members.get(node).filter(|m| m.record.facts().epoch == epoch).cloned() else {
+            return false;
+        };
+        self.apply(now, None, &Member { status: MemberStatus::Left, ..member });
+        self.members.set_linked(node, false);
+        true
+    }
+
+    /// Forgets members that have been gone for long.
+    pub(crate) fn forget_tombstones(&mut self, now: Time) {
+        self.members.forget_old(now);
+    }
+
+    /// Whether the mesh is so small that everyone links to everyone.
+    pub(crate) fn is_small(&self) -> bool {
+        self.members.alive() < self.config.full_mesh()
+    }
+
+    /// Whether far and near links are told apart.
+    pub(crate) fn is_large(&self) -> bool {
+        !self.is_small() && self.members.alive() + 1 >= LARGE
+    }
+
+    /// Checks a gossiped record against what its sender may not know.
+    pub(crate) fn check_member_epoch(
+        &mut self,
+        now: Time,
+        from: Option<LinkId>,
+        member: &Member,
+        change: &Change,
+    ) {
+        let (node, epoch) = (member.record.facts().node, member.record.facts().epoch);
+        let (Some(from), Some(known)) = (from, self.members.get(node)) else { return };
+        let known = known.record.facts().epoch;
+        if known > epoch && member.status == MemberStatus::Alive {
+            self.owe_records(now, from, [node]);
+        } else if known == epoch {
+            let joined = matches!(change, Change::Up | Change::Back);
+            self.membership_event(now, MembershipEvent::EpochSeen { link: from, node, epoch, joined });
         }
     }
 
-    pub(crate) fn on_pong(&mut self, now: Time, id: LinkId, nonce: u64) {
-        if self.confirmed(id, nonce) {
-            return;
-        }
-        let Some(link) = self.links.get_mut(id) else { return };
-        if let Some((expected, sent)) = link.ping
-            && expected == nonce
-        {
-            link.ping = None;
-            link.rtt = now.since(sent);
-            self.older_answers(now, id);
-        }
+    /// How many members take part, this node included unless it is suspended: counted while the
+    /// table is complete, else estimated from the sample, within 15 % in nineteen of twenty cases.
+    #[must_use]
+    pub fn size_estimate(&self) -> usize {
+        self.members.estimate(self.me.node).saturating_sub(self.is_suspended().into())
     }
-}
-
-/// Which own incarnation is being refuted, and from when on that may be told.
-#[derive(Debug, Default)]
-pub(crate) struct Refuting {
-    incarnation: Option<u32>,
-    not_before: Time,
-    allowance: Allowance,
 }
 
 /// Members whose changes wait for their turn.
 pub(crate) type Withheld = BTreeSet<NodeId>;
+
+/// Members from which on far and near links are told apart: below, every member can be every
+/// other's neighbor.
+const LARGE: usize = 10;

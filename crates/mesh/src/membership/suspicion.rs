@@ -31,12 +31,13 @@ use std::time::Duration;
 
 use peerchannel_wire::{ControlFrame, Epoch, Member, MemberMark, MemberStatus, NodeId};
 
+use super::MembershipEvent;
 use super::members::is_present;
 use crate::config::NEIGHBORS_MAX;
-use crate::context::{LATE, Timer};
+use crate::context::{LATE, Leaving, Timer};
 use crate::input::LinkId;
 use crate::links::Link;
-use crate::node::{Leaving, Node};
+use crate::node::Node;
 use crate::time::Time;
 
 /// Shortest wait for answers where every member is a neighbor.
@@ -470,8 +471,7 @@ impl Node {
                 self.members.set_linked(node, false);
             }
         }
-        // The maintainer will find it again if it is needed.
-        self.timers.set_by(Timer::Maintain, now);
+        self.membership_event(now, MembershipEvent::SuspectVouched);
     }
 
     /// A member must say something itself: a doubt goes to everybody. Tells whether one could.
@@ -521,8 +521,10 @@ impl Node {
         if self.suspects.asks(nonce, node) {
             return self.on_copy(node, nonce, from);
         }
-        let link = self.links.get_mut(from);
-        if !link.is_some_and(|link| link.debt.asks.take(now, QUESTIONS_MAX, QUESTIONS_WINDOW)) {
+        let link = self.links.get(from);
+        if !link.is_some_and(|link| {
+            self.member_peers.of_mut(link).asks.take(now, QUESTIONS_MAX, QUESTIONS_WINDOW)
+        }) {
             return self.overloaded("questions about suspects");
         }
         let others: Vec<LinkId> =

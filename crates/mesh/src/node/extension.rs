@@ -1,20 +1,13 @@
 //! Routing of extension frames.
 
 use bytes::Bytes;
-use peerchannel_wire::Extension;
+use peerchannel_wire::{Extension, PeerStatus};
 
 use super::Node;
 use crate::input::LinkId;
 use crate::time::Time;
 
 impl Node {
-    /// Sends a frame, unless the link lacks its feature.
-    pub(crate) fn send_extension(&mut self, link: LinkId, extension: &Extension) {
-        if self.speaks(link, extension.feature()) {
-            self.control(link, extension.to_frame());
-        }
-    }
-
     pub(crate) fn on_extension(&mut self, now: Time, from: LinkId, payload: Bytes) {
         let extension = match Extension::decode(payload) {
             Ok(Some(Extension::EpochNotice(notice))) => {
@@ -43,5 +36,22 @@ impl Node {
             Extension::PartitionLoss(age) => self.report_absence(now, age),
             _ => {}
         }
+    }
+
+    fn on_peer_status(&mut self, now: Time, from: LinkId, status: PeerStatus) {
+        let Some(change) = self.update_status(now, from, status) else { return };
+        if status.custodian {
+            self.note_custodian_met();
+        }
+        if change.missed {
+            self.send_missed_timelines(now, from);
+        }
+        if change.promoted {
+            self.ask_for_history(now, from);
+        }
+        if let Some(age) = change.forgotten {
+            self.report_absence(now, age);
+        }
+        self.custodians_changed(now);
     }
 }

@@ -5,30 +5,11 @@ use std::time::Duration;
 use peerchannel_wire::{DisconnectReason, LinkPurpose};
 
 use super::Node;
-use crate::context::{Timer, Timers};
+use crate::context::{Handoff, Leaving, Timer, Timers};
 use crate::input::LinkId;
 use crate::links::{Link, LinkState};
 use crate::output::{CloseCause, DirectError, Event, NeighborLoss, Output};
 use crate::time::Time;
-
-/// How far leaving has come.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Leaving {
-    No,
-    /// Messages wait for a custodian.
-    Committing(Handoff),
-    /// The farewells are on their way.
-    Closing,
-    Done,
-}
-
-/// How long a leaving node tries to hand off the messages in its custody.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Handoff {
-    /// Not once it knows of no member that stays.
-    WhileOthersStay,
-    UntilTimeout,
-}
 
 impl Node {
     /// Leaves the mesh gracefully: waits up to `leave_timeout` for a custodian to take its own
@@ -67,19 +48,10 @@ impl Node {
         self.check_invariants();
     }
 
-    /// Whether it is too late for new links. While own messages wait to be committed, even a
-    /// first neighbor is welcome.
-    pub(crate) fn is_closing(&self) -> bool {
-        matches!(self.leaving, Leaving::Closing | Leaving::Done)
-    }
-
     /// Whether what this node published is committed, or at least on its way where nobody
     /// acknowledges it.
     fn all_said(&self) -> bool {
-        self.publishing.all_committed()
-            && !self.jobs.sign_asides()
-            && !self.goodbye_wants_link
-            && !self.awaits_handoff()
+        self.all_committed() && !self.jobs.sign_asides() && !self.goodbye_wants_link && !self.awaits_handoff()
     }
 
     fn awaits_handoff(&self) -> bool {
@@ -153,24 +125,5 @@ impl Node {
         }
         self.timers = Timers::default();
         self.tell(Event::Left);
-    }
-
-    /// Names what no custodian took. That is final at the goodbye, however long links take to close.
-    fn report_left_behind(&mut self) {
-        let events: Vec<Event> = self
-            .publishing
-            .channels
-            .iter()
-            .filter(|(_, outgoing)| outgoing.committed < outgoing.accepted)
-            .map(|(channel, outgoing)| Event::Uncommitted {
-                channel: channel.clone(),
-                first: outgoing.committed.next(),
-                last: outgoing.accepted,
-            })
-            .chain(self.unplaced().map(Event::HandoffFailed))
-            .collect();
-        for event in events {
-            self.tell(event);
-        }
     }
 }

@@ -12,34 +12,14 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{
-    ControlFrame, DisconnectReason, Features, Member, MemberStatus, NodeId, RefuseReason,
-};
+use peerchannel_wire::{DisconnectReason, Features, NodeId, RefuseReason};
 
 use super::Node;
-use super::leave::Leaving;
+use crate::context::{Leaving, Suspension};
 use crate::input::LinkId;
 use crate::links::{Link, LinkState};
-use crate::membership::Members;
 use crate::output::{CloseCause, DirectError, NeighborLoss, Output};
 use crate::time::Time;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Suspension {
-    Active,
-    /// The record that says so is being signed, or nobody is there yet to hear it.
-    Pausing,
-    Suspended,
-}
-
-/// A member on a break is not dialed before this, by a node that has nobody else to tell it of its return.
-pub(crate) const PAUSE_OF_BREAK: Duration = Duration::from_secs(20);
-
-/// Whether a member takes a break, as far as is known.
-pub(crate) fn takes_break(members: &Members, node: NodeId) -> bool {
-    let member = members.get(node).filter(|member| member.status == MemberStatus::Alive);
-    member.is_some_and(|member| member.record.facts().suspended)
-}
 
 impl Node {
     /// Takes a break: tells the others so, says goodbye to every neighbor, and stops looking
@@ -64,25 +44,18 @@ impl Node {
         self.change_own_record(now, Duration::ZERO);
         if !self.is_closing() {
             self.stats.resumes += 1;
-            self.candidates.hurry(now);
+            self.shorten_backoff(now);
             self.start_maintaining(now);
             self.start_healing(now);
         }
     }
 
-    /// Whether the node takes a break.
-    #[must_use]
-    pub fn is_suspended(&self) -> bool {
-        self.suspension != Suspension::Active
-    }
-
     /// The record that says so is signed and owed to the neighbors: goodbye.
     pub(crate) fn go_on_break(&mut self, now: Time) {
-        let Some(record) = self.record.clone().filter(|record| record.facts().suspended) else { return };
-        if self.suspension != Suspension::Pausing || self.is_half_back() {
+        let signed = self.record.as_ref().is_some_and(|record| record.facts().suspended);
+        if !signed || self.suspension != Suspension::Pausing || self.is_half_back() {
             return;
         }
-        let own = Member { status: MemberStatus::Alive, record };
         // From here on it asks nobody, though its last links end below.
         self.suspension = Suspension::Suspended;
         let links: Vec<(LinkId, bool, bool, Features)> = self
@@ -94,9 +67,7 @@ impl Node {
             if up {
                 // A link that came up since it was signed is not owed it, and others would wait
                 // behind what else they are owed.
-                self.control(id, ControlFrame::Members(vec![own.clone()]));
-                self.settle(id, self.me.node);
-                self.pay(now, id);
+                self.flush_own_record(now, id);
                 let reason = if features.contains(Features::MEMBERSHIP) {
                     DisconnectReason::Suspended
                 } else {

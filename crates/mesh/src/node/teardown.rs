@@ -1,26 +1,13 @@
-//! How a link ends: farewells, drains, violations, losses, and what changes then.
-
-use std::time::Duration;
+//! Routes the end of a link (farewell, drain, violation or loss) to every component, in a fixed order.
 
 use peerchannel_wire::{Disconnect, DisconnectReason, Epoch, LinkPurpose, NodeId, Refuse, RefuseReason};
 
 use super::Node;
-use super::handshake::{PAUSE_AFTER_GOODBYE, PAUSE_AFTER_PRUNE};
-use super::leave::Leaving;
-use super::suspend::{PAUSE_OF_BREAK, takes_break};
-use crate::context::Timer;
+use crate::context::Leaving;
 use crate::input::{LinkId, LinkLoss};
-use crate::links::LinkState;
+use crate::links::{Link, LinkState};
 use crate::output::{CloseCause, Event, Farewell, NeighborLoss, Output};
-use crate::overlay::Source;
 use crate::time::Time;
-
-/// How long messages may still come after a Disconnect.
-const DRAIN_LIMIT: Duration = Duration::from_secs(2);
-
-/// A node that ended a link without a word before it was up is not dialed again before this:
-/// it may do so every time.
-const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(crate) fn refuse(&mut self, now: Time, id: LinkId, reason: RefuseReason) {
@@ -30,10 +17,8 @@ impl Node {
 
     /// Ends a link that is up, in good order.
     pub(crate) fn drop_link(&mut self, now: Time, id: LinkId, reason: DisconnectReason) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        // A goodbye that came before says more.
-        link.verdict.get_or_insert(NeighborLoss::Dropped(reason));
-        let peer = link.peer;
+        let Some(&Link { peer, .. }) = self.links.get(id) else { return };
+        self.note_loss(id, NeighborLoss::Dropped(reason));
         if reason != DisconnectReason::DuplicateNeighbor {
             self.keep_as_candidate(now, id);
             // Who takes a break comes back to its neighbors at once.
@@ -69,17 +54,8 @@ impl Node {
         }
     }
 
-    pub(crate) fn farewell(&mut self, now: Time, id: LinkId, farewell: Farewell) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        if link.state == LinkState::Finishing {
-            return;
-        }
-        let was_present = link.is_present();
-        link.state = LinkState::Finishing;
-        self.timers.cancel_link(id);
-        self.timers.set(Timer::Link(id), now + DRAIN_LIMIT + DRAIN_LIMIT);
-        self.order(Output::Finish { link: id, farewell });
-        if was_present {
+    fn farewell(&mut self, now: Time, id: LinkId, farewell: Farewell) {
+        if self.finish_link(now, id, farewell) {
             self.after_link_down(now, id);
         }
     }
@@ -99,7 +75,8 @@ impl Node {
             self.on_link_closed(now, id, loss);
         }
         if self.links.has_neighbors() {
-            self.avoid(now, node);
+            self.back_off(now, node);
+            self.forget_candidate(node);
         }
     }
 
@@ -112,11 +89,8 @@ impl Node {
 
     pub(crate) fn on_disconnect(&mut self, now: Time, id: LinkId, disconnect: &Disconnect) {
         self.learn_referrals(now, &disconnect.referrals);
-        let Some(link) = self.links.get_mut(id) else { return };
-        let (peer, floods) = (link.peer, link.carries_floods());
-        link.state = LinkState::Draining(disconnect.reason);
-        link.verdict = Some(NeighborLoss::Disconnected(disconnect.reason));
-        let drained = link.lanes_finished >= 2;
+        let Some(&Link { peer, .. }) = self.links.get(id) else { return };
+        let pending = self.begin_draining(now, id, disconnect.reason);
         if matches!(disconnect.reason, DisconnectReason::LeavingMesh | DisconnectReason::Suspended) {
             self.forget_candidate(peer);
         } else {
@@ -126,18 +100,13 @@ impl Node {
         self.lose_edges(now, id);
         self.lose_calls(now, id);
         self.forget_dues(now, id);
-        self.timers.cancel_link(id);
-        if drained || !floods {
+        if !pending {
             self.end_draining(now, id);
-        } else {
-            self.timers.set(Timer::Link(id), now + DRAIN_LIMIT);
         }
     }
 
     pub(crate) fn on_lane_finished(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        link.lanes_finished = link.lanes_finished.saturating_add(1);
-        if link.lanes_finished >= 2 && matches!(link.state, LinkState::Draining(_)) {
+        if self.note_lane_finished(id) {
             self.end_draining(now, id);
         }
     }
@@ -169,97 +138,39 @@ impl Node {
     }
 
     pub(crate) fn on_link_closed(&mut self, now: Time, id: LinkId, loss: NeighborLoss) {
-        let waits = self.awaits_replacement(id);
-        let Some(link) = self.links.get_mut(id) else { return };
-        if waits {
-            link.replaced = true;
-            return self.timers.set(Timer::Link(id), now + DRAIN_LIMIT);
-        }
-        let (was_up, was_present) = (link.carries_floods(), link.is_present());
-        let unanswered =
-            link.opened_by_us() && matches!(link.state, LinkState::Awaiting | LinkState::Connecting);
-        let (peer, epoch, dial) = (link.peer, link.epoch, link.dial);
-        let verdict = link.verdict.get_or_insert(loss).clone();
-        link.state = LinkState::Finishing;
-        if was_present {
-            if matches!(verdict, NeighborLoss::Lost(_)) {
+        let Some(closed) = self.close_link(now, id, loss) else { return };
+        if closed.was_present {
+            if matches!(closed.loss, NeighborLoss::Lost(_)) {
                 self.keep_as_candidate(now, id);
             }
             self.after_link_down(now, id);
         }
-        let dial = dial.filter(|_| unanswered);
-        self.dial_came_to_nothing(now, dial, Some(id));
+        self.dial_came_to_nothing(now, closed.unanswered, Some(id));
         self.history_without(now, id);
-        self.links.remove(id);
-        self.timers.cancel_link(id);
-        for (_, inbound) in self.streams.iter_mut() {
-            inbound.forget_link(id);
-        }
-
+        self.discard_link(id);
+        self.drop_policy_link(id);
+        self.drop_broadcast_link(id);
+        self.drop_epochs_link(id);
+        self.drop_publish_link(id);
         self.fail_sent_directs(id);
-        let lost = was_up && matches!(verdict, NeighborLoss::Lost(_));
-        let suspected = lost && self.suspect(now, peer);
-        if lost && self.reservoir.lost_link(now, self.links.flooding().count()) {
-            self.split_suspected(now);
-        }
-        if !suspected && self.links.up_to(peer).is_none() {
-            self.members.set_linked(peer, false);
-        }
-        if verdict == NeighborLoss::Disconnected(DisconnectReason::LeavingMesh)
-            && let Some(epoch) = epoch
+        self.on_member_unlinked(now, id, &closed);
+        self.note_closed(now, id, &closed);
+        if closed.loss == NeighborLoss::Disconnected(DisconnectReason::LeavingMesh)
+            && let Some(epoch) = closed.epoch
+            && self.on_member_left(now, closed.peer, epoch)
         {
-            self.on_member_left(now, peer, epoch);
+            self.forget_past(closed.peer);
         }
-        if unanswered {
-            let rests = takes_break(&self.members, peer);
-            self.candidates.pause(peer, now + if rests { PAUSE_OF_BREAK } else { PAUSE_AFTER_SILENCE });
-        }
-        self.timers.set_by(Timer::Maintain, now);
-        self.sweep_replaced(now, peer);
+        self.sweep_replaced(now, closed.peer);
         self.go_on_break(now);
         if self.leaving == Leaving::Closing && self.links.is_empty() {
             self.left();
         }
     }
 
-    /// A neighbor that is one no longer may become one again.
-    pub(crate) fn keep_as_candidate(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get(id) else { return };
-        let (peer, coordinate, rtt) = (link.peer, link.coordinate, link.rtt);
-        let (dialed, measured) = (link.opened_by_us(), link.round_trips.count() > 0);
-        let Some(address) = self.address_of(link) else { return };
-        self.hear_of(now, &address, Source::Hearsay);
-        self.candidates.was_neighbor(peer, dialed, coordinate, now);
-        if measured {
-            self.candidates.note_measured(peer, rtt);
-        }
-    }
-
-    /// After a goodbye the peer is left alone, for longer if one of the two had too many links.
-    fn pause_after(&mut self, now: Time, peer: NodeId, reason: DisconnectReason) {
-        self.candidates.pause(peer, now + PAUSE_AFTER_GOODBYE);
-        if reason == DisconnectReason::NotUsefulNeighbor && self.is_large() {
-            self.candidates.spare(peer, now + PAUSE_AFTER_PRUNE);
-        }
-    }
-
-    /// Whether a duplicate was dropped by its peer in favor of a link that is not up here yet:
-    /// its Welcome may still be on the way, and the peer is a neighbor all along.
-    fn awaits_replacement(&self, id: LinkId) -> bool {
-        let Some(link) = self.links.get(id) else { return false };
-        link.state == LinkState::Draining(DisconnectReason::DuplicateNeighbor)
-            && !link.replaced
-            && self.links.iter().any(|other| other.peer == link.peer && other.counts() && !other.is_up())
-    }
-
     /// Ends duplicates whose replacement is up, or will never be.
     pub(crate) fn sweep_replaced(&mut self, now: Time, peer: NodeId) {
-        let of_peer = || self.links.iter().filter(|link| link.peer == peer);
-        if of_peer().any(|link| link.counts() && !link.is_up()) {
-            return;
-        }
-        let replaced = of_peer().find(|link| link.replaced).map(|link| link.id);
-        if let Some(id) = replaced {
+        if let Some(id) = self.replaced_link(peer) {
             self.on_link_closed(now, id, NeighborLoss::Disconnected(DisconnectReason::DuplicateNeighbor));
         }
     }
@@ -274,17 +185,15 @@ impl Node {
         }
         if !self.links.has_neighbors() && self.leaving == Leaving::No {
             self.tell(Event::Offline);
-            self.reach.went_offline(now);
-            self.candidates.hurry(now);
-            self.avoided.forgive_all(now);
-            self.resolve_soon(now);
-            self.seek_past(now);
+            self.note_offline(now);
+            self.lift_backoffs(now);
+            self.on_isolated(now);
         }
         self.lose_edges(now, id);
         self.lose_calls(now, id);
         self.lose_chunks(now, id);
         self.recompute_confirmed();
         self.custodians_changed(now);
-        self.timers.set_by(Timer::Maintain, now);
+        self.maintain_soon(now);
     }
 }

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use peerchannel_wire::{Features, LinkKind, MemberName, MemberStatus, NodeId};
+use peerchannel_wire::{Features, LinkKind, MemberName, MemberRecord, MemberStatus, NodeId};
 
 use super::Node;
-use super::leave::Leaving;
+use crate::context::Leaving;
 use crate::membership::MemberView;
 use crate::stats::Stats;
 
@@ -42,7 +42,7 @@ impl Node {
             members: self.members.alive() as u64 + 1,
             retained_bytes: self.retention.bytes() as u64,
             held_back_bytes: self.streams.held_bytes as u64,
-            streams: (self.streams.len() + self.publishing.channels.len()) as u64,
+            streams: (self.streams.len() + self.channel_count()) as u64,
             ..self.stats
         }
     }
@@ -74,13 +74,6 @@ impl Node {
         self.members.is_complete()
     }
 
-    /// How many members take part, this node included unless it is suspended: counted while the
-    /// table is complete, else estimated from the sample, within 15 % in nineteen of twenty cases.
-    #[must_use]
-    pub fn size_estimate(&self) -> usize {
-        self.members.estimate(self.me.node).saturating_sub(self.is_suspended().into())
-    }
-
     /// The present neighbors.
     pub fn neighbors(&self) -> impl Iterator<Item = NeighborView> {
         self.links.flooding().map(|link| NeighborView {
@@ -90,8 +83,8 @@ impl Node {
             opened_by_us: link.opened_by_us(),
             far: link.kind == LinkKind::Far,
             features: link.features,
-            useful: link.useful,
-            duplicates: link.duplicates,
+            useful: self.scores.of(link).useful,
+            duplicates: self.scores.of(link).duplicates,
         })
     }
 
@@ -102,5 +95,23 @@ impl Node {
             return Some(&self.me.name);
         }
         self.members.get(node).map(|member| &member.record.facts().name)
+    }
+
+    /// The records of other members, for those who judge them again. Also of those that are said to
+    /// be gone: messages of them may still come, and a neighbor could say it of itself.
+    pub fn records(&self) -> impl Iterator<Item = &MemberRecord> {
+        self.members.iter().map(|member| &member.record)
+    }
+
+    /// The record of one other member, gone or not.
+    #[must_use]
+    pub fn record_of(&self, node: NodeId) -> Option<&MemberRecord> {
+        self.members.get(node).map(|member| &member.record)
+    }
+
+    /// Whether a node takes part, or has a link whatever is said of it.
+    #[must_use]
+    pub fn is_there(&self, node: NodeId) -> bool {
+        self.members.is_alive(node) || self.links.up_to(node).is_some()
     }
 }

@@ -7,8 +7,6 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::ControlFrame;
-
 use super::Node;
 use crate::context::{LATE, STOPPED, Timer};
 use crate::input::{LinkId, LinkLoss};
@@ -48,14 +46,12 @@ impl Node {
     /// The clock behind [`Time`] stood still for this long, as it does on most systems while the machine
     /// sleeps. Call before `Input::Resumed`, and not for a step of the wall clock.
     pub fn clock_stood_still(&mut self, lasted: Duration) {
-        self.reach.age_by(lasted);
-        self.streams.iter_mut().for_each(|(_, inbound)| inbound.timeline.age_by(lasted));
-        self.publishing.channels.values_mut().for_each(|outgoing| outgoing.timeline.age_by(lasted));
+        self.age_timelines(lasted);
     }
 
     /// The driver says that the node did not run for a while.
     pub(crate) fn on_resumed(&mut self, now: Time, paused: Duration) {
-        self.reach.resumed(now, paused);
+        self.note_resumed(now, paused);
         if self.health.late(now, paused) {
             self.stats.health_raised += 1;
         }
@@ -84,8 +80,8 @@ impl Node {
             self.own_fault &= now < self.withheld_until;
             self.withheld_until = self.withheld_until.max(now + WITHHELD_AFTER);
         }
-        self.candidates.hurry(now);
-        self.timers.set_by(Timer::Maintain, now);
+        self.shorten_backoff(now);
+        self.maintain_soon(now);
     }
 
     /// Every neighbor must answer soon, or its link is given up.
@@ -96,31 +92,16 @@ impl Node {
         self.withheld_until = now + wait + WITHHELD_AFTER;
         self.own_fault = true;
         for id in self.links.flooding_ids() {
-            let nonce = self.chance.number();
-            if let Some(link) = self.links.get_mut(id) {
-                link.debt.confirming = Some(nonce);
-                link.debt.compare_at = now;
-            }
-            self.control(id, ControlFrame::Ping(nonce));
+            self.confirm_link(id);
             // What was said of this node meanwhile shows here.
             self.compare_members(now, id);
         }
         self.timers.set(Timer::Confirm, now + wait);
     }
 
-    /// A pong: whether it confirms its link.
-    pub(crate) fn confirmed(&mut self, id: LinkId, nonce: u64) -> bool {
-        let Some(link) = self.links.get_mut(id) else { return false };
-        let confirms = link.debt.confirming == Some(nonce);
-        if confirms {
-            link.debt.confirming = None;
-        }
-        confirms
-    }
-
     pub(crate) fn on_confirm_deadline(&mut self, now: Time) {
         let silent: Vec<LinkId> =
-            self.links.flooding().filter(|link| link.debt.confirming.is_some()).map(|link| link.id).collect();
+            self.links.flooding().filter(|link| link.confirming.is_some()).map(|link| link.id).collect();
         for id in silent {
             self.stats.links_unconfirmed += 1;
             if self.health.unanswered(now) {
@@ -129,5 +110,11 @@ impl Node {
             self.order(Output::Close { link: id, cause: CloseCause::TooLate });
             self.on_link_closed(now, id, NeighborLoss::Lost(LinkLoss::TimedOut));
         }
+    }
+
+    /// Asks the resolvers and looks for one more neighbor, now.
+    pub fn refresh(&mut self, now: Time) {
+        self.retry_soon(now);
+        self.maintain(now);
     }
 }

@@ -53,10 +53,14 @@ impl Node {
     /// Whether a member that this node has just heard of will dial it, and need not be dialed. Not while
     /// all neighbors join themselves: that one may know what was published before, and not know this node.
     pub(crate) fn leaves_dialing_to(&self, other: NodeId) -> bool {
-        self.is_small() && self.is_linked() && !self.looks_for_baseline() && other < self.me.node
+        self.is_small() && self.is_linked() && !self.neighborhood.awaits_baseline && other < self.me.node
     }
 
     fn is_linked(&self) -> bool {
         self.links.flooding().next().is_some()
+    }
+
+    pub(crate) fn set_awaits_baseline(&mut self, awaits: bool) {
+        self.neighborhood.awaits_baseline = awaits;
     }
 }

@@ -12,14 +12,6 @@ use peerchannel_wire::{Coordinate, NodeId};
 use crate::input::DialId;
 use crate::time::Time;
 
-/// How a candidate is known.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum CandidateKey {
-    Node(NodeId),
-    /// A place whose node is not known in advance.
-    Place(SocketAddr),
-}
-
 /// Who named a candidate; a later one is the better witness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use peerchannel_wire::{MemberName, NodeAddress, NodeId};
 
-use super::candidate::{CandidateKey, Source};
-use crate::context::{Chance, Timer};
+use super::candidate::Source;
+use crate::context::{CandidateKey, Chance, Timer};
 use crate::input::{Candidate, LinkId};
 use crate::links::Link;
 use crate::membership::is_present;

@@ -6,27 +6,24 @@
 //! that nobody who dials it can surround it (docs/protocol.md section 3.5). None of this matters
 //! below ten members, where everyone is everyone's neighbor.
 
-use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use peerchannel_wire::{LinkKind, NodeAddress, NodeId};
 
 use super::bootstrap::GIVE_WAY;
-use super::candidate::{CandidateKey, Source};
+use super::candidate::Source;
 use super::certificate_limit::Beside;
 use super::quota::Healers;
 use super::sampler::Sampler;
 use super::swap::{PAUSE_FIRST, Swap, Trials};
-use crate::context::Timer;
+use crate::context::{CandidateKey, Timer};
 use crate::input::{Candidate, DialId, LinkId};
-use crate::links::Link;
-use crate::node::{HEALING_MAX, Node, takes_break};
+use crate::links::{HEALING_MAX, Link};
+use crate::membership::takes_break;
+use crate::node::Node;
 use crate::time::Time;
-
-/// Members from which on far and near links are told apart: below, every member can be every
-/// other's neighbor.
-const LARGE: usize = 10;
 
 /// A node that joined longer ago than this fills up its far links before its near ones. Before,
 /// it waits for those that others open to it: as many as it has to open itself.
@@ -60,6 +57,10 @@ pub(crate) struct Neighborhood {
     pub(crate) beside: Beside,
     /// So are neighbors that help, where others keep messages back.
     pub(crate) helpers: Beside,
+    /// Nodes that delivering neighbors named, the oldest first.
+    pub(crate) named: VecDeque<NodeAddress>,
+    /// All neighbors so far are joining too, so none has sent a baseline.
+    pub(crate) awaits_baseline: bool,
     /// The dial that is to replace a far link.
     pub(crate) rotation: Option<DialId>,
     /// When a neighbor last made room for a node that had none.
@@ -84,6 +85,8 @@ impl Neighborhood {
             trials: Trials::new(now),
             beside: Beside::default(),
             helpers: Beside::default(),
+            named: VecDeque::new(),
+            awaits_baseline: false,
             rotation: None,
             evicted: None,
             healers: Healers::default(),
@@ -111,7 +114,7 @@ impl Node {
     /// minute.
     #[must_use]
     pub fn neighbors_at_most(&self) -> usize {
-        let mending = self.links.flooding().filter(|link| link.debt.heals_until.is_some());
+        let mending = self.links.flooding().filter(|link| link.heals_until.is_some());
         self.neighbors_max_now() + mending.count().min(HEALING_MAX)
     }
 
@@ -137,16 +140,6 @@ impl Node {
             self.candidates.add(anchor, Source::Anchor, now, &mut self.chance);
         }
         self.timers.set_by(Timer::Maintain, now);
-    }
-
-    /// Whether the mesh is so small that everyone links to everyone.
-    pub(crate) fn is_small(&self) -> bool {
-        self.members.alive() < self.config.full_mesh()
-    }
-
-    /// Whether far and near links are told apart.
-    pub(crate) fn is_large(&self) -> bool {
-        !self.is_small() && self.members.alive() + 1 >= LARGE
     }
 
     /// Links of the target that are far.
@@ -310,21 +303,6 @@ impl Node {
         if is_new && self.leaves_dialing_to(node) {
             self.candidates.pause(node, now + GIVE_WAY);
         }
-    }
-
-    /// What others say of where a node is, without this node's own addresses, and without loopback ones
-    /// unless it is itself known by one, or has a neighbor there: it would dial its own machine.
-    pub(crate) fn sane<'a>(&self, told: &'a NodeAddress) -> Option<Cow<'a, NodeAddress>> {
-        let own = &self.me.addresses;
-        let is_loopback = |address: &SocketAddr| address.ip().is_loopback();
-        let is_odd = |address: &SocketAddr| is_loopback(address) || own.contains(address);
-        if !told.addresses().iter().any(is_odd) {
-            return Some(Cow::Borrowed(told));
-        }
-        let is_local =
-            own.iter().any(is_loopback) || self.links.iter().any(|link| is_loopback(&link.address));
-        let may_be = |address: &&SocketAddr| !own.contains(address) && (is_local || !is_loopback(address));
-        NodeAddress::new(told.node(), told.addresses().iter().filter(may_be).copied()).map(Cow::Owned)
     }
 
     /// A member's record is new. What failed before may work now.

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use peerchannel_wire::{LinkKind, MemberStatus, NodeId};
 
-use crate::context::Timer;
+use super::OverlayEvent;
+use crate::context::{Dial, Errand, Timer};
 use crate::input::{Candidate, DialFailure};
 use crate::membership::is_present;
-use crate::node::{Dial, Errand, Node};
+use crate::node::Node;
 use crate::output::Output;
 use crate::time::Time;
 
@@ -59,7 +60,7 @@ impl Node {
             self.stats.audits += 1;
             // Perhaps it becomes a neighbor: but nobody counts on that.
             let (kind, errand) = (LinkKind::Near, Errand::Audit);
-            let dial = self.new_dial(Dial { candidate: None, node: Some(node), kind, errand });
+            let dial = self.register_dial(Dial { candidate: None, node: Some(node), kind, errand });
             let candidate = Candidate { node: Some(node), addresses: address.addresses().to_vec() };
             return self.order(Output::Dial { dial, candidate });
         }
@@ -70,7 +71,7 @@ impl Node {
         let chance = usize::try_from(turns / pause.as_millis().max(1)).unwrap_or(usize::MAX);
         if self.chance.below(chance.max(1)) == 0 {
             self.stats.audits += 1;
-            self.check_on(now, node);
+            self.overlay_event(now, OverlayEvent::Unreachable(node));
         }
     }
 
@@ -114,7 +115,7 @@ impl Node {
             // Somebody else lives there, or nobody: the member may have moved.
             DialFailure::Unreachable(_) | DialFailure::WrongNode(_) => {
                 self.stats.audits_failed += 1;
-                self.check_on(now, node);
+                self.overlay_event(now, OverlayEvent::Unreachable(node));
             }
             // It is there, whatever it says. Or it is this node itself.
             DialFailure::Refused { .. } | DialFailure::Unacceptable { .. } | DialFailure::Oneself => {}

@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{LinkKind, LinkPurpose, NodeAddress};
+use peerchannel_wire::{LinkKind, NodeAddress};
 
-use super::candidate::{CandidateKey, Source};
-use crate::context::Timer;
+use super::candidate::Source;
+use crate::context::{CandidateKey, Dial, Errand, Timer};
 use crate::input::{Candidate, DialId};
 use crate::links::Link;
-use crate::node::{Dial, Errand, Node};
+use crate::node::Node;
 use crate::output::Output;
 use crate::time::Time;
 
@@ -64,13 +64,6 @@ impl Node {
         self.start_swapping(now);
     }
 
-    /// Asks the resolvers and looks for one more neighbor, now.
-    pub fn refresh(&mut self, now: Time) {
-        self.candidates.hurry(now);
-        self.resolve_soon(now);
-        self.maintain(now);
-    }
-
     /// Starts over with short pauses.
     pub(crate) fn resolve_soon(&mut self, now: Time) {
         self.resolve_pause = RESOLVE_FIRST;
@@ -115,7 +108,6 @@ impl Node {
         self.resolve_pause =
             (self.resolve_pause * 2).min(self.config.resolve_interval.max(RESOLVE_HUNGRY_MAX));
         self.timers.set(Timer::Resolve, now + pause);
-        self.maintain(now);
     }
 
     fn resolved_one(&mut self, now: Time, candidate: Candidate) {
@@ -133,7 +125,7 @@ impl Node {
 
     /// Neighbors, without those that came to mend a split: anyone can say that.
     fn own_neighbors(&self) -> usize {
-        self.links.flooding().filter(|link| !link.debt.came_to_mend).count()
+        self.links.flooding().filter(|link| !link.came_to_mend).count()
     }
 
     /// Whether resolvers are to be asked often: there are others, and few of them are neighbors.
@@ -147,17 +139,15 @@ impl Node {
         if self.is_small() { self.config.neighbors_high } else { self.config.neighbors_target }
     }
 
-    pub(crate) fn maintain(&mut self, now: Time) {
-        if self.is_closing() || self.is_suspended() {
-            return;
-        }
-        self.shed(now);
+    /// Dials until the node has the neighbors it wants, and sets the time of the next run.
+    pub(crate) fn fill_view(&mut self, now: Time) {
+        self.prune_soon(now);
         self.note_lack(now);
         if self.lacks_neighbors() {
             // It may have had enough when it last asked.
             self.timers.set_by(Timer::Resolve, now + RESOLVE_HUNGRY_MAX);
         }
-        let linked = self.links.iter().filter(|link| link.counts() && !link.debt.came_to_mend).count();
+        let linked = self.links.iter().filter(|link| link.counts() && !link.came_to_mend).count();
         self.candidates.set_needy(linked < self.config.neighbors_low);
         let mut hungry = false;
         for _ in 0..DIALS_MAX {
@@ -209,7 +199,7 @@ impl Node {
     /// the target one in a while, as others may dial this node meanwhile.
     fn wants_to_dial(&mut self, now: Time) -> bool {
         // Who came to mend a split takes no other's place.
-        let own = |link: &&Link| !link.debt.came_to_mend;
+        let own = |link: &&Link| !link.came_to_mend;
         let linked = self.links.iter().filter(|link| link.counts() && (link.is_up() || link.opened_by_us()));
         let have = linked.filter(own).count() + self.candidates.promising(now);
         let mending = self.links.flooding().filter(own).filter(|link| link.mends(now)).count();
@@ -271,7 +261,7 @@ impl Node {
     pub(crate) fn dial(&mut self, now: Time, key: CandidateKey, kind: LinkKind) -> Option<DialId> {
         let node = if let CandidateKey::Node(node) = key { Some(node) } else { None };
         debug_assert!(node.is_none_or(|node| !self.links.reaches(node)), "no neighbor is dialed");
-        let dial = self.new_dial(Dial { candidate: Some(key), node, kind, errand: Errand::Neighbor });
+        let dial = self.register_dial(Dial { candidate: Some(key), node, kind, errand: Errand::Neighbor });
         let Some(candidate) = self.candidates.dial(key, dial, now) else {
             self.dials.remove(&dial);
             return None;
@@ -289,13 +279,53 @@ impl Node {
         }
     }
 
-    /// Links that carry direct messages only.
-    pub(crate) fn dial_for_direct(&mut self, node: peerchannel_wire::NodeId, candidate: Candidate) {
-        debug_assert!(
-            self.links.iter().all(|l| l.peer != node || l.purpose == LinkPurpose::Direct || !l.is_up())
-        );
-        let errand = Errand::Direct;
-        let dial = self.new_dial(Dial { candidate: None, node: Some(node), kind: LinkKind::Near, errand });
-        self.order(Output::Dial { dial, candidate });
+    /// Whether the resolvers let members tell each other of third ones. One that does not shapes the
+    /// mesh itself, and [`Config::referrals`](crate::Config::referrals) is off whatever it says.
+    pub fn allow_referrals(&mut self, allowed: bool) {
+        self.candidates.take_hearsay(allowed && self.config.referrals);
+    }
+
+    /// Whether the first answer of the resolvers may lack nodes that the second one names, as on a LAN.
+    /// A node that joins then asks again soon, before it takes others that join for the whole mesh.
+    pub const fn resolve_in_parts(&mut self, in_parts: bool) {
+        self.resolves_in_parts = in_parts;
+    }
+
+    /// Whether the resolvers are to be asked once more before this node believes that nobody else is
+    /// there.
+    pub(crate) const fn has_half_an_answer(&self) -> bool {
+        self.resolves_in_parts && self.answers < 2
+    }
+
+    /// Schedules a maintenance run after the present input.
+    pub(crate) fn maintain_soon(&mut self, now: Time) {
+        self.timers.set_by(Timer::Maintain, now);
+    }
+
+    /// Shortens the backoff of every candidate.
+    pub(crate) fn shorten_backoff(&mut self, now: Time) {
+        self.candidates.hurry(now);
+    }
+
+    /// Shortens the backoff of every candidate and asks the resolvers.
+    pub(crate) fn retry_soon(&mut self, now: Time) {
+        self.shorten_backoff(now);
+        self.resolve_soon(now);
+    }
+
+    /// Makes every candidate that has answered before eligible at once.
+    pub(crate) fn redial_reachable(&mut self, now: Time) {
+        self.candidates.retry_reachable(now);
+        self.maintain_soon(now);
+    }
+
+    /// Whether an answer of the resolvers is outstanding.
+    pub(crate) const fn awaits_resolvers(&self) -> bool {
+        self.resolving || self.has_half_an_answer()
+    }
+
+    /// Whether another node has dialed this one and become its neighbor.
+    pub(crate) const fn was_dialed(&self) -> bool {
+        self.neighborhood.dialable
     }
 }

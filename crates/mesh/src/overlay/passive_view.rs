@@ -12,8 +12,8 @@ use std::time::Duration;
 use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 use peerchannel_wire::{Coordinate, NodeAddress, NodeId, ShuffledNode};
 
-use super::candidate::{CandidateKey, Entry, Source};
-use crate::context::Chance;
+use super::candidate::{Entry, Source};
+use crate::context::{CandidateKey, Chance};
 use crate::input::{Candidate, DialId};
 use crate::links::Place;
 use crate::time::Time;

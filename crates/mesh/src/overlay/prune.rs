@@ -7,14 +7,16 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Balance, DisconnectReason, LinkKind};
+use peerchannel_wire::{Balance, LinkKind};
 
+use super::OverlayEvent;
 use super::selection::Worth;
 use super::swap::LIVED;
 use crate::context::Timer;
 use crate::input::LinkId;
 use crate::links::Link;
 use crate::node::Node;
+use crate::policy::PeerScore;
 use crate::time::Time;
 
 /// Pause between two attempts to drop one link too many, divided by how many there are.
@@ -44,34 +46,28 @@ const COPIES_MIN: u64 = 64;
 const USEFUL: u64 = 250;
 
 impl Node {
-    /// Drops the least useful neighbors above the limit, at once. Utility is the share of first
+    /// The least useful neighbor, if there are more than `most`. Utility is the share of first
     /// copies; of equals the newest goes. Far links of its own choice go last.
-    pub(crate) fn shed(&mut self, now: Time) {
-        // What mends a split comes on top for its time: nobody else goes for it.
-        for link in self.links.iter_mut().filter(|link| link.is_up() && !link.mends(now)) {
-            link.debt.heals_until = None;
+    pub(crate) fn link_to_shed(&self, now: Time, most: usize) -> Option<LinkId> {
+        if self.links.flooding().count() <= most {
+            return None;
         }
-        let most = self.neighbors_at_most();
-        while self.links.flooding().count() > most {
-            let crowd = self.crowd();
-            let ranked = self.links.flooding().map(|link| {
-                let far = self.is_large() && !self.is_replaceable(link);
-                let rank = (self.is_own_far(link), far, useful_share(link).unwrap_or(0));
-                (
-                    self.worth(now, link),
-                    link.mends(now),
-                    self.turn(now, link),
-                    crowd.is_some() && !self.is_of(crowd.as_ref(), link),
-                    // Of those that came to mend a split the newest, whatever they say or bring.
-                    (!came_to_mend(now, link)).then_some(rank),
-                    std::cmp::Reverse(link.since),
-                    link.id,
-                )
-            });
-            let Some((.., id)) = ranked.min() else { return };
-            self.drop_link(now, id, DisconnectReason::NotUsefulNeighbor);
-        }
-        self.prune_soon(now);
+        let crowd = self.crowd();
+        let ranked = self.links.flooding().map(|link| {
+            let far = self.is_large() && !self.is_replaceable(link);
+            let rank = (self.is_own_far(link), far, useful_share(self.scores.of(link)).unwrap_or(0));
+            (
+                self.worth(now, link),
+                link.mends(now),
+                self.turn(now, link),
+                crowd.is_some() && !self.is_of(crowd.as_ref(), link),
+                // Of those that came to mend a split the newest, whatever they say or bring.
+                (!came_to_mend(now, link)).then_some(rank),
+                std::cmp::Reverse(link.since),
+                link.id,
+            )
+        });
+        ranked.min().map(|(.., id)| id)
     }
 
     /// When the next of the links above the limit has had its time.
@@ -79,12 +75,12 @@ impl Node {
         if self.links.flooding().count() <= self.neighbors_max_now() {
             return None;
         }
-        let times = self.links.flooding().filter_map(|link| link.debt.heals_until);
+        let times = self.links.flooding().filter_map(|link| link.heals_until);
         times.filter(|until| *until > now).min()
     }
 
     /// Starts pruning if there are more links than wanted.
-    fn prune_soon(&mut self, now: Time) {
+    pub(crate) fn prune_soon(&mut self, now: Time) {
         let surplus = self.lasting_links(now).saturating_sub(self.wanted());
         if surplus > 0 && self.is_large() && !self.timers.is_set(&Timer::Prune) {
             let pause = if self.is_burdened(now) { PRUNE_PAUSE_ABOVE_HIGH } else { PRUNE_PAUSE };
@@ -123,7 +119,7 @@ impl Node {
 
     fn drop_pruned(&mut self, now: Time, id: LinkId) {
         self.stats.pruned += 1;
-        self.drop_link(now, id, DisconnectReason::NotUsefulNeighbor);
+        self.overlay_event(now, OverlayEvent::Disconnect(id));
     }
 
     fn least_useful(&self, now: Time) -> Option<LinkId> {
@@ -133,7 +129,7 @@ impl Node {
         let worth_asking = able.filter(|link| self.is_spared(now, link) || self.may_have_changed(now, link));
         worth_asking
             .min_by_key(|link| {
-                let useful = useful_share(link).is_some_and(|share| share > USEFUL);
+                let useful = useful_share(self.scores.of(link)).is_some_and(|share| share > USEFUL);
                 // Who said that it can do without comes before those that may have changed.
                 (
                     self.worth(now, link),
@@ -198,16 +194,24 @@ impl Node {
         let pause = if link.round_trips.is_full() { SAID_OFTEN } else { SAID_LONG_AGO };
         self.is_burdened(now) && link.balance.is_some() && now.since(link.measured) >= pause
     }
+
+    /// What links this node could lose.
+    pub(crate) fn balance(&self) -> Balance {
+        // Those that came to mend a split are no reason for others to go.
+        let links = self.links.flooding().filter(|link| !link.came_to_mend).count();
+        let above = |limit: usize| u32::try_from(links.saturating_sub(limit)).unwrap_or(u32::MAX);
+        Balance { spare: above(self.config.neighbors_low), surplus: above(self.wanted()) }
+    }
 }
 
 /// Whether another node opened a link to mend a split and has had the time for it. Anyone can say
 /// that it does: of links too many these go first.
 fn came_to_mend(now: Time, link: &Link) -> bool {
-    link.debt.came_to_mend && !link.mends(now)
+    link.came_to_mend && !link.mends(now)
 }
 
 /// First copies per thousand, once there were enough to tell.
-fn useful_share(link: &Link) -> Option<u64> {
-    let copies = link.useful + link.duplicates;
-    (copies >= COPIES_MIN).then(|| link.useful * 1000 / copies)
+fn useful_share(score: &PeerScore) -> Option<u64> {
+    let copies = score.useful + score.duplicates;
+    (copies >= COPIES_MIN).then(|| score.useful * 1000 / copies)
 }

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use peerchannel_wire::{Connect, Features, LinkKind, NodeId, RefuseReason};
 
+use super::shuffle::Credit;
 use super::swap::gains;
 use crate::context::Allowance;
 use crate::input::LinkId;
-use crate::links::{Link, Urgency};
-use crate::node::{HEALING, HEALING_MAX, Node};
+use crate::links::{HEALING, HEALING_MAX, Link};
+use crate::node::Node;
 use crate::time::Time;
 
 /// Links above the target with which a node still takes part in others' trials: one comes in for
@@ -73,7 +74,47 @@ pub(crate) enum Room {
     Refused(RefuseReason),
 }
 
+/// What the overlay keeps per neighbor.
+#[derive(Debug, Default)]
+pub(crate) struct OverlayPeer {
+    /// Limits its shuffles.
+    pub(crate) shuffles: Option<Credit>,
+    urgency: Urgency,
+}
+
 impl Node {
+    /// Decides about a Connect. `replaced` is an older link to the same peer, which frees its place.
+    pub(crate) fn admit(
+        &mut self,
+        now: Time,
+        id: LinkId,
+        connect: &Connect,
+        replaced: Option<LinkId>,
+    ) -> Room {
+        let others: Vec<LinkId> =
+            self.links.flooding().map(|link| link.id).filter(|id| Some(*id) != replaced).collect();
+        let heals = connect.healing && self.lets_heal(now, id, others.len());
+        let room = if heals { Room::Free } else { self.room_for(now, id, connect, others) };
+        let urgency = match room {
+            Room::Free if connect.urgent => Urgency::Urgent,
+            Room::Instead(_) if connect.urgent => {
+                self.stats.evicted_for_urgent += 1;
+                self.neighborhood.evicted = Some(now);
+                Urgency::MadeRoom
+            }
+            _ => return room,
+        };
+        if let Some(link) = self.links.get(id) {
+            self.overlay_peers.of_mut(link).urgency = urgency;
+        }
+        room
+    }
+
+    /// Whether to tell those it dials that this node lacks neighbors.
+    pub(crate) fn is_lacking(&self, now: Time) -> bool {
+        self.neighborhood.lacking || self.lacks_helpers(now)
+    }
+
     /// Whether there is room for a Connect beside these neighbors: also where a crowd has taken it.
     pub(crate) fn room_for(
         &mut self,
@@ -138,11 +179,12 @@ impl Node {
         if self.neighborhood.evicted.is_some_and(|at| now.since(at) < EVICTION_PAUSE) {
             return None;
         }
-        let made = |link: &Link| link.urgency == Urgency::MadeRoom;
+        let made = |link: &Link| self.overlay_peers.of(link).urgency == Urgency::MadeRoom;
         let of_others = self.links.flooding().filter(|link| made(link)).count();
         let their_turn = of_others >= (self.neighbors_max_now() / URGENT_SHARE).max(1);
         let able = |link: &Link| {
-            let young = link.urgency != Urgency::None && now.since(link.since) < URGENT_KEPT;
+            let young =
+                self.overlay_peers.of(link).urgency != Urgency::None && now.since(link.since) < URGENT_KEPT;
             !self.is_own_far(link) && !young && !link.mends(now) && (made(link) || !their_turn)
         };
         let able: Vec<LinkId> =
@@ -155,15 +197,12 @@ impl Node {
     /// is over, and a member has few of them.
     pub(crate) fn lets_heal(&mut self, now: Time, id: LinkId, others: usize) -> bool {
         let max = self.neighbors_max_now() + HEALING_MAX;
-        let Some(link) = self.links.get_mut(id) else { return false };
+        let Some(link) = self.links.get(id) else { return false };
         if self.members.is_alive(link.peer) {
             return false;
         }
-        link.debt.came_to_mend = true;
         let heals = others < max && self.neighborhood.healers.take(link.peer, now);
-        if heals {
-            link.debt.heals_until = Some(now + HEALING);
-        }
+        self.note_healer(id, heals.then(|| now + HEALING));
         heals
     }
 
@@ -177,4 +216,16 @@ impl Node {
             .max();
         predicted.is_some_and(|predicted| slowest.is_some_and(|slowest| gains(predicted, slowest)))
     }
+}
+
+/// How a link that was opened by the other side came in.
+#[derive(Default, Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// Its opener had other neighbors, or we opened it.
+    #[default]
+    None,
+    /// Its opener had no other neighbor.
+    Urgent,
+    /// The same, and another neighbor made room for it.
+    MadeRoom,
 }

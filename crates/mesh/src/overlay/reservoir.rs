@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{LinkKind, MemberRecord, NodeId};
 
-use crate::context::{Chance, Timer};
+use crate::context::{Chance, Dial, Errand, Timer};
 use crate::input::Candidate;
-use crate::node::{Dial, Errand, HEALING_MAX, Node};
+use crate::links::HEALING_MAX;
+use crate::node::Node;
 use crate::output::Output;
 use crate::time::Time;
 
@@ -232,7 +233,7 @@ impl Node {
             && self.candidates.takes_hearsay();
         if room && let Some(candidate) = self.reservoir.next(now, &mut self.chance, wanted) {
             self.stats.reservoir_probes += 1;
-            let dial = self.new_dial(Dial {
+            let dial = self.register_dial(Dial {
                 candidate: None,
                 node: candidate.node,
                 kind: LinkKind::Far,
@@ -266,6 +267,18 @@ impl Node {
         self.timers.set_by(Timer::Reservoir, at);
         self.resolve_soon(now);
         self.audit_soon(now);
+    }
+
+    /// A member failed while `alive` others remain.
+    pub(crate) fn note_member_failed(&mut self, now: Time, alive: usize) {
+        if self.reservoir.lost_member(now, alive) {
+            self.split_suspected(now);
+        }
+    }
+
+    /// Never dials this member to heal a partition. Unsigned reports must not lead here.
+    pub(crate) fn forget_past(&mut self, node: NodeId) {
+        self.reservoir.forget(node);
     }
 }
 

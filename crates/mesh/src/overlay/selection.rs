@@ -11,12 +11,14 @@ use std::time::Duration;
 
 use peerchannel_wire::{LinkKind, NodeAddress, Shuffle};
 
-use super::candidate::{CandidateKey, Source};
+use super::candidate::Source;
 use super::certificate_limit::{Beside, RESOLVE_WITHIN};
-use crate::context::Timer;
+use crate::context::{CandidateKey, Timer};
 use crate::input::{Candidate, LinkId};
 use crate::links::Link;
-use crate::node::{Node, takes_break};
+use crate::membership::takes_break;
+use crate::node::Node;
+use crate::policy::CHOOSY_FOR;
 use crate::time::Time;
 
 /// Nodes that are remembered because a neighbor that helps named them. When full, the oldest makes room.
@@ -25,15 +27,8 @@ const NAMED_MAX: usize = 16;
 /// So long a neighbor has for its first message: it is asked for one as soon as it is compared with (a guess).
 const TRIED_FOR: Duration = Duration::from_secs(5);
 
-/// Neighbors that are to have sent a message, so that no single one is relied on.
-const HELPERS_MIN: usize = 3;
-
 /// Dials of them at a time.
 const DIALS: usize = 2;
-
-/// So long after a neighbor kept a message back a node chooses its neighbors by what they send: as long as
-/// it avoids that one.
-const CHOOSY_FOR: Duration = Duration::from_secs(600);
 
 /// What is known of a neighbor's use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,22 +42,6 @@ pub(crate) enum Worth {
 }
 
 impl Node {
-    /// Whether this node chooses its neighbors by what they send.
-    pub(crate) fn is_choosy(&self, now: Time) -> bool {
-        let met_one = self.avoided.kept_back.is_some_and(|at| now.since(at) < CHOOSY_FOR);
-        self.is_large() && (met_one || self.is_surrounded(now))
-    }
-
-    /// A neighbor kept a message back, or left a question open. If that makes this node choosy, it compares
-    /// with all neighbors, so that each of them has the chance to send something.
-    pub(crate) fn begin_choosing(&mut self, now: Time) {
-        let before = self.avoided.choosy.is_some_and(|at| now.since(at) < CHOOSY_FOR);
-        if !before && self.is_choosy(now) {
-            self.avoided.choosy = Some(now);
-            self.compare_with_all(now);
-        }
-    }
-
     /// A neighbor that helps names others: they are dialed before all others. What it only passes on is not
     /// its word.
     pub(crate) fn learn_helpers(&mut self, now: Time, from: LinkId, shuffle: &Shuffle) {
@@ -75,18 +54,13 @@ impl Node {
                 continue;
             }
             let Some(address) = self.sane(&told.address).map(Cow::into_owned) else { continue };
-            let named = &mut self.avoided.named;
+            let named = &mut self.neighborhood.named;
             named.retain(|known| known.node() != node);
             if named.len() >= NAMED_MAX {
                 named.pop_front();
             }
             named.push_back(address);
         }
-    }
-
-    /// Whether so few neighbors ever sent a message that they may be the only ones: the others are tried out.
-    pub(crate) fn relies_on_few(&self) -> bool {
-        self.is_large() && self.links.flooding().filter(|link| link.sent.is_some()).count() < HELPERS_MIN
     }
 
     fn helpers(&self) -> usize {
@@ -105,7 +79,7 @@ impl Node {
             self.neighborhood.helpers = Beside::default();
             return false;
         }
-        if self.avoided.named.iter().any(|address| self.may_help(now, address)) {
+        if self.neighborhood.named.iter().any(|address| self.may_help(now, address)) {
             return self.candidates.promising(now) < DIALS;
         }
         let helpers = self.helpers();
@@ -123,10 +97,11 @@ impl Node {
         if !self.lacks_helpers(now) {
             return None;
         }
-        let Some(index) = self.avoided.named.iter().rposition(|address| self.may_help(now, address)) else {
+        let Some(index) = self.neighborhood.named.iter().rposition(|address| self.may_help(now, address))
+        else {
             return self.choose_stranger(now);
         };
-        let chosen = self.avoided.named.remove(index)?;
+        let chosen = self.neighborhood.named.remove(index)?;
         let candidate = Candidate { node: Some(chosen.node()), addresses: chosen.addresses().to_vec() };
         self.candidates.add(candidate, Source::Hearsay, now, &mut self.chance);
         Some(CandidateKey::Node(chosen.node()))
@@ -173,7 +148,9 @@ impl Node {
             Worth::Open
         } else if self.helps(link.id) {
             Worth::Helps
-        } else if !link.mends(now) && (!link.ignored.is_none() || self.had_its_chance(now, link)) {
+        } else if !link.mends(now)
+            && (!self.scores.of(link).ignored.is_none() || self.had_its_chance(now, link))
+        {
             Worth::Useless
         } else {
             Worth::Open
@@ -181,10 +158,10 @@ impl Node {
     }
 
     fn had_its_chance(&self, now: Time, link: &Link) -> bool {
-        let since = self.avoided.choosy.map(|choosy| choosy.max(link.since));
+        let since = self.scores.selecting_since().map(|choosy| choosy.max(link.since));
         let tried = since.is_some_and(|since| now.since(since) >= TRIED_FOR);
         // There must be something that it could send.
-        let talks = now.since(self.active) < CHOOSY_FOR / 10;
-        tried && talks && link.sent.is_none() && !self.is_own_far(link)
+        let talks = now.since(self.scores.last_activity()) < CHOOSY_FOR / 10;
+        tried && talks && self.scores.of(link).sent.is_none() && !self.is_own_far(link)
     }
 }

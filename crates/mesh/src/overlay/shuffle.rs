@@ -144,9 +144,11 @@ impl Node {
 
     pub(crate) fn on_shuffle(&mut self, now: Time, from: LinkId, shuffle: &Shuffle) {
         if !self.speaks(from, Features::NEIGHBORHOOD) {
-            return self.violation(now, from, "a shuffle without the feature");
+            return self.report_violation(now, from, "a shuffle without the feature");
         }
-        if !self.links.get_mut(from).is_some_and(|link| link.shuffles.take(now)) {
+        if !self.links.get(from).is_some_and(|link| {
+            self.overlay_peers.of_mut(link).shuffles.get_or_insert(Credit::new(now)).take(now)
+        }) {
             return self.overloaded("shuffles");
         }
         self.stats.shuffles_received += 1;

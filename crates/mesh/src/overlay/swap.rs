@@ -15,8 +15,9 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{DisconnectReason, Features, LinkKind};
+use peerchannel_wire::{Features, LinkKind};
 
+use super::OverlayEvent;
 use crate::context::Timer;
 use crate::input::{DialId, LinkId};
 use crate::links::Link;
@@ -168,10 +169,8 @@ impl Node {
         if self.neighborhood.swap == Swap::Dialing(dial) {
             self.neighborhood.swap = Swap::Measuring { link: id, until: now + MEASURE_LIMIT };
             self.timers.set(Timer::Swap, now + LOOK);
-        } else if let Some(link) = self.links.get_mut(id)
-            && link.kind == LinkKind::Trial
-        {
-            link.kind = LinkKind::Near;
+        } else {
+            self.end_trial(id);
         }
         if self.neighborhood.rotation == Some(dial) {
             self.neighborhood.rotation = None;
@@ -211,19 +210,17 @@ impl Node {
         self.candidates.note_measured(peer, measured);
         let old = self.slowest(now, Some(id)).filter(|old| pings >= PINGS && gains(measured, old.rtt));
         let old = old.map(|link| link.id);
-        if let Some(link) = self.links.get_mut(id) {
-            link.kind = LinkKind::Near;
-        }
+        self.end_trial(id);
         self.neighborhood.swap = Swap::Idle;
         if let Some(old) = old {
             self.stats.swaps += 1;
             self.neighborhood.swap_pause = PAUSE_FIRST;
-            self.drop_link(now, old, DisconnectReason::NotUsefulNeighbor);
+            self.overlay_event(now, OverlayEvent::Disconnect(old));
             self.wait_for_swap(now, PAUSE_FIRST);
         } else {
             self.stats.swaps_failed += 1;
             if self.links.flooding().count() > self.wanted() {
-                self.drop_link(now, id, DisconnectReason::NotUsefulNeighbor);
+                self.overlay_event(now, OverlayEvent::Disconnect(id));
             }
             self.wait_for_swap(now, PAUSE_FAILED_MAX);
         }
@@ -263,7 +260,7 @@ impl Node {
             .max_by_key(|link| (link.since, link.id))
             .map(|link| link.id);
         if let Some(old) = old {
-            self.drop_link(now, old, DisconnectReason::NotUsefulNeighbor);
+            self.overlay_event(now, OverlayEvent::Disconnect(old));
         }
     }
 }

@@ -4,11 +4,14 @@
 //! each time, and one cause is forgiven for each hour without another. Nothing good is counted, as
 //! messages would pay for forgeries then.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerchannel_wire::{NodeAddress, NodeId};
+use peerchannel_wire::NodeId;
 
+use crate::context::{Dial, Errand};
+use crate::input::DialId;
+use crate::node::Node;
 use crate::time::Time;
 
 /// For so long a node is avoided the first time.
@@ -35,14 +38,6 @@ pub(crate) struct Avoided {
     before: Causes,
     // When the last one was added.
     pub(crate) last: Option<Time>,
-    // When a neighbor that never sent a message last left a question open.
-    pub(crate) ignored: Option<Time>,
-    // When one was last found to keep a message back (`wary`).
-    pub(crate) kept_back: Option<Time>,
-    // Since when neighbors are chosen by what they send (`helpers`).
-    pub(crate) choosy: Option<Time>,
-    // Whom neighbors that help named (`helpers`), the oldest first.
-    pub(crate) named: VecDeque<NodeAddress>,
 }
 
 impl Avoided {
@@ -89,6 +84,39 @@ fn keep(causes: &mut Causes, node: NodeId, cause: (Time, u32)) {
         causes.remove(&soonest);
     }
     causes.insert(node, cause);
+}
+
+impl Node {
+    /// Whether a node is neither dialed nor told of: it is banned, or was of no use.
+    pub(crate) fn avoids(&self, node: NodeId) -> bool {
+        self.bans.has(node) || self.avoided.has(node)
+    }
+
+    /// A neighbor broke the protocol: it is not accepted again for a while.
+    pub(crate) fn back_off(&mut self, now: Time, node: NodeId) {
+        self.avoided.add(node, now);
+    }
+
+    /// An isolated node cannot afford to avoid anyone.
+    pub(crate) fn lift_backoffs(&mut self, now: Time) {
+        self.avoided.forgive_all(now);
+    }
+
+    pub(crate) fn expire_backoffs(&mut self, now: Time) {
+        self.avoided.forget_old(now);
+    }
+
+    /// Registers a dial. Debug builds check that it is allowed (docs/protocol.md section 3.8).
+    pub(crate) fn register_dial(&mut self, dial: Dial) -> DialId {
+        if dial.errand != Errand::Direct {
+            let reached = dial.node.is_some_and(|node| self.links.reaches(node));
+            debug_assert!(!reached, "a neighbor is dialed: {:?}", dial.errand);
+        }
+        debug_assert!(dial.node != Some(self.me.node), "a node dials itself");
+        debug_assert!(!dial.node.is_some_and(|node| self.bans.has(node)), "a banned node is dialed");
+        debug_assert!(!self.is_closing() && !self.is_suspended(), "a node that is going dials");
+        self.add_dial(dial)
+    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerchannel_wire::{DisconnectReason, NodeId};
+use peerchannel_wire::NodeId;
 
 use super::filter::{FilterView, Origination, Verdict};
 use crate::context::Timer;
@@ -55,53 +55,16 @@ impl Bans {
     fn first_end(&self) -> Option<Time> {
         self.until.values().min().copied()
     }
+
+    pub(crate) fn expired(&self, now: Time) -> Vec<NodeId> {
+        self.until.iter().filter(|(_, until)| **until <= now).map(|(node, _)| *node).collect()
+    }
 }
 
 impl Node {
-    /// Bans a node for so long, in place of an earlier ban. Its links end at once.
-    ///
-    /// # Errors
-    /// [`BanError`], and nothing changes.
-    pub fn ban(&mut self, now: Time, node: NodeId, lasts: Duration) -> Result<(), BanError> {
-        if node == self.me.node {
-            return Err(BanError::Oneself);
-        }
-        if self.bans.until.len() >= BANS_MAX && !self.bans.has(node) {
-            return Err(BanError::TooMany(BANS_MAX));
-        }
-        // First, so that nothing that follows takes it for a candidate.
-        self.bans.until.insert(node, now + lasts);
-        self.mind_bans();
-        self.end_links(now, node, None, DisconnectReason::Banned);
-        self.forget_candidate(node);
-        self.fail_waiting_directs(node);
-        self.member_places_changed(now);
-        Ok(())
-    }
-
-    /// Ends a ban. Says whether there was one.
-    pub fn unban(&mut self, now: Time, node: NodeId) -> bool {
-        let was = self.bans.until.remove(&node).is_some();
-        if was {
-            self.mind_bans();
-            self.welcome_back(now, node);
-        }
-        was
-    }
-
     /// Who is banned, and for how long yet.
     pub fn bans(&self, now: Time) -> impl Iterator<Item = (NodeId, Duration)> {
         self.bans.until.iter().map(move |(node, until)| (*node, until.since(now)))
-    }
-
-    pub(crate) fn end_bans(&mut self, now: Time) {
-        let over = |(node, until): (&NodeId, &Time)| (*until <= now).then_some(*node);
-        let over: Vec<NodeId> = self.bans.until.iter().filter_map(over).collect();
-        for node in over {
-            self.bans.until.remove(&node);
-            self.welcome_back(now, node);
-        }
-        self.mind_bans();
     }
 
     fn mind_bans(&mut self) {
@@ -111,12 +74,22 @@ impl Node {
         }
     }
 
-    /// A node whose ban is over may be dialed again, where its record says.
-    fn welcome_back(&mut self, now: Time, node: NodeId) {
-        let address = self.members.get(node).and_then(|member| member.record.address());
-        if let Some(address) = address {
-            self.hear_of_member(now, &address);
+    pub(crate) fn add_ban(&mut self, node: NodeId, until: Time) -> Result<(), BanError> {
+        if node == self.me.node {
+            return Err(BanError::Oneself);
         }
-        self.member_places_changed(now);
+        if self.bans.until.len() >= BANS_MAX && !self.bans.has(node) {
+            return Err(BanError::TooMany(BANS_MAX));
+        }
+        self.bans.until.insert(node, until);
+        self.mind_bans();
+        Ok(())
+    }
+
+    /// Returns whether there was a ban.
+    pub(crate) fn remove_ban(&mut self, node: NodeId) -> bool {
+        let was = self.bans.until.remove(&node).is_some();
+        self.mind_bans();
+        was
     }
 }

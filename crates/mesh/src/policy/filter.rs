@@ -7,6 +7,7 @@ use bytes::Bytes;
 use peerchannel_wire::{ChannelName, NodeId};
 
 use super::bans::Bans;
+use crate::node::Node;
 
 /// Where a message that a filter looks at came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,6 +131,20 @@ impl fmt::Debug for Filters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let channels: Vec<&ChannelName> = self.channels.keys().collect();
         f.debug_struct("Filters").field("mesh", &self.mesh.is_some()).field("channels", &channels).finish()
+    }
+}
+
+impl Node {
+    /// Replaces the propagation filter; `None` passes everything. Messages judged before
+    /// keep their verdict.
+    pub fn set_filter(&mut self, filter: Option<Box<dyn Filter>>) {
+        self.filters.set(filter);
+    }
+
+    /// Replaces the propagation filter of one channel, which has its say beside that of the mesh:
+    /// a message goes where both let it. `None` leaves it to that one.
+    pub fn set_channel_filter(&mut self, channel: ChannelName, filter: Option<Box<dyn Filter>>) {
+        self.filters.set_of_channel(channel, filter);
     }
 }
 

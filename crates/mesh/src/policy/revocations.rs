@@ -77,11 +77,14 @@ impl Node {
     }
 
     pub(crate) fn on_revocations(&mut self, now: Time, from: LinkId, revocations: &[Revocation]) {
-        let Some(link) = self.links.get_mut(from) else { return };
+        let Some(link) = self.links.get(from) else { return };
         if !hears_revocations(link) {
-            return self.violation(now, from, "revocations on a link without the feature");
+            return self.report_violation(now, from, "revocations on a link without the feature");
         }
-        let told = revocations.iter().take_while(|_| link.revocations.take(now, TOLD_MAX, TOLD_IN)).count();
+        let told = revocations
+            .iter()
+            .take_while(|_| self.revocation_limits.of_mut(link).take(now, TOLD_MAX, TOLD_IN))
+            .count();
         if told < revocations.len() {
             self.overloaded("revoked tickets of a neighbor");
         }

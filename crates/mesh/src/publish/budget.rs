@@ -10,14 +10,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use peerchannel_wire::limits::{BATCH_BYTES_MAX, INTERACTIVE_BODY_MAX};
-use peerchannel_wire::{ChannelName, ControlFrame, Flood};
+use peerchannel_wire::{ChannelName, Flood};
 
 use super::window::Priority;
-use crate::context::Timer;
-use crate::input::LinkId;
+use crate::context::{Leaving, Timer};
 use crate::links::{Level, Link};
-use crate::node::{Leaving, Node};
-use crate::output::{Event, Output};
+use crate::node::Node;
 use crate::time::Time;
 
 /// Bytes of own messages that are ordered before the driver takes them. It may take these while
@@ -60,27 +58,6 @@ impl Ahead {
 }
 
 impl Node {
-    /// The next order, in the sequence in which they arose. Call until `None` after every
-    /// other call.
-    pub fn poll_output(&mut self) -> Option<Output> {
-        let output = self.outputs.pop_front();
-        if self.outputs.is_empty() {
-            self.publishing.ahead.ordered = 0;
-        }
-        output
-    }
-
-    /// Every order there is at once, appended to `orders`: for a driver that shares the node
-    /// behind a lock.
-    pub fn take_outputs(&mut self, orders: &mut VecDeque<Output>) {
-        self.publishing.ahead.ordered = 0;
-        if orders.is_empty() {
-            std::mem::swap(orders, &mut self.outputs);
-        } else {
-            orders.append(&mut self.outputs);
-        }
-    }
-
     /// Sends more of what was published in a burst. Call it when all orders are carried out and
     /// the core knows of the queues that became high by that; without, it takes 10 ms. Tells whether
     /// there are new orders.
@@ -124,22 +101,15 @@ impl Node {
     fn must_wait(&self, now: Time, bytes: usize) -> bool {
         let ahead = &self.publishing.ahead;
         let became_high = |link: &Link| {
-            let waited_for = !link.slow && link.keeps_up && self.leaving == Leaving::No;
+            let waited_for = self.publish_peers.of(link).is_waited_for() && self.leaving == Leaving::No;
             waited_for && link.level != Level::Low && now.since(link.high_since) < HIGH_MAX
         };
         let on_way = ahead.ordered + ahead.signing;
         (on_way > 0 && on_way + bytes > AHEAD_MAX) || self.links.flooding().any(became_high)
     }
 
-    pub(crate) fn order(&mut self, output: Output) {
-        self.outputs.push_back(output);
-    }
-
-    pub(crate) fn tell(&mut self, event: Event) {
-        self.order(Output::Event(event));
-    }
-
-    pub(crate) fn control(&mut self, link: LinkId, frame: ControlFrame) {
-        self.order(Output::Control { link, frame });
+    /// The driver has taken all outputs, so the budget is free again.
+    pub(crate) const fn on_outputs_taken(&mut self) {
+        self.publishing.ahead.ordered = 0;
     }
 }

@@ -11,7 +11,6 @@ use peerchannel_wire::{Batch, Body, ChannelName, Sequence, UnsignedBatch};
 use super::active_publishers::Sharers;
 use super::budget::Ahead;
 use super::window::{Priority, TurnedAway};
-use crate::context::Timeline;
 use crate::time::Time;
 
 /// Batches of one stream that are signed at once; after that many, one in [`PACE`], or when a
@@ -41,8 +40,7 @@ pub(crate) struct Outgoing {
     pub(crate) flooded: Sequence,
     /// The last message that a custodian has.
     pub(crate) committed: Sequence,
-    /// When messages were committed.
-    pub(crate) timeline: Timeline,
+
     /// The last message every neighbor that keeps up acknowledged.
     confirmed: Sequence,
     // Accepted, not yet in a batch: keys and payloads.
@@ -208,46 +206,12 @@ impl Outgoing {
     }
 }
 
-/// An origin that published so many messages within [`ACTIVE_WINDOW`] gets a tree of its own
-/// (a guess)...
-const ACTIVE_MESSAGES: u32 = 8;
-
-/// See [`ACTIVE_MESSAGES`].
-const ACTIVE_WINDOW: Duration = Duration::from_secs(60);
-
-/// ... and uses it until it was silent for so long.
-const SILENT: Duration = Duration::from_secs(120);
-
-/// How busy this node is as an origin.
-#[derive(Debug, Default)]
-pub(crate) struct Activity {
-    since: Time,
-    messages: u32,
-    last: Time,
-}
-
-impl Activity {
-    pub(crate) fn note(&mut self, now: Time) {
-        if !self.is_high(now) && now.since(self.since) > ACTIVE_WINDOW {
-            self.since = now;
-            self.messages = 0;
-        }
-        self.messages = self.messages.saturating_add(1);
-        self.last = now;
-    }
-
-    /// Whether a tree of its own is worth growing.
-    pub(crate) fn is_high(&self, now: Time) -> bool {
-        self.messages >= ACTIVE_MESSAGES && now.since(self.last) < SILENT
-    }
-}
-
 /// All channels this node publishes in.
 #[derive(Debug, Default)]
 pub(crate) struct Publishing {
     pub(crate) channels: BTreeMap<ChannelName, Outgoing>,
     pub(crate) turned_away: TurnedAway,
-    pub(crate) activity: Activity,
+
     pub(crate) sharers: Sharers,
     pub(crate) ahead: Ahead,
 }

@@ -5,27 +5,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::limits::{HOPS_MAX, INTERACTIVE_BODY_MAX, KEY_MAX};
-use peerchannel_wire::{
-    AsideContent, AsideKind, ChannelName, Flood, Position, Sequence, Signature, StreamId, StreamRange,
-    UnsignedAside,
-};
+use peerchannel_wire::{AsideContent, AsideKind, ChannelName, Sequence, Signature, StreamId, UnsignedAside};
 
-use crate::context::{Job, Moment, Timer};
-use crate::input::LinkId;
-use crate::links::Level;
-use crate::node::{Leaving, Node};
-use crate::output::{Delivery, DeliveryLane, Event, Output};
+use crate::context::{Job, Leaving, Timer};
+use crate::node::Node;
+use crate::output::{Delivery, DeliveryLane, Output};
 use crate::policy::{FilterView, Origination, Verdict};
 use crate::publish_error::{PublishError, Published};
-use crate::store::Retained;
 use crate::time::Time;
 
 /// Largest payload of a volatile message: what surely fits a QUIC datagram of 1200 bytes with
 /// channel name, key and signature beside it.
 pub(crate) const VOLATILE_PAYLOAD_MAX: usize = 768;
-
-/// How often neighbors that fall behind are looked for while something is unconfirmed.
-const SLOW_CHECK: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Accepts a reliable message: it is numbered, kept, and sent as soon as its batch is
@@ -72,7 +63,7 @@ impl Node {
             Sequence::ZERO
         };
         self.stats.published += 1;
-        self.publishing.activity.note(now);
+        self.note_published(now);
         self.echo(verdict, &stream, sequence, DeliveryLane::Reliable, published_ms, key, payload);
         self.sign_next(now, channel);
         Ok(Published { stream, sequence })
@@ -107,7 +98,7 @@ impl Node {
                 let job = self.jobs.add(Job::SignLocal { message, hops });
                 self.order(Output::Sign { job, transcript });
             } else {
-                self.send_local(now, message.sign(None), hops);
+                self.send_local(message.sign(None), hops);
             }
         }
         Ok(Published { stream, sequence })
@@ -142,19 +133,10 @@ impl Node {
                 let job = self.jobs.add(Job::SignVolatile { message, remaining_ms });
                 self.order(Output::Sign { job, transcript });
             } else {
-                self.send_volatile(now, message.sign(None), remaining_ms);
+                self.send_volatile(message.sign(None), remaining_ms);
             }
         }
         Ok(Published { stream, sequence })
-    }
-
-    pub(crate) fn own_stream(&self, channel: &ChannelName) -> StreamId {
-        StreamId { origin: self.me.node, epoch: self.me.epoch, channel: channel.clone() }
-    }
-
-    /// Whether a stream belongs to this join of this node.
-    pub(crate) fn is_own(&self, stream: &StreamId) -> bool {
-        stream.origin == self.me.node && stream.epoch == self.me.epoch
     }
 
     fn check_publish(&self, channel: &ChannelName, size: usize, limit: usize) -> Result<(), PublishError> {
@@ -262,19 +244,14 @@ impl Node {
     }
 
     pub(crate) fn on_batch_signed(&mut self, now: Time, channel: &ChannelName, signature: Option<Signature>) {
-        let stream = self.own_stream(channel);
         let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return };
         let Some(batch) = outgoing.take_signing() else { return };
         let batch = Arc::new(batch.sign(signature));
         self.publishing.ahead.note_signed(std::mem::take(&mut outgoing.signing_bytes));
         outgoing.flooded = batch.last();
         outgoing.spread.note(&batch);
-        let route = self.own_route(now);
-        self.retention.keep(&stream, Retained { batch: batch.clone(), hops: 0, route });
-        self.note_activity(now);
-        let flood = Flood { stream, hops: 0, route, batch };
+        let flood = self.send_own(now, channel, batch);
         self.publishing.ahead.note_sent(&flood);
-        self.pass_on(now, &flood, &[]);
         self.watch_slow(now);
         self.ask_how_far(now);
         self.tend_counts(now);
@@ -282,126 +259,49 @@ impl Node {
         self.sign_next(now, channel);
     }
 
-    /// Begins to look for neighbors that fall behind: each has its full time from here on.
-    pub(crate) fn watch_slow(&mut self, now: Time) {
-        if self.timers.is_set(&Timer::Slow) {
-            return;
+    /// Signs the next batch of every channel.
+    pub(crate) fn sign_all(&mut self, now: Time) {
+        for channel in self.publishing.channels.keys().cloned().collect::<Vec<_>>() {
+            self.sign_next(now, &channel);
         }
-        for link in self.links.iter_mut() {
-            link.progress = now;
-        }
-        self.timers.set(Timer::Slow, now + SLOW_CHECK);
     }
 
-    /// Sends uncommitted own messages, as if the new neighbor had pulled them.
-    pub(crate) fn send_unconfirmed(&mut self, now: Time, id: LinkId) {
-        self.on_pull(now, id, self.uncommitted().collect());
-    }
-
-    /// Own messages that were sent and that no custodian is known to have.
-    pub(crate) fn uncommitted(&self) -> impl Iterator<Item = StreamRange> {
-        self.publishing.channels.iter().filter_map(|(channel, outgoing)| {
-            StreamRange::new(self.own_stream(channel), outgoing.committed.next(), outgoing.flooded)
-        })
-    }
-
-    pub(crate) fn on_ack(&mut self, now: Time, id: LinkId, positions: &[Position]) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        if !link.carries_floods() {
-            return;
-        }
-        let mut committed = Vec::new();
-        for position in positions {
-            if position.stream.origin != self.me.node || position.stream.epoch != self.me.epoch {
-                continue;
-            }
-            let channel = &position.stream.channel;
-            let Some(outgoing) = self.publishing.channels.get_mut(channel) else { continue };
-            // Nobody can have what was not sent.
-            let through = position.contiguous.min(outgoing.flooded);
-            let acked = link.acked.entry(channel.clone()).or_default();
-            if through > *acked {
-                *acked = through;
-                link.progress = now;
-                // One that does not read still stands in the way.
-                link.slow &= link.level != Level::Low;
-            }
-            if link.status.is_custodian() {
-                committed.push((channel, through));
-            }
-        }
-        for (channel, through) in committed {
-            self.commit(now, channel, through);
-        }
-        self.after_acknowledgement(now);
-    }
-
-    /// A custodian has own messages up to this one. Returns whether that is news.
-    pub(crate) fn commit(&mut self, now: Time, channel: &ChannelName, through: Sequence) -> bool {
-        let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return false };
-        let through = through.min(outgoing.flooded);
-        if through <= outgoing.committed {
-            return false;
-        }
-        outgoing.committed = through;
-        outgoing.timeline.record(Moment::at(now), through);
-        // What gathered meanwhile may go.
-        self.sign_next(now, channel);
-        self.tell(Event::Committed { channel: channel.clone(), through });
-        self.tend_counts(now);
-        true
-    }
-
-    /// Goes on with everything that waits for a custodian.
-    pub(crate) fn after_acknowledgement(&mut self, now: Time) {
-        self.recompute_confirmed();
-        self.update_custody(now);
-        self.goodbye_when_all_said(now);
-    }
-
-    /// What every neighbor that keeps up has acknowledged leaves the window.
-    pub(crate) fn recompute_confirmed(&mut self) {
+    /// Moves uncommitted messages to the streams of the next epoch, numbered from 1.
+    pub(crate) fn renumber(&mut self, now: Time) {
+        self.jobs.cancel_batch_signatures();
+        let mut positions = Vec::new();
         for (channel, outgoing) in &mut self.publishing.channels {
-            if outgoing.unconfirmed_bytes == 0 {
-                continue;
-            }
-            let acked = self
-                .links
-                .flooding()
-                .filter(|link| !link.slow && link.keeps_up)
-                .map(|link| link.acked.get(channel).copied().unwrap_or_default())
-                .min();
-            // Uncommitted messages stay in the window, so that retention keeps them.
-            let confirmed = acked.map_or(outgoing.committed, |acked| acked.min(outgoing.committed));
-            outgoing.confirm(confirmed);
+            let stream = StreamId { origin: self.me.node, epoch: self.me.epoch, channel: channel.clone() };
+            let committed = outgoing.committed;
+            self.publishing.ahead.note_signed(outgoing.signing_bytes);
+            outgoing.restart(self.retention.take(&stream, committed.next(), outgoing.flooded));
+            self.counts.renumber(now, channel, committed);
+            positions.push((channel.clone(), outgoing.flooded));
         }
-        self.tell_ready();
+        self.restart_local(positions);
     }
 
-    /// Neighbors without progress no longer hold up `publish`.
-    pub(crate) fn check_slow(&mut self, now: Time) {
-        let behind =
-            || self.publishing.channels.iter().filter(|(_, outgoing)| outgoing.unconfirmed_bytes > 0);
-        let unconfirmed: Vec<(ChannelName, Sequence)> =
-            behind().map(|(channel, outgoing)| (channel.clone(), outgoing.flooded)).collect();
-        let largest = behind().map(|(_, outgoing)| outgoing.largest_unconfirmed()).max();
-        let patience =
-            self.config.time_at_least_rate(largest.unwrap_or_default()).max(self.config.slow_after);
-        for link in self.links.iter_mut().filter(|link| link.carries_floods()) {
-            let unacked = |(channel, flooded): &(ChannelName, Sequence)| {
-                link.acked.get(channel).copied().unwrap_or_default() < *flooded
-            };
-            let behind = link.level != Level::Low || unconfirmed.iter().any(unacked);
-            if !behind {
-                link.progress = now;
-                link.slow = false;
-            } else if now.since(link.progress) >= patience {
-                link.slow = true;
-            }
-        }
-        self.recompute_confirmed();
-        if !unconfirmed.is_empty() || self.publishing.turned_away.any() {
-            self.timers.set_by(Timer::Slow, now + SLOW_CHECK);
-        }
+    /// The last message that was accepted in a channel.
+    pub(crate) fn last_accepted(&self, channel: &ChannelName) -> Sequence {
+        self.publishing.channels.get(channel).map_or(Sequence::ZERO, |own| own.accepted)
+    }
+
+    /// Whether a message up to this one is still to be signed.
+    pub(crate) fn is_unsigned(&self, channel: &ChannelName, through: Sequence) -> bool {
+        self.publishing.channels.get(channel).is_some_and(|own| own.flooded < through)
+    }
+
+    /// Whether a custodian has every accepted message.
+    pub(crate) fn all_committed(&self) -> bool {
+        self.publishing.all_committed()
+    }
+
+    /// Whether a message was sent that no custodian has acknowledged.
+    pub(crate) fn has_uncommitted_sent(&self) -> bool {
+        self.publishing.channels.values().any(|own| own.committed < own.flooded)
+    }
+
+    pub(crate) fn channel_count(&self) -> usize {
+        self.publishing.channels.len()
     }
 }

@@ -124,11 +124,11 @@ impl Node {
         let is_high = |link: &Link| {
             let in_chunks = link.features.contains(Features::LARGE_MESSAGES) && takes_turns(size);
             // Chunks fill what room there is: beside them a message waits for a full queue only.
-            let limit = if self.dues.is_owed(link.id) { Level::Full } else { Level::High };
+            let limit = if self.uploads_to(link.id) { Level::Full } else { Level::High };
             let bulk = takes_bulk && !in_chunks && link.bulk >= limit;
             bulk || link.level != Level::Low
         };
-        self.links.flooding().any(|link| !link.slow && link.keeps_up && is_high(link))
+        self.links.flooding().any(|link| self.publish_peers.of(link).is_waited_for() && is_high(link))
     }
 
     /// Tells publishers that were turned away once there is room again.

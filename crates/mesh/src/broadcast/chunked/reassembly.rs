@@ -15,13 +15,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_wire::{Assembly, ChunkSet, Manifest, Put, Route, Sequence, StreamId, StreamRange, Supply};
+use peerchannel_wire::{Assembly, ChunkSet, Manifest, Put, Route, StreamRange, Supply};
 
+use crate::context::MessageId;
 use crate::input::LinkId;
 use crate::time::Time;
-
-/// A message, by its stream and number.
-pub(crate) type MessageId = (StreamId, Sequence);
 
 /// Neighbors that are asked for parts of one message at a time.
 const SHARES: usize = 3;

@@ -11,12 +11,13 @@ use peerchannel_wire::{
     StreamRange, Supply,
 };
 
-use super::reassembly::{Ask, Manifestation, MessageId, Parcel};
+use super::reassembly::{Ask, Manifestation, Parcel};
 use super::upload::{TICK, takes_turns};
+use crate::broadcast::BroadcastEvent;
 use crate::broadcast::stream::baseline::Baseline;
 use crate::broadcast::stream::inbound::Held;
 use crate::broadcast::stream::table::{Evidence, Unfollowed};
-use crate::context::{Job, Timer};
+use crate::context::{Job, MessageId, Timer};
 use crate::input::LinkId;
 use crate::links::Link;
 use crate::node::Node;
@@ -31,13 +32,8 @@ impl Node {
     // ---- manifests ---------------------------------------------------------
 
     pub(crate) fn on_large(&mut self, now: Time, from: LinkId, large: Large) {
-        if !self.speaks(from, Features::LARGE_MESSAGES) {
-            return self.violation(now, from, "a large message on a link without the feature");
-        }
         let key = (large.stream.clone(), large.manifest.sequence());
-        if large.route == Route::History {
-            return self.on_large_history(now, from, large);
-        }
+
         if key.0.origin == self.me.node && key.0.epoch >= self.me.epoch {
             return self.not_wanted(now, from, &large);
         }
@@ -105,7 +101,11 @@ impl Node {
         }
         let Some(signature) = manifest.signature().copied() else {
             self.drop_parcel(&key);
-            return self.violation(now, from, "an unsigned batch in a mesh with origin authentication");
+            return self.report_violation(
+                now,
+                from,
+                "an unsigned batch in a mesh with origin authentication",
+            );
         };
         let transcript = manifest.transcript(&self.me.mesh, &key.0);
         let signer = key.0.origin;
@@ -117,7 +117,7 @@ impl Node {
         if !valid {
             self.stats.bad_signatures += 1;
             self.drop_parcel(key);
-            self.violation(now, from, "a batch with a bad signature");
+            self.report_violation(now, from, "a batch with a bad signature");
             return self.look_for_missing(now, &key.0);
         }
         let Some(parcel) = self.parcels.get_mut(key) else { return };
@@ -206,8 +206,10 @@ impl Node {
         let have = parcel.sources();
         let (edges, _) = self.ways_on(now, messages, route, &have);
         // Who does without the stream is told of it when all is here.
-        let takes =
-            |link: &Link| link.features.contains(Features::LARGE_MESSAGES) && !link.unwanted.contains(&key.0);
+        let takes = |link: &Link| {
+            link.features.contains(Features::LARGE_MESSAGES)
+                && !self.broadcast_peers.of(link).unwanted.contains(&key.0)
+        };
         let edges: Vec<LinkId> =
             edges.into_iter().filter(|id| self.links.get(*id).is_some_and(takes)).collect();
         for id in &edges {
@@ -231,7 +233,7 @@ impl Node {
             .links
             .flooding()
             .filter(|link| link.features.contains(Features::LARGE_MESSAGES) && link.peer != key.0.origin)
-            .filter(|link| !link.unwanted.contains(&key.0))
+            .filter(|link| !self.broadcast_peers.of(link).unwanted.contains(&key.0))
             .map(|link| link.id)
             .filter(|id| !knows(id))
             .collect();
@@ -245,7 +247,7 @@ impl Node {
 
     pub(crate) fn on_chunk(&mut self, now: Time, from: LinkId, chunk: Chunk) {
         if !self.speaks(from, Features::LARGE_MESSAGES) {
-            return self.violation(now, from, "a chunk on a link without the feature");
+            return self.report_violation(now, from, "a chunk on a link without the feature");
         }
         let Chunk { stream, sequence, index, data } = chunk;
         let (key, index) = ((stream, sequence), index as usize);
@@ -256,7 +258,7 @@ impl Node {
         let (verified, history) = (parcel.verified, parcel.route == Route::History);
         match put {
             Put::Wrong if parcel.blames(from) => {
-                return self.violation(now, from, "a chunk that is no part of its message");
+                return self.report_violation(now, from, "a chunk that is no part of its message");
             }
             Put::Wrong => {
                 // Its origin gave it another message of this number.
@@ -267,15 +269,13 @@ impl Node {
             Put::Had => return,
             Put::New => {}
         }
-        if let Some(link) = self.links.get_mut(from) {
-            link.sent = Some(now);
-        }
+        self.note_copies(now, from, 0);
         self.tell_asks(&key, stops);
         if let Some(inbound) = self.streams.get_mut(&key.0) {
             inbound.heard = now;
         }
         if history {
-            self.history_comes(now, &key.0);
+            self.broadcast_event(now, BroadcastEvent::HistoryChunk(key.0.clone()));
         }
         if verified {
             self.pass_on_chunk(now, &key, index, &data);
@@ -305,7 +305,7 @@ impl Node {
         if route == Route::History {
             let flood = Flood { stream: key.0.clone(), hops: hops - 1, route, batch };
             let Some(from) = sources.first() else { return };
-            return self.on_history_flood(now, *from, flood);
+            return self.broadcast_event(now, BroadcastEvent::HistoryBatch { link: *from, flood });
         }
         if let Some(inbound) = self.streams.get_mut(&key.0) {
             let noted = inbound.verified(key.1).unwrap_or_default();
@@ -343,7 +343,7 @@ impl Node {
 
     pub(crate) fn on_chunks_later(&mut self, now: Time, from: LinkId, later: ChunksLater) {
         if !self.speaks(from, Features::LARGE_MESSAGES) {
-            return self.violation(now, from, "chunks put off on a link without the feature");
+            return self.report_violation(now, from, "chunks put off on a link without the feature");
         }
         let key = (later.stream, later.sequence);
         if let Some(parcel) = self.parcels.get_mut(&key) {
@@ -441,9 +441,10 @@ impl Node {
     // ---- history -----------------------------------------------------------
 
     /// A message that was pulled as history and is too large for one frame.
-    fn on_large_history(&mut self, now: Time, from: LinkId, large: Large) {
+    /// `awaited` says whether it was pulled from this neighbor.
+    pub(crate) fn on_large_history(&mut self, now: Time, from: LinkId, large: Large, awaited: bool) {
         let key = (large.stream.clone(), large.manifest.sequence());
-        let awaited = self.awaits_history(from, &key);
+
         if let Some(parcel) = self.parcels.get_mut(&key)
             && awaited
             && *parcel.manifest() == large.manifest

@@ -13,8 +13,8 @@ use peerchannel_wire::{
     StreamRange, Supply,
 };
 
-use super::reassembly::{MessageId, Parcel};
-use crate::context::Timer;
+use super::reassembly::Parcel;
+use crate::context::{MessageId, Timer};
 use crate::input::LinkId;
 use crate::links::Level;
 use crate::node::Node;
@@ -202,7 +202,7 @@ impl Node {
 
     pub(crate) fn on_chunk_pull(&mut self, now: Time, from: LinkId, pull: ChunkPull) {
         if !self.speaks(from, Features::LARGE_MESSAGES) {
-            return self.violation(now, from, "a pull of chunks on a link without the feature");
+            return self.report_violation(now, from, "a pull of chunks on a link without the feature");
         }
         let ChunkPull { stream, sequence, mut chunks } = pull;
         let key = (stream, sequence);
@@ -259,11 +259,11 @@ impl Node {
         let Some(dues) = self.dues.by_message.get_mut(key) else { return };
         let mut to = Vec::new();
         for due in dues.iter_mut().filter(|due| due.since.is_some()) {
-            let link = self.links.get_mut(due.link).filter(|l| l.carries_floods() && l.bulk == Level::Low);
+            let link = self.links.get(due.link).filter(|l| l.carries_floods() && l.bulk == Level::Low);
             if let Some(link) = link
                 && due.wanted.remove(index)
             {
-                link.progress = now;
+                self.broadcast_peers.of_mut(link).chunk_sent = now;
                 to.push((due.link, due.wanted.is_empty()));
             }
         }
@@ -296,7 +296,7 @@ impl Node {
     /// Sends a neighbor chunks that are here, while its queue is low.
     pub(crate) fn serve_chunks(&mut self, now: Time, to: LinkId) {
         let mut sent = 0;
-        while let Some(link) = self.links.get_mut(to)
+        while let Some(link) = self.links.get(to)
             && link.carries_floods()
             && link.bulk == Level::Low
         {
@@ -306,8 +306,8 @@ impl Node {
             }
             let Some((key, index, data)) = self.next_chunk(to) else { return };
             sent += data.len();
-            if let Some(link) = self.links.get_mut(to) {
-                link.progress = now;
+            if let Some(link) = self.links.get(to) {
+                self.broadcast_peers.of_mut(link).chunk_sent = now;
             }
             self.send_chunk(to, &key, index, data);
             let over = self.dues.due(&key, to).is_some_and(|due| {

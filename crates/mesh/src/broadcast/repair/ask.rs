@@ -114,7 +114,10 @@ impl Node {
         let slowly = slowly.map(|time| time * 2);
         let late = self.lateness.clamp(ANSWER_MIN, REPAIR_MAX).max(slowly.unwrap_or_default());
         let asked = repair.asked.and_then(|id| self.links.get(id));
-        let is_silent = is_wary && asked.is_some_and(|link| link.sent.is_none() || !link.ignored.is_none());
+        let is_silent = is_wary
+            && asked.is_some_and(|link| {
+                self.scores.of(link).sent.is_none() || !self.scores.of(link).ignored.is_none()
+            });
         let serves = repair.asked.is_some() && repair.refused.is_empty() && !is_silent;
         let comes = if is_last {
             (inbound.heard + late * 2).min(repair.asked_at + SERVES_NOT)
@@ -183,8 +186,18 @@ impl Node {
             .iter()
             .filter(|(id, has)| *has >= repair.missing && !repair.refused.contains_key(id))
             .filter_map(|(id, _)| {
-                let link = self.links.get(id).filter(|link| link.carries_floods())?;
-                Some(((!link.ignored.is_none(), lack.is_wary && link.sent.is_none(), link.rtt), id))
+                let link = self
+                    .links
+                    .get(id)
+                    .filter(|link| link.carries_floods() && !self.scores.of(link).evicted)?;
+                Some((
+                    (
+                        !self.scores.of(link).ignored.is_none(),
+                        lack.is_wary && self.scores.of(link).sent.is_none(),
+                        link.rtt,
+                    ),
+                    id,
+                ))
             })
             .collect();
         let nearest = candidates.iter().min().map(|(_, id)| *id)?;
@@ -227,7 +240,7 @@ impl Node {
     }
 
     /// Who pushes the messages of a stream to this node.
-    fn parent_of(&self, stream: &StreamId) -> Option<LinkId> {
+    pub(crate) fn parent_of(&self, stream: &StreamId) -> Option<LinkId> {
         let tree = self.streams.get(stream)?.route.tree(stream.origin)?;
         self.trees.get(&tree)?.parent
     }

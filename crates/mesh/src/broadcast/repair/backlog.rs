@@ -98,16 +98,11 @@ impl Backlog {
 }
 
 impl Node {
-    fn parent_for(&self, stream: &StreamId) -> Option<LinkId> {
-        let tree = self.streams.get(stream)?.route.tree(stream.origin)?;
-        self.trees.get(&tree)?.parent
-    }
-
     /// Who would push messages tells of them instead: it is asked for them at once, and sends them after
     /// what is in its queue.
     pub(crate) fn note_unsent(&mut self, now: Time, from: LinkId, range: &StreamRange) {
         let stream = range.stream();
-        if self.parent_for(stream) != Some(from) {
+        if self.parent_of(stream) != Some(from) {
             return;
         }
         let Some(inbound) = self.streams.get_mut(stream) else { return };
@@ -130,7 +125,7 @@ impl Node {
 
     /// Asks another neighbor than the parent for one message, if it is time for that.
     pub(crate) fn try_another(&mut self, now: Time, stream: &StreamId) {
-        let parent = self.parent_for(stream);
+        let parent = self.parent_of(stream);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let missing = inbound.contiguous.next();
         let Some(backlog) = &mut inbound.flow.backlog else { return };
@@ -143,7 +138,7 @@ impl Node {
         let is_other = |id| ![parent, asked, tried].contains(&Some(id));
         let others = inbound.sources.iter().filter(|(id, has)| is_other(*id) && *has >= missing);
         let others = others.filter_map(|(id, _)| self.links.get(id));
-        let able = others.filter(|link| link.carries_floods() && link.ignored.is_none());
+        let able = others.filter(|link| link.carries_floods() && self.scores.of(link).ignored.is_none());
         // Each in its turn.
         let next = able.map(|link| link.id).min_by_key(|id| (tried > Some(*id), *id));
         let (Some(next), Some(question)) = (next, StreamRange::new(stream.clone(), missing, missing)) else {
@@ -156,7 +151,7 @@ impl Node {
     /// Something came of a stream whose parent has a long queue.
     pub(crate) fn compare_with_parent(&mut self, now: Time, from: LinkId, flood: &Flood) {
         let (stream, bytes) = (&flood.stream, flood.batch.encoded().len());
-        let parent = self.parent_for(stream);
+        let parent = self.parent_of(stream);
         let rtt = self.links.get(from).map_or(Duration::ZERO, |link| link.rtt);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let is_news = !inbound.has_all(flood.batch.first(), flood.batch.last());
@@ -206,7 +201,7 @@ impl Node {
 
     /// Takes everything after a message from this neighbor from now on.
     fn replace_parent(&mut self, now: Time, by: LinkId, stream: &StreamId, came: Sequence) {
-        let parent = self.parent_for(stream);
+        let parent = self.parent_of(stream);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         inbound.flow.stop();
         let route = inbound.route;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use peerchannel_wire::{ControlFrame, Features, Member, MemberStatus, NodeId, Sequence, StreamId};
 
 use super::digest::{COMPARED_AFTER_END, by_weight, listed};
-use super::search::ENDED_STREAM_LIFETIME;
+use crate::broadcast::stream::expiry::ENDED_STREAM_LIFETIME;
 use crate::input::LinkId;
 use crate::links::{Arrival, NeighborStatus};
 use crate::node::Node;
@@ -34,7 +34,7 @@ impl Node {
         if joining {
             return false;
         }
-        let heals = self.links.get(id).is_some_and(|link| link.debt.heals_until.is_some());
+        let heals = self.links.get(id).is_some_and(|link| link.heals_until.is_some());
         let was_gone =
             |member: &Member| member.status != MemberStatus::Alive || member.record.facts().suspended;
         match self.members.get(peer) {

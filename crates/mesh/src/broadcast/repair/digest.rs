@@ -9,6 +9,7 @@ use std::time::Duration;
 use peerchannel_wire::limits::POSITIONS_MAX;
 use peerchannel_wire::{ControlFrame, DigestContent, DigestRange, Fingerprint, Position, Sequence, StreamId};
 
+use crate::broadcast::BroadcastEvent;
 use crate::broadcast::stream::baseline::Baseline;
 use crate::context::Timer;
 use crate::input::LinkId;
@@ -67,6 +68,7 @@ impl Node {
     pub(crate) fn note_activity(&mut self, now: Time) {
         let was_quiet = now.since(self.active) > ACTIVE;
         self.active = now;
+        self.note_traffic(now);
         self.summed = None;
         if was_quiet {
             let turns = self.digest_round();
@@ -92,16 +94,21 @@ impl Node {
     pub(crate) fn send_digest(&mut self, now: Time, id: LinkId) {
         let round = self.digest_round();
         let active = now.since(self.active) <= ACTIVE;
-        let Some(link) = self.links.get_mut(id).filter(|l| l.carries_floods()) else { return };
-        link.digest_interval =
-            if active { round } else { (link.digest_interval * 2).min(DIGEST_INTERVAL_MAX) };
-        let (interval, since) = (link.digest_interval, link.since);
+        let Some(link) = self.links.get(id).filter(|l| l.carries_floods()) else { return };
+        let neighbor = self.broadcast_peers.of_mut(link);
+        let interval = if active {
+            round
+        } else {
+            (neighbor.digest_interval.max(DIGEST_INTERVAL) * 2).min(DIGEST_INTERVAL_MAX)
+        };
+        neighbor.digest_interval = interval;
+        let since = link.since;
         let pause = self.chance.jitter(interval);
         self.timers.set(Timer::Digest(id), now + pause);
-        self.measure(now, id);
+        self.broadcast_event(now, BroadcastEvent::DigestSent(id));
         if self.baseline != Baseline::Known {
             if now.since(since) >= BASELINE_LIMIT {
-                self.baseline_known(now);
+                self.broadcast_event(now, BroadcastEvent::BaselineComplete);
             }
             return;
         }
@@ -118,8 +125,9 @@ impl Node {
         let quiet = now.since(self.active) > ACTIVE;
         // Not where tables of members differ: those are compared soon again.
         let settled = |link: &&Link| {
-            let slow = link.digest_interval == DIGEST_INTERVAL_MAX && link.round_trips.is_full();
-            slow && !link.debt.differs
+            let slow = self.broadcast_peers.of(link).digest_interval == DIGEST_INTERVAL_MAX
+                && link.round_trips.is_full();
+            slow && !self.differs_from(link.id)
         };
         if quiet && self.links.get(id).filter(settled).is_some() {
             let pause = self.chance.jitter(DIGEST_INTERVAL_MAX);
@@ -129,14 +137,13 @@ impl Node {
 
     pub(crate) fn on_digest(&mut self, now: Time, link: LinkId, ranges: Vec<DigestRange>) {
         if !ascend(&ranges) {
-            return self.violation(now, link, "a digest of ranges that overlap");
+            return self.report_violation(now, link, "a digest of ranges that overlap");
         }
         if self.baseline != Baseline::Known {
             return;
         }
         // A transient node dates messages when it knows that a custodian is there to receive them.
-        if !self.custody.is_custodian() && self.links.get(link).is_some_and(|link| link.status.is_custodian())
-        {
+        if !self.custodian && self.links.get(link).is_some_and(|link| link.status.is_custodian()) {
             self.checkpoint_streams(now);
         }
         let mut answer = Vec::new();
@@ -183,9 +190,10 @@ impl Node {
         until: Option<&StreamId>,
     ) -> bool {
         let others = self.streams.between(from, until).len();
-        let count = (1 + self.publishing.channels.len() + others).min(COMPARED_MAX);
-        let Some(link) = self.links.get_mut(id) else { return false };
-        let may = link.compared.take_several(now, count, COMPARED_MAX, COMPARED_IN);
+        let count = (1 + self.local.len() + others).min(COMPARED_MAX);
+        let Some(link) = self.links.get(id) else { return false };
+        let may =
+            self.broadcast_peers.of_mut(link).compared.take_several(now, count, COMPARED_MAX, COMPARED_IN);
         if !may {
             self.overloaded("comparisons of a neighbor");
         }
@@ -194,7 +202,8 @@ impl Node {
 
     fn take_positions(&mut self, now: Time, from: LinkId, positions: &[Position]) {
         // A neighbor's position in our own streams acknowledges them.
-        self.on_ack(now, from, positions);
+        let own = positions.iter().filter(|position| self.is_own(&position.stream)).cloned().collect();
+        self.broadcast_event(now, BroadcastEvent::Acknowledged { link: from, positions: own });
         for position in positions {
             if position.contiguous > Sequence::ZERO && !self.may_be_forgotten(&position.stream) {
                 self.try_out(now, from, &position.stream, position.contiguous);
@@ -218,8 +227,8 @@ impl Node {
 
     /// How far this node's own streams were sent, in order.
     pub(crate) fn own_flooded(&self) -> Positions {
-        let channels = self.publishing.channels.iter();
-        channels.map(|(channel, outgoing)| (self.own_stream(channel), outgoing.flooded)).collect()
+        let channels = self.local.iter();
+        channels.map(|(channel, local)| (self.own_stream(channel), local.sent)).collect()
     }
 
     /// This node's positions in a range of streams, in order, its own among them.
@@ -249,6 +258,11 @@ impl Node {
             (None, _) => others.next(),
         });
         merged.filter(move |(id, at)| *at > Sequence::ZERO && inside(id))
+    }
+
+    /// Asks a neighbor to list all of its positions.
+    pub(crate) fn ask_positions(&mut self, id: LinkId) {
+        self.control(id, ControlFrame::Digest(listed(Vec::new(), None, None, true)));
     }
 }
 

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{Body, ControlFrame, DataFrame, Flood, Sequence, StreamId, StreamRange};
 
+use crate::broadcast::neighbor::SERVING_MAX;
 use crate::context::Timer;
 use crate::input::LinkId;
-use crate::links::{Level, Link, SERVING_MAX};
+use crate::links::{Level, Link};
 use crate::node::Node;
 use crate::output::Output;
 use crate::time::Time;
@@ -19,45 +20,46 @@ const SERVE_PAUSE: Duration = Duration::from_millis(2);
 
 impl Node {
     pub(crate) fn on_pull(&mut self, now: Time, from: LinkId, ranges: Vec<StreamRange>) {
-        let Some(link) = self.links.get_mut(from) else { return };
+        let Some(link) = self.links.get(from) else { return };
+        let serving = &mut self.broadcast_peers.of_mut(link).serving;
         for range in ranges {
             // A repeated question replaces the first: it is about the same stream.
-            let same = link.serving.iter().position(|waiting| {
+            let same = serving.iter().position(|waiting| {
                 waiting.stream() == range.stream()
                     && waiting.last() >= range.first()
                     && range.last() >= waiting.first()
             });
             if let Some(index) = same {
-                link.serving.remove(index);
+                serving.remove(index);
             }
-            if link.serving.len() >= SERVING_MAX {
+            if serving.len() >= SERVING_MAX {
                 // The oldest is what the neighbor needs next: it goes only if this continues no other.
-                if link.serving.iter_mut().rev().any(|waiting| extend(waiting, &range)) {
+                if serving.iter_mut().rev().any(|waiting| extend(waiting, &range)) {
                     continue;
                 }
-                link.serving.pop_front();
+                serving.pop_front();
             }
-            link.serving.push_back(range);
+            serving.push_back(range);
         }
         self.serve(now, from);
     }
 
     pub(crate) fn serve(&mut self, now: Time, to: LinkId) {
         let mut budget = SERVE_BURST;
-        let low = |link: &&mut Link| link.level.max(link.bulk) == Level::Low;
-        while let Some(link) = self.links.get_mut(to).filter(|link| link.carries_floods()).filter(low) {
-            if link.serving.is_empty() {
+        let low = |link: &&Link| link.level.max(link.bulk) == Level::Low;
+        while let Some(link) = self.links.get(to).filter(|link| link.carries_floods()).filter(low) {
+            if self.broadcast_peers.of(link).serving.is_empty() {
                 return;
             }
             if budget == 0 {
                 return self.timers.set_by(Timer::Serve(to), now + SERVE_PAUSE);
             }
-            let Some(range) = link.serving.pop_front() else { return };
+            let Some(range) = self.broadcast_peers.of_mut(link).serving.pop_front() else { return };
             let rest = self.serve_one(now, to, &range, &mut budget);
             if let Some(rest) = rest
-                && let Some(link) = self.links.get_mut(to)
+                && let Some(link) = self.links.get(to)
             {
-                link.serving.push_front(rest);
+                self.broadcast_peers.of_mut(link).serving.push_front(rest);
             }
         }
     }
@@ -128,7 +130,7 @@ impl Node {
     /// Up to where this node had a stream's messages.
     pub(crate) fn had_through(&self, stream: &StreamId) -> Sequence {
         if stream.origin == self.me.node && stream.epoch == self.me.epoch {
-            return self.publishing.channels.get(&stream.channel).map_or(Sequence::ZERO, |o| o.flooded);
+            return self.local.get(&stream.channel).map_or(Sequence::ZERO, |local| local.sent);
         }
         self.streams.get(stream).map_or(Sequence::ZERO, |inbound| inbound.contiguous)
     }

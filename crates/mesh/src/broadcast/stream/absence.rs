@@ -6,6 +6,7 @@ use std::time::Duration;
 use peerchannel_wire::{NodeId, PeerStatus};
 
 use crate::context::{Allowance, Moment};
+use crate::node::Node;
 use crate::time::Time;
 
 /// Links are noticed to be dead this long after their last frame at most (the idle timeout, rounded up).
@@ -131,5 +132,27 @@ impl Reach {
         status.uptime = Moment::at(now).since(self.joined);
         status.forgotten_age = self.forgotten.map(|at| Moment::at(now).since(at));
         status
+    }
+}
+
+impl Node {
+    pub(crate) fn note_online(&mut self, now: Time) {
+        self.reach.came_online(now);
+    }
+
+    pub(crate) fn note_offline(&mut self, now: Time) {
+        self.reach.went_offline(now);
+    }
+
+    pub(crate) fn note_resumed(&mut self, now: Time, paused: Duration) {
+        self.reach.resumed(now, paused);
+    }
+
+    pub(crate) fn note_custodian_met(&mut self) {
+        self.reach.note_custodian();
+    }
+
+    pub(crate) fn note_publisher_failed(&mut self, now: Time, node: NodeId) {
+        self.reach.member_failed(now, node);
     }
 }

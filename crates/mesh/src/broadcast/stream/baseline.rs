@@ -5,13 +5,14 @@ use std::time::Duration;
 use peerchannel_wire::limits::POSITIONS_MAX;
 use peerchannel_wire::{Batch, ChannelName, ControlFrame, Features, Position, Sequence, StreamId};
 
+use super::expiry::ENDED_STREAM_LIFETIME_CROWDED;
 use super::inbound::Repair;
 use super::table::{Evidence, Unfollowed};
-use crate::broadcast::repair::search::ENDED_STREAM_LIFETIME_CROWDED;
+use crate::broadcast::BroadcastEvent;
+use crate::broadcast::local::LocalStream;
 use crate::context::Timer;
 use crate::input::LinkId;
 use crate::node::Node;
-use crate::publish::Outgoing;
 use crate::time::Time;
 
 /// What this node knows of the time before it joined.
@@ -43,6 +44,15 @@ const BASELINE_GRACE_IN_PARTS: Duration = Duration::from_secs(2);
 /// say so. A guess: longer than a message is under way, and wall clocks rarely differ by more.
 const HISTORY_AFTER_MS: u64 = 60_000;
 
+/// The state of the resolvers, which may still name a node that knows the baseline.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Discovery {
+    /// An answer is outstanding.
+    pub(crate) asking: bool,
+    /// The first answer may lack nodes that the second one names.
+    pub(crate) in_parts: bool,
+}
+
 impl Node {
     /// A joining neighbor is told where the streams stand, at once or when this node knows.
     ///
@@ -52,11 +62,10 @@ impl Node {
         if self.baseline == Baseline::Known {
             return self.send_baseline(now, id, own);
         }
-        if let Some(link) = self.links.get_mut(id) {
-            link.owed_baseline = Some(own);
+        if let Some(link) = self.links.get(id) {
+            self.broadcast_peers.of_mut(link).owed_baseline = Some(own);
         }
-        self.baseline_wanted.get_or_insert(now);
-        self.timers.set_by(Timer::Baseline, now + BASELINE_POLL);
+        self.await_baseline(now);
     }
 
     /// Whether all neighbors so far join themselves.
@@ -67,54 +76,49 @@ impl Node {
     /// A neighbor has sent all of its baseline. A transient neighbor dates messages late, so a
     /// custodian waits briefly for a better one.
     pub(crate) fn on_baseline_end(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get_mut(id).filter(|_| self.baseline == Baseline::Unknown) else {
+        let Some(link) = self.links.get(id).filter(|_| self.baseline == Baseline::Unknown) else {
             return;
         };
-        if link.status.is_custodian() || !self.custody.is_custodian() {
-            return self.baseline_known(now);
+        if link.status.is_custodian() || !self.custodian {
+            return self.broadcast_event(now, BroadcastEvent::BaselineComplete);
         }
-        link.provisional_baseline = true;
-        self.baseline_wanted.get_or_insert(now);
-        self.timers.set_by(Timer::Baseline, now + BASELINE_POLL);
+        self.broadcast_peers.of_mut(link).provisional_baseline = true;
+        self.await_baseline(now);
     }
 
     /// Without anyone who knows, there is nothing to know.
-    pub(crate) fn on_baseline_deadline(&mut self, now: Time) {
+    pub(crate) fn on_baseline_deadline(&mut self, now: Time, discovery: Discovery) {
         let Some(since) = self.baseline_wanted else { return };
         if self.baseline == Baseline::Known {
             return;
         }
         // A neighbor that does not join itself tells first of all.
-        if self.links.flooding().any(|link| link.owed_baseline.is_none() && !link.provisional_baseline) {
+        if self.links.flooding().any(|link| {
+            self.broadcast_peers.of(link).owed_baseline.is_none()
+                && !self.broadcast_peers.of(link).provisional_baseline
+        }) {
             return self.timers.set(Timer::Baseline, now + BASELINE_POLL);
         }
         let waited = now.since(since);
         let dialing = !self.dials.is_empty() || self.links.iter().any(|l| l.counts() && !l.is_up());
-        let (for_answers, for_links) = if self.resolves_in_parts {
+        let (for_answers, for_links) = if discovery.in_parts {
             (BASELINE_GRACE_IN_PARTS, BASELINE_GRACE_IN_PARTS)
         } else {
             (BASELINE_GRACE_RESOLVING, BASELINE_GRACE_DIALING)
         };
-        let asking = self.resolving || self.has_half_an_answer();
-        if (asking && waited < for_answers) || (dialing && waited < for_links) {
+        if (discovery.asking && waited < for_answers) || (dialing && waited < for_links) {
             return self.timers.set(Timer::Baseline, now + BASELINE_POLL);
         }
-        self.baseline_known(now);
-    }
-
-    /// Whether the resolvers are to be asked once more before this node believes that nobody else is
-    /// there.
-    pub(crate) const fn has_half_an_answer(&self) -> bool {
-        self.resolves_in_parts && self.answers < 2
+        self.broadcast_event(now, BroadcastEvent::BaselineComplete);
     }
 
     /// Own messages that nobody has yet are not history to anyone.
     fn own_positions(&self) -> Vec<Position> {
-        let position = |(channel, outgoing): (&ChannelName, &Outgoing)| Position {
+        let position = |(channel, local): (&ChannelName, &LocalStream)| Position {
             stream: self.own_stream(channel),
-            contiguous: outgoing.committed,
+            contiguous: local.committed,
         };
-        self.publishing.channels.iter().map(position).collect()
+        self.local.iter().map(position).collect()
     }
 
     fn send_baseline(&mut self, now: Time, id: LinkId, own: Vec<Position>) {
@@ -170,7 +174,7 @@ impl Node {
             }
         }
         if last {
-            self.baseline_known(now);
+            self.broadcast_event(now, BroadcastEvent::BaselineComplete);
         }
     }
 
@@ -224,14 +228,29 @@ impl Node {
                 .is_some_and(|inbound| !inbound.dated && !inbound.proven && inbound.hearsay > Sequence::ZERO)
     }
 
-    /// Delivers what arrived meanwhile and begins to compare positions.
-    pub(crate) fn baseline_known(&mut self, now: Time) {
-        self.baseline = Baseline::Known;
+    fn await_baseline(&mut self, now: Time) {
+        self.baseline_wanted.get_or_insert(now);
+        self.timers.set_by(Timer::Baseline, now + BASELINE_POLL);
+        self.broadcast_event(now, BroadcastEvent::BaselineWanted);
+    }
+
+    pub(crate) fn knows_baseline(&self) -> bool {
+        self.baseline == Baseline::Known
+    }
+
+    /// Fixes the baseline where the streams stand now. Returns `false` if it was fixed before.
+    pub(crate) fn fix_baseline(&mut self) -> bool {
         self.timers.cancel(&Timer::Baseline);
-        self.begin_histories(now);
+        std::mem::replace(&mut self.baseline, Baseline::Known) == Baseline::Unknown
+    }
+
+    /// Delivers what arrived before the baseline was fixed, and begins to compare positions.
+    pub(crate) fn release_held(&mut self, now: Time) {
         // Before anything is delivered: what came since they are neighbors is not history.
         for id in self.links.flooding_ids() {
-            if let Some(own) = self.links.get_mut(id).and_then(|link| link.owed_baseline.take()) {
+            if let Some(own) =
+                self.links.get(id).and_then(|link| self.broadcast_peers.of_mut(link).owed_baseline.take())
+            {
                 self.send_baseline(now, id, own);
             }
         }

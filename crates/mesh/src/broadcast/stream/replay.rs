@@ -6,6 +6,7 @@
 
 use peerchannel_wire::{Body, Sequence, StreamId, StreamRange};
 
+use crate::broadcast::BroadcastEvent;
 use crate::node::Node;
 use crate::output::{Delivery, DeliveryLane, GapReason, PastItem};
 use crate::store::Retained;
@@ -17,7 +18,7 @@ impl Node {
     pub fn set_consumed(&mut self, now: Time, stream: &StreamId, through: Option<Sequence>) {
         if let Some(inbound) = self.streams.get_mut(stream) {
             inbound.consumed = through;
-            self.answer_calls(now, stream);
+            self.broadcast_event(now, BroadcastEvent::PositionMoved(stream.clone()));
         }
     }
 

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Extension, Features, Position, Sequence, StreamId, StreamTimeline};
+use peerchannel_wire::{ChannelName, Extension, Features, Position, Sequence, StreamId, StreamTimeline};
 
 use super::baseline::Baseline;
+use super::expiry::ENDED_STREAM_LIFETIME_CROWDED;
 use super::inbound::Inbound;
 use super::table::{Evidence, Unfollowed};
-use crate::broadcast::repair::search::ENDED_STREAM_LIFETIME_CROWDED;
 use crate::context::{Moment, Timeline, Timer};
 use crate::input::LinkId;
 use crate::links::Level;
@@ -36,12 +36,12 @@ impl Node {
 
     /// Sends a joining neighbor the timelines of live and recently ended streams.
     pub(crate) fn send_dated_baseline(&mut self, now: Time, id: LinkId) {
-        let own = self.publishing.channels.keys().map(|channel| self.own_stream(channel));
+        let own = self.local.keys().map(|channel| self.own_stream(channel));
         let others =
             self.streams.iter().filter(|(stream, inbound)| self.is_in_baseline(now, stream, inbound));
         let streams: Vec<StreamId> = own.chain(others.map(|(stream, _)| stream.clone())).collect();
-        if let Some(link) = self.links.get_mut(id) {
-            link.timelines.end_with_baseline();
+        if let Some(link) = self.links.get(id) {
+            self.broadcast_peers.of_mut(link).timelines.end_with_baseline();
         }
         self.send_timelines(now, id, streams);
     }
@@ -100,21 +100,24 @@ impl Node {
     ) {
         let known = streams.into_iter().filter(|stream| self.timeline_of(stream).is_some()).collect();
         let limit = self.config.streams_max + self.config.channels_per_origin_max;
-        if let Some(link) = self.links.get_mut(id).filter(|link| link.features.contains(Features::CUSTODY)) {
-            link.timelines.extend(known, limit);
+        if let Some(link) = self.links.get(id).filter(|link| link.features.contains(Features::CUSTODY)) {
+            self.broadcast_peers.of_mut(link).timelines.extend(known, limit);
             self.schedule_timelines(now, id);
         }
     }
 
     pub(crate) fn on_control_level(&mut self, now: Time, id: LinkId, level: Level) {
-        if let Some(link) = self.links.get_mut(id) {
-            link.timelines.set_congested(level != Level::Low);
+        if let Some(link) = self.links.get(id) {
+            self.broadcast_peers.of_mut(link).timelines.set_congested(level != Level::Low);
             self.schedule_timelines(now, id);
         }
     }
 
     fn schedule_timelines(&mut self, at: Time, id: LinkId) {
-        let ready = self.links.get(id).is_some_and(|link| link.carries_floods() && link.timelines.is_ready());
+        let ready = self
+            .links
+            .get(id)
+            .is_some_and(|link| link.carries_floods() && self.broadcast_peers.of(link).timelines.is_ready());
         if ready && !self.timers.is_set(&Timer::Timelines(id)) {
             self.timers.set(Timer::Timelines(id), at);
         }
@@ -122,8 +125,15 @@ impl Node {
 
     /// Sends the next frame of a link's queue.
     pub(crate) fn flush_timelines(&mut self, now: Time, id: LinkId) {
-        let link = self.links.get_mut(id).filter(|link| link.carries_floods() && link.timelines.is_ready());
-        let Some((streams, ends_baseline)) = link.map(|link| link.timelines.next_frame()) else { return };
+        let link = self
+            .links
+            .get(id)
+            .filter(|link| link.carries_floods() && self.broadcast_peers.of(link).timelines.is_ready());
+        let Some((streams, ends_baseline)) =
+            link.map(|link| self.broadcast_peers.of_mut(link).timelines.next_frame())
+        else {
+            return;
+        };
         let export = |stream| {
             let (contiguous, timeline) = self.timeline_of(&stream)?;
             Some(StreamTimeline {
@@ -140,10 +150,7 @@ impl Node {
     /// they are history to nobody.
     fn timeline_of(&self, stream: &StreamId) -> Option<(Sequence, &Timeline)> {
         let found = if self.is_own(stream) {
-            self.publishing
-                .channels
-                .get(&stream.channel)
-                .map(|outgoing| (outgoing.committed, &outgoing.timeline))
+            self.local.get(&stream.channel).map(|local| (local.committed, &local.timeline))
         } else {
             self.streams.get(stream).map(|inbound| (inbound.stood(), &inbound.timeline))
         };
@@ -212,9 +219,30 @@ impl Node {
         let familiar = !self.has_ended(stream)
             && self.members.since(stream.origin).is_some_and(|since| now.since(since) >= STREAMS_KNOWN_AFTER);
         let wanted = self
-            .histories
-            .wanted_since(&stream.channel)
-            .is_some_and(|since| timeline.before(since) < position.contiguous);
+            .wanted_since
+            .get(&stream.channel)
+            .is_some_and(|since| timeline.before(*since) < position.contiguous);
         !begun && !familiar && !wanted
+    }
+
+    /// A subscription needs every message of a channel from this time on, also of streams that turn up late.
+    pub(crate) fn want_since(&mut self, channel: &ChannelName, since: Moment) {
+        let earliest = self.wanted_since.entry(channel.clone()).or_insert(since);
+        *earliest = since.min(*earliest);
+    }
+
+    /// Only a custodian dates messages as they arrive.
+    pub(crate) fn set_custodian(&mut self, now: Time, custodian: bool) {
+        self.custodian = custodian;
+        if custodian {
+            self.checkpoint_streams(now);
+        }
+    }
+
+    /// Accounts for time that this node's clock did not count.
+    pub(crate) fn age_timelines(&mut self, lasted: Duration) {
+        self.reach.age_by(lasted);
+        self.streams.iter_mut().for_each(|(_, inbound)| inbound.timeline.age_by(lasted));
+        self.local.values_mut().for_each(|local| local.timeline.age_by(lasted));
     }
 }

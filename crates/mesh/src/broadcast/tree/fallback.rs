@@ -8,8 +8,6 @@
 //! where the honest are late too, and large messages are left alone. No edge of a tree is added for
 //! this: when it is over, all is as before.
 
-use std::time::Duration;
-
 use peerchannel_wire::{Batch, ControlFrame, Flood, NodeId, Route, Sequence, StreamId, StreamRange};
 
 use super::state::Branch;
@@ -17,14 +15,8 @@ use crate::broadcast::repair::search::ANSWER_MIN;
 use crate::input::LinkId;
 use crate::links::Link;
 use crate::node::Node;
+use crate::policy::HELPS_FOR;
 use crate::time::Time;
-
-/// So long after a neighbor kept a message back a node is wary (a guess).
-const WARY_FOR: Duration = Duration::from_secs(60);
-
-/// So long before the latest message a neighbor must have sent one to be relied on. After half of it, it is
-/// tried out again, where that matters.
-const HELPS_FOR: Duration = Duration::from_secs(120);
 
 /// Streams in which a message is looked for that a neighbor can be tried out with.
 const TRIES: usize = 8;
@@ -33,20 +25,6 @@ const TRIES: usize = 8;
 pub(crate) const PUSHED_MAX: usize = 4096;
 
 impl Node {
-    /// Whether there are neighbors that keep messages back. A node that is itself short of processor
-    /// time would see them everywhere.
-    pub(crate) fn is_wary(&self, now: Time) -> bool {
-        let lately = |at: Option<Time>| at.is_some_and(|at| now.since(at) < WARY_FOR);
-        // Where nobody helps, no message comes that could prove it.
-        self.health.factor(now) == 1 && (lately(self.avoided.kept_back) || self.is_surrounded(now))
-    }
-
-    /// Whether neighbors tell of messages, and none of them sends any.
-    pub(crate) fn is_surrounded(&self, now: Time) -> bool {
-        self.avoided.ignored.is_some_and(|at| now.since(at) < WARY_FOR)
-            && !self.links.flooding().any(|link| self.helps(link.id))
-    }
-
     /// The same with respect to the messages of one origin. Where they are many, honest neighbors are late
     /// with them, and copies would make that worse.
     pub(crate) fn is_wary_of(&self, now: Time, origin: NodeId, route: Route) -> bool {
@@ -69,30 +47,31 @@ impl Node {
         if branch.is_some_and(Branch::carries_much) {
             return;
         }
-        let silent =
-            |link: &Link| link.sent.is_none() && !link.ignored.is_none() && !sources.contains(&link.id);
+        let silent = |link: &Link| {
+            self.scores.of(link).sent.is_none()
+                && !self.scores.of(link).ignored.is_none()
+                && !sources.contains(&link.id)
+        };
         if (batch.first()..=batch.last()).contains(&repair.missing)
             && repair.tried.iter().any(|id| self.links.get(*id).is_some_and(silent))
         {
-            self.avoided.kept_back = Some(now);
-            self.begin_choosing(now);
+            self.report_withholding(now);
         }
-    }
-
-    /// Whether a neighbor has sent messages while there were any, and left no question open since.
-    pub(crate) fn helps(&self, id: LinkId) -> bool {
-        let lately = |at| self.active.since(at) < HELPS_FOR;
-        self.links.get(id).is_some_and(|link| link.sent.is_some_and(lately) && link.ignored.is_none())
     }
 
     /// A neighbor that sent no message, or none for long, says that it has one which is here already, and is
     /// asked for it: while this node is choosy, or relies on few. Who sends it is relied on from now on, and
     /// who sends none is soon dropped. Says whether there is nothing more to ask it.
     pub(crate) fn try_out(&mut self, now: Time, from: LinkId, stream: &StreamId, last: Sequence) -> bool {
-        let Some(link) = self.links.get(from).filter(|link| link.carries_floods()) else { return true };
-        let (asked, doubted, rtt) = (link.tried_out, !link.ignored.is_none(), link.rtt);
-        let is_tried = match link.sent {
-            Some(at) => self.active.since(at) < HELPS_FOR / 2 || !self.is_choosy(now),
+        let Some(link) =
+            self.links.get(from).filter(|link| link.carries_floods() && !self.scores.of(link).evicted)
+        else {
+            return true;
+        };
+        let (asked, doubted, rtt) =
+            (self.broadcast_peers.of(link).tried_out, !self.scores.of(link).ignored.is_none(), link.rtt);
+        let is_tried = match self.scores.of(link).sent {
+            Some(at) => self.scores.last_activity().since(at) < HELPS_FOR / 2 || !self.is_choosy(now),
             None => !self.is_choosy(now) && !self.relies_on_few(),
         };
         if is_tried || self.health.factor(now) > 1 {
@@ -112,14 +91,18 @@ impl Node {
             }
             // Once may be chance.
             if doubted {
-                self.avoided.kept_back = Some(now);
-                self.begin_choosing(now);
+                self.report_withholding(now);
             }
             self.was_ignored(now, from, asked);
         }
-        let Some(link) = self.links.get_mut(from).filter(|link| link.carries_floods()) else { return true };
-        link.tried_out = Some(now);
-        link.copies_due = link.copies_due.saturating_add(1);
+        let Some(link) =
+            self.links.get(from).filter(|link| link.carries_floods() && !self.scores.of(link).evicted)
+        else {
+            return true;
+        };
+        self.broadcast_peers.of_mut(link).tried_out = Some(now);
+        self.broadcast_peers.of_mut(link).copies_due =
+            self.broadcast_peers.of(link).copies_due.saturating_add(1);
         self.control(from, ControlFrame::Pull(question.into_iter().collect()));
         true
     }
@@ -159,7 +142,7 @@ impl Node {
     /// Whether probes by a neighbor are left out: messages would not come that way, and who sends
     /// messages brings the same probes.
     pub(crate) fn is_of_no_way(&self, now: Time, from: LinkId) -> bool {
-        let is_in_doubt = self.links.get(from).is_some_and(|link| !link.ignored.is_none());
+        let is_in_doubt = self.links.get(from).is_some_and(|link| !self.scores.of(link).ignored.is_none());
         is_in_doubt && self.is_wary(now) && self.links.flooding().any(|link| self.helps(link.id))
     }
 }

@@ -13,9 +13,9 @@ use peerchannel_wire::limits::{POSITIONS_MAX, SHARED_TREES, TREE_PROBES_MAX};
 use peerchannel_wire::{ControlFrame, Features, MemberStatus, NodeId, Route, StreamRange, Tree, TreeProbe};
 
 use super::state::{Branch, ROUND, TREES_MAX, Word};
+use crate::broadcast::neighbor::SERVING_MAX;
 use crate::context::Timer;
 use crate::input::LinkId;
-use crate::links::SERVING_MAX;
 use crate::node::Node;
 use crate::time::Time;
 
@@ -68,7 +68,7 @@ impl Node {
         // A newcomer knows its first neighbors and nobody else for a while.
         let informed = self.snapshot_told && self.members.is_complete();
         let everybody = informed && (1..=links).contains(&self.members.alive());
-        let active = self.publishing.activity.is_high(now);
+        let active = self.activity.is_high(now);
         if (everybody || active) && self.own_tree_stands(now, everybody) {
             return Route::OwnTree;
         }
@@ -173,9 +173,9 @@ impl Node {
     }
 
     pub(crate) fn on_tree_probes(&mut self, now: Time, from: LinkId, probes: Vec<TreeProbe>) {
-        let Some(link) = self.links.get_mut(from) else { return };
+        let Some(link) = self.links.get(from) else { return };
         if !link.features.contains(Features::TREES) {
-            return self.violation(now, from, "a tree probe on a link without the feature");
+            return self.report_violation(now, from, "a tree probe on a link without the feature");
         }
         let (peer, rtt) = (link.peer, link.rtt);
         if self.is_of_no_way(now, from) {
@@ -186,7 +186,11 @@ impl Node {
         let (mut onward, mut grafts, mut answers) = (Vec::new(), Vec::new(), Vec::new());
         let mut left = Grafts::new();
         for probe in probes {
-            if !self.links.get_mut(from).is_some_and(|link| link.probes.take(now, PROBES_MAX, ROUND)) {
+            if !self
+                .links
+                .get(from)
+                .is_some_and(|link| self.broadcast_peers.of_mut(link).probes.take(now, PROBES_MAX, ROUND))
+            {
                 self.overloaded("tree probes of a neighbor");
                 break;
             }
@@ -194,11 +198,10 @@ impl Node {
                 continue;
             }
             let is_used = self.trees.get(&probe.tree).is_some_and(|branch| branch.is_used(now));
-            let links = &mut self.links;
             if !is_used
-                && !links
-                    .get_mut(from)
-                    .is_some_and(|link| link.silent_probes.take(now, SILENT_MAX, SILENT_SPAN))
+                && !self.links.get(from).is_some_and(|link| {
+                    self.broadcast_peers.of_mut(link).silent_probes.take(now, SILENT_MAX, SILENT_SPAN)
+                })
             {
                 self.overloaded("probes of silent trees by a neighbor");
                 continue;
@@ -254,10 +257,12 @@ impl Node {
     pub(crate) fn on_graft(&mut self, now: Time, from: LinkId, trees: &[Tree]) {
         let Some(rtt) = self.links.get(from).map(|link| link.rtt) else { return };
         if !self.speaks(from, Features::TREES) {
-            return self.violation(now, from, "a graft on a link without the feature");
+            return self.report_violation(now, from, "a graft on a link without the feature");
         }
-        let link = self.links.get_mut(from);
-        if !link.is_some_and(|link| link.grafts.take_several(now, trees.len(), GRAFTS_MAX, GRAFTS_IN)) {
+        let link = self.links.get(from);
+        if !link.is_some_and(|link| {
+            self.broadcast_peers.of_mut(link).grafts.take_several(now, trees.len(), GRAFTS_MAX, GRAFTS_IN)
+        }) {
             return self.overloaded("grafts of a neighbor");
         }
         // While it was looking for a parent, and its question on the way.
@@ -295,7 +300,7 @@ impl Node {
 
     pub(crate) fn on_cut(&mut self, now: Time, from: LinkId, trees: &[Tree]) {
         if !self.speaks(from, Features::TREES) {
-            return self.violation(now, from, "a cut on a link without the feature");
+            return self.report_violation(now, from, "a cut on a link without the feature");
         }
         let neighbors = self.others_in_trees(from);
         let mut grafts = Grafts::new();

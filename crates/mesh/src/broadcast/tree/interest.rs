@@ -19,6 +19,7 @@ use peerchannel_wire::{
     ChannelName, ControlFrame, Features, HistoryPart, Position, Route, Sequence, StreamId, StreamRange, Tree,
 };
 
+use crate::broadcast::BroadcastEvent;
 use crate::broadcast::stream::inbound::Inbound;
 use crate::context::Timer;
 use crate::input::LinkId;
@@ -152,7 +153,7 @@ impl Node {
     /// A message of a stream that is in vain came: what is missing before it is not missed.
     pub(crate) fn skip_vain(&mut self, stream: &StreamId, first: Sequence) {
         if let Some(inbound) = self.streams.get_mut(stream).filter(|inbound| inbound.is_vain()) {
-            self.histories.passed_over |= first.previous() > inbound.contiguous;
+            self.passed_over |= first.previous() > inbound.contiguous;
             self.streams.held_bytes -= inbound.pass_over(first.previous());
         }
     }
@@ -205,7 +206,7 @@ impl Node {
         let route = inbound.route;
         self.streams.held_bytes -= dropped;
         self.summed = None;
-        self.histories.passed_over = true;
+        self.passed_over = true;
         // New neighbors are told of trees that are in use.
         let branch = route.tree(stream.origin).and_then(|tree| self.trees.get_mut(&tree));
         let parent = branch.and_then(|branch| {
@@ -215,7 +216,7 @@ impl Node {
         if route == Route::OwnTree && parent.is_some_and(|parent| parent != from) {
             self.leave_former_parent(now, from, stream);
         }
-        self.answer_calls(now, stream);
+        self.broadcast_event(now, BroadcastEvent::PositionMoved(stream.clone()));
     }
 
     /// One that sent everything would have been cut from the tree at the first copy.
@@ -278,13 +279,13 @@ impl Node {
 
     pub(crate) fn on_unwanted(&mut self, now: Time, from: LinkId, streams: Vec<StreamId>) {
         if !self.speaks(from, Features::INTEREST) {
-            return self.violation(now, from, "an unwanted stream on a link without the feature");
+            return self.report_violation(now, from, "an unwanted stream on a link without the feature");
         }
-        let Some(link) = self.links.get_mut(from) else { return };
-        link.unwanted.extend(streams);
-        let excess = link.unwanted.len().saturating_sub(UNWANTED_MAX);
+        let Some(link) = self.links.get(from) else { return };
+        self.broadcast_peers.of_mut(link).unwanted.extend(streams);
+        let excess = self.broadcast_peers.of(link).unwanted.len().saturating_sub(UNWANTED_MAX);
         for _ in 0..excess {
-            link.unwanted.pop_last();
+            self.broadcast_peers.of_mut(link).unwanted.pop_last();
         }
         if excess > 0 {
             self.overloaded("streams a neighbor does without");
@@ -293,11 +294,11 @@ impl Node {
 
     pub(crate) fn on_wanted(&mut self, now: Time, from: LinkId, streams: &[StreamId]) {
         if !self.speaks(from, Features::INTEREST) {
-            return self.violation(now, from, "a wanted stream on a link without the feature");
+            return self.report_violation(now, from, "a wanted stream on a link without the feature");
         }
-        if let Some(link) = self.links.get_mut(from) {
+        if let Some(link) = self.links.get(from) {
             for stream in streams {
-                link.unwanted.remove(stream);
+                self.broadcast_peers.of_mut(link).unwanted.remove(stream);
             }
         }
         // What was kept from it since it was last told is due now.
@@ -305,8 +306,8 @@ impl Node {
     }
 
     pub(crate) fn forget_unwanted(&mut self) {
-        for link in self.links.iter_mut() {
-            link.unwanted.retain(|stream| self.streams.get(stream).is_some());
+        for neighbor in self.broadcast_peers.values_mut() {
+            neighbor.unwanted.retain(|stream| self.streams.get(stream).is_some());
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+
 use crate::input::LinkId;
 use crate::time::Time;
 

@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
 use peerchannel_wire::{
-    ChannelName, ControlFrame, CustodyRequest, Extension, Features, HistoryPull, LinkKind, NodeId,
-    PeerStatus, Position, Sequence, StreamRange,
+    ChannelName, ControlFrame, CustodyRequest, Extension, Features, HistoryPull, Position, Sequence,
+    StreamId, StreamRange,
 };
 
-use super::backfill::BACKFILL_NONCE;
+use super::backfill::{BACKFILL_NONCE, Backfills};
 use super::role::Role;
 use super::search::{Requester, Retry};
-use crate::broadcast::{Baseline, COMPARED_AFTER_END, listed};
-use crate::context::Timer;
+use crate::broadcast::COMPARED_AFTER_END;
+use crate::context::{Leaving, Timer};
 use crate::input::LinkId;
 use crate::links::Link;
-use crate::membership::is_present;
-use crate::node::{Leaving, Node};
-use crate::overlay::{DIALS_MAX, Source};
+use crate::node::Node;
+use crate::output::Event;
+use crate::publish::PublishEvent;
 use crate::time::Time;
 
 /// Transient nodes that a request may cross: more than the diameter of a mesh of 10,000.
@@ -76,9 +76,7 @@ impl Node {
 
     fn announce_status(&mut self, now: Time) {
         let custodian = self.custody.is_custodian();
-        if custodian {
-            self.checkpoint_streams(now);
-        }
+        self.set_custodian(now, custodian);
         for id in self.links.flooding_ids() {
             self.send_status(now, id);
             if custodian {
@@ -93,25 +91,6 @@ impl Node {
         status.custodian = self.custody.is_custodian();
         status.leaving = self.leaving != Leaving::No;
         self.send_extension(id, &Extension::Status(status));
-    }
-
-    pub(crate) fn on_peer_status(&mut self, now: Time, from: LinkId, status: PeerStatus) {
-        let Some(link) = self.links.get_mut(from) else { return };
-        if status.custodian {
-            self.reach.note_custodian();
-        }
-        let promoted = status.custodian && !link.status.is_custodian();
-        let forgot = link.status.forgot_while_apart(now, status);
-        if link.status.update(now, status) {
-            self.send_missed_timelines(now, from);
-        }
-        if promoted {
-            self.ask_for_history(now, from);
-        }
-        if let Some(age) = status.forgotten_age.filter(|_| forgot) {
-            self.report_absence(now, age);
-        }
-        self.custodians_changed(now);
     }
 
     /// A neighbor came, went or changed its role.
@@ -149,7 +128,7 @@ impl Node {
         self.timers.set_by(Timer::Custody, retry.due());
         let Some(elapsed) = attempt else { return };
         if retry.discover(now) {
-            self.discover_custodians(now);
+            self.publish_event(now, PublishEvent::CustodianWanted);
         }
         let ranges: Vec<StreamRange> =
             self.uncommitted().chain(self.unplaced()).take(STREAMS_PER_ATTEMPT).collect();
@@ -162,48 +141,6 @@ impl Node {
             for position in self.ask_neighbors(now, request, None) {
                 self.custody.release(&position);
             }
-        }
-    }
-
-    /// Transient nodes can satisfy each other's need for neighbors: look for members outside of them.
-    fn discover_custodians(&mut self, now: Time) {
-        if self.is_suspended() {
-            return;
-        }
-        if !self.resolving {
-            self.resolve(now);
-        }
-        self.candidates.hurry(now);
-        // A known member can be cut off too, when the one-shot publisher that led to it has left. The
-        // longest-running one is the likeliest custodian.
-        let free = |node| !self.links.reaches(node) && !self.avoids(node) && !self.leaves_alone(node);
-        let dialable = |node| free(node) && self.candidates.may_dial(node, now);
-        let members =
-            self.members.iter().filter(|member| is_present(member) && dialable(member.record.facts().node));
-        let oldest = members
-            .min_by_key(|member| member.record.facts().epoch)
-            .and_then(|member| member.record.address());
-        if let Some(address) = &oldest {
-            self.hear_of(now, address, Source::Hearsay);
-        }
-        self.dial_one(now, |node, _| oldest.as_ref().is_some_and(|oldest| oldest.node() == node));
-        self.dial_one(now, |_, known| !known);
-        self.dial_one(now, |_, _| true);
-    }
-
-    /// Dials a random candidate that is `wanted`, given its id and whether it is a known member.
-    fn dial_one(&mut self, now: Time, wanted: impl Fn(NodeId, bool) -> bool) {
-        let (links, members, bans, avoided) = (&self.links, &self.members, &self.bans, &self.avoided);
-        let skip = |node| {
-            links.reaches(node)
-                || bans.has(node)
-                || avoided.has(node)
-                || !wanted(node, members.is_alive(node))
-        };
-        if self.candidates.dialing() < DIALS_MAX
-            && let Some(key) = self.candidates.eligible(1, now, &mut self.chance, skip).pop()
-        {
-            self.dial(now, key, LinkKind::Near);
         }
     }
 
@@ -221,8 +158,10 @@ impl Node {
         for id in self.links.flooding_ids().into_iter().filter(|id| Some(*id) != except) {
             if self.speaks(id, Features::CUSTODY) {
                 self.send_extension(id, &frame);
-            } else if probe && self.links.get_mut(id).is_some_and(|link| link.status.admit_probe(now)) {
-                self.control(id, ControlFrame::Digest(listed(Vec::new(), None, None, true)));
+            } else if probe
+                && self.links.get(id).is_some_and(|link| self.publish_peers.of_mut(link).admit_probe(now))
+            {
+                self.ask_positions(id);
             }
         }
         placed
@@ -231,7 +170,7 @@ impl Node {
     /// Whether a neighbor without the feature has these messages, as far as its frames show.
     fn has_shown(&self, now: Time, link: &Link, range: &StreamRange) -> bool {
         if self.is_own(range.stream()) {
-            return link.acked.get(&range.stream().channel).is_some_and(|acked| *acked >= range.last());
+            return self.acked_by(link.id, &range.stream().channel) >= range.last();
         }
         self.streams.get(range.stream()).is_some_and(|inbound| {
             // Digests no longer list such a stream, but were compared for as long as they did.
@@ -242,7 +181,7 @@ impl Node {
     }
 
     pub(crate) fn on_custody_request(&mut self, now: Time, from: LinkId, request: CustodyRequest) {
-        if !self.links.get_mut(from).is_some_and(|link| link.status.admit_request(now)) {
+        if !self.links.get(from).is_some_and(|link| self.publish_peers.of_mut(link).admit_request(now)) {
             return self.overloaded("custody requests of a neighbor");
         }
         let nonce = request.nonce;
@@ -289,7 +228,7 @@ impl Node {
     /// which of them the neighbor is not needed any more.
     fn take_over(&mut self, now: Time, from: LinkId, range: &StreamRange) -> Sequence {
         let (stream, received) = (range.stream(), self.received(range));
-        if received == range.last() || self.baseline != Baseline::Known || self.may_be_forgotten(stream) {
+        if received == range.last() || !self.knows_baseline() || self.may_be_forgotten(stream) {
             return received;
         }
         self.note_source(now, from, stream, (range.first(), range.last()), true);
@@ -330,6 +269,39 @@ impl Node {
                 self.send_extension(id, &Extension::CustodyReply { nonce, positions });
             }
             _ => {}
+        }
+    }
+
+    /// Drops custody of streams that are no longer followed.
+    pub(crate) fn forget_custody(&mut self) {
+        self.custody.retain(|stream| stream.origin == self.me.node || self.streams.get(stream).is_some());
+    }
+
+    /// Fetched messages of a stream are in retention.
+    pub(crate) fn on_backfilled(&mut self, now: Time, stream: &StreamId) {
+        self.custody.backfills.advance(now, stream, &self.retention);
+    }
+
+    pub(crate) const fn backfills(&self) -> &Backfills {
+        &self.custody.backfills
+    }
+
+    /// Names what no custodian took. That is final at the goodbye, however long links take to close.
+    pub(crate) fn report_left_behind(&mut self) {
+        let events: Vec<Event> = self
+            .publishing
+            .channels
+            .iter()
+            .filter(|(_, outgoing)| outgoing.committed < outgoing.accepted)
+            .map(|(channel, outgoing)| Event::Uncommitted {
+                channel: channel.clone(),
+                first: outgoing.committed.next(),
+                last: outgoing.accepted,
+            })
+            .chain(self.unplaced().map(Event::HandoffFailed))
+            .collect();
+        for event in events {
+            self.tell(event);
         }
     }
 }

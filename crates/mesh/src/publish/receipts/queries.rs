@@ -314,8 +314,7 @@ impl Node {
     fn members_with(&self, call: &Call) -> usize {
         let channel = &call.messages.stream().channel;
         let older = |link: &&Link| !link.features.contains(Features::RECEIPTS);
-        let acked =
-            |link: &&Link| link.acked.get(channel).is_some_and(|acked| *acked >= call.messages.last());
+        let acked = |link: &&Link| self.acked_by(link.id, channel) >= call.messages.last();
         let acknowledged = self.links.flooding().filter(older).filter(acked).count();
         usize::try_from(call.behind(|_| true)).unwrap_or(usize::MAX).saturating_add(acknowledged)
     }

@@ -8,9 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use peerchannel_wire::{
-    ControlFrame, Features, NodeId, Receipt, RollCall, Route, Sequence, StreamId, StreamRange,
-};
+use peerchannel_wire::{ControlFrame, Features, Receipt, RollCall, Sequence, StreamId, StreamRange};
 
 use super::aggregation::{Asked, Before, Call, Pace};
 use crate::broadcast::Inbound;
@@ -45,11 +43,11 @@ impl Node {
     // ---- being asked -------------------------------------------------------
 
     pub(crate) fn on_roll_call(&mut self, now: Time, from: LinkId, call: RollCall) {
-        let Some(link) = self.links.get_mut(from) else { return };
+        let Some(link) = self.links.get(from) else { return };
         if !link.features.contains(Features::RECEIPTS) {
-            return self.violation(now, from, "a roll call on a link without the feature");
+            return self.report_violation(now, from, "a roll call on a link without the feature");
         }
-        let allowed = link.calls.take(now, ALLOWED, ALLOWED_IN);
+        let allowed = self.publish_peers.of_mut(link).calls.take(now, ALLOWED, ALLOWED_IN);
         if !allowed {
             self.overloaded("roll calls of a neighbor");
         }
@@ -80,28 +78,6 @@ impl Node {
         self.roll_calls.begin(Call { nonce, asker, messages, had, count, since: now, asked, bytes, told });
         self.timers.set_by(Timer::Calls, now + TICK);
         self.end_if_done(now, nonce);
-    }
-
-    /// The neighbors to which messages of this origin and route go on from here.
-    fn onward(&self, now: Time, asker: Option<LinkId>, origin: NodeId, route: Route) -> Vec<LinkId> {
-        let tree = route.tree(origin);
-        let branch = tree.and_then(|tree| self.trees.get(&tree));
-        let others = self.links.flooding().filter(|link| Some(link.id) != asker && link.peer != origin);
-        others
-            .filter(|link| link.features.contains(Features::RECEIPTS))
-            .filter(|link| self.is_edge(now, link, tree, branch))
-            .map(|link| link.id)
-            .collect()
-    }
-
-    /// Up to where this node has a stream, and after which message nothing of it is missing.
-    pub(crate) fn stands_at(&self, stream: &StreamId) -> (Sequence, Sequence) {
-        if stream.origin == self.me.node && stream.epoch == self.me.epoch {
-            let flooded = self.publishing.channels.get(&stream.channel).map(|outgoing| outgoing.flooded);
-            return (flooded.unwrap_or_default(), Sequence::ZERO);
-        }
-        let inbound = self.streams.get(stream);
-        inbound.map_or_else(Default::default, |inbound| (inbound.contiguous, inbound.whole_after))
     }
 
     /// Up to where this node is done with a stream that is asked about. If it does without it, the
@@ -140,7 +116,7 @@ impl Node {
     pub(crate) fn on_receipt(&mut self, now: Time, from: LinkId, receipt: Receipt) {
         let Receipt { nonce, position, members, complete } = receipt;
         if !self.speaks(from, Features::RECEIPTS) {
-            return self.violation(now, from, "a receipt on a link without the feature");
+            return self.report_violation(now, from, "a receipt on a link without the feature");
         }
         let Some((since, last)) = self.roll_calls.note(from, nonce, position, (members, complete), now)
         else {
@@ -148,9 +124,9 @@ impl Node {
         };
         if position >= last
             && now.since(since) < self.config.slow_after
-            && let Some(link) = self.links.get_mut(from)
+            && let Some(link) = self.links.get(from)
         {
-            link.keeps_up = true;
+            self.publish_peers.of_mut(link).keeps_up = true;
         }
         self.end_if_done(now, nonce);
     }
@@ -159,7 +135,8 @@ impl Node {
     fn end_if_done(&mut self, now: Time, nonce: u64) {
         let Some(call) = self.roll_calls.get(nonce) else { return };
         let patient = call.count && now.since(call.since) < GRACE;
-        let waits = |id| patient || self.links.get(id).is_some_and(|link| link.keeps_up);
+        let waits =
+            |id| patient || self.links.get(id).is_some_and(|link| self.publish_peers.of(link).keeps_up);
         let here = self.position_for(call) >= call.messages.last();
         if here && !call.owing().any(waits) || now.since(call.since) >= LIFETIME {
             self.end_call(now, nonce);
@@ -186,7 +163,7 @@ impl Node {
         let here = last <= position;
         let whole = whole_after < call.messages.first() || self.does_without(stream);
         // Those that do without have what this node keeps for them, and nothing before.
-        let waits = |id| !here && self.links.get(id).is_some_and(|link| link.unwanted.contains(stream));
+        let waits = |id| !here && self.is_unwanted_by(id, stream);
         let has_all = here && whole && call.asker.is_some();
         (position, call.behind(|link| !waits(link)).saturating_add(u32::from(has_all)))
     }
@@ -240,9 +217,9 @@ impl Node {
                     Pace::Behind(..) => true,
                     Pace::Fine => stalls,
                 };
-                if let Some(link) = self.links.get_mut(asked.link).filter(|_| is_behind) {
-                    self.stats.left_behind += u64::from(link.keeps_up);
-                    link.keeps_up = false;
+                if let Some(link) = self.links.get(asked.link).filter(|_| is_behind) {
+                    self.stats.left_behind += u64::from(self.publish_peers.of(link).keeps_up);
+                    self.publish_peers.of_mut(link).keeps_up = false;
                 }
             }
         }

@@ -1,0 +1,113 @@
+//! This node's own streams, as far as `publish` has sent and committed them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel_wire::{Batch, ChannelName, Flood, Sequence, StreamId};
+
+use crate::context::{Moment, Timeline};
+use crate::input::LinkId;
+use crate::node::Node;
+use crate::store::Retained;
+use crate::time::Time;
+
+/// The positions of one own stream.
+#[derive(Debug, Default)]
+pub(crate) struct LocalStream {
+    /// The last message that was retained and sent.
+    pub(crate) sent: Sequence,
+    /// The last message that a custodian has.
+    pub(crate) committed: Sequence,
+    /// When messages were committed.
+    pub(crate) timeline: Timeline,
+}
+
+/// An origin that published so many messages within [`ACTIVE_WINDOW`] gets a tree of its own
+/// (a guess)...
+const ACTIVE_MESSAGES: u32 = 8;
+
+/// See [`ACTIVE_MESSAGES`].
+const ACTIVE_WINDOW: Duration = Duration::from_secs(60);
+
+/// ... and uses it until it was silent for so long.
+const SILENT: Duration = Duration::from_secs(120);
+
+/// How busy this node is as an origin.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    since: Time,
+    messages: u32,
+    last: Time,
+}
+
+impl Activity {
+    pub(crate) fn note(&mut self, now: Time) {
+        if !self.is_high(now) && now.since(self.since) > ACTIVE_WINDOW {
+            self.since = now;
+            self.messages = 0;
+        }
+        self.messages = self.messages.saturating_add(1);
+        self.last = now;
+    }
+
+    /// Whether a tree of its own is worth growing.
+    pub(crate) fn is_high(&self, now: Time) -> bool {
+        self.messages >= ACTIVE_MESSAGES && now.since(self.last) < SILENT
+    }
+}
+
+impl Node {
+    /// Counts a published message. A frequent publisher gets a tree of its own.
+    pub(crate) fn note_published(&mut self, now: Time) {
+        self.activity.note(now);
+    }
+
+    /// Retains an own batch and sends it along the current route.
+    pub(crate) fn send_own(&mut self, now: Time, channel: &ChannelName, batch: Arc<Batch>) -> Flood {
+        self.local.entry(channel.clone()).or_default().sent = batch.last();
+        let (stream, route) = (self.own_stream(channel), self.own_route(now));
+        self.retention.keep(&stream, Retained { batch: batch.clone(), hops: 0, route });
+        self.note_activity(now);
+        let flood = Flood { stream, hops: 0, route, batch };
+        self.pass_on(now, &flood, &[]);
+        flood
+    }
+
+    pub(crate) fn note_committed(&mut self, now: Time, channel: &ChannelName, through: Sequence) {
+        if let Some(stream) = self.local.get_mut(channel) {
+            stream.committed = through;
+            stream.timeline.record(Moment::at(now), through);
+        }
+    }
+
+    /// Records a neighbor's position in an own stream. Returns whether it advanced.
+    pub(crate) fn note_acked(&mut self, id: LinkId, channel: &ChannelName, through: Sequence) -> bool {
+        let Some(link) = self.links.get(id) else { return false };
+        let acked = self.broadcast_peers.of_mut(link).acked.entry(channel.clone()).or_default();
+        let advanced = through > *acked;
+        *acked = through.max(*acked);
+        advanced
+    }
+
+    /// The last own message that a neighbor has acknowledged.
+    pub(crate) fn acked_by(&self, id: LinkId, channel: &ChannelName) -> Sequence {
+        self.broadcast_peers.by_id(id).acked.get(channel).copied().unwrap_or_default()
+    }
+
+    /// Begins the own streams of a new epoch after these positions.
+    pub(crate) fn restart_local(&mut self, positions: Vec<(ChannelName, Sequence)>) {
+        let restarted = |(channel, sent)| (channel, LocalStream { sent, ..LocalStream::default() });
+        self.local = positions.into_iter().map(restarted).collect();
+        self.summed = None;
+    }
+
+    /// Up to where this node has a stream, and after which message nothing of it is missing.
+    pub(crate) fn stands_at(&self, stream: &StreamId) -> (Sequence, Sequence) {
+        if stream.origin == self.me.node && stream.epoch == self.me.epoch {
+            let flooded = self.local.get(&stream.channel).map(|local| local.sent);
+            return (flooded.unwrap_or_default(), Sequence::ZERO);
+        }
+        let inbound = self.streams.get(stream);
+        inbound.map_or_else(Default::default, |inbound| (inbound.contiguous, inbound.whole_after))
+    }
+}

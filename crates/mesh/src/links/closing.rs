@@ -1,0 +1,118 @@
+//! Link state transitions from the first farewell until the link is gone.
+
+use std::time::Duration;
+
+use peerchannel_wire::{DisconnectReason, Epoch, NodeId};
+
+use super::link::LinkState;
+use crate::context::Timer;
+use crate::input::{DialId, LinkId};
+use crate::node::Node;
+use crate::output::{Farewell, NeighborLoss, Output};
+use crate::time::Time;
+
+/// How long messages may still come after a Disconnect.
+const DRAIN_LIMIT: Duration = Duration::from_secs(2);
+
+/// What was known about a link when it closed.
+pub(crate) struct Closed {
+    pub(crate) peer: NodeId,
+    pub(crate) epoch: Option<Epoch>,
+    pub(crate) loss: NeighborLoss,
+    /// The application still counted the peer as a neighbor.
+    pub(crate) was_present: bool,
+    /// The link was carrying messages and broke without a farewell.
+    pub(crate) broke: bool,
+    /// The dial that opened it, if the peer never answered our Connect.
+    pub(crate) unanswered: Option<DialId>,
+}
+
+impl Node {
+    /// Sets the reason that the application will be given, unless there is one already.
+    pub(crate) fn note_loss(&mut self, id: LinkId, loss: NeighborLoss) {
+        if let Some(link) = self.links.get_mut(id) {
+            link.verdict.get_or_insert(loss);
+        }
+    }
+
+    /// Sends a farewell. Returns whether the application counted the peer as a neighbor until now.
+    pub(crate) fn finish_link(&mut self, now: Time, id: LinkId, farewell: Farewell) -> bool {
+        let Some(link) = self.links.get_mut(id).filter(|link| link.state != LinkState::Finishing) else {
+            return false;
+        };
+        let was_present = link.is_present();
+        link.state = LinkState::Finishing;
+        self.timers.cancel_link(id);
+        self.timers.set(Timer::Link(id), now + DRAIN_LIMIT + DRAIN_LIMIT);
+        self.order(Output::Finish { link: id, farewell });
+        was_present
+    }
+
+    /// The peer sent Disconnect. Returns whether messages may still arrive on its data lanes.
+    pub(crate) fn begin_draining(&mut self, now: Time, id: LinkId, reason: DisconnectReason) -> bool {
+        let Some(link) = self.links.get_mut(id) else { return false };
+        let pending = link.carries_floods() && link.lanes_finished < 2;
+        link.state = LinkState::Draining(reason);
+        link.verdict = Some(NeighborLoss::Disconnected(reason));
+        self.timers.cancel_link(id);
+        if pending {
+            self.timers.set(Timer::Link(id), now + DRAIN_LIMIT);
+        }
+        pending
+    }
+
+    /// The peer finished a data lane. Returns whether that ends the draining of the link.
+    pub(crate) fn note_lane_finished(&mut self, id: LinkId) -> bool {
+        let Some(link) = self.links.get_mut(id) else { return false };
+        link.lanes_finished = link.lanes_finished.saturating_add(1);
+        link.lanes_finished >= 2 && matches!(link.state, LinkState::Draining(_))
+    }
+
+    /// Takes a link out of service. It stays readable until [`discard_link`](Self::discard_link).
+    /// Returns `None` if it is unknown, or has to stand in for its replacement a little longer.
+    pub(crate) fn close_link(&mut self, now: Time, id: LinkId, loss: NeighborLoss) -> Option<Closed> {
+        let waits = self.awaits_replacement(id);
+        let link = self.links.get_mut(id)?;
+        if waits {
+            link.replaced = true;
+            self.timers.set(Timer::Link(id), now + DRAIN_LIMIT);
+            return None;
+        }
+        let loss = link.verdict.get_or_insert(loss).clone();
+        let closed = Closed {
+            peer: link.peer,
+            epoch: link.epoch,
+            was_present: link.is_present(),
+            broke: link.carries_floods() && matches!(loss, NeighborLoss::Lost(_)),
+            unanswered: link
+                .dial
+                .filter(|_| matches!(link.state, LinkState::Awaiting | LinkState::Connecting)),
+            loss,
+        };
+        link.state = LinkState::Finishing;
+        Some(closed)
+    }
+
+    pub(crate) fn discard_link(&mut self, id: LinkId) {
+        self.links.remove(id);
+        self.timers.cancel_link(id);
+    }
+
+    /// A duplicate link to this peer whose replacement is up, or never will be.
+    pub(crate) fn replaced_link(&self, peer: NodeId) -> Option<LinkId> {
+        let of_peer = || self.links.iter().filter(|link| link.peer == peer);
+        if of_peer().any(|link| link.counts() && !link.is_up()) {
+            return None;
+        }
+        of_peer().find(|link| link.replaced).map(|link| link.id)
+    }
+
+    /// Whether a duplicate was dropped by its peer in favor of a link that is not up here yet:
+    /// its Welcome may still be on the way, and the peer is a neighbor all along.
+    fn awaits_replacement(&self, id: LinkId) -> bool {
+        let Some(link) = self.links.get(id) else { return false };
+        link.state == LinkState::Draining(DisconnectReason::DuplicateNeighbor)
+            && !link.replaced
+            && self.links.iter().any(|other| other.peer == link.peer && other.counts() && !other.is_up())
+    }
+}

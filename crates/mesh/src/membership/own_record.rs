@@ -1,0 +1,175 @@
+//! This node's own member record: its facts, its incarnation, and refutations of false reports.
+
+use std::net::SocketAddr;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_wire::limits::MEMBER_METADATA_MAX;
+use peerchannel_wire::{MemberCertificate, MemberFacts, MemberName, MemberRecord, MemberStatus};
+use thiserror::Error;
+
+use crate::context::{Allowance, Chance, Job, Leaving, Timer};
+use crate::node::Node;
+use crate::output::Output;
+use crate::time::Time;
+
+/// Own changes that come closer together than this are one change.
+const OWN_PAUSE: Duration = Duration::from_millis(100);
+
+/// By when it is told at the latest that this node can be dialed. Nobody waits for it, and a
+/// change of every record costs a mesh of a thousand as much as that all join once more: so it
+/// goes with the next change, or takes its time. Until then those know that met the node.
+const DIALABLE_WITHIN: Duration = Duration::from_secs(12 * 3600);
+
+/// Own refutations at once: what others pass on of one member.
+const REFUTATIONS_BURST: usize = 5;
+
+/// In this time they come back; beyond, one a second.
+const REFUTATIONS_WINDOW: Duration = Duration::from_secs(5);
+
+/// What a refutation beyond the burst waits.
+const REFUTATION_PAUSE: Duration = Duration::from_secs(1);
+
+/// Metadata that is too long. Nothing has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error("metadata of {size} bytes: a member may have {limit}, because every member keeps it")]
+#[non_exhaustive]
+pub struct MetadataTooLong {
+    /// Its size in bytes.
+    pub size: usize,
+    /// The limit in bytes.
+    pub limit: usize,
+}
+
+/// Which own incarnation is being refuted, and from when on that may be told.
+#[derive(Debug, Default)]
+pub(crate) struct Refuting {
+    incarnation: Option<u32>,
+    not_before: Time,
+    allowance: Allowance,
+}
+
+/// The stream of [`Chance`] that the instance is drawn from.
+const INSTANCE_STREAM: u64 = u64::MAX;
+
+/// A random number that tells this process from a clone with the same identity and epoch.
+pub(crate) fn instance_of(seed: [u8; 32]) -> NonZeroU32 {
+    let random = u32::try_from(Chance::fork(seed, INSTANCE_STREAM).number() >> 32).ok();
+    random.and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN)
+}
+
+impl Node {
+    /// Shows another name from now on. Changes within a tenth of a second are one.
+    pub fn set_name(&mut self, now: Time, name: MemberName) {
+        if self.me.name != name {
+            self.me.name = name;
+            self.change_own_record(now, Duration::ZERO);
+        }
+    }
+
+    /// Says something of this node to all members, in place of what was said before: at most
+    /// 512 bytes, which every member keeps. Changes within a tenth of a second are one; more
+    /// than one a second, after the first five, may take seconds to spread.
+    ///
+    /// # Errors
+    /// [`MetadataTooLong`], and nothing changes.
+    pub fn set_metadata(&mut self, now: Time, metadata: Bytes) -> Result<(), MetadataTooLong> {
+        if metadata.len() > MEMBER_METADATA_MAX {
+            return Err(MetadataTooLong { size: metadata.len(), limit: MEMBER_METADATA_MAX });
+        }
+        if self.metadata != metadata {
+            self.metadata = metadata;
+            self.change_own_record(now, Duration::ZERO);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn own_facts(&self) -> MemberFacts {
+        MemberFacts {
+            addresses: self.me.addresses.clone(),
+            metadata: self.metadata.clone(),
+            dialable: self.dialable,
+            suspended: self.is_suspended(),
+            certificate: self.certified.own().cloned(),
+            ..MemberFacts::new(self.me.node, self.me.epoch, self.incarnation, self.me.name.clone())
+        }
+    }
+
+    pub(crate) fn sign_own_record(&mut self) {
+        let unsigned = self.own_facts().unsigned_with_instance(Some(self.instance));
+        let transcript = unsigned.transcript(&self.me.mesh);
+        let job = self.jobs.add(Job::SignMember(unsigned));
+        self.order(Output::Sign { job, transcript });
+    }
+
+    /// Has a change signed and told, with whatever else changes by then.
+    pub(crate) fn change_own_record(&mut self, now: Time, within: Duration) {
+        let at = (now + within).max(self.own_changed + OWN_PAUSE);
+        self.timers.set_by(Timer::OwnRecord, at);
+    }
+
+    pub(crate) fn on_own_record_due(&mut self, now: Time) {
+        self.own_changed = now;
+        self.incarnation = self.incarnation.saturating_add(1);
+        self.sign_own_record();
+    }
+
+    /// Somebody dialed this node: whoever is to be checked by a dial may be.
+    pub(crate) fn found_dialable(&mut self, now: Time) {
+        if !std::mem::replace(&mut self.dialable, true) {
+            let within = self.chance.within(DIALABLE_WITHIN);
+            self.change_own_record(now, within);
+        }
+    }
+
+    /// Someone believes that this node is gone, or knows an older state of it. A higher
+    /// incarnation than its own is not from it, and proves nothing.
+    pub(crate) fn refute(&mut self, now: Time, record: &MemberRecord, status: MemberStatus) {
+        let facts = record.facts();
+        let about_now = (facts.epoch, facts.incarnation) == (self.me.epoch, self.incarnation);
+        if about_now && status != MemberStatus::Alive && self.leaving == Leaving::No {
+            self.refute_within(now, Duration::ZERO);
+        }
+    }
+
+    /// Has a new incarnation told within a time, or as soon as others would pass it on.
+    pub(crate) fn refute_within(&mut self, now: Time, within: Duration) {
+        self.stats.refutations += 1;
+        if self.refuting.incarnation != Some(self.incarnation) {
+            let able = self.refuting.allowance.take(now, REFUTATIONS_BURST, REFUTATIONS_WINDOW);
+            self.refuting.incarnation = Some(self.incarnation);
+            self.refuting.not_before = if able { now } else { now + REFUTATION_PAUSE };
+        }
+        let within = within.max(self.refuting.not_before.since(now));
+        self.change_own_record(now, within);
+    }
+
+    /// Publishes a signed record. Returns `false` if a newer one is being signed.
+    pub(crate) fn adopt_record(&mut self, now: Time, record: MemberRecord) -> bool {
+        if record.facts().incarnation != self.incarnation {
+            return false;
+        }
+        self.record = Some(record);
+        self.spread(now, self.me.node, None);
+        true
+    }
+
+    pub(crate) fn set_addresses(&mut self, now: Time, addresses: Vec<SocketAddr>) {
+        if self.me.addresses != addresses {
+            self.me.addresses = addresses;
+            self.dialable = false;
+            self.change_own_record(now, Duration::ZERO);
+        }
+    }
+
+    /// Signs the first record of a new epoch.
+    pub(crate) fn restart_record(&mut self, now: Time, certificate: Option<Arc<MemberCertificate>>) {
+        self.record = None;
+        match certificate {
+            Some(certificate) => self.set_certificate(now, certificate),
+            None => self.on_own_record_due(now),
+        }
+    }
+}

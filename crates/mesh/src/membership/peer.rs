@@ -1,0 +1,63 @@
+//! What the membership component keeps per neighbor, apart from its gossip queue.
+
+use peerchannel_wire::NodeId;
+
+use crate::context::Allowance;
+use crate::input::LinkId;
+use crate::links::Closed;
+use crate::node::Node;
+use crate::time::Time;
+
+/// The state of the table comparison with one neighbor, and its rate limits.
+#[derive(Debug, Default)]
+pub(crate) struct Peer {
+    /// When tables are to be compared next.
+    pub(crate) compare_at: Time,
+    /// The last comparison found no difference.
+    pub(crate) agreed: bool,
+    /// The last one found one: tables are compared soon again, however quiet the link is.
+    pub(crate) differs: bool,
+    /// The neighbor was told so once.
+    pub(crate) agreement_told: bool,
+    /// The level of the sample that the neighbor keeps, and whether it is well filled, as it says.
+    pub(crate) claims: Option<(u32, bool)>,
+    /// The neighbor was joining when the link came up: it knew as little as any newcomer.
+    pub(crate) newcomer: bool,
+    /// Limits its reports that members are gone.
+    pub(crate) ends: Allowance,
+    /// Limits its doubts about members.
+    pub(crate) questioned: Allowance,
+    /// Limits its probes of suspects.
+    pub(crate) asks: Allowance,
+}
+
+impl Node {
+    /// Whether the last comparison with this neighbor found a difference.
+    pub(crate) fn differs_from(&self, id: LinkId) -> bool {
+        self.member_peers.by_id(id).differs
+    }
+
+    /// Records whether the peer was joining when the link came up.
+    pub(crate) fn note_newcomer(&mut self, id: LinkId, joining: bool) {
+        if let Some(link) = self.links.get(id) {
+            self.member_peers.of_mut(link).newcomer = joining;
+        }
+    }
+
+    /// A link to a member is up: it is alive, whatever was suspected.
+    pub(crate) fn on_member_linked(&mut self, node: NodeId) {
+        self.acquit(node);
+        self.members.set_linked(node, true);
+        self.answer_questions(node);
+    }
+
+    /// A link closed. If it broke, its peer becomes a suspect.
+    pub(crate) fn on_member_unlinked(&mut self, now: Time, id: LinkId, closed: &Closed) {
+        self.member_peers.remove(id);
+        self.gossip.remove(id);
+        let suspected = closed.broke && self.suspect(now, closed.peer);
+        if !suspected && self.links.up_to(closed.peer).is_none() {
+            self.members.set_linked(closed.peer, false);
+        }
+    }
+}

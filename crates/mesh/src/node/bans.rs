@@ -1,0 +1,62 @@
+//! Routes bans and expulsions to every component that holds something about the node.
+
+use std::time::Duration;
+
+use peerchannel_wire::{DisconnectReason, Epoch, NodeId};
+
+use super::Node;
+use crate::policy::BanError;
+use crate::time::Time;
+
+impl Node {
+    /// Bans a node for so long, in place of an earlier ban. Its links end at once.
+    ///
+    /// # Errors
+    /// [`BanError`], and nothing changes.
+    pub fn ban(&mut self, now: Time, node: NodeId, lasts: Duration) -> Result<(), BanError> {
+        // First, so that nothing that follows takes it for a candidate.
+        self.add_ban(node, now + lasts)?;
+        self.end_links(now, node, None, DisconnectReason::Banned);
+        self.forget_candidate(node);
+        self.fail_waiting_directs(node);
+        self.member_places_changed(now);
+        Ok(())
+    }
+
+    /// Ends a ban. Says whether there was one.
+    pub fn unban(&mut self, now: Time, node: NodeId) -> bool {
+        let was = self.remove_ban(node);
+        if was {
+            self.welcome_back(now, node);
+        }
+        was
+    }
+
+    pub(crate) fn end_bans(&mut self, now: Time) {
+        for node in self.bans.expired(now) {
+            self.remove_ban(node);
+            self.welcome_back(now, node);
+        }
+    }
+
+    /// A node whose ban is over may be dialed again, where its record says.
+    fn welcome_back(&mut self, now: Time, node: NodeId) {
+        let address = self.members.get(node).and_then(|member| member.record.address());
+        if let Some(address) = address {
+            self.hear_of_member(now, &address);
+        }
+        self.member_places_changed(now);
+    }
+
+    /// Ends everything with a node whose certificate is no longer accepted. `epoch` limits this to the
+    /// links of one join.
+    pub(crate) fn expel(&mut self, now: Time, node: NodeId, epoch: Option<Epoch>) {
+        self.discard_uncertified(node);
+        self.end_links(now, node, epoch, DisconnectReason::Expelled);
+        self.expel_member(node);
+        self.forget_candidate(node);
+        self.forget_past(node);
+        self.fail_waiting_directs(node);
+        self.member_places_changed(now);
+    }
+}
