@@ -14,7 +14,6 @@ use crate::membership::Certification;
 use crate::node::Node;
 use crate::output::{Delivery, DeliveryLane, Output};
 use crate::policy::{FilterView, Origination};
-use crate::time::Time;
 
 /// Messages remembered so that they are not delivered again. At 1000 a second, for 16 s:
 /// longer than any of them travels.
@@ -98,7 +97,7 @@ impl Node {
         self.pass_on_local(&local, None);
     }
 
-    pub(crate) fn on_local(&mut self, now: Time, from: LinkId, local: Local) {
+    pub(crate) fn on_local(&mut self, from: LinkId, local: Local) {
         let content = local.message.content();
         let origin = content.stream.origin;
         let own = origin == self.me.node;
@@ -106,24 +105,21 @@ impl Node {
             self.stats.duplicates += 1;
             return;
         }
-        if self.lacks_certificate(now, from, origin) {
+        if self.lacks_certificate(from, origin) {
             return;
         }
         if let Some(Verification { job, signer, transcript, signature }) =
-            self.verification(now, from, &local.message, |from| Job::VerifyLocal {
-                from,
-                local: local.clone(),
-            })
+            self.verification(from, &local.message, |from| Job::VerifyLocal { from, local: local.clone() })
         {
             self.order(Output::Verify { job, signer, transcript, signature });
         } else if !self.config.origin_auth {
-            self.on_local_verified(now, from, local, true);
+            self.on_local_verified(from, local, true);
         }
     }
 
-    pub(crate) fn on_local_verified(&mut self, now: Time, from: LinkId, local: Local, valid: bool) {
+    pub(crate) fn on_local_verified(&mut self, from: LinkId, local: Local, valid: bool) {
         if !valid {
-            return self.bad_aside(now, from);
+            return self.bad_aside(from);
         }
         let news = self.asides.look(&seen_key(&local.message), local.hops_left);
         if news == News::Old {
@@ -166,31 +162,31 @@ impl Node {
         self.pass_on_volatile(&Volatile { remaining_ms, hops: 0, message }, None);
     }
 
-    pub(crate) fn on_volatile(&mut self, now: Time, from: LinkId, volatile: Volatile) {
+    pub(crate) fn on_volatile(&mut self, from: LinkId, volatile: Volatile) {
         let origin = volatile.message.content().stream.origin;
         let own = origin == self.me.node;
         if own || self.asides.look(&seen_key(&volatile.message), 0) != News::New {
             self.stats.duplicates += 1;
             return;
         }
-        if self.lacks_certificate(now, from, origin) {
+        if self.lacks_certificate(from, origin) {
             return;
         }
         if let Some(Verification { job, signer, transcript, signature }) =
-            self.verification(now, from, &volatile.message, |from| Job::VerifyVolatile {
+            self.verification(from, &volatile.message, |from| Job::VerifyVolatile {
                 from,
                 volatile: volatile.clone(),
             })
         {
             self.order(Output::Verify { job, signer, transcript, signature });
         } else if !self.config.origin_auth {
-            self.on_volatile_verified(now, from, volatile, true);
+            self.on_volatile_verified(from, volatile, true);
         }
     }
 
-    pub(crate) fn on_volatile_verified(&mut self, now: Time, from: LinkId, volatile: Volatile, valid: bool) {
+    pub(crate) fn on_volatile_verified(&mut self, from: LinkId, volatile: Volatile, valid: bool) {
         if !valid {
-            return self.bad_aside(now, from);
+            return self.bad_aside(from);
         }
         let key = seen_key(&volatile.message);
         if self.asides.look(&key, 0) != News::New {
@@ -231,7 +227,6 @@ impl Node {
 
     fn verification(
         &mut self,
-        now: Time,
         from: LinkId,
         message: &Aside,
         job: impl FnOnce(LinkId) -> Job,
@@ -240,7 +235,7 @@ impl Node {
             return None;
         }
         let Some(signature) = message.signature().copied() else {
-            self.report_violation(now, from, "an unsigned message in a mesh with origin authentication");
+            self.report_violation(from, "an unsigned message in a mesh with origin authentication");
             return None;
         };
         let content = message.content();
@@ -254,9 +249,9 @@ impl Node {
         Some(Verification { job, signer, transcript, signature })
     }
 
-    fn bad_aside(&mut self, now: Time, from: LinkId) {
+    fn bad_aside(&mut self, from: LinkId) {
         self.stats.bad_signatures += 1;
-        self.report_violation(now, from, "a message with a bad signature");
+        self.report_violation(from, "a message with a bad signature");
     }
 
     /// Asks the filter once, delivers, and says whether to pass it on.
@@ -289,10 +284,10 @@ impl Node {
     }
 
     /// Whether messages of this publisher are not accepted, or not yet. Asks for an unknown one's record.
-    fn lacks_certificate(&mut self, now: Time, link: LinkId, origin: NodeId) -> bool {
+    fn lacks_certificate(&mut self, link: LinkId, origin: NodeId) -> bool {
         let certification = self.certification(origin);
         if certification == Certification::Unknown {
-            self.best_effort_event(now, BestEffortEvent::UnknownPublisher { link, origin });
+            self.best_effort_events.push_back(BestEffortEvent::UnknownPublisher { link, origin });
         }
         certification != Certification::Accepted
     }

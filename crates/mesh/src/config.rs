@@ -5,7 +5,6 @@ use std::time::Duration;
 use peerchannel_wire::limits;
 use thiserror::Error;
 
-
 /// How a node behaves in one mesh. `Config::default()` is right for most.
 ///
 /// Every value is checked once, by [`Config::validate`], when a node is made.

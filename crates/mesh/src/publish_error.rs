@@ -3,7 +3,6 @@
 use peerchannel_wire::{Sequence, StreamId};
 use thiserror::Error;
 
-
 /// An accepted message: it is numbered, retained, and on its way.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {

@@ -4,7 +4,6 @@ use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-
 /// A moment, in nanoseconds since the driver's arbitrary start.
 ///
 /// Not `std::time::Instant`, so that a simulator or a browser can make one. Monotonic by

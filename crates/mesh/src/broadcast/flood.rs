@@ -50,16 +50,14 @@ impl Node {
         if flood.stream.origin == self.me.node && flood.stream.epoch >= self.me.epoch {
             return self.had_already(now, from, &flood);
         }
-        if self.is_unheard(now, from, flood.stream.origin) {
+        if self.is_unheard(from, flood.stream.origin) {
             return self.keep_unheard(now, from, flood);
         }
         let inbound = match self.streams.follow(&flood.stream, Sequence::ZERO, Evidence::Carried, now) {
             Ok(inbound) => inbound,
             Err(Unfollowed::Stale) => {
-                self.broadcast_event(
-                    now,
-                    BroadcastEvent::StaleStream { link: from, stream: flood.stream.clone() },
-                );
+                self.broadcast_events
+                    .push_back(BroadcastEvent::StaleStream { link: from, stream: flood.stream.clone() });
                 return self.had_already(now, from, &flood);
             }
             Err(Unfollowed::Full) => return self.refuse_stream(now, &flood.stream),
@@ -90,11 +88,7 @@ impl Node {
             return self.accept(now, flood, &[from], &[]);
         }
         let Some(signature) = flood.batch.signature().copied() else {
-            return self.report_violation(
-                now,
-                from,
-                "an unsigned batch in a mesh with origin authentication",
-            );
+            return self.report_violation(from, "an unsigned batch in a mesh with origin authentication");
         };
         if !self.jobs.has_room_of(flood.stream.origin, flood.batch.encoded().len()) {
             // Its sender has it: it is pulled when there is room.
@@ -121,7 +115,7 @@ impl Node {
         // Every node verifies before it forwards, so the neighbor that sent this one is at
         // fault. Others sent a copy that may be good: it will be pulled.
         if let Some(from) = sources.first() {
-            self.report_violation(now, *from, "a batch with a bad signature");
+            self.report_violation(*from, "a batch with a bad signature");
         }
         self.look_for_missing(now, &flood.stream);
     }
@@ -319,7 +313,7 @@ impl Node {
         if self.custodian {
             inbound.checkpoint(now);
         }
-        self.broadcast_event(now, BroadcastEvent::Advanced(stream.clone()));
+        self.broadcast_events.push_back(BroadcastEvent::Advanced(stream.clone()));
     }
 
     /// Pushes a batch to all neighbors that wait for it here, but not to those who have it. Tells

@@ -80,10 +80,10 @@ impl Uncertified {
 
 impl Node {
     /// Whether messages of this publisher are not accepted, or not yet. Asks for an unknown one's record.
-    pub(crate) fn is_unheard(&mut self, now: Time, link: LinkId, origin: NodeId) -> bool {
+    pub(crate) fn is_unheard(&mut self, link: LinkId, origin: NodeId) -> bool {
         let certification = self.certification(origin);
         if certification == Certification::Unknown {
-            self.broadcast_event(now, BroadcastEvent::UnknownPublisher { link, origin });
+            self.broadcast_events.push_back(BroadcastEvent::UnknownPublisher { link, origin });
         }
         certification != Certification::Accepted
     }

@@ -79,14 +79,24 @@ impl Node {
         matches!(self.leaving, Leaving::Closing | Leaving::Done)
     }
 
-    /// Whether the node takes a break.
-    #[must_use]
-    pub fn is_suspended(&self) -> bool {
+    /// Implements `Node::is_suspended`.
+    pub(crate) fn is_suspended_inner(&self) -> bool {
         self.suspension != Suspension::Active
     }
 
-    /// Reports that a peer broke the protocol. `node` closes the link.
-    pub(crate) fn report_violation(&mut self, now: Time, link: LinkId, what: &'static str) {
-        self.violation(now, link, what);
+    /// Reports that a peer broke the protocol. `node` closes the link once the caller has returned.
+    pub(crate) fn report_violation(&mut self, link: LinkId, what: &'static str) {
+        self.violations.push_back(Violation { link, what });
     }
+
+    pub(crate) fn poll_violation(&mut self) -> Option<Violation> {
+        self.violations.pop_front()
+    }
+}
+
+/// A breach of the protocol by the peer of a link.
+#[derive(Debug)]
+pub(crate) struct Violation {
+    pub(crate) link: LinkId,
+    pub(crate) what: &'static str,
 }

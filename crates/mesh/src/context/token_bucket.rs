@@ -31,6 +31,11 @@ impl Allowance {
         }
         able
     }
+
+    /// Whether [`take`](Self::take) would succeed.
+    pub(crate) fn has_token(mut self, now: Time, burst: usize, window: Duration) -> bool {
+        self.take(now, burst, window)
+    }
 }
 
 #[cfg(test)]

@@ -169,7 +169,7 @@ impl Node {
     pub(crate) fn on_introduce(&mut self, now: Time, from: LinkId, mut question: Introduce) {
         let Some(link) = self.links.get(from) else { return };
         if !introduces(link) {
-            return self.report_violation(now, from, "an introduction on a link without the feature");
+            return self.report_violation(from, "an introduction on a link without the feature");
         }
         let key = (question.nonce, question.node);
         let is_wanted = question.node == self.me.node;
@@ -224,7 +224,7 @@ impl Node {
     fn be_introduced(&mut self, now: Time, question: &Introduce) {
         let caller = question.caller;
         let is_welcome = self.leaving == Leaving::No
-            && !self.is_suspended()
+            && !self.is_suspended_inner()
             && self.members.is_alive(caller)
             && !self.avoids(caller)
             && !self.links.reaches(caller);
@@ -252,7 +252,7 @@ impl Node {
 
     pub(crate) fn on_introduced(&mut self, now: Time, from: LinkId, answer: Introduced) {
         if !self.links.get(from).is_some_and(introduces) {
-            return self.report_violation(now, from, "an introduction on a link without the feature");
+            return self.report_violation(from, "an introduction on a link without the feature");
         }
         let key = (answer.nonce, answer.node.node());
         let Some(question) = self.introductions.get(key, now) else { return };

@@ -48,25 +48,21 @@ impl Directs {
 }
 
 impl Node {
-    /// Sends a message to one member. [`Event::DirectDone`] with the returned token tells
-    /// whether the member's node acknowledged it.
-    ///
-    /// # Errors
-    /// [`DirectError`]; nothing was sent then.
-    pub fn send_direct(&mut self, now: Time, to: NodeId, payload: Bytes) -> Result<u64, DirectError> {
+    /// Implements `Node::send_direct`.
+    pub(crate) fn send_direct_inner(
+        &mut self,
+        now: Time,
+        to: NodeId,
+        payload: Bytes,
+    ) -> Result<u64, DirectError> {
         if payload.len() > DIRECT_PAYLOAD_MAX {
             return Err(DirectError::TooLarge { size: payload.len(), limit: DIRECT_PAYLOAD_MAX });
         }
         self.reach(now, to, Some(payload))
     }
 
-    /// Has a member that does not answer where [`way_for_stream`](Self::way_for_stream) leads, or leads
-    /// nowhere, brought together with this node by others. [`Event::DirectDone`] with the returned token
-    /// tells when there is a link; `None`: there is one.
-    ///
-    /// # Errors
-    /// [`DirectError`]: nobody can.
-    pub fn approach(&mut self, now: Time, member: NodeId) -> Result<Option<u64>, DirectError> {
+    /// Implements `Node::approach`.
+    pub(crate) fn approach_inner(&mut self, now: Time, member: NodeId) -> Result<Option<u64>, DirectError> {
         if self.links.up_to(member).is_some() {
             return Ok(None);
         }
@@ -121,12 +117,12 @@ impl Node {
         token
     }
 
-    /// Where one member can be reached, for a stream of the application's own. A link that was made for
-    /// direct messages lives on for it.
-    ///
-    /// # Errors
-    /// [`DirectError`]: nobody needs to be asked.
-    pub fn way_for_stream(&mut self, now: Time, member: NodeId) -> Result<Candidate, DirectError> {
+    /// Implements `Node::way_for_stream`.
+    pub(crate) fn way_for_stream_inner(
+        &mut self,
+        now: Time,
+        member: NodeId,
+    ) -> Result<Candidate, DirectError> {
         let way = self.way_to(member)?;
         if let Some(link) = self.links.up_to(member).filter(|link| link.purpose == LinkPurpose::Direct) {
             let id = link.id;
@@ -142,7 +138,7 @@ impl Node {
         if self.leaving != Leaving::No {
             return Err(DirectError::Leaving);
         }
-        if self.is_suspended() {
+        if self.is_suspended_inner() {
             return Err(DirectError::Suspended);
         }
         if self.bans.has(member) {

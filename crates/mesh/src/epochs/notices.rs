@@ -114,7 +114,7 @@ impl Node {
     pub(crate) fn on_epoch_notice(&mut self, now: Time, from: LinkId, notice: EpochNotice) {
         let Some(link) = self.links.get(from) else { return };
         if !link.features.contains(Features::EPOCH_RECOVERY) {
-            return self.report_violation(now, from, "an epoch notice on a link without its feature");
+            return self.report_violation(from, "an epoch notice on a link without its feature");
         }
         let (peer, handshake, floods) =
             (link.peer, link.state == LinkState::Connecting, link.carries_floods());

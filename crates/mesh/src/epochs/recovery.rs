@@ -159,7 +159,7 @@ impl Node {
     }
 
     pub(crate) fn on_other_join(&mut self, now: Time, notice: &EpochNotice) {
-        if self.is_closing() || self.is_suspended() {
+        if self.is_closing() || self.is_suspended_inner() {
             return;
         }
         let online = self.links.flooding().next().is_some();
@@ -176,7 +176,7 @@ impl Node {
                             DRAIN_MAX_TRANSIENT
                         },
                 };
-                return self.epochs_event(now, EpochsEvent::Overtaking);
+                return self.epochs_events.push_back(EpochsEvent::Overtaking);
             }
             Reaction::Report | Reaction::Yield => {}
         }
@@ -189,10 +189,11 @@ impl Node {
         if displaced {
             self.timers.set(Timer::Rejoin, now + DISPLACED_MAX);
             let before = std::mem::replace(&mut self.recovery.phase, Phase::Displaced);
-            self.epochs_event(
-                now,
-                if before == Phase::Displaced { EpochsEvent::StillDisplaced } else { EpochsEvent::Displaced },
-            );
+            self.epochs_events.push_back(if before == Phase::Displaced {
+                EpochsEvent::StillDisplaced
+            } else {
+                EpochsEvent::Displaced
+            });
         }
     }
 

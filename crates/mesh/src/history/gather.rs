@@ -81,16 +81,14 @@ pub(crate) struct Histories {
 }
 
 impl Node {
-    /// Gathers what a subscription to a channel begins with. [`Output::History`] brings it, under
-    /// the number that this returns: the messages up to the moment at which it began, while
-    /// those after it are delivered as ever, perhaps before it.
-    ///
-    /// It begins at once, or when the first neighbor has told where the streams stand; and takes
-    /// a few round trips as a rule, `repair_limit` at most, and up to 270 s more while it comes at `min_rate`.
-    ///
-    /// `bytes_max`: of more, the oldest messages are left out; after a cursor and of the latest values, a
-    /// gap tells of them. Each message counts 256 bytes beyond its own.
-    pub fn history(&mut self, now: Time, channel: &ChannelName, wanted: History, bytes_max: usize) -> u64 {
+    /// Implements `Node::history`.
+    pub(crate) fn history_inner(
+        &mut self,
+        now: Time,
+        channel: &ChannelName,
+        wanted: History,
+        bytes_max: usize,
+    ) -> u64 {
         let wanted = match wanted {
             History::Last(count) => Wanted::Last(count),
             History::Since(age) => {
@@ -362,11 +360,7 @@ impl Node {
             return self.keep_history(now, &flood);
         }
         let Some(signature) = flood.batch.signature().copied() else {
-            return self.report_violation(
-                now,
-                from,
-                "an unsigned batch in a mesh with origin authentication",
-            );
+            return self.report_violation(from, "an unsigned batch in a mesh with origin authentication");
         };
         if !self.jobs.has_room(flood.batch.encoded().len()) {
             return self.overloaded("verifications"); // and pulled from another
@@ -382,7 +376,7 @@ impl Node {
         }
         self.stats.bad_signatures += 1;
         // It verified what it retains, or did not.
-        self.report_violation(now, from, "a batch with a bad signature");
+        self.report_violation(from, "a batch with a bad signature");
     }
 
     /// An authentic batch of the past: for who wants it, and for those who come later still.
@@ -424,7 +418,7 @@ impl Node {
                 self.retention.keep_values(stream, &retained);
             } else {
                 self.retention.keep(stream, retained);
-                self.history_event(now, HistoryEvent::Retained(stream.clone()));
+                self.history_events.push_back(HistoryEvent::Retained(stream.clone()));
             }
         }
         for token in over {

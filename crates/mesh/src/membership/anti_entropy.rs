@@ -178,7 +178,7 @@ impl Node {
             return;
         }
         if !are_in_order(&digest.ranges) {
-            return self.report_violation(now, from, "ranges of a member digest out of order");
+            return self.report_violation(from, "ranges of a member digest out of order");
         }
         self.hear_level(now, from, &digest);
         if digest.ranges.is_empty() {
@@ -278,7 +278,7 @@ impl Node {
         self.member_peers.of_mut(link).agreed = same;
         if same {
             self.member_peers.of_mut(link).differs = false;
-            self.members_known(now);
+            self.members_known();
         } else {
             self.note_difference(now, id);
         }
@@ -296,11 +296,11 @@ impl Node {
     }
 
     /// What a joining node was to be told of the members, it was told.
-    pub(crate) fn members_known(&mut self, now: Time) {
+    pub(crate) fn members_known(&mut self) {
         if !std::mem::replace(&mut self.snapshot_told, true) {
             self.timers.cancel(&Timer::Snapshot);
             self.rumors.forget_snapshot();
-            self.membership_event(now, MembershipEvent::Synced);
+            self.membership_events.push_back(MembershipEvent::Synced);
             let members = self.members.estimate(self.me.node);
             self.tell(Event::MembersKnown { members, complete: self.members.is_complete() });
         }
@@ -376,7 +376,7 @@ impl Node {
         let informed = || self.links.get(from).is_some_and(|link| !self.member_peers.of(link).newcomer);
         let listed_all = whole == Some((None, None)) && informed();
         if listed_all && !self.snapshot_told && self.rumors.lacks_of_snapshot(&wanted) {
-            self.members_known(now);
+            self.members_known();
         }
         let differ = owed.len() + wanted.len() > 0;
         if differ {

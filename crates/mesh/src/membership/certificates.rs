@@ -67,10 +67,8 @@ impl Certified {
 }
 
 impl Node {
-    /// Makes this a mesh with certificates: from here on this node's record has this one, and
-    /// records of others are judged by [`Output::VerifyMember`]. Call it right after
-    /// [`new`](Self::new), and again with a renewed certificate.
-    pub fn set_certificate(&mut self, now: Time, certificate: Arc<MemberCertificate>) {
+    /// Implements `Node::set_certificate`.
+    pub(crate) fn set_certificate_inner(&mut self, now: Time, certificate: Arc<MemberCertificate>) {
         self.certified.own = Some(certificate);
         if self.record.is_some() {
             return self.change_own_record(now, Duration::ZERO);
@@ -123,12 +121,12 @@ impl Node {
     }
 
     /// A record is genuine, and its certificate is accepted.
-    pub(crate) fn note_certified(&mut self, now: Time, node: NodeId) {
+    pub(crate) fn note_certified(&mut self, node: NodeId) {
         if self.certified.expelled.remove(&node) {
             self.certified.expelled_in_turn.retain(|expelled| *expelled != node);
         }
         if self.certified.own.is_some() {
-            self.membership_event(now, MembershipEvent::Certified(node));
+            self.membership_events.push_back(MembershipEvent::Certified(node));
         }
     }
 

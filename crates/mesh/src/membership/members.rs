@@ -21,6 +21,7 @@ use peerchannel_wire::{
 };
 
 use super::table::{Row, Table};
+use crate::context::Allowance;
 use crate::time::Time;
 
 /// How long it is remembered that a member left or failed, so that old news of it does not
@@ -88,8 +89,8 @@ impl MemberView {
 struct Lately {
     /// When somebody's doubt about it was last passed on, and about which state of it.
     doubted: Option<(Time, (Epoch, u32))>,
-    /// Until when its past changes of facts count against it.
-    busy_until: Time,
+    /// Limits the changes of its facts that are passed on.
+    changes: Allowance,
 }
 
 /// What a statement changed.
@@ -312,7 +313,7 @@ impl Members {
     pub(crate) fn may_doubt(&mut self, node: NodeId, pause: Duration, now: Time) -> bool {
         let Some(known) = self.table.get(node).map(|row| MemberMark::of(&row.member)) else { return false };
         let state = (known.epoch, known.incarnation);
-        let Some(lately) = self.lately(node, now) else { return false };
+        let Some(lately) = self.lately(node) else { return false };
         let may = lately
             .doubted
             .is_none_or(|(at, about)| now.since(at) >= if about == state { pause } else { pause / 10 });
@@ -324,18 +325,13 @@ impl Members {
 
     /// Whether a change of a member's facts may be passed on now. Asking counts as one.
     pub(crate) fn may_pass_facts(&mut self, node: NodeId, now: Time) -> bool {
-        let Some(lately) = self.lately(node, now) else { return false };
-        let busy_until = lately.busy_until.max(now) + FACTS_INTERVAL;
-        let may = busy_until.since(now) <= FACTS_INTERVAL * FACTS_BURST;
-        if may {
-            lately.busy_until = busy_until;
-        }
-        may
+        let window = FACTS_INTERVAL * FACTS_BURST;
+        self.lately(node).is_some_and(|lately| lately.changes.take(now, FACTS_BURST as usize, window))
     }
 
-    fn lately(&mut self, node: NodeId, now: Time) -> Option<&mut Lately> {
+    fn lately(&mut self, node: NodeId) -> Option<&mut Lately> {
         self.table.get(node)?;
-        Some(self.lately.entry(node).or_insert(Lately { doubted: None, busy_until: now }))
+        Some(self.lately.entry(node).or_insert(Lately { doubted: None, changes: Allowance::default() }))
     }
 
     /// Takes the next coarser level.
@@ -437,7 +433,7 @@ impl Members {
             },
         );
         self.lately.retain(|_, lately| {
-            lately.busy_until > now || lately.doubted.is_some_and(|(at, _)| now.since(at) < LATELY)
+            lately.changes.full_at() > now || lately.doubted.is_some_and(|(at, _)| now.since(at) < LATELY)
         });
     }
 }

@@ -61,21 +61,16 @@ pub(crate) fn instance_of(seed: [u8; 32]) -> NonZeroU32 {
 }
 
 impl Node {
-    /// Shows another name from now on. Changes within a tenth of a second are one.
-    pub fn set_name(&mut self, now: Time, name: MemberName) {
+    /// Implements `Node::set_name`.
+    pub(crate) fn set_name_inner(&mut self, now: Time, name: MemberName) {
         if self.me.name != name {
             self.me.name = name;
             self.change_own_record(now, Duration::ZERO);
         }
     }
 
-    /// Says something of this node to all members, in place of what was said before: at most
-    /// 512 bytes, which every member keeps. Changes within a tenth of a second are one; more
-    /// than one a second, after the first five, may take seconds to spread.
-    ///
-    /// # Errors
-    /// [`MetadataTooLong`], and nothing changes.
-    pub fn set_metadata(&mut self, now: Time, metadata: Bytes) -> Result<(), MetadataTooLong> {
+    /// Implements `Node::set_metadata`.
+    pub(crate) fn set_metadata_inner(&mut self, now: Time, metadata: Bytes) -> Result<(), MetadataTooLong> {
         if metadata.len() > MEMBER_METADATA_MAX {
             return Err(MetadataTooLong { size: metadata.len(), limit: MEMBER_METADATA_MAX });
         }
@@ -91,7 +86,7 @@ impl Node {
             addresses: self.me.addresses.clone(),
             metadata: self.metadata.clone(),
             dialable: self.dialable,
-            suspended: self.is_suspended(),
+            suspended: self.is_suspended_inner(),
             certificate: self.certified.own().cloned(),
             ..MemberFacts::new(self.me.node, self.me.epoch, self.incarnation, self.me.name.clone())
         }
@@ -168,7 +163,7 @@ impl Node {
     pub(crate) fn restart_record(&mut self, now: Time, certificate: Option<Arc<MemberCertificate>>) {
         self.record = None;
         match certificate {
-            Some(certificate) => self.set_certificate(now, certificate),
+            Some(certificate) => self.set_certificate_inner(now, certificate),
             None => self.on_own_record_due(now),
         }
     }

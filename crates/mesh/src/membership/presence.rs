@@ -50,24 +50,21 @@ impl Node {
         let node = record.facts().node;
         if node == self.me.node {
             self.refute(now, &record, status);
-            return self.membership_event(
-                now,
-                MembershipEvent::OwnRecordSeen { link: from, member: Member { status, record } },
-            );
+            return self
+                .membership_events
+                .push_back(MembershipEvent::OwnRecordSeen { link: from, member: Member { status, record } });
         }
         let member = Member { status, record };
         if let Some(known) = self.members.get(node).filter(|known| share_epoch(&known.record, &member.record))
         {
-            self.membership_event(
-                now,
-                MembershipEvent::InstanceConflict { link: from, known: known.clone() },
-            );
+            self.membership_events
+                .push_back(MembershipEvent::InstanceConflict { link: from, known: known.clone() });
         }
         let known = self.members.get(node);
         if status == MemberStatus::Alive && known.is_some_and(|known| rank(known) == rank(&member)) {
             // What most neighbors say of a change: the same as the first.
             self.settle(from, node);
-            return self.complete_snapshot(now, node);
+            return self.complete_snapshot(node);
         }
         let news = known.is_none_or(|known| rank(&member) > rank(known));
         let verified = known.is_some_and(|known| known.record == member.record);
@@ -90,11 +87,11 @@ impl Node {
         if valid {
             let node = member.record.facts().node;
             self.take_statement(now, from, member);
-            return self.note_certified(now, node);
+            return self.note_certified(node);
         }
         self.stats.bad_signatures += 1;
         // Whoever passes on a record has checked it, or should have.
-        self.report_violation(now, from, "a member record with a bad signature");
+        self.report_violation(from, "a member record with a bad signature");
     }
 
     /// Whether a neighbor may tell of one more member that is gone: others tell it too, and what
@@ -124,13 +121,13 @@ impl Node {
             return self.control(link, peerchannel_wire::ControlFrame::Members(vec![member]));
         }
         self.apply(now, Some(from), &member);
-        self.complete_snapshot(now, node);
+        self.complete_snapshot(node);
     }
 
     /// The record of a member came, which may be the last that a newcomer waits for.
-    fn complete_snapshot(&mut self, now: Time, node: NodeId) {
+    fn complete_snapshot(&mut self, node: NodeId) {
         if self.rumors.completes_snapshot(node) {
-            self.members_known(now);
+            self.members_known();
         }
     }
 
@@ -169,7 +166,8 @@ impl Node {
                     self.tell(Event::MemberDown { node, name: facts.name.clone(), loss });
                 }
                 if !left {
-                    self.membership_event(now, MembershipEvent::Failed { node, alive: self.members.alive() });
+                    self.membership_events
+                        .push_back(MembershipEvent::Failed { node, alive: self.members.alive() });
                 }
             }
             // Told as failed already, and gone in any case.
@@ -182,7 +180,7 @@ impl Node {
         if member.status == MemberStatus::Alive {
             self.acquit(node);
         }
-        self.membership_event(now, MembershipEvent::Changed(member.clone()));
+        self.membership_events.push_back(MembershipEvent::Changed(member.clone()));
         // A neighbor outside the sample is nobody else's business.
         if !inside {
             return;
@@ -255,7 +253,7 @@ impl Node {
 
     /// Whoever suspended and did not come back is called failed by those that know it longest.
     pub(crate) fn give_up_suspended(&mut self, now: Time) {
-        if self.is_suspended() || self.leaving != Leaving::No {
+        if self.is_suspended_inner() || self.leaving != Leaving::No {
             return; // nobody hears it
         }
         for member in self.members.overdue(now) {
@@ -305,15 +303,13 @@ impl Node {
             self.owe_records(now, from, [node]);
         } else if known == epoch {
             let joined = matches!(change, Change::Up | Change::Back);
-            self.membership_event(now, MembershipEvent::EpochSeen { link: from, node, epoch, joined });
+            self.membership_events.push_back(MembershipEvent::EpochSeen { link: from, node, epoch, joined });
         }
     }
 
-    /// How many members take part, this node included unless it is suspended: counted while the
-    /// table is complete, else estimated from the sample, within 15 % in nineteen of twenty cases.
-    #[must_use]
-    pub fn size_estimate(&self) -> usize {
-        self.members.estimate(self.me.node).saturating_sub(self.is_suspended().into())
+    /// Implements `Node::size_estimate`.
+    pub(crate) fn size_estimate_inner(&self) -> usize {
+        self.members.estimate(self.me.node).saturating_sub(self.is_suspended_inner().into())
     }
 }
 

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use peerchannel_wire::NodeId;
 
+use crate::context::Allowance;
 use crate::input::LinkId;
 use crate::time::Time;
 
@@ -26,11 +27,12 @@ use crate::time::Time;
 pub(crate) const EAGER: usize = 3;
 
 /// Changes that may go to all neighbors at once: a small mesh forms, somebody joins.
-const CALM_MAX: u32 = 16;
+const CALM_MAX: usize = 16;
 
-/// One more such change each time. A change in 200 ms costs a node with eight neighbors some
+/// In this time all of them come back.
+/// A change in 200 ms costs a node with eight neighbors some
 /// 8 KB/s.
-const CALM_PAUSE: Duration = Duration::from_millis(200);
+const CALM_WINDOW: Duration = Duration::from_millis(3200);
 
 /// How long the records have time to arrive before marks are sent: a few links' delay.
 const HINT_AFTER: Duration = Duration::from_millis(500);
@@ -60,7 +62,7 @@ struct Rumor {
 }
 
 /// What changed in the last second, and who was told.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Rumors {
     // Oldest first. They are numbered: the first one is `first`.
     queue: VecDeque<Rumor>,
@@ -70,8 +72,7 @@ pub(crate) struct Rumors {
     // The number of the latest about each member; earlier ones are void.
     latest: BTreeMap<NodeId, u64>,
     asked: BTreeMap<NodeId, Time>,
-    calm: u32,
-    calmer: Time,
+    calm: Allowance,
     /// When a whole table was asked for, by a node that knows none yet.
     pub(crate) snapshot_asked: Option<Time>,
     // Whom its first neighbors named and it does not know yet. Bounded by `SNAPSHOT_WANTS_MAX`.
@@ -79,20 +80,6 @@ pub(crate) struct Rumors {
 }
 
 impl Rumors {
-    pub(crate) const fn new(now: Time) -> Self {
-        Self {
-            queue: VecDeque::new(),
-            first: 0,
-            half_told: 0,
-            latest: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            calm: CALM_MAX,
-            calmer: now,
-            snapshot_asked: None,
-            snapshot_wants: BTreeSet::new(),
-        }
-    }
-
     /// A neighbor listed all members that it knows, and of these a newcomer lacks some. Tells whether
     /// it lacks none.
     pub(crate) fn lacks_of_snapshot(&mut self, wanted: &[NodeId]) -> bool {
@@ -113,14 +100,7 @@ impl Rumors {
 
     /// Whether few members changed lately. Asking counts as a change.
     pub(crate) fn is_calm(&mut self, now: Time) -> bool {
-        let earned = now.since(self.calmer).as_millis() / CALM_PAUSE.as_millis();
-        if earned > 0 {
-            self.calm = self.calm.saturating_add(u32::try_from(earned).unwrap_or(CALM_MAX)).min(CALM_MAX);
-            self.calmer = now;
-        }
-        let calm = self.calm > 0;
-        self.calm = self.calm.saturating_sub(1);
-        calm
+        self.calm.take(now, CALM_MAX, CALM_WINDOW)
     }
 
     /// A member changed, and these know or are told.
@@ -236,7 +216,7 @@ mod tests {
 
     #[test]
     fn the_end_that_opened_a_link_tells_first_and_nobody_is_told_what_it_said() {
-        let mut rumors = Rumors::new(Time::ZERO);
+        let mut rumors = Rumors::default();
         rumors.add(node(1), at(0), vec![]);
         rumors.add(node(2), at(100), vec![OURS]);
         rumors.add(node(3), at(200), vec![]);
@@ -253,7 +233,7 @@ mod tests {
 
     #[test]
     fn only_the_latest_change_of_a_member_is_told() {
-        let mut rumors = Rumors::new(Time::ZERO);
+        let mut rumors = Rumors::default();
         rumors.add(node(1), at(0), vec![OURS]);
         rumors.add(node(1), at(300), vec![THEIRS]);
         rumors.add(node(2), at(300), vec![]);
@@ -265,7 +245,7 @@ mod tests {
 
     #[test]
     fn rumors_and_pulls_are_bounded_and_pulls_are_repeated_after_a_while() {
-        let mut rumors = Rumors::new(Time::ZERO);
+        let mut rumors = Rumors::default();
         for n in 0..10_000_u64 {
             let mut id = [0; 32];
             id[..8].copy_from_slice(&n.to_be_bytes());
@@ -284,9 +264,9 @@ mod tests {
 
     #[test]
     fn calm_ends_with_many_changes_and_comes_back() {
-        let mut rumors = Rumors::new(Time::ZERO);
-        assert_eq!((0..100).filter(|_| rumors.is_calm(at(0))).count(), CALM_MAX as usize);
+        let mut rumors = Rumors::default();
+        assert_eq!((0..100).filter(|_| rumors.is_calm(at(0))).count(), CALM_MAX);
         assert_eq!((0..100).filter(|_| rumors.is_calm(at(600))).count(), 3);
-        assert_eq!((0..100).filter(|_| rumors.is_calm(at(60_000))).count(), CALM_MAX as usize);
+        assert_eq!((0..100).filter(|_| rumors.is_calm(at(60_000))).count(), CALM_MAX);
     }
 }

@@ -265,7 +265,7 @@ impl Node {
             && self.members.is_inside(node)
             && self.links.up_to(node).is_none()
             && self.leaving == Leaving::No
-            && !self.is_suspended()
+            && !self.is_suspended_inner()
     }
 
     /// A doubt about a member was passed on: if it does not answer, it is asked about.
@@ -471,7 +471,7 @@ impl Node {
                 self.members.set_linked(node, false);
             }
         }
-        self.membership_event(now, MembershipEvent::SuspectVouched);
+        self.membership_events.push_back(MembershipEvent::SuspectVouched);
     }
 
     /// A member must say something itself: a doubt goes to everybody. Tells whether one could.

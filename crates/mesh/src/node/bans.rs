@@ -20,6 +20,7 @@ impl Node {
         self.forget_candidate(node);
         self.fail_waiting_directs(node);
         self.member_places_changed(now);
+        self.dispatch(now);
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use peerchannel_wire::DisconnectReason;
 use super::Node;
 use crate::best_effort::BestEffortEvent;
 use crate::broadcast::BroadcastEvent;
+use crate::context::Violation;
 use crate::epochs::EpochsEvent;
 use crate::history::HistoryEvent;
 use crate::membership::MembershipEvent;
@@ -13,7 +14,34 @@ use crate::publish::PublishEvent;
 use crate::time::Time;
 
 impl Node {
-    pub(crate) fn membership_event(&mut self, now: Time, event: MembershipEvent) {
+    /// Routes all pending events, including those that routing causes. Lower components go first.
+    ///
+    /// It runs after each input, timer and API call and never inside one, so no component is re-entered.
+    pub(crate) fn dispatch(&mut self, now: Time) {
+        loop {
+            if let Some(Violation { link, what }) = self.poll_violation() {
+                self.violation(now, link, what);
+            } else if let Some(event) = self.membership_events.pop_front() {
+                self.on_membership_event(now, event);
+            } else if let Some(event) = self.overlay_events.pop_front() {
+                self.on_overlay_event(now, event);
+            } else if let Some(event) = self.broadcast_events.pop_front() {
+                self.on_broadcast_event(now, event);
+            } else if let Some(event) = self.epochs_events.pop_front() {
+                self.on_epochs_event(now, event);
+            } else if let Some(event) = self.best_effort_events.pop_front() {
+                self.on_best_effort_event(now, event);
+            } else if let Some(event) = self.publish_events.pop_front() {
+                self.on_publish_event(now, event);
+            } else if let Some(event) = self.history_events.pop_front() {
+                self.on_history_event(now, event);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn on_membership_event(&mut self, now: Time, event: MembershipEvent) {
         match event {
             MembershipEvent::Changed(member) => {
                 self.on_member_changed(now, &member);
@@ -37,14 +65,14 @@ impl Node {
         }
     }
 
-    pub(crate) fn overlay_event(&mut self, now: Time, event: OverlayEvent) {
+    fn on_overlay_event(&mut self, now: Time, event: OverlayEvent) {
         match event {
             OverlayEvent::Disconnect(link) => self.drop_link(now, link, DisconnectReason::NotUsefulNeighbor),
             OverlayEvent::Unreachable(node) => self.check_on(now, node),
         }
     }
 
-    pub(crate) fn broadcast_event(&mut self, now: Time, event: BroadcastEvent) {
+    fn on_broadcast_event(&mut self, now: Time, event: BroadcastEvent) {
         match event {
             BroadcastEvent::Advanced(stream) => self.on_advanced(now, &stream),
             BroadcastEvent::PositionMoved(stream) => self.answer_calls(now, &stream),
@@ -72,7 +100,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn epochs_event(&mut self, now: Time, event: EpochsEvent) {
+    fn on_epochs_event(&mut self, now: Time, event: EpochsEvent) {
         match event {
             EpochsEvent::Overtaking => self.on_rejoin_deadline(now),
             // The refusal of the next handshake is what tells the other process about this one.
@@ -85,20 +113,20 @@ impl Node {
         }
     }
 
-    pub(crate) fn best_effort_event(&mut self, now: Time, event: BestEffortEvent) {
+    fn on_best_effort_event(&mut self, now: Time, event: BestEffortEvent) {
         match event {
             BestEffortEvent::UnknownPublisher { link, origin } => self.request_record(now, link, origin),
         }
     }
 
-    pub(crate) fn publish_event(&mut self, now: Time, event: PublishEvent) {
+    fn on_publish_event(&mut self, now: Time, event: PublishEvent) {
         match event {
             PublishEvent::CustodianWanted => self.discover_custodians(now),
             PublishEvent::HandoffProgress => self.goodbye_when_all_said(now),
         }
     }
 
-    pub(crate) fn history_event(&mut self, now: Time, event: HistoryEvent) {
+    fn on_history_event(&mut self, now: Time, event: HistoryEvent) {
         match event {
             HistoryEvent::Retained(stream) => self.on_backfilled(now, &stream),
         }

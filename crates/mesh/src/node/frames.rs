@@ -74,8 +74,8 @@ impl Node {
             ControlFrame::Receipt(receipt) => self.on_receipt(now, id, receipt),
             ControlFrame::ChunkPull(pull) => self.on_chunk_pull(now, id, pull),
             ControlFrame::ChunksLater(later) => self.on_chunks_later(now, id, later),
-            ControlFrame::Unwanted(streams) => self.on_unwanted(now, id, streams),
-            ControlFrame::Wanted(streams) => self.on_wanted(now, id, &streams),
+            ControlFrame::Unwanted(streams) => self.on_unwanted(id, streams),
+            ControlFrame::Wanted(streams) => self.on_wanted(id, &streams),
             ControlFrame::Revocations(revocations) => self.on_revocations(now, id, &revocations),
             ControlFrame::Introduce(question) => self.on_introduce(now, id, question),
             ControlFrame::Introduced(answer) => self.on_introduced(now, id, answer),
@@ -141,8 +141,8 @@ impl Node {
         match frame {
             DataFrame::Flood(flood) if flood.route == Route::History => self.on_history_flood(now, id, flood),
             DataFrame::Flood(flood) => self.on_flood(now, id, flood),
-            DataFrame::Local(local) => self.on_local(now, id, local),
-            DataFrame::Volatile(volatile) => self.on_volatile(now, id, volatile),
+            DataFrame::Local(local) => self.on_local(id, local),
+            DataFrame::Volatile(volatile) => self.on_volatile(id, volatile),
             DataFrame::Large(_) if !link.features.contains(Features::LARGE_MESSAGES) => {
                 self.violation(now, id, "a large message on a link without the feature");
             }
@@ -180,7 +180,7 @@ impl Node {
         }
         // What a full queue refused was never announced.
         self.send_digest(now, id);
-        self.send_waiting(now);
+        self.send_waiting_inner(now);
         self.tell_ready();
     }
 }

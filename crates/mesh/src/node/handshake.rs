@@ -27,7 +27,7 @@ impl Node {
             return self.order(Output::Close { link: opened.link, cause: CloseCause::Done });
         }
         self.note_opened(now, opened, dial.as_ref());
-        let closed = self.is_closing() || self.is_suspended() || self.bans.has(opened.peer);
+        let closed = self.is_closing() || self.is_suspended_inner() || self.bans.has(opened.peer);
         if closed || opened.peer == self.me.node || self.links.len() >= LINKS_MAX {
             self.dial_came_to_nothing(now, opened.dial, None);
             return self.order(Output::Close { link: opened.link, cause: CloseCause::Unwanted });

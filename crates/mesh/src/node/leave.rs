@@ -33,7 +33,7 @@ impl Node {
         }
         self.leaving = Leaving::Committing(handoff);
         self.fail_all_directs(DirectError::Leaving);
-        if self.is_suspended() {
+        if self.is_suspended_inner() {
             self.resume(now);
             // Somebody must hear of it: where nobody does, the first link that comes up is told.
             self.goodbye_wants_link = self.links.flooding().next().is_none();
@@ -45,6 +45,7 @@ impl Node {
             self.begin_handoff(now);
             self.goodbye_when_all_said(now);
         }
+        self.dispatch(now);
         self.check_invariants();
     }
 

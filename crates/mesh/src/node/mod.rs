@@ -4,6 +4,7 @@
 //! (links), `maintain`, `kinds`, `swap`, `prune` (whom to link to), `shuffle` (whom to know),
 //! `flood` (the way of a message), `grow` (its trees), `repair`, `reconcile`, `publish`, ...
 
+mod api;
 mod bans;
 mod events;
 mod extension;
@@ -28,28 +29,29 @@ use peerchannel_wire::{ChannelName, MemberRecord, limits};
 
 use self::timers::FORGET_INTERVAL;
 pub use self::view::NeighborView;
-use crate::best_effort::Asides;
+use crate::best_effort::{Asides, BestEffortEvent};
 use crate::broadcast::{
-    Activity, Baseline, Dues, Interest, LocalStream, Neighbor, Parcels, Reach, RecentReports, Streams,
-    Summed, Trees, Uncertified,
+    Activity, Baseline, BroadcastEvent, Dues, Interest, LocalStream, Neighbor, Parcels, Reach, RecentReports,
+    Streams, Summed, Trees, Uncertified,
 };
 use crate::config::{Config, ConfigError};
 use crate::context::{
-    Allowance, Chance, Dial, Health, Job, Jobs, Leaving, Moment, Suspension, Timer, Timers,
+    Allowance, Chance, Dial, Health, Job, Jobs, Leaving, Moment, Suspension, Timer, Timers, Violation,
 };
 use crate::direct::{Directs, Introductions};
-use crate::epochs::{NoticeFilter, Recovery};
-use crate::history::Histories;
+use crate::epochs::{EpochsEvent, NoticeFilter, Recovery};
+use crate::history::{Histories, HistoryEvent};
 use crate::input::{DialId, Input};
 use crate::links::{Level, Links, PerLink, Place};
 use crate::me::Me;
 use crate::membership::{
-    Certified, Debt, JustFailed, Members, Peer, Refuting, Rumors, Suspects, Withheld, instance_of,
+    Certified, Debt, JustFailed, Members, MembershipEvent, Peer, Refuting, Rumors, Suspects, Withheld,
+    instance_of,
 };
 use crate::output::{NeighborLoss, Output};
-use crate::overlay::{Candidates, Neighborhood, OverlayPeer, Reservoir, Sampler};
+use crate::overlay::{Candidates, Neighborhood, OverlayEvent, OverlayPeer, Reservoir, Sampler};
 use crate::policy::{Avoided, Bans, Filters, PeerScores, Revocations};
-use crate::publish::{Calls, Counts, Custody, Publishing, Receiver};
+use crate::publish::{Calls, Counts, Custody, PublishEvent, Publishing, Receiver};
 use crate::stats::Stats;
 use crate::store::Retention;
 use crate::time::Time;
@@ -161,6 +163,14 @@ pub struct Node {
     pub(crate) custodian: bool,
     pub(crate) passed_over: bool,
     pub(crate) wanted_since: BTreeMap<ChannelName, Moment>,
+    pub(crate) membership_events: VecDeque<MembershipEvent>,
+    pub(crate) overlay_events: VecDeque<OverlayEvent>,
+    pub(crate) broadcast_events: VecDeque<BroadcastEvent>,
+    pub(crate) epochs_events: VecDeque<EpochsEvent>,
+    pub(crate) best_effort_events: VecDeque<BestEffortEvent>,
+    pub(crate) publish_events: VecDeque<PublishEvent>,
+    pub(crate) history_events: VecDeque<HistoryEvent>,
+    pub(crate) violations: VecDeque<Violation>,
     pub(crate) leaving: Leaving,
     pub(crate) stats: Stats,
     /// Counts the calls of a debug build, to check its invariants.
@@ -201,7 +211,7 @@ impl Node {
             next_dial: 0,
             candidates: Candidates::new(config.passive_max, config.candidates_max),
             place: Place::default(),
-            neighborhood: Neighborhood::new(sampler, now),
+            neighborhood: Neighborhood::new(sampler),
             resolving: false,
             resolve_pause: Duration::ZERO,
             members: Members::new(me.mesh, config.members_max),
@@ -217,7 +227,7 @@ impl Node {
             withheld: Withheld::default(),
             just_failed: JustFailed::default(),
             refuting: Refuting::default(),
-            rumors: Rumors::new(now),
+            rumors: Rumors::default(),
             suspension: Suspension::Active,
             goodbye_wants_link: false,
             metadata: Bytes::new(),
@@ -266,6 +276,14 @@ impl Node {
             custodian: true,
             passed_over: false,
             wanted_since: BTreeMap::default(),
+            membership_events: VecDeque::new(),
+            overlay_events: VecDeque::new(),
+            broadcast_events: VecDeque::new(),
+            epochs_events: VecDeque::new(),
+            best_effort_events: VecDeque::new(),
+            publish_events: VecDeque::new(),
+            history_events: VecDeque::new(),
+            violations: VecDeque::new(),
             leaving: Leaving::No,
             stats: Stats::default(),
             calls: 0,
@@ -312,9 +330,9 @@ impl Node {
                     self.on_history_verified(now, from, &flood, valid);
                 }
                 Some(Job::VerifyLarge { from, key, .. }) => self.on_large_verified(now, from, &key, valid),
-                Some(Job::VerifyLocal { from, local }) => self.on_local_verified(now, from, local, valid),
+                Some(Job::VerifyLocal { from, local }) => self.on_local_verified(from, local, valid),
                 Some(Job::VerifyVolatile { from, volatile }) => {
-                    self.on_volatile_verified(now, from, volatile, valid);
+                    self.on_volatile_verified(from, volatile, valid);
                 }
                 Some(Job::VerifyNotice(notice)) if valid => self.on_other_join(now, &notice),
                 Some(Job::VerifyMember { from, member }) => self.on_member_verified(now, from, member, valid),
@@ -341,6 +359,7 @@ impl Node {
             // What a burst needed once is not kept for ever.
             Input::Timeout => self.outputs.shrink_to_fit(),
         }
+        self.dispatch(now);
         self.run_timers(now);
         self.check_invariants();
     }

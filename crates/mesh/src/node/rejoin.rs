@@ -26,6 +26,7 @@ impl Node {
         self.me.epoch = epoch;
         self.restart_record(now, certificate);
         self.release_messages(now);
+        self.dispatch(now);
         self.check_invariants();
         true
     }

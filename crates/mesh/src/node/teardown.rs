@@ -22,7 +22,7 @@ impl Node {
         if reason != DisconnectReason::DuplicateNeighbor {
             self.keep_as_candidate(now, id);
             // Who takes a break comes back to its neighbors at once.
-            if !self.is_suspended() {
+            if !self.is_suspended_inner() {
                 self.pause_after(now, peer, reason);
             }
         }

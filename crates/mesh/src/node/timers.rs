@@ -51,10 +51,10 @@ impl Node {
                 Timer::Calls => self.tend_calls(now),
                 Timer::Chunks => self.tend_chunks(now),
                 Timer::Bans => self.end_bans(now),
-                Timer::Waiting => _ = self.send_waiting(now),
+                Timer::Waiting => _ = self.send_waiting_inner(now),
                 Timer::Renew => self.renew_trees(now),
                 Timer::Withheld => self.spread_withheld(now),
-                Timer::Snapshot => self.members_known(now),
+                Timer::Snapshot => self.members_known(),
                 Timer::Sample => self.refine_sample(now),
                 Timer::Confirm => self.on_confirm_deadline(now),
                 Timer::Reservoir => self.probe_past(now),
@@ -66,16 +66,17 @@ impl Node {
                 Timer::Custody => self.after_acknowledgement(now),
                 Timer::Timelines(link) => self.flush_timelines(now, link),
             }
+            self.dispatch(now);
         }
     }
 
     /// Drops neighbors above the limit, then dials for the missing ones.
     pub(crate) fn maintain(&mut self, now: Time) {
-        if self.is_closing() || self.is_suspended() {
+        if self.is_closing() || self.is_suspended_inner() {
             return;
         }
         self.end_healing(now);
-        let most = self.neighbors_at_most();
+        let most = self.neighbors_at_most_inner();
         while let Some(id) = self.link_to_shed(now, most) {
             self.drop_link(now, id, DisconnectReason::NotUsefulNeighbor);
         }

@@ -54,7 +54,7 @@ impl Node {
             node: self.me.node,
             name: self.me.name.clone(),
             status: if self.leaving == Leaving::No { MemberStatus::Alive } else { MemberStatus::Left },
-            suspended: self.is_suspended(),
+            suspended: self.is_suspended_inner(),
             epoch: self.me.epoch,
             addresses: self.me.addresses.clone(),
             metadata: self.metadata.clone(),

@@ -116,5 +116,6 @@ impl Node {
     pub fn refresh(&mut self, now: Time) {
         self.retry_soon(now);
         self.maintain(now);
+        self.dispatch(now);
     }
 }

@@ -98,7 +98,7 @@ impl Node {
 
     /// Neighbors that there should be beside a crowd: half of the places, if this node wants so many.
     fn wanted_beside_crowd(&self) -> usize {
-        let most = self.neighbors_max_now();
+        let most = self.neighbors_max_now_inner();
         self.config.neighbors_target.min(most - most / 2)
     }
 

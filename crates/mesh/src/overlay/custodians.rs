@@ -11,7 +11,7 @@ use crate::time::Time;
 impl Node {
     /// Transient nodes can satisfy each other's need for neighbors: look for members outside of them.
     pub(crate) fn discover_custodians(&mut self, now: Time) {
-        if self.is_closing() || self.is_suspended() {
+        if self.is_closing() || self.is_suspended_inner() {
             return;
         }
         if !self.resolving {

@@ -51,7 +51,7 @@ impl Node {
         self.dial_came_to_nothing(now, Some(id), None);
         match (dial.candidate, dial.node, dial.errand) {
             (Some(key), ..) => self.back_off_candidate(now, key, failure),
-            (None, Some(node), Errand::Audit) => return self.audit_failed(now, node, failure),
+            (None, Some(node), Errand::Audit) => return self.audit_failed(node, failure),
             (None, Some(node), Errand::Heal) => {
                 let hurry = self.seeks_past(now);
                 return self.reservoir.failed(node, hurry, now, &mut self.chance);

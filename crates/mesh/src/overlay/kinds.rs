@@ -17,8 +17,8 @@ use super::candidate::Source;
 use super::certificate_limit::Beside;
 use super::quota::Healers;
 use super::sampler::Sampler;
-use super::swap::{PAUSE_FIRST, Swap, Trials};
-use crate::context::{CandidateKey, Timer};
+use super::swap::{PAUSE_FIRST, Swap};
+use crate::context::{Allowance, CandidateKey, Timer};
 use crate::input::{Candidate, DialId, LinkId};
 use crate::links::{HEALING_MAX, Link};
 use crate::membership::takes_break;
@@ -52,7 +52,7 @@ pub(crate) struct Neighborhood {
     pub(crate) lacking: bool,
     pub(crate) swap: Swap,
     pub(crate) swap_pause: Duration,
-    pub(crate) trials: Trials,
+    pub(crate) trials: Allowance,
     /// Whom one holder of a certificate does not vouch for is looked for apart.
     pub(crate) beside: Beside,
     /// So are neighbors that help, where others keep messages back.
@@ -72,7 +72,7 @@ pub(crate) struct Neighborhood {
 }
 
 impl Neighborhood {
-    pub(crate) fn new(sampler: Sampler, now: Time) -> Self {
+    pub(crate) fn new(sampler: Sampler) -> Self {
         Self {
             sampler,
             dialable: false,
@@ -82,7 +82,7 @@ impl Neighborhood {
             lacking: false,
             swap: Swap::Idle,
             swap_pause: PAUSE_FIRST,
-            trials: Trials::new(now),
+            trials: Allowance::default(),
             beside: Beside::default(),
             helpers: Beside::default(),
             named: VecDeque::new(),
@@ -96,13 +96,8 @@ impl Neighborhood {
 }
 
 impl Node {
-    /// The most neighbors this node has at the moment: `neighbors_high`, or `dialable_high`
-    /// once it knows that it can be dialed and the mesh is larger than nine.
-    ///
-    /// More never last, but for those of [`neighbors_at_most`](Self::neighbors_at_most): a link
-    /// beyond is dropped in the same call that brought it up.
-    #[must_use]
-    pub fn neighbors_max_now(&self) -> usize {
+    /// Implements `Node::neighbors_max_now`.
+    pub(crate) fn neighbors_max_now_inner(&self) -> usize {
         if self.neighborhood.dialable && self.is_large() {
             self.config.dialable_high
         } else {
@@ -110,19 +105,14 @@ impl Node {
         }
     }
 
-    /// The same with the links on top that were made to mend a split: up to four, each for half a
-    /// minute.
-    #[must_use]
-    pub fn neighbors_at_most(&self) -> usize {
+    /// Implements `Node::neighbors_at_most`.
+    pub(crate) fn neighbors_at_most_inner(&self) -> usize {
         let mending = self.links.flooding().filter(|link| link.heals_until.is_some());
-        self.neighbors_max_now() + mending.count().min(HEALING_MAX)
+        self.neighbors_max_now_inner() + mending.count().min(HEALING_MAX)
     }
 
-    /// The two far neighbors this node has had for longest, with the addresses they can be
-    /// dialed at. Kept over a restart and given to [`add_anchors`](Self::add_anchors), they
-    /// lead back into the same mesh, whatever resolvers say.
-    #[must_use]
-    pub fn anchors(&self) -> Vec<Candidate> {
+    /// Implements `Node::anchors`.
+    pub(crate) fn anchors_inner(&self) -> Vec<Candidate> {
         let mut links: Vec<&Link> = self.links.flooding().collect();
         links.sort_by_key(|link| (link.kind != LinkKind::Far, link.since, link.id));
         let candidates = links.into_iter().filter_map(|link| {
@@ -132,9 +122,8 @@ impl Node {
         candidates.take(ANCHORS).collect()
     }
 
-    /// Gives back what [`anchors`](Self::anchors) told in an earlier run. A node without
-    /// neighbors tries them first.
-    pub fn add_anchors(&mut self, now: Time, anchors: Vec<Candidate>) {
+    /// Implements `Node::add_anchors`.
+    pub(crate) fn add_anchors_inner(&mut self, now: Time, anchors: Vec<Candidate>) {
         let others = anchors.into_iter().filter(|anchor| anchor.node != Some(self.me.node));
         for anchor in others.take(ANCHORS) {
             self.candidates.add(anchor, Source::Anchor, now, &mut self.chance);

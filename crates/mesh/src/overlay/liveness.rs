@@ -29,7 +29,7 @@ const HASTE: u32 = 10;
 
 impl Node {
     pub(crate) fn audit(&mut self, now: Time) {
-        if self.is_closing() || self.is_suspended() {
+        if self.is_closing() || self.is_suspended_inner() {
             return;
         }
         let (interval, haste) = self.audit_interval(now);
@@ -71,7 +71,7 @@ impl Node {
         let chance = usize::try_from(turns / pause.as_millis().max(1)).unwrap_or(usize::MAX);
         if self.chance.below(chance.max(1)) == 0 {
             self.stats.audits += 1;
-            self.overlay_event(now, OverlayEvent::Unreachable(node));
+            self.overlay_events.push_back(OverlayEvent::Unreachable(node));
         }
     }
 
@@ -110,12 +110,12 @@ impl Node {
     }
 
     /// A member did not answer where it said it would.
-    pub(crate) fn audit_failed(&mut self, now: Time, node: NodeId, failure: &DialFailure) {
+    pub(crate) fn audit_failed(&mut self, node: NodeId, failure: &DialFailure) {
         match failure {
             // Somebody else lives there, or nobody: the member may have moved.
             DialFailure::Unreachable(_) | DialFailure::WrongNode(_) => {
                 self.stats.audits_failed += 1;
-                self.overlay_event(now, OverlayEvent::Unreachable(node));
+                self.overlay_events.push_back(OverlayEvent::Unreachable(node));
             }
             // It is there, whatever it says. Or it is this node itself.
             DialFailure::Refused { .. } | DialFailure::Unacceptable { .. } | DialFailure::Oneself => {}

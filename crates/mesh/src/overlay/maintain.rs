@@ -75,7 +75,7 @@ impl Node {
 
     /// The time has come to ask, or to ask again where no answer came.
     pub(crate) fn resolve(&mut self, now: Time) {
-        if self.is_closing() || self.is_suspended() {
+        if self.is_closing() || self.is_suspended_inner() {
             return;
         }
         self.resolving = true;
@@ -222,7 +222,7 @@ impl Node {
         let missing = have < self.wanted()
             || (self.own_far_missing() > 0
                 // At the limit one more is dialed, and another goes when it is up.
-                && have.saturating_sub(mending) <= self.neighbors_max_now()
+                && have.saturating_sub(mending) <= self.neighbors_max_now_inner()
                 && self.kind_wanted(now) == LinkKind::Far);
         if !missing {
             self.neighborhood.top_up = None;
@@ -279,15 +279,13 @@ impl Node {
         }
     }
 
-    /// Whether the resolvers let members tell each other of third ones. One that does not shapes the
-    /// mesh itself, and [`Config::referrals`](crate::Config::referrals) is off whatever it says.
-    pub fn allow_referrals(&mut self, allowed: bool) {
+    /// Implements `Node::allow_referrals`.
+    pub(crate) fn allow_referrals_inner(&mut self, allowed: bool) {
         self.candidates.take_hearsay(allowed && self.config.referrals);
     }
 
-    /// Whether the first answer of the resolvers may lack nodes that the second one names, as on a LAN.
-    /// A node that joins then asks again soon, before it takes others that join for the whole mesh.
-    pub const fn resolve_in_parts(&mut self, in_parts: bool) {
+    /// Implements `Node::resolve_in_parts`.
+    pub(crate) const fn resolve_in_parts_inner(&mut self, in_parts: bool) {
         self.resolves_in_parts = in_parts;
     }
 

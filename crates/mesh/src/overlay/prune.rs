@@ -72,7 +72,7 @@ impl Node {
 
     /// When the next of the links above the limit has had its time.
     pub(crate) fn next_shed(&self, now: Time) -> Option<Time> {
-        if self.links.flooding().count() <= self.neighbors_max_now() {
+        if self.links.flooding().count() <= self.neighbors_max_now_inner() {
             return None;
         }
         let times = self.links.flooding().filter_map(|link| link.heals_until);
@@ -100,7 +100,7 @@ impl Node {
                 self.neighborhood.pruning = Some(id);
                 self.ask_balance(now, id);
             } else {
-                self.drop_pruned(now, id);
+                self.drop_pruned(id);
             }
         }
         self.prune_soon(now);
@@ -113,13 +113,13 @@ impl Node {
         }
         self.neighborhood.pruning = None;
         if self.links.get(id).is_some_and(|link| link.carries_floods() && self.can_go(now, link)) {
-            self.drop_pruned(now, id);
+            self.drop_pruned(id);
         }
     }
 
-    fn drop_pruned(&mut self, now: Time, id: LinkId) {
+    fn drop_pruned(&mut self, id: LinkId) {
         self.stats.pruned += 1;
-        self.overlay_event(now, OverlayEvent::Disconnect(id));
+        self.overlay_events.push_back(OverlayEvent::Disconnect(id));
     }
 
     fn least_useful(&self, now: Time) -> Option<LinkId> {

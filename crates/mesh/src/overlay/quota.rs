@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use peerchannel_wire::{Connect, Features, LinkKind, NodeId, RefuseReason};
 
-use super::shuffle::Credit;
 use super::swap::gains;
 use crate::context::Allowance;
 use crate::input::LinkId;
@@ -78,7 +77,7 @@ pub(crate) enum Room {
 #[derive(Debug, Default)]
 pub(crate) struct OverlayPeer {
     /// Limits its shuffles.
-    pub(crate) shuffles: Option<Credit>,
+    pub(crate) shuffles: Allowance,
     urgency: Urgency,
 }
 
@@ -133,7 +132,7 @@ impl Node {
     }
 
     fn room_beside(&mut self, now: Time, id: LinkId, connect: &Connect, neighbors: Vec<LinkId>) -> Room {
-        let (max, others) = (self.neighbors_max_now(), neighbors.len());
+        let (max, others) = (self.neighbors_max_now_inner(), neighbors.len());
         // It would be of no use again; but where there is nobody else it is better than nobody.
         if others > 0 && self.links.get(id).is_some_and(|link| self.avoided.has(link.peer)) {
             return Room::Refused(RefuseReason::NodeBusy);
@@ -181,7 +180,7 @@ impl Node {
         }
         let made = |link: &Link| self.overlay_peers.of(link).urgency == Urgency::MadeRoom;
         let of_others = self.links.flooding().filter(|link| made(link)).count();
-        let their_turn = of_others >= (self.neighbors_max_now() / URGENT_SHARE).max(1);
+        let their_turn = of_others >= (self.neighbors_max_now_inner() / URGENT_SHARE).max(1);
         let able = |link: &Link| {
             let young =
                 self.overlay_peers.of(link).urgency != Urgency::None && now.since(link.since) < URGENT_KEPT;
@@ -196,7 +195,7 @@ impl Node {
     /// the limit if need be. Anyone can say so: such a link goes before all others when its time
     /// is over, and a member has few of them.
     pub(crate) fn lets_heal(&mut self, now: Time, id: LinkId, others: usize) -> bool {
-        let max = self.neighbors_max_now() + HEALING_MAX;
+        let max = self.neighbors_max_now_inner() + HEALING_MAX;
         let Some(link) = self.links.get(id) else { return false };
         if self.members.is_alive(link.peer) {
             return false;

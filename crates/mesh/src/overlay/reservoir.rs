@@ -216,7 +216,7 @@ impl Node {
 
     /// Dials a member of the past.
     pub(crate) fn probe_past(&mut self, now: Time) {
-        if self.is_closing() || self.is_suspended() {
+        if self.is_closing() || self.is_suspended_inner() {
             return;
         }
         // Who is alone may know them as alive, and have given up all its candidates.
@@ -229,7 +229,7 @@ impl Node {
                 && !dials.values().any(|dial| dial.node == Some(node))
         };
         // More would drop others when they come up.
-        let room = links.flooding().count() < self.neighbors_max_now() + HEALING_MAX
+        let room = links.flooding().count() < self.neighbors_max_now_inner() + HEALING_MAX
             && self.candidates.takes_hearsay();
         if room && let Some(candidate) = self.reservoir.next(now, &mut self.chance, wanted) {
             self.stats.reservoir_probes += 1;

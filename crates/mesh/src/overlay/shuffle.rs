@@ -38,35 +38,10 @@ const PASSIVE: usize = 3;
 /// How many nodes a relay takes in.
 const TAKEN_BY_RELAYS: usize = 2;
 
-/// Shuffles that may come by one link at once, and how soon one more may: an honest node sends
-/// or relays about one in ten seconds by each link even in a crowd.
-const CREDIT_MAX: u32 = 16;
-const CREDIT_PAUSE: Duration = Duration::from_millis(500);
-
-/// What a neighbor may still send.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Credit {
-    left: u32,
-    since: Time,
-}
-
-impl Credit {
-    pub(crate) const fn new(now: Time) -> Self {
-        Self { left: CREDIT_MAX, since: now }
-    }
-
-    fn take(&mut self, now: Time) -> bool {
-        let earned = now.since(self.since).as_millis() / CREDIT_PAUSE.as_millis();
-        if earned > 0 {
-            self.left = self.left.saturating_add(u32::try_from(earned).unwrap_or(CREDIT_MAX)).min(CREDIT_MAX);
-            self.since = now;
-        }
-        let able = self.left > 0;
-        self.left = self.left.saturating_sub(1);
-        able
-    }
-}
-
+/// Shuffles accepted from one link per [`SHUFFLES_WINDOW`]. An honest node sends or relays about one
+/// in ten seconds on each link, even in a crowd.
+const SHUFFLES_MAX: usize = 16;
+const SHUFFLES_WINDOW: Duration = Duration::from_secs(8);
 impl Node {
     pub(crate) fn start_shuffling(&mut self, now: Time) {
         let first = now + half_jitter(PAUSE_YOUNG, &mut self.chance);
@@ -144,10 +119,10 @@ impl Node {
 
     pub(crate) fn on_shuffle(&mut self, now: Time, from: LinkId, shuffle: &Shuffle) {
         if !self.speaks(from, Features::NEIGHBORHOOD) {
-            return self.report_violation(now, from, "a shuffle without the feature");
+            return self.report_violation(from, "a shuffle without the feature");
         }
         if !self.links.get(from).is_some_and(|link| {
-            self.overlay_peers.of_mut(link).shuffles.get_or_insert(Credit::new(now)).take(now)
+            self.overlay_peers.of_mut(link).shuffles.take(now, SHUFFLES_MAX, SHUFFLES_WINDOW)
         }) {
             return self.overloaded("shuffles");
         }

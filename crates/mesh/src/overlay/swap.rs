@@ -34,12 +34,13 @@ const PAUSE_IDLE_MAX: Duration = Duration::from_secs(60);
 const PAUSE_FAILED_MAX: Duration = Duration::from_secs(600);
 
 /// Trials a node may make soon after it joined: enough to replace each near link once.
-const TRIALS_AT_FIRST: u32 = 4;
+const TRIALS_AT_FIRST: usize = 4;
 
-/// How often it may make one more. What is a gain here is often a loss elsewhere, and without
+/// In this time all of them come back, one per 10 minutes.
+/// What is a gain here is often a loss elsewhere, and without
 /// this the nodes of a settled mesh go on taking each other's neighbors for ever: simulated, 300
 /// nodes made 4 links a second, each with a handshake of about 8 KB on both sides.
-const TRIAL_EARNED: Duration = Duration::from_secs(600);
+const TRIALS_WINDOW: Duration = Duration::from_secs(2400);
 
 /// A link is not replaced before it lived this long: nothing swings to and fro.
 pub(crate) const LIVED: Duration = Duration::from_secs(30);
@@ -74,31 +75,6 @@ pub(crate) enum Swap {
     Measuring { link: LinkId, until: Time },
 }
 
-/// How many trials a node may still make.
-#[derive(Debug)]
-pub(crate) struct Trials {
-    left: u32,
-    earned: Time,
-}
-
-impl Trials {
-    pub(crate) const fn new(now: Time) -> Self {
-        Self { left: TRIALS_AT_FIRST, earned: now }
-    }
-
-    fn any(&mut self, now: Time) -> bool {
-        if now.since(self.earned) >= TRIAL_EARNED {
-            self.earned = now;
-            self.left = (self.left + 1).min(TRIALS_AT_FIRST);
-        }
-        self.left > 0
-    }
-
-    fn spend(&mut self) {
-        self.left = self.left.saturating_sub(1);
-    }
-}
-
 impl Node {
     pub(crate) fn start_swapping(&mut self, now: Time) {
         let first = now + self.chance.jitter(LIVED);
@@ -120,11 +96,11 @@ impl Node {
         let linked = self.links.iter().filter(|link| link.counts()).count();
         let able = self.is_large()
             && !self.is_choosy(now)
-            && self.neighborhood.trials.any(now)
+            && self.neighborhood.trials.has_token(now, TRIALS_AT_FIRST, TRIALS_WINDOW)
             && !self.is_closing()
-            && !self.is_suspended()
+            && !self.is_suspended_inner()
             && linked >= self.wanted()
-            && linked < self.neighbors_max_now();
+            && linked < self.neighbors_max_now_inner();
         let (links, bans, avoided) = (&self.links, &self.bans, &self.avoided);
         let skip = |node| links.reaches(node) || bans.has(node) || avoided.has(node);
         let nearest = self.candidates.nearest(now, &self.place, skip);
@@ -135,7 +111,7 @@ impl Node {
         {
             if let Some(dial) = self.dial(now, key, LinkKind::Trial) {
                 self.neighborhood.swap = Swap::Dialing(dial);
-                self.neighborhood.trials.spend();
+                self.neighborhood.trials.take(now, TRIALS_AT_FIRST, TRIALS_WINDOW);
             }
             return self.timers.set(Timer::Swap, now + PAUSE_IDLE_MAX);
         }
@@ -215,12 +191,12 @@ impl Node {
         if let Some(old) = old {
             self.stats.swaps += 1;
             self.neighborhood.swap_pause = PAUSE_FIRST;
-            self.overlay_event(now, OverlayEvent::Disconnect(old));
+            self.overlay_events.push_back(OverlayEvent::Disconnect(old));
             self.wait_for_swap(now, PAUSE_FIRST);
         } else {
             self.stats.swaps_failed += 1;
             if self.links.flooding().count() > self.wanted() {
-                self.overlay_event(now, OverlayEvent::Disconnect(id));
+                self.overlay_events.push_back(OverlayEvent::Disconnect(id));
             }
             self.wait_for_swap(now, PAUSE_FAILED_MAX);
         }
@@ -232,8 +208,8 @@ impl Node {
     pub(crate) fn rotate(&mut self, now: Time) {
         let next = now + self.chance.jitter(ROTATION);
         self.timers.set(Timer::Rotate, next);
-        let full = self.links.flooding().count() >= self.neighbors_max_now();
-        if !self.is_large() || self.is_closing() || self.is_suspended() || full {
+        let full = self.links.flooding().count() >= self.neighbors_max_now_inner();
+        if !self.is_large() || self.is_closing() || self.is_suspended_inner() || full {
             return;
         }
         if let Some(key) = self.choose(now, LinkKind::Far) {
@@ -260,7 +236,7 @@ impl Node {
             .max_by_key(|link| (link.since, link.id))
             .map(|link| link.id);
         if let Some(old) = old {
-            self.overlay_event(now, OverlayEvent::Disconnect(old));
+            self.overlay_events.push_back(OverlayEvent::Disconnect(old));
         }
     }
 }
@@ -271,11 +247,14 @@ mod tests {
 
     #[test]
     fn trials_run_out_and_are_earned_slowly() {
-        let mut trials = Trials::new(Time::ZERO);
+        use crate::context::Allowance;
+
+        let mut trials = Allowance::default();
         let mut made = 0;
         for second in 0..3600 {
-            if trials.any(Time::ZERO + Duration::from_secs(second)) {
-                trials.spend();
+            let now = Time::ZERO + Duration::from_secs(second);
+            if trials.has_token(now, TRIALS_AT_FIRST, TRIALS_WINDOW) {
+                assert!(trials.take(now, TRIALS_AT_FIRST, TRIALS_WINDOW));
                 made += 1;
             }
         }

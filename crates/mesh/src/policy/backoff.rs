@@ -114,7 +114,7 @@ impl Node {
         }
         debug_assert!(dial.node != Some(self.me.node), "a node dials itself");
         debug_assert!(!dial.node.is_some_and(|node| self.bans.has(node)), "a banned node is dialed");
-        debug_assert!(!self.is_closing() && !self.is_suspended(), "a node that is going dials");
+        debug_assert!(!self.is_closing() && !self.is_suspended_inner(), "a node that is going dials");
         self.add_dial(dial)
     }
 }

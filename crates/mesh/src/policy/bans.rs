@@ -62,8 +62,8 @@ impl Bans {
 }
 
 impl Node {
-    /// Who is banned, and for how long yet.
-    pub fn bans(&self, now: Time) -> impl Iterator<Item = (NodeId, Duration)> {
+    /// Implements `Node::bans`.
+    pub(crate) fn bans_inner(&self, now: Time) -> impl Iterator<Item = (NodeId, Duration)> {
         self.bans.until.iter().map(move |(node, until)| (*node, until.since(now)))
     }
 

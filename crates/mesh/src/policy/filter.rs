@@ -135,15 +135,13 @@ impl fmt::Debug for Filters {
 }
 
 impl Node {
-    /// Replaces the propagation filter; `None` passes everything. Messages judged before
-    /// keep their verdict.
-    pub fn set_filter(&mut self, filter: Option<Box<dyn Filter>>) {
+    /// Implements `Node::set_filter`.
+    pub(crate) fn set_filter_inner(&mut self, filter: Option<Box<dyn Filter>>) {
         self.filters.set(filter);
     }
 
-    /// Replaces the propagation filter of one channel, which has its say beside that of the mesh:
-    /// a message goes where both let it. `None` leaves it to that one.
-    pub fn set_channel_filter(&mut self, channel: ChannelName, filter: Option<Box<dyn Filter>>) {
+    /// Implements `Node::set_channel_filter`.
+    pub(crate) fn set_channel_filter_inner(&mut self, channel: ChannelName, filter: Option<Box<dyn Filter>>) {
         self.filters.set_of_channel(channel, filter);
     }
 }

@@ -71,15 +71,15 @@ impl Revocations {
 }
 
 impl Node {
-    /// Tells all members that a grant admits nobody any more.
-    pub fn revoke(&mut self, now: Time, revocation: Revocation) {
+    /// Implements `Node::revoke`.
+    pub(crate) fn revoke_inner(&mut self, now: Time, revocation: Revocation) {
         self.learn_revocations(now, None, &[revocation]);
     }
 
     pub(crate) fn on_revocations(&mut self, now: Time, from: LinkId, revocations: &[Revocation]) {
         let Some(link) = self.links.get(from) else { return };
         if !hears_revocations(link) {
-            return self.report_violation(now, from, "revocations on a link without the feature");
+            return self.report_violation(from, "revocations on a link without the feature");
         }
         let told = revocations
             .iter()

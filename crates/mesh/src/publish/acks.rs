@@ -175,7 +175,7 @@ impl Node {
         self.recompute_confirmed();
         self.update_custody(now);
         if self.leaving != Leaving::No {
-            self.publish_event(now, PublishEvent::HandoffProgress);
+            self.publish_events.push_back(PublishEvent::HandoffProgress);
         }
     }
 

@@ -58,10 +58,8 @@ impl Ahead {
 }
 
 impl Node {
-    /// Sends more of what was published in a burst. Call it when all orders are carried out and
-    /// the core knows of the queues that became high by that; without, it takes 10 ms. Tells whether
-    /// there are new orders.
-    pub fn send_waiting(&mut self, now: Time) -> bool {
+    /// Implements `Node::send_waiting`.
+    pub(crate) fn send_waiting_inner(&mut self, now: Time) -> bool {
         let before = self.outputs.len();
         for _ in 0..self.publishing.ahead.waiting.len() {
             let Some(channel) = self.publishing.ahead.waiting.front().cloned() else { break };

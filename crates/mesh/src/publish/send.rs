@@ -19,29 +19,18 @@ use crate::time::Time;
 pub(crate) const VOLATILE_PAYLOAD_MAX: usize = 768;
 
 impl Node {
-    /// Accepts a reliable message: it is numbered, kept, and sent as soon as its batch is
-    /// signed. [`Event::Committed`] tells when a custodian has it.
-    ///
-    /// Without a neighbor the message is held for the first one.
-    ///
-    /// # Errors
-    /// [`PublishError`]; nothing was changed then.
-    pub fn publish(
+    /// Implements `Node::publish`.
+    pub(crate) fn publish_inner(
         &mut self,
         now: Time,
         channel: &ChannelName,
         payload: Bytes,
     ) -> Result<Published, PublishError> {
-        self.publish_keyed(now, channel, Bytes::new(), payload)
+        self.publish_keyed_inner(now, channel, Bytes::new(), payload)
     }
 
-    /// Accepts a reliable message that is the value of a key from now on: members retain the last
-    /// one of each, for those who come later and ask for [`History::Latest`](crate::History::Latest).
-    /// An empty payload deletes it; an empty key is none.
-    ///
-    /// # Errors
-    /// [`PublishError`]; nothing was changed then.
-    pub fn publish_keyed(
+    /// Implements `Node::publish_keyed`.
+    pub(crate) fn publish_keyed_inner(
         &mut self,
         now: Time,
         channel: &ChannelName,
@@ -69,13 +58,8 @@ impl Node {
         Ok(Published { stream, sequence })
     }
 
-    /// Sends a message to the nodes at most `hops` links away; 0 reaches only this node.
-    ///
-    /// It is delivered at most once and takes no number of the reliable sequence.
-    ///
-    /// # Errors
-    /// [`PublishError`]; nothing was changed then.
-    pub fn publish_local(
+    /// Implements `Node::publish_local`.
+    pub(crate) fn publish_local_inner(
         &mut self,
         now: Time,
         channel: &ChannelName,
@@ -104,12 +88,8 @@ impl Node {
         Ok(Published { stream, sequence })
     }
 
-    /// Sends a message in datagrams: best effort, forwarded only while it is younger than
-    /// `lifetime`; of one non-empty key only the latest is delivered.
-    ///
-    /// # Errors
-    /// [`PublishError`]; nothing was changed then.
-    pub fn publish_volatile(
+    /// Implements `Node::publish_volatile`.
+    pub(crate) fn publish_volatile_inner(
         &mut self,
         now: Time,
         channel: &ChannelName,

@@ -49,18 +49,16 @@ impl TurnedAway {
 }
 
 impl Node {
-    /// Sets how the messages of one of this node's channels stand to those of its others, from the
-    /// next one on. Where it publishes in as many channels as it may, nothing happens: it could not
-    /// publish in another anyway.
-    pub fn set_priority(&mut self, channel: &ChannelName, priority: Priority) {
+    /// Implements `Node::set_priority`.
+    pub(crate) fn set_priority_inner(&mut self, channel: &ChannelName, priority: Priority) {
         let channels = &mut self.publishing.channels;
         if channels.len() < self.config.channels_per_origin_max || channels.contains_key(channel) {
             channels.entry(channel.clone()).or_default().priority = priority;
         }
     }
 
-    /// How the messages of a channel stand to those of this node's other channels.
-    pub fn priority(&self, channel: &ChannelName) -> Priority {
+    /// Implements `Node::priority`.
+    pub(crate) fn priority_inner(&self, channel: &ChannelName) -> Priority {
         self.publishing.channels.get(channel).map(|outgoing| outgoing.priority).unwrap_or_default()
     }
 
@@ -71,7 +69,7 @@ impl Node {
         channel: &ChannelName,
         size: usize,
     ) -> Result<(), PublishError> {
-        let priority = self.priority(channel);
+        let priority = self.priority_inner(channel);
         if !self.links.has_neighbors() {
             let (held, limit) = (self.publishing.unconfirmed_bytes(), self.config.held_alone_bytes);
             // As below: half of it, or one message that is larger than that.

@@ -17,10 +17,10 @@ const STEPS: usize = 400;
 
 /// Seed, nodes and hash.
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x783968e15c09ff3b),
-    (2, 14, 0x00aa8f76778c6d08),
-    (3, 20, 0xe5160f176d1b501b),
-    (4, 32, 0x3086a420d87744cc),
+    (1, 5, 0x572aca3fc85eab28),
+    (2, 14, 0x2ef714259876635e),
+    (3, 20, 0x09267621d14c4d42),
+    (4, 32, 0x3d1b82e4916527dc),
 ];
 
 #[test]

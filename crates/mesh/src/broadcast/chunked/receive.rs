@@ -37,7 +37,7 @@ impl Node {
         if key.0.origin == self.me.node && key.0.epoch >= self.me.epoch {
             return self.not_wanted(now, from, &large);
         }
-        if self.is_unheard(now, from, key.0.origin) {
+        if self.is_unheard(from, key.0.origin) {
             // Pulled like any missing message, until its origin has shown a certificate.
             self.stop(from, &key, large.supply);
             return self.note_source(now, from, &key.0, (key.1, key.1), false);
@@ -101,11 +101,7 @@ impl Node {
         }
         let Some(signature) = manifest.signature().copied() else {
             self.drop_parcel(&key);
-            return self.report_violation(
-                now,
-                from,
-                "an unsigned batch in a mesh with origin authentication",
-            );
+            return self.report_violation(from, "an unsigned batch in a mesh with origin authentication");
         };
         let transcript = manifest.transcript(&self.me.mesh, &key.0);
         let signer = key.0.origin;
@@ -117,7 +113,7 @@ impl Node {
         if !valid {
             self.stats.bad_signatures += 1;
             self.drop_parcel(key);
-            self.report_violation(now, from, "a batch with a bad signature");
+            self.report_violation(from, "a batch with a bad signature");
             return self.look_for_missing(now, &key.0);
         }
         let Some(parcel) = self.parcels.get_mut(key) else { return };
@@ -247,7 +243,7 @@ impl Node {
 
     pub(crate) fn on_chunk(&mut self, now: Time, from: LinkId, chunk: Chunk) {
         if !self.speaks(from, Features::LARGE_MESSAGES) {
-            return self.report_violation(now, from, "a chunk on a link without the feature");
+            return self.report_violation(from, "a chunk on a link without the feature");
         }
         let Chunk { stream, sequence, index, data } = chunk;
         let (key, index) = ((stream, sequence), index as usize);
@@ -258,7 +254,7 @@ impl Node {
         let (verified, history) = (parcel.verified, parcel.route == Route::History);
         match put {
             Put::Wrong if parcel.blames(from) => {
-                return self.report_violation(now, from, "a chunk that is no part of its message");
+                return self.report_violation(from, "a chunk that is no part of its message");
             }
             Put::Wrong => {
                 // Its origin gave it another message of this number.
@@ -275,7 +271,7 @@ impl Node {
             inbound.heard = now;
         }
         if history {
-            self.broadcast_event(now, BroadcastEvent::HistoryChunk(key.0.clone()));
+            self.broadcast_events.push_back(BroadcastEvent::HistoryChunk(key.0.clone()));
         }
         if verified {
             self.pass_on_chunk(now, &key, index, &data);
@@ -305,7 +301,7 @@ impl Node {
         if route == Route::History {
             let flood = Flood { stream: key.0.clone(), hops: hops - 1, route, batch };
             let Some(from) = sources.first() else { return };
-            return self.broadcast_event(now, BroadcastEvent::HistoryBatch { link: *from, flood });
+            return self.broadcast_events.push_back(BroadcastEvent::HistoryBatch { link: *from, flood });
         }
         if let Some(inbound) = self.streams.get_mut(&key.0) {
             let noted = inbound.verified(key.1).unwrap_or_default();
@@ -343,7 +339,7 @@ impl Node {
 
     pub(crate) fn on_chunks_later(&mut self, now: Time, from: LinkId, later: ChunksLater) {
         if !self.speaks(from, Features::LARGE_MESSAGES) {
-            return self.report_violation(now, from, "chunks put off on a link without the feature");
+            return self.report_violation(from, "chunks put off on a link without the feature");
         }
         let key = (later.stream, later.sequence);
         if let Some(parcel) = self.parcels.get_mut(&key) {

@@ -202,7 +202,7 @@ impl Node {
 
     pub(crate) fn on_chunk_pull(&mut self, now: Time, from: LinkId, pull: ChunkPull) {
         if !self.speaks(from, Features::LARGE_MESSAGES) {
-            return self.report_violation(now, from, "a pull of chunks on a link without the feature");
+            return self.report_violation(from, "a pull of chunks on a link without the feature");
         }
         let ChunkPull { stream, sequence, mut chunks } = pull;
         let key = (stream, sequence);

@@ -55,7 +55,7 @@ impl Node {
 
     /// Reports messages that were announced only on links that are gone. No gap would ever name them.
     fn report_lost_source(&mut self, now: Time, stream: &StreamId) {
-        let absent = self.is_suspended() || now.since(self.woke) < self.config.repair_limit;
+        let absent = self.is_suspended_inner() || now.since(self.woke) < self.config.repair_limit;
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let unoffered = inbound.first_missing().is_none() && inbound.stood() == inbound.contiguous;
         let Some(repair) = inbound.repair.as_mut().filter(|_| unoffered && !absent) else { return };

@@ -105,10 +105,10 @@ impl Node {
         let since = link.since;
         let pause = self.chance.jitter(interval);
         self.timers.set(Timer::Digest(id), now + pause);
-        self.broadcast_event(now, BroadcastEvent::DigestSent(id));
+        self.broadcast_events.push_back(BroadcastEvent::DigestSent(id));
         if self.baseline != Baseline::Known {
             if now.since(since) >= BASELINE_LIMIT {
-                self.broadcast_event(now, BroadcastEvent::BaselineComplete);
+                self.broadcast_events.push_back(BroadcastEvent::BaselineComplete);
             }
             return;
         }
@@ -137,7 +137,7 @@ impl Node {
 
     pub(crate) fn on_digest(&mut self, now: Time, link: LinkId, ranges: Vec<DigestRange>) {
         if !ascend(&ranges) {
-            return self.report_violation(now, link, "a digest of ranges that overlap");
+            return self.report_violation(link, "a digest of ranges that overlap");
         }
         if self.baseline != Baseline::Known {
             return;
@@ -203,7 +203,7 @@ impl Node {
     fn take_positions(&mut self, now: Time, from: LinkId, positions: &[Position]) {
         // A neighbor's position in our own streams acknowledges them.
         let own = positions.iter().filter(|position| self.is_own(&position.stream)).cloned().collect();
-        self.broadcast_event(now, BroadcastEvent::Acknowledged { link: from, positions: own });
+        self.broadcast_events.push_back(BroadcastEvent::Acknowledged { link: from, positions: own });
         for position in positions {
             if position.contiguous > Sequence::ZERO && !self.may_be_forgotten(&position.stream) {
                 self.try_out(now, from, &position.stream, position.contiguous);

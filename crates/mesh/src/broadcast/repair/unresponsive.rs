@@ -36,7 +36,7 @@ impl Node {
         if evict {
             self.stats.unhelpful_dropped += 1;
             tracing::debug!(peer = %peer.short(), "a neighbor sends no messages, asked or not");
-            self.broadcast_event(now, BroadcastEvent::Unresponsive { link: by, peer });
+            self.broadcast_events.push_back(BroadcastEvent::Unresponsive { link: by, peer });
         } else if self.is_wary(now) {
             self.leave_parent(now, by);
         }

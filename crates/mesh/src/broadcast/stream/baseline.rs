@@ -80,7 +80,7 @@ impl Node {
             return;
         };
         if link.status.is_custodian() || !self.custodian {
-            return self.broadcast_event(now, BroadcastEvent::BaselineComplete);
+            return self.broadcast_events.push_back(BroadcastEvent::BaselineComplete);
         }
         self.broadcast_peers.of_mut(link).provisional_baseline = true;
         self.await_baseline(now);
@@ -109,7 +109,7 @@ impl Node {
         if (discovery.asking && waited < for_answers) || (dialing && waited < for_links) {
             return self.timers.set(Timer::Baseline, now + BASELINE_POLL);
         }
-        self.broadcast_event(now, BroadcastEvent::BaselineComplete);
+        self.broadcast_events.push_back(BroadcastEvent::BaselineComplete);
     }
 
     /// Own messages that nobody has yet are not history to anyone.
@@ -174,7 +174,7 @@ impl Node {
             }
         }
         if last {
-            self.broadcast_event(now, BroadcastEvent::BaselineComplete);
+            self.broadcast_events.push_back(BroadcastEvent::BaselineComplete);
         }
     }
 
@@ -231,7 +231,7 @@ impl Node {
     fn await_baseline(&mut self, now: Time) {
         self.baseline_wanted.get_or_insert(now);
         self.timers.set_by(Timer::Baseline, now + BASELINE_POLL);
-        self.broadcast_event(now, BroadcastEvent::BaselineWanted);
+        self.broadcast_events.push_back(BroadcastEvent::BaselineWanted);
     }
 
     pub(crate) fn knows_baseline(&self) -> bool {

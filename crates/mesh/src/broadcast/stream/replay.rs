@@ -10,22 +10,18 @@ use crate::broadcast::BroadcastEvent;
 use crate::node::Node;
 use crate::output::{Delivery, DeliveryLane, GapReason, PastItem};
 use crate::store::Retained;
-use crate::time::Time;
 
 impl Node {
-    /// Sets the last message of a stream that the application has taken; `None` once it has caught up.
-    /// The publisher waits for that position as long as it advances at `min_rate`.
-    pub fn set_consumed(&mut self, now: Time, stream: &StreamId, through: Option<Sequence>) {
+    /// Implements `Node::set_consumed`.
+    pub(crate) fn set_consumed_inner(&mut self, stream: &StreamId, through: Option<Sequence>) {
         if let Some(inbound) = self.streams.get_mut(stream) {
             inbound.consumed = through;
-            self.broadcast_event(now, BroadcastEvent::PositionMoved(stream.clone()));
+            self.broadcast_events.push_back(BroadcastEvent::PositionMoved(stream.clone()));
         }
     }
 
-    /// The start of a range of already delivered messages, read back from retention: at most one
-    /// batch, or a gap up to the next retained one. Empty while an own message is not signed yet.
-    #[must_use]
-    pub fn replay(&self, range: &StreamRange) -> Vec<PastItem> {
+    /// Implements `Node::replay`.
+    pub(crate) fn replay_inner(&self, range: &StreamRange) -> Vec<PastItem> {
         let (stream, first, own) = (range.stream(), range.first(), self.is_own(range.stream()));
         let gap = |first, last, reason| PastItem::Gap {
             stream: stream.clone(),

@@ -175,7 +175,7 @@ impl Node {
     pub(crate) fn on_tree_probes(&mut self, now: Time, from: LinkId, probes: Vec<TreeProbe>) {
         let Some(link) = self.links.get(from) else { return };
         if !link.features.contains(Features::TREES) {
-            return self.report_violation(now, from, "a tree probe on a link without the feature");
+            return self.report_violation(from, "a tree probe on a link without the feature");
         }
         let (peer, rtt) = (link.peer, link.rtt);
         if self.is_of_no_way(now, from) {
@@ -257,7 +257,7 @@ impl Node {
     pub(crate) fn on_graft(&mut self, now: Time, from: LinkId, trees: &[Tree]) {
         let Some(rtt) = self.links.get(from).map(|link| link.rtt) else { return };
         if !self.speaks(from, Features::TREES) {
-            return self.report_violation(now, from, "a graft on a link without the feature");
+            return self.report_violation(from, "a graft on a link without the feature");
         }
         let link = self.links.get(from);
         if !link.is_some_and(|link| {
@@ -300,7 +300,7 @@ impl Node {
 
     pub(crate) fn on_cut(&mut self, now: Time, from: LinkId, trees: &[Tree]) {
         if !self.speaks(from, Features::TREES) {
-            return self.report_violation(now, from, "a cut on a link without the feature");
+            return self.report_violation(from, "a cut on a link without the feature");
         }
         let neighbors = self.others_in_trees(from);
         let mut grafts = Grafts::new();

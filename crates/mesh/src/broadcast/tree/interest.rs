@@ -129,17 +129,12 @@ impl Inbound {
 }
 
 impl Node {
-    /// Tells the channels whose messages the application takes; before, it is everything.
-    ///
-    /// Those of others are delivered all the same if they come. They need not: where nobody else
-    /// depends on this node for them, its neighbors keep them. A channel that is added begins with
-    /// what comes from now on, and perhaps with messages of the last second.
-    pub fn set_interest(&mut self, now: Time, interest: Interest) {
+    /// Implements `Node::set_interest`.
+    pub(crate) fn set_interest_inner(&mut self, now: Time, interest: Interest) {
         self.interest = interest;
         let wants = |stream: &StreamId, _: &Inbound| self.interest.includes(&stream.channel);
         let wanted = self.done_without(wants);
         self.want_again(now, &wanted);
-        self.check_invariants();
     }
 
     // ---- doing without -----------------------------------------------------
@@ -216,7 +211,7 @@ impl Node {
         if route == Route::OwnTree && parent.is_some_and(|parent| parent != from) {
             self.leave_former_parent(now, from, stream);
         }
-        self.broadcast_event(now, BroadcastEvent::PositionMoved(stream.clone()));
+        self.broadcast_events.push_back(BroadcastEvent::PositionMoved(stream.clone()));
     }
 
     /// One that sent everything would have been cut from the tree at the first copy.
@@ -277,9 +272,9 @@ impl Node {
 
     // ---- neighbors that do without -----------------------------------------
 
-    pub(crate) fn on_unwanted(&mut self, now: Time, from: LinkId, streams: Vec<StreamId>) {
+    pub(crate) fn on_unwanted(&mut self, from: LinkId, streams: Vec<StreamId>) {
         if !self.speaks(from, Features::INTEREST) {
-            return self.report_violation(now, from, "an unwanted stream on a link without the feature");
+            return self.report_violation(from, "an unwanted stream on a link without the feature");
         }
         let Some(link) = self.links.get(from) else { return };
         self.broadcast_peers.of_mut(link).unwanted.extend(streams);
@@ -292,9 +287,9 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_wanted(&mut self, now: Time, from: LinkId, streams: &[StreamId]) {
+    pub(crate) fn on_wanted(&mut self, from: LinkId, streams: &[StreamId]) {
         if !self.speaks(from, Features::INTEREST) {
-            return self.report_violation(now, from, "a wanted stream on a link without the feature");
+            return self.report_violation(from, "a wanted stream on a link without the feature");
         }
         if let Some(link) = self.links.get(from) {
             for stream in streams {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-
 use crate::input::LinkId;
 use crate::time::Time;
 

@@ -27,17 +27,16 @@ const HOPS_MAX: u32 = 8;
 const STREAMS_PER_ATTEMPT: usize = 512;
 
 impl Node {
-    /// Sets whether other members may rely on this node to keep their messages. The default is
-    /// [`Role::Custodian`]. Has no effect once the node is leaving.
-    pub fn set_role(&mut self, now: Time, role: Role) {
+    /// Implements `Node::set_role`.
+    pub(crate) fn set_role_inner(&mut self, now: Time, role: Role) {
         if self.leaving == Leaving::No {
             self.custody.role.set(role);
             self.update_custody(now);
         }
     }
 
-    /// Makes this node a custodian of one channel, whatever its role.
-    pub fn add_custody_channel(&mut self, channel: ChannelName) {
+    /// Implements `Node::add_custody_channel`.
+    pub(crate) fn add_custody_channel_inner(&mut self, channel: ChannelName) {
         if self.leaving == Leaving::No {
             self.custody.role.add_channel(channel);
         }
@@ -128,7 +127,7 @@ impl Node {
         self.timers.set_by(Timer::Custody, retry.due());
         let Some(elapsed) = attempt else { return };
         if retry.discover(now) {
-            self.publish_event(now, PublishEvent::CustodianWanted);
+            self.publish_events.push_back(PublishEvent::CustodianWanted);
         }
         let ranges: Vec<StreamRange> =
             self.uncommitted().chain(self.unplaced()).take(STREAMS_PER_ATTEMPT).collect();

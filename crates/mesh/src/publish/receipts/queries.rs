@@ -98,15 +98,8 @@ impl Counts {
 impl Node {
     // ---- how many have a message -------------------------------------------
 
-    /// Counts the members that have a reliable message of this node. [`Event::Reached`] with the
-    /// returned token tells when all of them do, or what is known after `within`.
-    ///
-    /// Each call costs every member some 90 bytes, and more if some lack the message; calls for
-    /// several messages at a time are one.
-    ///
-    /// # Errors
-    /// [`TooManyCounts`] if 4096 wait already.
-    pub fn count_members_with(
+    /// Implements `Node::count_members_with`.
+    pub(crate) fn count_members_with_inner(
         &mut self,
         now: Time,
         channel: &ChannelName,
@@ -137,7 +130,7 @@ impl Node {
             pause: PAUSE,
         });
         self.tend_counts(now);
-        self.check_invariants();
+
         Ok(token)
     }
 
@@ -161,7 +154,7 @@ impl Node {
     fn answer_counts(&mut self, now: Time) {
         let informed = self.snapshot_told && self.links.has_neighbors();
         let complete = self.members.is_complete();
-        let others = self.size_estimate().saturating_sub(1);
+        let others = self.size_estimate_inner().saturating_sub(1);
         let mut waiting = std::mem::take(&mut self.counts.waiting);
         waiting.retain_mut(|count| {
             if count.members.is_some_and(|before| before != others) && complete {

@@ -45,7 +45,7 @@ impl Node {
     pub(crate) fn on_roll_call(&mut self, now: Time, from: LinkId, call: RollCall) {
         let Some(link) = self.links.get(from) else { return };
         if !link.features.contains(Features::RECEIPTS) {
-            return self.report_violation(now, from, "a roll call on a link without the feature");
+            return self.report_violation(from, "a roll call on a link without the feature");
         }
         let allowed = self.publish_peers.of_mut(link).calls.take(now, ALLOWED, ALLOWED_IN);
         if !allowed {
@@ -116,7 +116,7 @@ impl Node {
     pub(crate) fn on_receipt(&mut self, now: Time, from: LinkId, receipt: Receipt) {
         let Receipt { nonce, position, members, complete } = receipt;
         if !self.speaks(from, Features::RECEIPTS) {
-            return self.report_violation(now, from, "a receipt on a link without the feature");
+            return self.report_violation(from, "a receipt on a link without the feature");
         }
         let Some((since, last)) = self.roll_calls.note(from, nonce, position, (members, complete), now)
         else {

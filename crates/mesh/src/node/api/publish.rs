@@ -1,0 +1,139 @@
+//! The public methods for publishing, receipts and custody.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_wire::{ChannelName, Sequence};
+
+use crate::node::Node;
+use crate::publish::{Priority, Role, TooManyCounts};
+use crate::publish_error::{PublishError, Published};
+use crate::time::Time;
+
+impl Node {
+    /// Sends more of what was published in a burst. Call it when all orders are carried out and
+    /// the core knows of the queues that became high by that; without, it takes 10 ms. Tells whether
+    /// there are new orders.
+    pub fn send_waiting(&mut self, now: Time) -> bool {
+        let sent = self.send_waiting_inner(now);
+        self.dispatch(now);
+        sent
+    }
+
+    /// Sets whether other members may rely on this node to keep their messages. The default is
+    /// [`Role::Custodian`]. Has no effect once the node is leaving.
+    pub fn set_role(&mut self, now: Time, role: Role) {
+        self.set_role_inner(now, role);
+        self.dispatch(now);
+    }
+
+    /// Makes this node a custodian of one channel, whatever its role.
+    pub fn add_custody_channel(&mut self, channel: ChannelName) {
+        self.add_custody_channel_inner(channel);
+    }
+
+    /// Counts the members that have a reliable message of this node. [`Event::Reached`] with the
+    /// returned token tells when all of them do, or what is known after `within`.
+    ///
+    /// Each call costs every member some 90 bytes, and more if some lack the message; calls for
+    /// several messages at a time are one.
+    ///
+    /// # Errors
+    /// [`TooManyCounts`] if 4096 wait already.
+    pub fn count_members_with(
+        &mut self,
+        now: Time,
+        channel: &ChannelName,
+        sequence: Sequence,
+        within: Duration,
+    ) -> Result<u64, TooManyCounts> {
+        let result = self.count_members_with_inner(now, channel, sequence, within);
+        self.dispatch(now);
+        self.check_invariants();
+        result
+    }
+
+    /// Accepts a reliable message: it is numbered, kept, and sent as soon as its batch is
+    /// signed. [`Event::Committed`] tells when a custodian has it.
+    ///
+    /// Without a neighbor the message is held for the first one.
+    ///
+    /// # Errors
+    /// [`PublishError`]; nothing was changed then.
+    pub fn publish(
+        &mut self,
+        now: Time,
+        channel: &ChannelName,
+        payload: Bytes,
+    ) -> Result<Published, PublishError> {
+        let published = self.publish_inner(now, channel, payload);
+        self.dispatch(now);
+        published
+    }
+
+    /// Accepts a reliable message that is the value of a key from now on: members retain the last
+    /// one of each, for those who come later and ask for [`History::Latest`](crate::History::Latest).
+    /// An empty payload deletes it; an empty key is none.
+    ///
+    /// # Errors
+    /// [`PublishError`]; nothing was changed then.
+    pub fn publish_keyed(
+        &mut self,
+        now: Time,
+        channel: &ChannelName,
+        key: Bytes,
+        payload: Bytes,
+    ) -> Result<Published, PublishError> {
+        let published = self.publish_keyed_inner(now, channel, key, payload);
+        self.dispatch(now);
+        published
+    }
+
+    /// Sends a message to the nodes at most `hops` links away; 0 reaches only this node.
+    ///
+    /// It is delivered at most once and takes no number of the reliable sequence.
+    ///
+    /// # Errors
+    /// [`PublishError`]; nothing was changed then.
+    pub fn publish_local(
+        &mut self,
+        now: Time,
+        channel: &ChannelName,
+        payload: Bytes,
+        hops: u32,
+    ) -> Result<Published, PublishError> {
+        let published = self.publish_local_inner(now, channel, payload, hops);
+        self.dispatch(now);
+        published
+    }
+
+    /// Sends a message in datagrams: best effort, forwarded only while it is younger than
+    /// `lifetime`; of one non-empty key only the latest is delivered.
+    ///
+    /// # Errors
+    /// [`PublishError`]; nothing was changed then.
+    pub fn publish_volatile(
+        &mut self,
+        now: Time,
+        channel: &ChannelName,
+        key: Bytes,
+        payload: Bytes,
+        lifetime: Duration,
+    ) -> Result<Published, PublishError> {
+        let published = self.publish_volatile_inner(now, channel, key, payload, lifetime);
+        self.dispatch(now);
+        published
+    }
+
+    /// Sets how the messages of one of this node's channels stand to those of its others, from the
+    /// next one on. Where it publishes in as many channels as it may, nothing happens: it could not
+    /// publish in another anyway.
+    pub fn set_priority(&mut self, channel: &ChannelName, priority: Priority) {
+        self.set_priority_inner(channel, priority);
+    }
+
+    /// How the messages of a channel stand to those of this node's other channels.
+    pub fn priority(&self, channel: &ChannelName) -> Priority {
+        self.priority_inner(channel)
+    }
+}
