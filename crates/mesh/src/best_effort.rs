@@ -7,13 +7,40 @@ use peerchannel_wire::{
     Aside, AsideKind, ChannelName, DataFrame, Epoch, Local, NodeId, Sequence, StreamId, Volatile,
 };
 
-use crate::context::Job;
+use crate::context::{Context, Job};
 use crate::input::{JobId, LinkId};
-use crate::links::Level;
-use crate::membership::Certification;
-use crate::node::Node;
+use crate::links::{Level, Links};
+use crate::membership::{Certification, Membership};
 use crate::output::{Delivery, DeliveryLane, Output};
-use crate::policy::{FilterView, Origination};
+use crate::policy::{FilterView, Origination, Policy};
+
+/// The state of this component.
+#[derive(Debug, Default)]
+pub(crate) struct BestEffort {
+    seen: SeenMessages,
+    events: VecDeque<BestEffortEvent>,
+}
+
+/// The lower components that [`BestEffort`] works with during one call.
+pub(crate) struct Env<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) links: &'a Links,
+    pub(crate) membership: &'a Membership,
+    pub(crate) policy: &'a mut Policy,
+}
+
+/// Borrows an [`Env`] from the fields of a value that has them all.
+macro_rules! best_effort_env {
+    ($owner:expr) => {
+        &mut $crate::best_effort::Env {
+            cx: &mut $owner.cx,
+            links: &$owner.links,
+            membership: &$owner.membership,
+            policy: &mut $owner.policy,
+        }
+    };
+}
+pub(crate) use best_effort_env;
 
 /// Messages remembered so that they are not delivered again. At 1000 a second, for 16 s:
 /// longer than any of them travels.
@@ -27,7 +54,7 @@ type LatestKey = (NodeId, ChannelName, Bytes);
 
 /// What was seen lately.
 #[derive(Debug, Default)]
-pub(crate) struct Asides {
+pub(crate) struct SeenMessages {
     // How many more links each may travel, as far as it was passed on.
     seen: BTreeMap<SeenKey, u32>,
     order: VecDeque<SeenKey>,
@@ -45,7 +72,7 @@ enum News {
     Old,
 }
 
-impl Asides {
+impl SeenMessages {
     fn look(&self, key: &SeenKey, hops_left: u32) -> News {
         match self.seen.get(key) {
             None => News::New,
@@ -87,138 +114,164 @@ fn seen_key(message: &Aside) -> SeenKey {
     (message.kind(), message.content().stream.clone(), message.content().number)
 }
 
-impl Node {
+impl BestEffort {
     // ---- hop-limited -------------------------------------------------------
 
     /// Sends an own message to the neighbors. `hops` is at least 1.
-    pub(crate) fn send_local(&mut self, message: Aside, hops: u32) {
+    pub(crate) fn send_local(&mut self, cx: &mut Context, links: &Links, message: Aside, hops: u32) {
         let local = Local { hops_left: hops.saturating_sub(1), hops: 0, message };
-        self.asides.note(seen_key(&local.message), hops);
-        self.pass_on_local(&local, None);
+        self.seen.note(seen_key(&local.message), hops);
+        self.pass_on_local(cx, links, &local, None);
     }
 
-    pub(crate) fn on_local(&mut self, from: LinkId, local: Local) {
+    pub(crate) fn on_local(&mut self, env: &mut Env<'_>, from: LinkId, local: Local) {
         let content = local.message.content();
         let origin = content.stream.origin;
-        let own = origin == self.me.node;
-        if own || self.asides.look(&seen_key(&local.message), local.hops_left) == News::Old {
-            self.stats.duplicates += 1;
+        let own = origin == env.cx.me.node;
+        if own || self.seen.look(&seen_key(&local.message), local.hops_left) == News::Old {
+            env.cx.stats.duplicates += 1;
             return;
         }
-        if self.lacks_certificate(from, origin) {
+        if self.lacks_certificate(env, from, origin) {
             return;
         }
         if let Some(Verification { job, signer, transcript, signature }) =
-            self.verification(from, &local.message, |from| Job::VerifyLocal { from, local: local.clone() })
+            self.verification(env.cx, from, &local.message, |from| Job::VerifyLocal {
+                from,
+                local: local.clone(),
+            })
         {
-            self.order(Output::Verify { job, signer, transcript, signature });
-        } else if !self.config.origin_auth {
-            self.on_local_verified(from, local, true);
+            env.cx.push_output(Output::Verify { job, signer, transcript, signature });
+        } else if !env.cx.config.origin_auth {
+            self.on_local_verified(env, from, local, true);
         }
     }
 
-    pub(crate) fn on_local_verified(&mut self, from: LinkId, local: Local, valid: bool) {
+    pub(crate) fn on_local_verified(&mut self, env: &mut Env<'_>, from: LinkId, local: Local, valid: bool) {
         if !valid {
-            return self.bad_aside(from);
+            return self.on_bad_signature(env.cx, from);
         }
-        let news = self.asides.look(&seen_key(&local.message), local.hops_left);
+        let news = self.seen.look(&seen_key(&local.message), local.hops_left);
         if news == News::Old {
-            self.stats.duplicates += 1;
+            env.cx.stats.duplicates += 1;
             return;
         }
-        self.asides.note(seen_key(&local.message), local.hops_left);
+        self.seen.note(seen_key(&local.message), local.hops_left);
         let hops = local.hops.saturating_add(1);
         let propagates = if news == News::New {
             let lane = DeliveryLane::Local { hops_left: local.hops_left };
-            self.judge_and_deliver(&local.message, lane, hops)
+            self.judge_and_deliver(env, &local.message, lane, hops)
         } else {
             true
         };
         if propagates && local.hops_left > 0 {
             let onward = Local { hops_left: local.hops_left - 1, hops, message: local.message };
-            self.pass_on_local(&onward, Some(from));
+            self.pass_on_local(env.cx, env.links, &onward, Some(from));
         }
     }
 
-    fn pass_on_local(&mut self, local: &Local, except: Option<LinkId>) {
-        for id in self.links.flooding_ids() {
-            let low = self.links.get(id).is_some_and(|link| link.level == Level::Low);
+    fn pass_on_local(&mut self, cx: &mut Context, links: &Links, local: &Local, except: Option<LinkId>) {
+        for id in links.flooding_ids() {
+            let low = links.get(id).is_some_and(|link| link.level == Level::Low);
             if Some(id) == except {
                 continue;
             }
             if low {
-                self.stats.forwarded += u64::from(except.is_some());
-                self.order(Output::Data { link: id, frame: DataFrame::Local(local.clone()) });
+                cx.stats.forwarded += u64::from(except.is_some());
+                cx.push_output(Output::Data { link: id, frame: DataFrame::Local(local.clone()) });
             } else {
-                self.overloaded("a hop-limited message to a slow neighbor");
+                cx.overloaded("a hop-limited message to a slow neighbor");
             }
         }
     }
 
     // ---- volatile ----------------------------------------------------------
 
-    pub(crate) fn send_volatile(&mut self, message: Aside, remaining_ms: u32) {
-        self.asides.note(seen_key(&message), u32::MAX);
-        self.pass_on_volatile(&Volatile { remaining_ms, hops: 0, message }, None);
+    pub(crate) fn send_volatile(
+        &mut self,
+        cx: &mut Context,
+        links: &Links,
+        message: Aside,
+        remaining_ms: u32,
+    ) {
+        self.seen.note(seen_key(&message), u32::MAX);
+        self.pass_on_volatile(cx, links, &Volatile { remaining_ms, hops: 0, message }, None);
     }
 
-    pub(crate) fn on_volatile(&mut self, from: LinkId, volatile: Volatile) {
+    pub(crate) fn on_volatile(&mut self, env: &mut Env<'_>, from: LinkId, volatile: Volatile) {
         let origin = volatile.message.content().stream.origin;
-        let own = origin == self.me.node;
-        if own || self.asides.look(&seen_key(&volatile.message), 0) != News::New {
-            self.stats.duplicates += 1;
+        let own = origin == env.cx.me.node;
+        if own || self.seen.look(&seen_key(&volatile.message), 0) != News::New {
+            env.cx.stats.duplicates += 1;
             return;
         }
-        if self.lacks_certificate(from, origin) {
+        if self.lacks_certificate(env, from, origin) {
             return;
         }
         if let Some(Verification { job, signer, transcript, signature }) =
-            self.verification(from, &volatile.message, |from| Job::VerifyVolatile {
+            self.verification(env.cx, from, &volatile.message, |from| Job::VerifyVolatile {
                 from,
                 volatile: volatile.clone(),
             })
         {
-            self.order(Output::Verify { job, signer, transcript, signature });
-        } else if !self.config.origin_auth {
-            self.on_volatile_verified(from, volatile, true);
+            env.cx.push_output(Output::Verify { job, signer, transcript, signature });
+        } else if !env.cx.config.origin_auth {
+            self.on_volatile_verified(env, from, volatile, true);
         }
     }
 
-    pub(crate) fn on_volatile_verified(&mut self, from: LinkId, volatile: Volatile, valid: bool) {
+    pub(crate) fn on_volatile_verified(
+        &mut self,
+        env: &mut Env<'_>,
+        from: LinkId,
+        volatile: Volatile,
+        valid: bool,
+    ) {
         if !valid {
-            return self.bad_aside(from);
+            return self.on_bad_signature(env.cx, from);
         }
         let key = seen_key(&volatile.message);
-        if self.asides.look(&key, 0) != News::New {
-            self.stats.duplicates += 1;
+        if self.seen.look(&key, 0) != News::New {
+            env.cx.stats.duplicates += 1;
             return;
         }
-        self.asides.note(key, 0);
+        self.seen.note(key, 0);
         let content = volatile.message.content();
         if !content.key.is_empty() {
             let key = (content.stream.origin, content.stream.channel.clone(), content.key.clone());
-            if !self.asides.is_latest(key, (content.stream.epoch, content.number)) {
+            if !self.seen.is_latest(key, (content.stream.epoch, content.number)) {
                 return; // a later value of the key is on its way already
             }
         }
         let hops = volatile.hops.saturating_add(1);
-        if !self.judge_and_deliver(&volatile.message, DeliveryLane::Volatile, hops) {
+        if !self.judge_and_deliver(env, &volatile.message, DeliveryLane::Volatile, hops) {
             return;
         }
         // Each hop takes what the link took, at least a millisecond: it cannot travel for ever.
-        let link_ms = self.links.get(from).map_or(0, |link| link.rtt.as_millis() / 2);
+        let link_ms = env.links.get(from).map_or(0, |link| link.rtt.as_millis() / 2);
         let used = u32::try_from(link_ms).unwrap_or(u32::MAX).max(1);
         if volatile.remaining_ms > used {
             let remaining_ms = volatile.remaining_ms - used;
-            self.pass_on_volatile(&Volatile { remaining_ms, hops, message: volatile.message }, Some(from));
+            self.pass_on_volatile(
+                env.cx,
+                env.links,
+                &Volatile { remaining_ms, hops, message: volatile.message },
+                Some(from),
+            );
         }
     }
 
-    fn pass_on_volatile(&mut self, volatile: &Volatile, except: Option<LinkId>) {
-        for id in self.links.flooding_ids() {
+    fn pass_on_volatile(
+        &mut self,
+        cx: &mut Context,
+        links: &Links,
+        volatile: &Volatile,
+        except: Option<LinkId>,
+    ) {
+        for id in links.flooding_ids() {
             if Some(id) != except {
-                self.stats.forwarded += u64::from(except.is_some());
-                self.order(Output::Data { link: id, frame: DataFrame::Volatile(volatile.clone()) });
+                cx.stats.forwarded += u64::from(except.is_some());
+                cx.push_output(Output::Data { link: id, frame: DataFrame::Volatile(volatile.clone()) });
             }
         }
     }
@@ -227,35 +280,42 @@ impl Node {
 
     fn verification(
         &mut self,
+        cx: &mut Context,
         from: LinkId,
         message: &Aside,
         job: impl FnOnce(LinkId) -> Job,
     ) -> Option<Verification> {
-        if !self.config.origin_auth {
+        if !cx.config.origin_auth {
             return None;
         }
         let Some(signature) = message.signature().copied() else {
-            self.report_violation(from, "an unsigned message in a mesh with origin authentication");
+            cx.report_violation(from, "an unsigned message in a mesh with origin authentication");
             return None;
         };
         let content = message.content();
-        if !self.jobs.has_room_of(content.stream.origin, content.payload.len()) {
-            self.overloaded("verifications");
+        if !cx.jobs.has_room_of(content.stream.origin, content.payload.len()) {
+            cx.overloaded("verifications");
             return None;
         }
-        let transcript = message.transcript(&self.me.mesh);
+        let transcript = message.transcript(&cx.me.mesh);
         let signer = message.content().stream.origin;
-        let job = self.jobs.add(job(from));
+        let job = cx.jobs.add(job(from));
         Some(Verification { job, signer, transcript, signature })
     }
 
-    fn bad_aside(&mut self, from: LinkId) {
-        self.stats.bad_signatures += 1;
-        self.report_violation(from, "a message with a bad signature");
+    fn on_bad_signature(&mut self, cx: &mut Context, from: LinkId) {
+        cx.stats.bad_signatures += 1;
+        cx.report_violation(from, "a message with a bad signature");
     }
 
     /// Asks the filter once, delivers, and says whether to pass it on.
-    fn judge_and_deliver(&mut self, message: &Aside, lane: DeliveryLane, hops: u32) -> bool {
+    fn judge_and_deliver(
+        &mut self,
+        env: &mut Env<'_>,
+        message: &Aside,
+        lane: DeliveryLane,
+        hops: u32,
+    ) -> bool {
         let content = message.content();
         let view = FilterView {
             channel: &content.stream.channel,
@@ -265,11 +325,11 @@ impl Node {
             hops,
             origination: Origination::Remote,
         };
-        let verdict = self.filters.judge(&view, &self.bans);
-        self.stats.payload_bytes_in += content.payload.len() as u64;
+        let verdict = env.policy.judge(&view);
+        env.cx.stats.payload_bytes_in += content.payload.len() as u64;
         if verdict.delivers() {
-            self.stats.delivered += 1;
-            self.order(Output::Deliver(Delivery {
+            env.cx.stats.delivered += 1;
+            env.cx.push_output(Output::Deliver(Delivery {
                 stream: content.stream.clone(),
                 sequence: content.number,
                 lane,
@@ -284,12 +344,16 @@ impl Node {
     }
 
     /// Whether messages of this publisher are not accepted, or not yet. Asks for an unknown one's record.
-    fn lacks_certificate(&mut self, link: LinkId, origin: NodeId) -> bool {
-        let certification = self.certification(origin);
+    fn lacks_certificate(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
+        let certification = env.membership.certification(env.cx, origin);
         if certification == Certification::Unknown {
-            self.best_effort_events.push_back(BestEffortEvent::UnknownPublisher { link, origin });
+            self.events.push_back(BestEffortEvent::UnknownPublisher { link, origin });
         }
         certification != Certification::Accepted
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<BestEffortEvent> {
+        self.events.pop_front()
     }
 }
 
@@ -322,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_copy_that_may_travel_further_is_news() {
-        let mut asides = Asides::default();
+        let mut asides = SeenMessages::default();
         assert_eq!(asides.look(&key(1), 2), News::New);
         asides.note(key(1), 2);
         assert_eq!(asides.look(&key(1), 2), News::Old);
@@ -331,7 +395,7 @@ mod tests {
 
     #[test]
     fn the_memory_is_bounded() {
-        let mut asides = Asides::default();
+        let mut asides = SeenMessages::default();
         for n in 1..=(SEEN_MAX as u64 + 10) {
             asides.note(key(n), 0);
         }

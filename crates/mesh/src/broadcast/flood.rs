@@ -13,18 +13,17 @@ use peerchannel_wire::{
     StreamRange, Supply, Tree,
 };
 
-use super::BroadcastEvent;
 use super::chunked::upload::takes_turns;
 use super::stream::baseline::Baseline;
 use super::stream::inbound::{Held, Inbound};
 use super::stream::table::{Evidence, Unfollowed};
 use super::tree::fallback::PUSHED_MAX;
 use super::tree::interest::POSITIONS_EVERY;
-use super::tree::state::Branch;
-use crate::context::{Job, Timer};
+use super::tree::state::TreeState;
+use super::{Broadcast, BroadcastEvent, Env};
+use crate::context::{Context, Job, Timer};
 use crate::input::LinkId;
-use crate::links::{Level, Link};
-use crate::node::Node;
+use crate::links::{Level, Link, Links};
 use crate::output::{Delivery, DeliveryLane, Event, GapReason, Output};
 use crate::policy::{FilterView, Origination, Verdict};
 use crate::store::Retained;
@@ -43,117 +42,124 @@ const TOLD: usize = 2;
 /// what is published is passed on to it.
 const NEWCOMER: Duration = Duration::from_secs(10);
 
-impl Node {
-    pub(crate) fn on_flood(&mut self, now: Time, from: LinkId, flood: Flood) {
+impl Broadcast {
+    pub(crate) fn on_flood(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
         let (first, last) = (flood.batch.first(), flood.batch.last());
-        let now_ms = self.wall_ms(now);
-        if flood.stream.origin == self.me.node && flood.stream.epoch >= self.me.epoch {
-            return self.had_already(now, from, &flood);
+        let now_ms = env.cx.wall_ms(now);
+        if flood.stream.origin == env.cx.me.node && flood.stream.epoch >= env.cx.me.epoch {
+            return self.on_duplicate(env, now, from, &flood);
         }
-        if self.is_unheard(from, flood.stream.origin) {
-            return self.keep_unheard(now, from, flood);
+        if self.is_unheard(env, from, flood.stream.origin) {
+            return self.keep_unheard(env, now, from, flood);
         }
         let inbound = match self.streams.follow(&flood.stream, Sequence::ZERO, Evidence::Carried, now) {
             Ok(inbound) => inbound,
             Err(Unfollowed::Stale) => {
-                self.broadcast_events
+                self.events
                     .push_back(BroadcastEvent::StaleStream { link: from, stream: flood.stream.clone() });
-                return self.had_already(now, from, &flood);
+                return self.on_duplicate(env, now, from, &flood);
             }
-            Err(Unfollowed::Full) => return self.refuse_stream(now, &flood.stream),
+            Err(Unfollowed::Full) => return self.refuse_stream(env.cx, now, &flood.stream),
         };
         inbound.sources.note(from, last);
         inbound.route = flood.route;
         inbound.heard = now;
         if inbound.flow.backlog.is_some() {
-            self.compare_with_parent(now, from, &flood);
+            self.compare_with_parent(env, now, from, &flood);
         }
         let Some(inbound) = self.streams.get_mut(&flood.stream) else { return };
         if inbound.has_all(first, last)
             && !inbound.is_disproved_by(first, flood.batch.published_ms(), now, now_ms)
         {
-            return self.had_already(now, from, &flood);
+            return self.on_duplicate(env, now, from, &flood);
         }
         // Of one that comes in chunks meanwhile the whole is welcome.
         let in_chunks =
-            !self.parcels.is_empty() && self.parcels.get(&(flood.stream.clone(), first)).is_some();
+            !self.reassemblies.is_empty() && self.reassemblies.get(&(flood.stream.clone(), first)).is_some();
         if let Some((_, sources)) = inbound.verifying.get_mut(&first).filter(|_| !in_chunks) {
             // Another copy of what is being verified: remembered as a source, not as seen.
             if !sources.contains(&from) {
                 sources.push(from);
             }
-            return self.had_already(now, from, &flood);
+            return self.on_duplicate(env, now, from, &flood);
         }
-        if !self.config.origin_auth {
-            return self.accept(now, flood, &[from], &[]);
+        if !env.cx.config.origin_auth {
+            return self.accept(env, now, flood, &[from], &[]);
         }
         let Some(signature) = flood.batch.signature().copied() else {
-            return self.report_violation(from, "an unsigned batch in a mesh with origin authentication");
+            return env.cx.report_violation(from, "an unsigned batch in a mesh with origin authentication");
         };
-        if !self.jobs.has_room_of(flood.stream.origin, flood.batch.encoded().len()) {
+        if !env.cx.jobs.has_room_of(flood.stream.origin, flood.batch.encoded().len()) {
             // Its sender has it: it is pulled when there is room.
-            self.look_for_missing(now, &flood.stream);
-            return self.overloaded("verifications");
+            self.look_for_missing(env, now, &flood.stream);
+            return env.cx.overloaded("verifications");
         }
         inbound.verifying.insert(first, (last, vec![from]));
         let signer = flood.stream.origin;
-        let transcript = flood.batch.transcript(&self.me.mesh, &flood.stream);
-        let job = self.jobs.add(Job::VerifyBatch(flood));
-        self.order(Output::Verify { job, signer, transcript, signature });
+        let transcript = flood.batch.transcript(&env.cx.me.mesh, &flood.stream);
+        let job = env.cx.jobs.add(Job::VerifyBatch(flood));
+        env.cx.push_output(Output::Verify { job, signer, transcript, signature });
     }
 
-    pub(crate) fn on_batch_verified(&mut self, now: Time, flood: Flood, valid: bool) {
+    pub(crate) fn on_batch_verified(&mut self, env: &mut Env<'_>, now: Time, flood: Flood, valid: bool) {
         let sources = self
             .streams
             .get_mut(&flood.stream)
             .and_then(|inbound| inbound.verified(flood.batch.first()))
             .unwrap_or_default();
         if valid {
-            return self.accept(now, flood, &sources, &[]);
+            return self.accept(env, now, flood, &sources, &[]);
         }
-        self.stats.bad_signatures += 1;
+        env.cx.stats.bad_signatures += 1;
         // Every node verifies before it forwards, so the neighbor that sent this one is at
         // fault. Others sent a copy that may be good: it will be pulled.
         if let Some(from) = sources.first() {
-            self.report_violation(*from, "a batch with a bad signature");
+            env.cx.report_violation(*from, "a batch with a bad signature");
         }
-        self.look_for_missing(now, &flood.stream);
+        self.look_for_missing(env, now, &flood.stream);
     }
 
     /// A batch that is authentic and brings something new. It came from `sources`, and is on its
     /// way to those who were `told` of it.
-    pub(crate) fn accept(&mut self, now: Time, flood: Flood, sources: &[LinkId], told: &[LinkId]) {
+    pub(crate) fn accept(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        flood: Flood,
+        sources: &[LinkId],
+        told: &[LinkId],
+    ) {
         let Flood { stream, hops, route, batch } = flood;
         let hops = hops.saturating_add(1);
-        let now_ms = self.wall_ms(now);
+        let now_ms = env.cx.wall_ms(now);
         // It may have made room for another while its signature was verified.
         match self.streams.follow(&stream, Sequence::ZERO, Evidence::Carried, now) {
             Ok(inbound) if inbound.is_disproved_by(batch.first(), batch.published_ms(), now, now_ms) => {
                 inbound.take_back((batch.first(), batch.last()), sources);
-                self.summed = None;
+                self.fingerprint = None;
             }
             Ok(inbound) if !inbound.has_all(batch.first(), batch.last()) => {}
-            Err(Unfollowed::Full) => return self.refuse_stream(now, &stream),
+            Err(Unfollowed::Full) => return self.refuse_stream(env.cx, now, &stream),
             Ok(_) | Err(Unfollowed::Stale) => return,
         }
-        if !self.parcels.is_empty() {
-            self.supersede(&(stream.clone(), batch.first()));
+        if !self.reassemblies.is_empty() {
+            self.supersede(env.cx, &(stream.clone(), batch.first()));
         }
-        self.learn_lateness(&stream, &batch, sources);
-        self.learn_who_keeps_back(now, &stream, &batch, sources);
-        self.skip_vain(&stream, batch.first());
-        let (fresh, barred) = self.take_in(&stream, &batch, hops, sources);
+        self.learn_reorder_delay(&stream, &batch, sources);
+        self.learn_who_keeps_back(env, now, &stream, &batch, sources);
+        self.skip_unsubscribed(&stream, batch.first());
+        let (fresh, barred) = self.take_in(env, &stream, &batch, hops, sources);
         if fresh > 0
             && let Some(inbound) = self.streams.get_mut(&stream)
         {
             inbound.flow.note(now, &batch);
         }
-        self.note_activity(now);
-        if let Some(first) = sources.first().filter(|first| self.links.get(**first).is_some()) {
+        self.note_activity(env, now);
+        if let Some(first) = sources.first().filter(|first| env.links.get(**first).is_some()) {
             if fresh > 0 {
-                self.note_first_copies(now, *first, fresh);
+                env.policy.note_first_copies(env.links, now, *first, fresh);
             }
-            self.note_first_copy(*first, stream.origin, route);
+            self.note_first_copy(env, *first, stream.origin, route);
         }
         let keyed = batch.keys().next().is_some();
         let passed_on = if barred.is_empty() {
@@ -163,28 +169,29 @@ impl Node {
         };
         let mut waits = false;
         if let Some(batch) = passed_on {
-            self.retention.keep(&stream, Retained { batch: batch.clone(), hops, route });
+            env.store.keep(&stream, Retained { batch: batch.clone(), hops, route });
             // What brought nothing new was passed on before: without this, copies of a batch
             // with a withheld body would circle for as long as that body is missing.
             if fresh > 0 {
                 let have = [sources, told].concat();
                 let flood = Flood { stream: stream.clone(), hops, route, batch };
-                waits = self.pass_on(now, &flood, &have) || !told.is_empty();
+                waits = self.forward(env, now, &flood, &have) || !told.is_empty();
             }
         }
         // On the tree of another it may be on the way of the next message, without a word before.
         let used = waits || route != Route::OwnTree;
         // Messages with a key come to everybody, whatever becomes of the others.
         if fresh > 0 && (used || !keyed) {
-            self.judge_use(now, &stream, sources, used);
+            self.judge_use(env, now, &stream, sources, used);
         }
-        self.advance(now, &stream);
+        self.advance(env, now, &stream);
     }
 
     /// Judges and holds the new messages of a batch. Returns how many there were, and which
     /// the filter bars from being passed on.
     fn take_in(
         &mut self,
+        env: &mut Env<'_>,
         stream: &StreamId,
         batch: &Batch,
         hops: u32,
@@ -194,14 +201,14 @@ impl Node {
         let asked = self.streams.get(stream).and_then(|i| i.repair.as_ref()).and_then(|r| r.asked);
         let repairing = asked.is_some_and(|asked| sources.contains(&asked));
         // An earlier epoch of this very node is relayed, not delivered back.
-        let past = stream.origin == self.me.node || self.take_as_history(stream, batch, sources);
+        let past = stream.origin == env.cx.me.node || self.take_as_history(env, stream, batch, sources);
         // Before the baseline is known nothing leaves the hold-back.
         let known = self.baseline == Baseline::Known;
         // What comes in its turn, as the whole batch does as a rule, is delivered in a moment.
         let mut turn = self.streams.get(stream).map(|inbound| inbound.contiguous.next());
         for (sequence, body) in batch.messages() {
             let Body::Payload(payload) = body else { continue };
-            let room = self.config.hold_back_bytes.saturating_sub(self.streams.held_bytes);
+            let room = env.cx.config.hold_back_bytes.saturating_sub(self.streams.held_bytes);
             let Some(inbound) = self.streams.get_mut(stream) else { break };
             let next = known && turn == Some(sequence);
             if next {
@@ -224,17 +231,17 @@ impl Node {
                 origination: Origination::Remote,
             };
             // Also of what is not taken: the batch is retained and passed on as a whole.
-            let verdict = self.filters.judge(&view, &self.bans);
+            let verdict = env.policy.judge(&view);
             if !verdict.propagates() || (had && inbound.barred_through(sequence).is_some()) {
                 barred.push(sequence);
             }
             if had {
-                self.stats.duplicates += 1;
+                env.cx.stats.duplicates += 1;
                 continue;
             }
             if !next && !fits {
                 // The latest waits outside: it is pulled once the earlier ones are here.
-                self.overloaded("hold-back");
+                env.cx.overloaded("hold-back");
                 continue;
             }
             if verdict != Verdict::LocalAndRemote {
@@ -257,15 +264,15 @@ impl Node {
             let cost = held.cost();
             inbound.hold(sequence, held);
             self.streams.held_bytes += cost;
-            self.stats.payload_bytes_in += payload.len() as u64;
-            self.stats.repairs += u64::from(repairing);
+            env.cx.stats.payload_bytes_in += payload.len() as u64;
+            env.cx.stats.repairs += u64::from(repairing);
             fresh += 1;
         }
         (fresh, barred)
     }
 
     /// Delivers what is complete, acknowledges it to its origin, and looks for what is missing.
-    pub(crate) fn advance(&mut self, now: Time, stream: &StreamId) {
+    pub(crate) fn advance(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         if self.baseline != Baseline::Known {
             return;
         }
@@ -274,11 +281,11 @@ impl Node {
             moved = true;
             self.streams.held_bytes -= held.cost();
             if let Some(reason) = held.lost {
-                self.lose(stream, sequence, reason);
+                self.lose(env.cx, stream, sequence, reason);
             }
             if held.deliver {
-                self.stats.delivered += 1;
-                self.order(Output::Deliver(Delivery {
+                env.cx.stats.delivered += 1;
+                env.cx.push_output(Output::Deliver(Delivery {
                     stream: stream.clone(),
                     sequence,
                     lane: DeliveryLane::Reliable,
@@ -291,19 +298,19 @@ impl Node {
             }
         }
         if moved {
-            self.summed = None;
+            self.fingerprint = None;
             self.acknowledge(now, stream);
         }
-        self.look_for_missing(now, stream);
+        self.look_for_missing(env, now, stream);
     }
 
     /// A message that came in its turn and was not taken.
-    fn lose(&mut self, stream: &StreamId, sequence: Sequence, reason: GapReason) {
+    fn lose(&mut self, cx: &mut Context, stream: &StreamId, sequence: Sequence, reason: GapReason) {
         if let Some(inbound) = self.streams.get_mut(stream) {
             inbound.whole_after = sequence;
         }
-        self.stats.gaps += 1;
-        self.tell(Event::Gap { stream: stream.clone(), first: sequence, last: sequence, reason });
+        cx.stats.gaps += 1;
+        cx.emit(Event::Gap { stream: stream.clone(), first: sequence, last: sequence, reason });
     }
 
     pub(crate) fn acknowledge(&mut self, now: Time, stream: &StreamId) {
@@ -313,27 +320,27 @@ impl Node {
         if self.custodian {
             inbound.checkpoint(now);
         }
-        self.broadcast_events.push_back(BroadcastEvent::Advanced(stream.clone()));
+        self.events.push_back(BroadcastEvent::Advanced(stream.clone()));
     }
 
     /// Pushes a batch to all neighbors that wait for it here, but not to those who have it. Tells
     /// whether there are any.
-    pub(crate) fn pass_on(&mut self, now: Time, flood: &Flood, have: &[LinkId]) -> bool {
+    pub(crate) fn forward(&mut self, env: &mut Env<'_>, now: Time, flood: &Flood, have: &[LinkId]) -> bool {
         let (first, last) = (flood.batch.first(), flood.batch.last());
         let Some(messages) = StreamRange::new(flood.stream.clone(), first, last) else { return false };
-        let (mut edges, mut others) = self.ways_on(now, messages, flood.route, have);
+        let (mut edges, mut others) = self.ways_on(env, now, messages, flood.route, have);
         let waits = !edges.is_empty();
-        let is_wary = self.is_wary_of(now, flood.stream.origin, flood.route);
-        if self.goes_beside_tree(now, flood) {
-            edges.extend(self.beside_tree(flood, &mut others));
+        let fallback = self.needs_fallback_for(env, now, flood.stream.origin, flood.route);
+        if self.goes_beside_tree(env, now, flood) {
+            edges.extend(self.beside_tree(env, flood, &mut others));
         }
         for id in edges {
-            self.push(now, id, flood);
+            self.push(env, now, id, flood);
         }
         // So far only this node has what it says itself.
-        let is_first = flood.hops == 0 && flood.stream.origin == self.me.node;
-        if flood.route == Route::OwnTree || is_wary || is_first {
-            self.tell_some(now, flood, others, is_wary);
+        let is_first = flood.hops == 0 && flood.stream.origin == env.cx.me.node;
+        if flood.route == Route::OwnTree || fallback || is_first {
+            self.lazy_push(env, now, flood, others, fallback);
         }
         waits
     }
@@ -342,6 +349,7 @@ impl Node {
     /// have them.
     pub(crate) fn ways_on(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         messages: StreamRange,
         route: Route,
@@ -350,29 +358,35 @@ impl Node {
         let origin = messages.stream().origin;
         let tree = route.tree(origin);
         if let Some(tree) = tree {
-            self.use_tree(now, tree, messages);
+            self.use_tree(env.cx, now, tree, messages);
         }
         let branch = tree.and_then(|tree| self.trees.get(&tree));
-        self.links
+        env.links
             .flooding()
             .filter(|link| link.peer != origin && !have.contains(&link.id))
             .map(|link| link.id)
-            .partition(|id| self.links.get(*id).is_some_and(|link| self.is_edge(now, link, tree, branch)))
+            .partition(|id| {
+                env.links
+                    .get(*id)
+                    .is_some_and(|link| self.is_edge(env.cx, env.links, now, link, tree, branch))
+            })
     }
 
     /// Whether messages of a tree are pushed to a neighbor.
     pub(crate) fn is_edge(
         &self,
+        cx: &Context,
+        links: &Links,
         now: Time,
         link: &Link,
         tree: Option<Tree>,
-        branch: Option<&Branch>,
+        branch: Option<&TreeState>,
     ) -> bool {
         let Some(tree) = tree.filter(|_| link.features.contains(Features::TREES)) else { return true };
-        let probed = branch.filter(|branch| branch.round > 0 || branch.root == Some(self.me.node));
+        let probed = branch.filter(|branch| branch.round > 0 || branch.root == Some(cx.me.node));
         match (tree, probed) {
             // The origin, or somebody on the way, takes it for a tree that nobody knows here.
-            (Tree::Own(origin), None) if self.links.up_to(origin).is_none() => true,
+            (Tree::Own(origin), None) if links.up_to(origin).is_none() => true,
             (Tree::Own(_), _) => {
                 // Without a probe the origin believes that everybody is its neighbor: not who came
                 // just now, unless that one says so.
@@ -383,7 +397,7 @@ impl Node {
             (Tree::Shared(_), None) => true,
             (Tree::Shared(_), Some(branch)) => {
                 // A root that nobody follows is one by its own word alone.
-                let followed = branch.root == Some(self.me.node) && !branch.children.is_empty();
+                let followed = branch.root == Some(cx.me.node) && !branch.children.is_empty();
                 let lost = branch.parent.is_none() && !followed;
                 lost || branch.parent == Some(link.id) || branch.children.contains(&link.id)
             }
@@ -393,55 +407,66 @@ impl Node {
     /// Tells a few neighbors that this node has messages which others push to them: if a link of
     /// the tree is dead, they notice long before the connection does. On a shared tree an origin tells
     /// all of a small message: the few that it pushes to may keep it back from everybody.
-    fn tell_some(&mut self, now: Time, flood: &Flood, others: Vec<LinkId>, is_wary: bool) {
+    fn lazy_push(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        flood: &Flood,
+        others: Vec<LinkId>,
+        fallback: bool,
+    ) {
         let (stream, first, last) = (&flood.stream, flood.batch.first(), flood.batch.last());
         let lacks = |id: &LinkId| self.streams.get(stream).is_none_or(|i| !i.sources.has(*id, last));
         let others: Vec<LinkId> = others.into_iter().filter(lacks).collect();
-        let waits = |id: &LinkId| {
-            self.links.get(*id).is_some_and(|l| self.broadcast_peers.of(l).announce.contains_key(stream))
-        };
+        let waits =
+            |id: &LinkId| env.links.get(*id).is_some_and(|l| self.peers.of(l).announce.contains_key(stream));
         let waiting: Vec<LinkId> = others.iter().copied().filter(waits).collect();
         let (told, after) = match waiting.is_empty() {
-            _ if is_wary => (others, ANNOUNCE_MIN),
+            _ if fallback => (others, ANNOUNCE_MIN),
             _ if flood.route != Route::OwnTree && flood.batch.payload_bytes() <= PUSHED_MAX => {
                 (others, TELL_AFTER)
             }
-            true => (self.chance.sample(others, TOLD), TELL_AFTER),
+            true => (env.cx.rng.sample(others, TOLD), TELL_AFTER),
             false => (waiting, TELL_AFTER),
         };
         for id in told {
-            let Some(link) = self.links.get(id) else { continue };
-            self.broadcast_peers.of_mut(link).note_unsent(stream, first, last);
+            let Some(link) = env.links.get(id) else { continue };
+            self.peers.of_mut(link).note_unsent(stream, first, last);
             let delay = after.max(link.rtt / 4);
-            self.timers.set_by(Timer::Announce(id), now + delay);
+            env.cx.timers.set_by(Timer::Announce(id), now + delay);
         }
     }
 
     /// Tells a neighbor of messages that it is not sent.
-    pub(crate) fn tell_of(&mut self, now: Time, id: LinkId, ranges: &[StreamRange]) {
-        let Some(link) = self.links.get(id).filter(|_| !ranges.is_empty()) else { return };
+    pub(crate) fn tell_of(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, ranges: &[StreamRange]) {
+        let Some(link) = env.links.get(id).filter(|_| !ranges.is_empty()) else { return };
         for range in ranges {
-            self.broadcast_peers.of_mut(link).note_unsent(range.stream(), range.first(), range.last());
+            self.peers.of_mut(link).note_unsent(range.stream(), range.first(), range.last());
         }
         let delay = ANNOUNCE_MIN.max(link.rtt / 4);
-        self.timers.set_by(Timer::Announce(id), now + delay);
+        env.cx.timers.set_by(Timer::Announce(id), now + delay);
     }
 
     /// Pushes a batch to a neighbor, or notes that it is to be announced.
-    fn push(&mut self, now: Time, id: LinkId, flood: &Flood) {
+    fn push(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, flood: &Flood) {
         let (batch, hops) = (&flood.batch, flood.hops);
-        let Some(link) = self.links.get(id) else { return };
+        let Some(link) = env.links.get(id) else { return };
         // All neighbors of an origin hold its messages for it, and all members the latest values.
         let sparable = hops > 0 && flood.route == Route::OwnTree && batch.keys().next().is_none();
-        if sparable && self.broadcast_peers.of(link).unwanted.contains(&flood.stream) {
-            return self.spare(now, id, &flood.stream, (batch.first(), batch.last()));
+        if sparable && self.peers.of(link).unwanted.contains(&flood.stream) {
+            return self.spare(env, now, id, &flood.stream, (batch.first(), batch.last()));
         }
         let in_chunks =
             link.features.contains(Features::LARGE_MESSAGES) && takes_turns(batch.payload_bytes());
         if in_chunks && let Some(manifest) = batch.manifest() {
             let Flood { stream, hops, route, .. } = flood.clone();
             let manifest = manifest.clone();
-            return self.push_large(now, id, Large { stream, hops, route, supply: Supply::Asked, manifest });
+            return self.push_large(
+                env,
+                now,
+                id,
+                Large { stream, hops, route, supply: Supply::Asked, manifest },
+            );
         }
         // Own messages wait at the door while a queue is high, so the few accepted before that
         // was known still fit; those of others are announced instead.
@@ -449,34 +474,41 @@ impl Node {
         let free = level == Level::Low || (hops == 0 && level == Level::High);
         if free && batch.fits_frame() {
             if hops > 0 {
-                self.stats.forwarded += batch.count() as u64;
+                env.cx.stats.forwarded += batch.count() as u64;
             }
-            self.order(Output::Data { link: id, frame: DataFrame::Flood(flood.clone()) });
+            env.cx.push_output(Output::Data { link: id, frame: DataFrame::Flood(flood.clone()) });
             return;
         }
-        self.broadcast_peers.of_mut(link).note_unsent(&flood.stream, batch.first(), batch.last());
+        self.peers.of_mut(link).note_unsent(&flood.stream, batch.first(), batch.last());
         let delay = ANNOUNCE_MIN.max(link.rtt / 4);
-        self.timers.set_by(Timer::Announce(id), now + delay);
+        env.cx.timers.set_by(Timer::Announce(id), now + delay);
     }
 
     /// A neighbor does without messages: it is told how far they are, in time. All neighbors of an
     /// origin hold its messages for it.
-    fn spare(&mut self, now: Time, id: LinkId, stream: &StreamId, (first, last): (Sequence, Sequence)) {
-        let Some(link) = self.links.get(id) else { return };
-        self.stats.spared += last.get() - first.get() + 1;
-        self.broadcast_peers.of_mut(link).note_unsent(stream, first, last);
-        self.timers.set_by(Timer::Announce(id), now + POSITIONS_EVERY);
+    fn spare(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        id: LinkId,
+        stream: &StreamId,
+        (first, last): (Sequence, Sequence),
+    ) {
+        let Some(link) = env.links.get(id) else { return };
+        env.cx.stats.spared += last.get() - first.get() + 1;
+        self.peers.of_mut(link).note_unsent(stream, first, last);
+        env.cx.timers.set_by(Timer::Announce(id), now + POSITIONS_EVERY);
     }
 
-    pub(crate) fn send_announce(&mut self, id: LinkId) {
-        let Some(link) = self.links.get(id) else { return };
+    pub(crate) fn send_announce(&mut self, env: &mut Env<'_>, id: LinkId) {
+        let Some(link) = env.links.get(id) else { return };
         if !link.carries_floods() {
             return;
         }
-        let announced = std::mem::take(&mut self.broadcast_peers.of_mut(link).announce);
+        let announced = std::mem::take(&mut self.peers.of_mut(link).announce);
         let has = |stream: &StreamId, last: Sequence| {
-            stream.origin == self.me.node
-                && stream.epoch == self.me.epoch
+            stream.origin == env.cx.me.node
+                && stream.epoch == env.cx.me.epoch
                 && self.acked_by(id, &stream.channel) >= last
         };
         let ranges: Vec<StreamRange> = announced
@@ -485,35 +517,36 @@ impl Node {
             .filter_map(|(stream, (first, last))| StreamRange::new(stream, first, last))
             .collect();
         if !ranges.is_empty() {
-            self.control(id, ControlFrame::Announce(ranges));
+            env.cx.send_control(id, ControlFrame::Announce(ranges));
         }
     }
 
     /// A copy too many.
-    fn had_already(&mut self, now: Time, from: LinkId, flood: &Flood) {
-        let was_asked_for =
-            self.links.get(from).is_some_and(|link| self.broadcast_peers.of(link).copies_due > 0);
-        if !was_asked_for && !self.goes_beside_tree(now, flood) {
-            self.cut_after_copy(now, from, flood.stream.origin, flood.route);
+    fn on_duplicate(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: &Flood) {
+        let was_asked_for = env.links.get(from).is_some_and(|link| self.peers.of(link).copies_due > 0);
+        if !was_asked_for && !self.goes_beside_tree(env, now, flood) {
+            self.cut_after_copy(env, now, from, flood.stream.origin, flood.route);
         }
-        self.count_copies(now, from, flood.batch.count());
+        self.count_copies(env, now, from, flood.batch.count());
     }
 
-    pub(crate) fn count_copies(&mut self, now: Time, from: LinkId, count: usize) {
+    pub(crate) fn count_copies(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, count: usize) {
         let count = count as u64;
-        self.stats.duplicates += count;
-        let Some(link) = self.links.get(from) else { return };
-        let neighbor = self.broadcast_peers.of_mut(link);
+        env.cx.stats.duplicates += count;
+        let Some(link) = env.links.get(from) else { return };
+        let neighbor = self.peers.of_mut(link);
         neighbor.copies_due = neighbor.copies_due.saturating_sub(1);
         if neighbor.tried_out.take().is_some() {
-            self.note_test_passed(from);
+            env.policy.note_test_passed(env.links, from);
         }
-        self.note_copies(now, from, count);
+        env.policy.note_copies(env.links, now, from, count);
     }
 
     /// The neighbors to which a roll call goes on: those that get the messages of this origin and route from here.
     pub(crate) fn onward(
         &self,
+        cx: &Context,
+        links: &Links,
         now: Time,
         asker: Option<LinkId>,
         origin: NodeId,
@@ -521,10 +554,10 @@ impl Node {
     ) -> Vec<LinkId> {
         let tree = route.tree(origin);
         let branch = tree.and_then(|tree| self.trees.get(&tree));
-        let others = self.links.flooding().filter(|link| Some(link.id) != asker && link.peer != origin);
+        let others = links.flooding().filter(|link| Some(link.id) != asker && link.peer != origin);
         others
             .filter(|link| link.features.contains(Features::RECEIPTS))
-            .filter(|link| self.is_edge(now, link, tree, branch))
+            .filter(|link| self.is_edge(cx, links, now, link, tree, branch))
             .map(|link| link.id)
             .collect()
     }

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{Batch, ChannelName, Flood, Sequence, StreamId};
 
-use crate::context::{Moment, Timeline};
+use super::{Broadcast, Env};
+use crate::context::{Context, Moment, Timeline};
 use crate::input::LinkId;
-use crate::node::Node;
+use crate::links::Links;
 use crate::store::Retained;
 use crate::time::Time;
 
@@ -56,20 +57,26 @@ impl Activity {
     }
 }
 
-impl Node {
+impl Broadcast {
     /// Counts a published message. A frequent publisher gets a tree of its own.
     pub(crate) fn note_published(&mut self, now: Time) {
         self.activity.note(now);
     }
 
     /// Retains an own batch and sends it along the current route.
-    pub(crate) fn send_own(&mut self, now: Time, channel: &ChannelName, batch: Arc<Batch>) -> Flood {
+    pub(crate) fn send_own(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        channel: &ChannelName,
+        batch: Arc<Batch>,
+    ) -> Flood {
         self.local.entry(channel.clone()).or_default().sent = batch.last();
-        let (stream, route) = (self.own_stream(channel), self.own_route(now));
-        self.retention.keep(&stream, Retained { batch: batch.clone(), hops: 0, route });
-        self.note_activity(now);
+        let (stream, route) = (env.cx.own_stream(channel), self.own_route(env, now));
+        env.store.keep(&stream, Retained { batch: batch.clone(), hops: 0, route });
+        self.note_activity(env, now);
         let flood = Flood { stream, hops: 0, route, batch };
-        self.pass_on(now, &flood, &[]);
+        self.forward(env, now, &flood, &[]);
         flood
     }
 
@@ -81,9 +88,15 @@ impl Node {
     }
 
     /// Records a neighbor's position in an own stream. Returns whether it advanced.
-    pub(crate) fn note_acked(&mut self, id: LinkId, channel: &ChannelName, through: Sequence) -> bool {
-        let Some(link) = self.links.get(id) else { return false };
-        let acked = self.broadcast_peers.of_mut(link).acked.entry(channel.clone()).or_default();
+    pub(crate) fn note_acked(
+        &mut self,
+        links: &Links,
+        id: LinkId,
+        channel: &ChannelName,
+        through: Sequence,
+    ) -> bool {
+        let Some(link) = links.get(id) else { return false };
+        let acked = self.peers.of_mut(link).acked.entry(channel.clone()).or_default();
         let advanced = through > *acked;
         *acked = through.max(*acked);
         advanced
@@ -91,19 +104,19 @@ impl Node {
 
     /// The last own message that a neighbor has acknowledged.
     pub(crate) fn acked_by(&self, id: LinkId, channel: &ChannelName) -> Sequence {
-        self.broadcast_peers.by_id(id).acked.get(channel).copied().unwrap_or_default()
+        self.peers.by_id(id).acked.get(channel).copied().unwrap_or_default()
     }
 
     /// Begins the own streams of a new epoch after these positions.
     pub(crate) fn restart_local(&mut self, positions: Vec<(ChannelName, Sequence)>) {
         let restarted = |(channel, sent)| (channel, LocalStream { sent, ..LocalStream::default() });
         self.local = positions.into_iter().map(restarted).collect();
-        self.summed = None;
+        self.fingerprint = None;
     }
 
     /// Up to where this node has a stream, and after which message nothing of it is missing.
-    pub(crate) fn stands_at(&self, stream: &StreamId) -> (Sequence, Sequence) {
-        if stream.origin == self.me.node && stream.epoch == self.me.epoch {
+    pub(crate) fn stands_at(&self, cx: &Context, stream: &StreamId) -> (Sequence, Sequence) {
+        if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
             let flooded = self.local.get(&stream.channel).map(|local| local.sent);
             return (flooded.unwrap_or_default(), Sequence::ZERO);
         }

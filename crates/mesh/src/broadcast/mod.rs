@@ -9,45 +9,155 @@ mod stream;
 mod tree;
 mod uncertified;
 
-use peerchannel_wire::{Flood, NodeId, Position, StreamId};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
-pub(crate) use self::chunked::reassembly::Parcels;
-use self::chunked::upload::DUES_MAX;
-pub(crate) use self::chunked::upload::{Dues, takes_turns};
-pub(crate) use self::local::{Activity, LocalStream};
+use peerchannel_wire::{ChannelName, Flood, NodeId, Position, StreamId};
+
+use self::chunked::reassembly::Reassemblies;
+pub(crate) use self::chunked::upload::takes_turns;
+use self::chunked::upload::{UPLOADS_MAX, UploadQueue};
+use self::local::{Activity, LocalStream};
 pub(crate) use self::neighbor::Neighbor;
 use self::neighbor::{ANNOUNCE_MAX, SERVING_MAX};
-pub(crate) use self::repair::digest::{COMPARED_AFTER_END, Summed};
-pub(crate) use self::stream::absence::Reach;
-pub(crate) use self::stream::baseline::{Baseline, Discovery};
-pub(crate) use self::stream::inbound::{Inbound, Repair};
-pub(crate) use self::stream::reports::RecentReports;
-pub(crate) use self::stream::table::Streams;
+pub(crate) use self::repair::digest::COMPARED_AFTER_END;
+use self::repair::digest::CachedFingerprint;
+use self::stream::absence::Absence;
+use self::stream::baseline::Baseline;
+pub(crate) use self::stream::baseline::Discovery;
+pub(crate) use self::stream::inbound::Inbound;
+use self::stream::reports::RecentReports;
+use self::stream::table::Streams;
 pub use self::tree::interest::Interest;
-use self::tree::state::TREES_MAX;
-pub(crate) use self::tree::state::Trees;
-pub(crate) use self::uncertified::Uncertified;
-use crate::context::{Depth, check_bound};
+use self::tree::state::{TREES_MAX, Trees};
+use self::uncertified::Uncertified;
+use crate::context::{Context, Depth, Moment, check_bound};
 use crate::input::LinkId;
-use crate::node::Node;
+use crate::links::{Links, PerLink};
+use crate::membership::Membership;
+use crate::policy::Policy;
+use crate::store::Store;
+use crate::time::Time;
 
-impl Node {
+/// The state of this component.
+#[derive(Debug)]
+pub(crate) struct Broadcast {
+    /// The streams of other publishers.
+    streams: Streams,
+    /// This node's own streams.
+    local: BTreeMap<ChannelName, LocalStream>,
+    activity: Activity,
+    baseline: Baseline,
+    /// Since when no neighbor has known the baseline either.
+    baseline_wanted: Option<Time>,
+    absence: Absence,
+    /// Whether this node is a custodian, as last set by `publish`.
+    custodian: bool,
+    interest: Interest,
+    /// Messages were skipped for lack of interest, so the store is not all there was.
+    skipped: bool,
+    /// By channel, the earliest time from which a subscription needs every message.
+    wanted_since: BTreeMap<ChannelName, Moment>,
+    trees: Trees,
+    reassemblies: Reassemblies,
+    uploads: UploadQueue,
+    uncertified: Uncertified,
+    reports: RecentReports,
+    /// How long missing messages have lately taken to arrive without a pull.
+    reorder_delay: Duration,
+    /// When a position last changed. Digests are frequent for a while after that.
+    active: Time,
+    /// Invariant: `None` whenever a position has changed since it was computed.
+    fingerprint: Option<CachedFingerprint>,
+    peers: PerLink<Neighbor>,
+    events: VecDeque<BroadcastEvent>,
+}
+
+/// The lower components that [`Broadcast`] works with during one call.
+pub(crate) struct Env<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) links: &'a Links,
+    pub(crate) store: &'a mut Store,
+    pub(crate) membership: &'a Membership,
+    pub(crate) policy: &'a mut Policy,
+}
+
+/// Borrows an [`Env`] from the fields of a value that has them all.
+macro_rules! broadcast_env {
+    ($owner:expr) => {
+        &mut $crate::broadcast::Env {
+            cx: &mut $owner.cx,
+            links: &$owner.links,
+            store: &mut $owner.store,
+            membership: &$owner.membership,
+            policy: &mut $owner.policy,
+        }
+    };
+}
+pub(crate) use broadcast_env;
+
+impl Broadcast {
+    pub(crate) fn new(cx: &Context) -> Self {
+        Self {
+            streams: Streams::new(cx.config.streams_max, cx.config.channels_per_origin_max),
+            local: BTreeMap::default(),
+            activity: Activity::default(),
+            baseline: Baseline::Unknown,
+            baseline_wanted: None,
+            absence: Absence::new(cx.started),
+            custodian: true,
+            interest: Interest::default(),
+            skipped: false,
+            wanted_since: BTreeMap::default(),
+            trees: Trees::default(),
+            reassemblies: Reassemblies::default(),
+            uploads: UploadQueue::default(),
+            uncertified: Uncertified::default(),
+            reports: RecentReports::default(),
+            reorder_delay: Duration::ZERO,
+            active: cx.started,
+            fingerprint: None,
+            peers: PerLink::default(),
+            events: VecDeque::default(),
+        }
+    }
+
     /// Stops a debug build if an invariant does not hold.
-    pub(crate) fn check_broadcast(&self, depth: Depth) {
-        let config = &self.config;
+    pub(crate) fn check(&self, env: &Env<'_>, depth: Depth) {
+        let config = &env.cx.config;
         check_bound("bytes held back", self.streams.held_bytes, config.hold_back_bytes + config.max_message);
-        check_bound("bytes of large messages", self.parcels.bytes(), config.hold_back_bytes);
-        check_bound("uploads to a neighbor", self.dues.most(), DUES_MAX);
+        check_bound("bytes of large messages", self.reassemblies.bytes(), config.hold_back_bytes);
+        check_bound("uploads to a neighbor", self.uploads.most(), UPLOADS_MAX);
         check_bound("trees", self.trees.len(), TREES_MAX);
         check_bound("streams", self.streams.len(), config.streams_max);
-        for neighbor in self.broadcast_peers.values() {
+        for neighbor in self.peers.values() {
             check_bound("ranges to serve", neighbor.serving.len(), SERVING_MAX);
             check_bound("ranges to announce", neighbor.announce.len(), ANNOUNCE_MAX);
         }
         if depth == Depth::Full {
             self.streams.check();
-            self.broadcast_peers.check(&self.links);
+            self.peers.check(env.links);
         }
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<BroadcastEvent> {
+        self.events.pop_front()
+    }
+
+    pub(crate) const fn streams(&self) -> &Streams {
+        &self.streams
+    }
+
+    pub(crate) const fn interest(&self) -> &Interest {
+        &self.interest
+    }
+
+    pub(crate) const fn absence(&self) -> &Absence {
+        &self.absence
+    }
+
+    pub(crate) const fn has_skipped(&self) -> bool {
+        self.skipped
     }
 }
 

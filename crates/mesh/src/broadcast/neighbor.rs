@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Position, Sequence, StreamId, StreamRange};
 
+use super::Broadcast;
 use super::stream::timeline_queue::TimelineQueue;
-use crate::context::Allowance;
+use crate::context::TokenBucket;
 use crate::input::LinkId;
-use crate::node::Node;
 use crate::time::Time;
 
 /// Most ranges a neighbor's pulls may leave waiting. A pull beyond drops the oldest: the
@@ -41,13 +41,13 @@ pub(crate) struct Neighbor {
     /// Own streams: what the neighbor acknowledged.
     pub(crate) acked: BTreeMap<ChannelName, Sequence>,
     /// Tree probes it may still send.
-    pub(crate) probes: Allowance,
+    pub(crate) probes: TokenBucket,
     /// The same of trees that carry nothing.
-    pub(crate) silent_probes: Allowance,
+    pub(crate) silent_probes: TokenBucket,
     /// Streams whose positions the neighbor may still have compared.
-    pub(crate) compared: Allowance,
+    pub(crate) compared: TokenBucket,
     /// Trees in which it may still ask for messages.
-    pub(crate) grafts: Allowance,
+    pub(crate) grafts: TokenBucket,
     /// When it was last sent a chunk.
     pub(crate) chunk_sent: Time,
 }
@@ -69,10 +69,10 @@ impl Neighbor {
     }
 }
 
-impl Node {
+impl Broadcast {
     /// A link closed: no stream expects anything from it.
-    pub(crate) fn drop_broadcast_link(&mut self, id: LinkId) {
-        self.broadcast_peers.remove(id);
+    pub(crate) fn forget_link(&mut self, id: LinkId) {
+        self.peers.remove(id);
         for (_, inbound) in self.streams.iter_mut() {
             inbound.forget_link(id);
         }
@@ -80,16 +80,16 @@ impl Node {
 
     /// When a neighbor was last sent a chunk.
     pub(crate) fn last_chunk_to(&self, id: LinkId) -> Time {
-        self.broadcast_peers.by_id(id).chunk_sent
+        self.peers.by_id(id).chunk_sent
     }
 
     /// Whether a neighbor is still to be sent chunks.
     pub(crate) fn uploads_to(&self, id: LinkId) -> bool {
-        self.dues.is_owed(id)
+        self.uploads.is_owed(id)
     }
 
     /// Whether a neighbor asked not to be sent a stream.
     pub(crate) fn is_unwanted_by(&self, id: LinkId, stream: &StreamId) -> bool {
-        self.broadcast_peers.by_id(id).unwanted.contains(stream)
+        self.peers.by_id(id).unwanted.contains(stream)
     }
 }

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use peerchannel_wire::{Flood, NodeId};
 
-use super::BroadcastEvent;
+use super::{Broadcast, BroadcastEvent, Env};
 use crate::input::LinkId;
 use crate::membership::Certification;
-use crate::node::Node;
 use crate::time::Time;
 
 /// Bytes of messages that may wait for the certificates of their origins. A guess: a hundred
@@ -78,35 +77,35 @@ impl Uncertified {
     }
 }
 
-impl Node {
+impl Broadcast {
     /// Whether messages of this publisher are not accepted, or not yet. Asks for an unknown one's record.
-    pub(crate) fn is_unheard(&mut self, link: LinkId, origin: NodeId) -> bool {
-        let certification = self.certification(origin);
+    pub(crate) fn is_unheard(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
+        let certification = env.membership.certification(env.cx, origin);
         if certification == Certification::Unknown {
-            self.broadcast_events.push_back(BroadcastEvent::UnknownPublisher { link, origin });
+            self.events.push_back(BroadcastEvent::UnknownPublisher { link, origin });
         }
         certification != Certification::Accepted
     }
 
     /// Keeps a batch whose origin has shown no certificate yet.
-    pub(crate) fn keep_unheard(&mut self, now: Time, from: LinkId, flood: Flood) {
-        if self.certified.has_expelled(flood.stream.origin) {
+    pub(crate) fn keep_unheard(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
+        if env.membership.certificates().has_expelled(flood.stream.origin) {
             return;
         }
         if !self.uncertified.wait(Waiting { since: now, from, flood }) {
-            self.overloaded("messages of members without a certificate");
+            env.cx.overloaded("messages of members without a certificate");
         }
     }
 
     /// A publisher's certificate was accepted: its waiting batches are processed.
-    pub(crate) fn release_uncertified(&mut self, now: Time, origin: NodeId) {
-        if self.uncertified.waiting.is_empty() || self.members.get(origin).is_none() {
+    pub(crate) fn release_uncertified(&mut self, env: &mut Env<'_>, now: Time, origin: NodeId) {
+        if self.uncertified.waiting.is_empty() || env.membership.members().get(origin).is_none() {
             return;
         }
         for Waiting { from, flood, .. } in self.uncertified.take_waiting(origin) {
             // Digests recover what came over a link that is gone.
-            if self.links.get(from).is_some() {
-                self.on_flood(now, from, flood);
+            if env.links.get(from).is_some() {
+                self.on_flood(env, now, from, flood);
             }
         }
     }

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 
 use peerchannel_wire::{LinkKind, NodeId};
 
+use super::Context;
 use crate::input::DialId;
-use crate::node::Node;
 
 /// What a node is dialed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Errand {
+pub(crate) enum DialPurpose {
     /// To become a neighbor.
     Neighbor,
     /// For a direct message.
@@ -17,7 +17,7 @@ pub(crate) enum Errand {
     /// To become a neighbor, and so to mend a split.
     Heal,
     /// To see whether it is there.
-    Audit,
+    Liveness,
 }
 
 /// A dial that has not been answered.
@@ -28,7 +28,7 @@ pub(crate) struct Dial {
     pub(crate) node: Option<NodeId>,
     /// Why it was made.
     pub(crate) kind: LinkKind,
-    pub(crate) errand: Errand,
+    pub(crate) purpose: DialPurpose,
 }
 
 /// How a candidate is known.
@@ -39,7 +39,7 @@ pub(crate) enum CandidateKey {
     Place(SocketAddr),
 }
 
-impl Node {
+impl Context {
     /// Registers a dial and returns its id.
     pub(crate) fn add_dial(&mut self, dial: Dial) -> DialId {
         let id = DialId(self.next_dial);

@@ -12,45 +12,99 @@ mod timeline;
 mod timers;
 mod token_bucket;
 
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{ChannelName, ControlFrame, StreamId};
+use peerchannel_wire::{ChannelName, ControlFrame, StreamId, limits};
 
-pub(crate) use self::dials::{CandidateKey, Dial, Errand};
+pub(crate) use self::dials::{CandidateKey, Dial, DialPurpose};
+use self::health::Health;
+pub(crate) use self::health::LATE;
 pub use self::health::STOPPED;
-pub(crate) use self::health::{Health, LATE};
 pub(crate) use self::invariants::{Depth, check_bound};
-pub(crate) use self::jobs::{Job, Jobs};
+pub(crate) use self::jobs::Job;
+use self::jobs::Jobs;
 pub(crate) use self::lifecycle::{Handoff, Leaving, Suspension};
 pub(crate) use self::ranges::{Span, united, without};
-pub(crate) use self::rng::Chance;
+pub(crate) use self::rng::Rng;
 pub(crate) use self::stream_list::{MessageId, StreamList, lower_bound};
 pub(crate) use self::timeline::{Moment, Timeline};
 pub(crate) use self::timers::{Timer, Timers};
-pub(crate) use self::token_bucket::Allowance;
-use crate::input::LinkId;
-use crate::node::Node;
+pub(crate) use self::token_bucket::TokenBucket;
+use crate::config::Config;
+use crate::input::{DialId, LinkId};
+use crate::me::Me;
 use crate::output::{Event, Output};
+use crate::stats::Stats;
 use crate::time::Time;
 
-impl Node {
-    pub(crate) fn order(&mut self, output: Output) {
+/// What every component needs from the node.
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) config: Arc<Config>,
+    pub(crate) me: Me,
+    /// When the node joined.
+    pub(crate) started: Time,
+    pub(crate) leaving: Leaving,
+    pub(crate) suspension: Suspension,
+    pub(crate) health: Health,
+    /// Nobody is suspected before this time, because the node was paused or its network changed.
+    pub(crate) withheld_until: Time,
+    /// Links that break before `withheld_until` do so through this node's own fault.
+    pub(crate) own_fault: bool,
+    /// When the node last resumed after a pause.
+    pub(crate) woke: Time,
+    pub(crate) rng: Rng,
+    pub(crate) timers: Timers,
+    pub(crate) jobs: Jobs,
+    pub(crate) dials: BTreeMap<DialId, Dial>,
+    next_dial: u64,
+    pub(crate) stats: Stats,
+    pub(crate) outputs: VecDeque<Output>,
+    violations: VecDeque<Violation>,
+}
+
+impl Context {
+    pub(crate) fn new(config: Arc<Config>, me: Me, rng: Rng, now: Time) -> Self {
+        Self {
+            me,
+            started: now,
+            leaving: Leaving::No,
+            suspension: Suspension::Active,
+            health: Health::default(),
+            withheld_until: Time::ZERO,
+            own_fault: false,
+            woke: Time::ZERO,
+            rng,
+            timers: Timers::default(),
+            jobs: Jobs::new((config.retention_bytes / 2).max(limits::BULK_FRAME_MAX)),
+            dials: BTreeMap::default(),
+            next_dial: 0,
+            stats: Stats::default(),
+            outputs: VecDeque::default(),
+            violations: VecDeque::default(),
+            config,
+        }
+    }
+
+    pub(crate) fn push_output(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
 
-    pub(crate) fn tell(&mut self, event: Event) {
-        self.order(Output::Event(event));
+    pub(crate) fn emit(&mut self, event: Event) {
+        self.push_output(Output::Event(event));
     }
 
-    pub(crate) fn control(&mut self, link: LinkId, frame: ControlFrame) {
-        self.order(Output::Control { link, frame });
+    pub(crate) fn send_control(&mut self, link: LinkId, frame: ControlFrame) {
+        self.push_output(Output::Control { link, frame });
     }
 
     pub(crate) fn overloaded(&mut self, what: &'static str) {
         self.stats.overloads += 1;
         // Once per kind of overload would need memory; once per power of two needs none.
         if self.stats.overloads.is_power_of_two() {
-            self.tell(Event::Overloaded(what));
+            self.emit(Event::Overloaded(what));
         }
     }
 
@@ -80,7 +134,7 @@ impl Node {
     }
 
     /// Implements `Node::is_suspended`.
-    pub(crate) fn is_suspended_inner(&self) -> bool {
+    pub(crate) fn is_suspended(&self) -> bool {
         self.suspension != Suspension::Active
     }
 

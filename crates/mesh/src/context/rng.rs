@@ -7,9 +7,9 @@ use rand_core::{Rng as _, SeedableRng as _};
 
 /// A generator forked from the node's seed for one purpose.
 #[derive(Debug)]
-pub(crate) struct Chance(ChaCha8Rng);
+pub(crate) struct Rng(ChaCha8Rng);
 
-impl Chance {
+impl Rng {
     /// Each purpose has its own stream, so that a roll more here shifts nothing there.
     pub(crate) fn fork(seed: [u8; 32], purpose: u64) -> Self {
         let mut rng = ChaCha8Rng::from_seed(seed);

@@ -60,7 +60,7 @@ pub(crate) enum Timer {
     /// To sign a change of this node's own record.
     OwnRecord,
     /// To send a neighbor what it is owed of member records.
-    Owed(LinkId),
+    GossipFlush(LinkId),
     /// To pass on changes of members that changed too often.
     Withheld,
     /// To take the member table as complete.
@@ -72,7 +72,7 @@ pub(crate) enum Timer {
     /// To dial a member of the past.
     Reservoir,
     /// To check a member to which there is no link.
-    Audit,
+    Liveness,
     /// To tell neighbors by marks of members that changed.
     Hint,
     /// To go on with a history that is being gathered.
@@ -116,7 +116,7 @@ const OWN: [Timer; 23] = [
     Timer::Sample,
     Timer::Confirm,
     Timer::Reservoir,
-    Timer::Audit,
+    Timer::Liveness,
     Timer::Hint,
     Timer::Calls,
     Timer::Renew,
@@ -127,7 +127,7 @@ const OWN: [Timer; 23] = [
 
 /// The timers each link has once, in their order.
 const OF_LINK: [fn(LinkId) -> Timer; 5] =
-    [Timer::Link, Timer::Digest, Timer::Announce, Timer::Serve, Timer::Owed];
+    [Timer::Link, Timer::Digest, Timer::Announce, Timer::Serve, Timer::GossipFlush];
 
 /// Where a timer's deadline is.
 enum Slot {
@@ -155,7 +155,7 @@ impl Timer {
             Self::Sample => 13,
             Self::Confirm => 14,
             Self::Reservoir => 15,
-            Self::Audit => 16,
+            Self::Liveness => 16,
             Self::Hint => 17,
             Self::Calls => 18,
             Self::Renew => 19,
@@ -166,7 +166,7 @@ impl Timer {
             Self::Digest(link) => return Slot::Link(*link, 1),
             Self::Announce(link) => return Slot::Link(*link, 2),
             Self::Serve(link) => return Slot::Link(*link, 3),
-            Self::Owed(link) => return Slot::Link(*link, 4),
+            Self::GossipFlush(link) => return Slot::Link(*link, 4),
             Self::Sign(_)
             | Self::Repair(_)
             | Self::Suspect(_)

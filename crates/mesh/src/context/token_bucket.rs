@@ -6,11 +6,11 @@ use crate::time::Time;
 
 /// A token bucket, by the time at which it is full again. It is made full.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Allowance {
+pub(crate) struct TokenBucket {
     full_at: Time,
 }
 
-impl Allowance {
+impl TokenBucket {
     /// When it is full again.
     pub(crate) const fn full_at(&self) -> Time {
         self.full_at
@@ -46,11 +46,11 @@ mod tests {
     fn a_burst_is_allowed_and_comes_back_one_by_one() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         let window = Duration::from_secs(60);
-        let mut allowance = Allowance::default();
-        let mut taken = |secs| (0..100).filter(|_| allowance.take(at(secs), 30, window)).count();
+        let mut bucket = TokenBucket::default();
+        let mut taken = |secs| (0..100).filter(|_| bucket.take(at(secs), 30, window)).count();
         assert_eq!((taken(100), taken(101), taken(102)), (30, 0, 1));
         assert_eq!((taken(112), taken(1000)), (5, 30));
-        let mut several = |count| allowance.take_several(at(2000), count, 30, window);
+        let mut several = |count| bucket.take_several(at(2000), count, 30, window);
         assert_eq!([31, 20, 11, 10, 1].map(&mut several), [false, true, false, true, false]);
     }
 }

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{ControlFrame, Features, Introduce, Introduced, NodeAddress, NodeId};
 
-use crate::context::{Allowance, Leaving};
+use super::{Direct, Env};
+use crate::context::{Leaving, TokenBucket};
 use crate::input::{Candidate, LinkId};
-use crate::links::Link;
-use crate::node::Node;
+use crate::links::{Link, Links};
 use crate::output::Output;
 use crate::time::Time;
 
@@ -60,9 +60,9 @@ pub(crate) struct Introductions {
     // Invariant: at most OPEN_MAX. By nonce and who is wanted.
     open: BTreeMap<(u64, NodeId), Question>,
     /// Callers to whom this node may still open its router.
-    knocks: Allowance,
+    knocks: TokenBucket,
     /// Dials that others may still ask for.
-    dials: Allowance,
+    dials: TokenBucket,
     // Invariant: no more than are dialed in DIALED_AGAIN, a few more than DIALED_MAX.
     dialed: BTreeMap<NodeId, Time>,
 }
@@ -140,40 +140,46 @@ const fn introduces(link: &Link) -> bool {
     link.features.contains(Features::INTRODUCTIONS)
 }
 
-impl Node {
+impl Direct {
     /// Has a member let this node in, or dial it, if somebody can tell it to. Says whether that may be
     /// expected.
-    pub(crate) fn ask_for_introduction(&mut self, now: Time, to: NodeId) -> bool {
+    pub(crate) fn ask_for_introduction(&mut self, env: &mut Env<'_>, now: Time, to: NodeId) -> bool {
         if self.introductions.awaits(to, now) {
             return true;
         }
-        if !self.links.flooding().any(introduces) {
+        if !env.links.flooding().any(introduces) {
             return false;
         }
-        let nonce = self.chance.number();
+        let nonce = env.cx.rng.number();
         self.introductions.add((nonce, to), None, now);
-        let (caller, dialable) = (self.me.node, self.was_dialed());
+        let (caller, dialable) = (env.cx.me.node, env.overlay.was_dialed());
         let question = Introduce { nonce, node: to, caller, seen: None, dialable };
-        for link in self.introducers(None) {
-            self.control(link, ControlFrame::Introduce(question.clone()));
+        for link in self.introducers(env.links, None) {
+            env.cx.send_control(link, ControlFrame::Introduce(question.clone()));
         }
         true
     }
 
     /// Neighbors that a question can go to.
-    fn introducers(&self, except: Option<LinkId>) -> Vec<LinkId> {
-        let links = self.links.flooding().filter(|link| introduces(link) && Some(link.id) != except);
-        links.map(|link| link.id).collect()
+    fn introducers(&self, links: &Links, except: Option<LinkId>) -> Vec<LinkId> {
+        let neighbors = links.flooding().filter(|link| introduces(link) && Some(link.id) != except);
+        neighbors.map(|link| link.id).collect()
     }
 
-    pub(crate) fn on_introduce(&mut self, now: Time, from: LinkId, mut question: Introduce) {
-        let Some(link) = self.links.get(from) else { return };
+    pub(crate) fn on_introduce(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        mut question: Introduce,
+    ) {
+        let Some(link) = env.links.get(from) else { return };
         if !introduces(link) {
-            return self.report_violation(from, "an introduction on a link without the feature");
+            return env.cx.report_violation(from, "an introduction on a link without the feature");
         }
         let key = (question.nonce, question.node);
-        let is_wanted = question.node == self.me.node;
-        if question.caller == self.me.node {
+        let is_wanted = question.node == env.cx.me.node;
+        if question.caller == env.cx.me.node {
             return;
         }
         let is_own = link.peer == question.caller;
@@ -187,72 +193,74 @@ impl Node {
         {
             return;
         }
-        let Some(link) = self.links.get(from) else { return };
+        let Some(link) = env.links.get(from) else { return };
         let allowed = if is_own {
             self.introduction_limits.of_mut(link).0.take(now, OWN_MAX, WINDOW)
         } else {
             self.introduction_limits.of_mut(link).1.take(now, OTHERS_MAX, WINDOW)
         };
         if !allowed {
-            return self.overloaded("introductions of a neighbor");
+            return env.cx.overloaded("introductions of a neighbor");
         }
         if self.introductions.get(key, now).is_none() {
             self.introductions.add(key, Some(from), now);
             self.introductions.get(key, now).map(|known| known.is_news(question.seen));
         }
         if is_wanted {
-            return self.be_introduced(now, &question);
+            return self.be_introduced(env, now, &question);
         }
-        let wanted = self.links.flooding().find(|link| link.peer == question.node);
+        let wanted = env.links.flooding().find(|link| link.peer == question.node);
         let Some((id, knows, address)) = wanted.map(|link| (link.id, introduces(link), link.address)) else {
-            let introducers = self.introducers(Some(from));
-            for link in self.chance.sample(introducers, PASSED_MAX) {
-                self.control(link, ControlFrame::Introduce(question.clone()));
+            let introducers = self.introducers(env.links, Some(from));
+            for link in env.cx.rng.sample(introducers, PASSED_MAX) {
+                env.cx.send_control(link, ControlFrame::Introduce(question.clone()));
             }
             return;
         };
         if knows {
             let answer = NodeAddress::new(question.node, [address]);
-            self.control(id, ControlFrame::Introduce(question));
+            env.cx.send_control(id, ControlFrame::Introduce(question));
             if let Some(node) = answer {
-                self.control(from, ControlFrame::Introduced(Introduced { nonce: key.0, node }));
+                env.cx.send_control(from, ControlFrame::Introduced(Introduced { nonce: key.0, node }));
             }
         }
     }
 
     /// Somebody wants to talk to this node, and cannot dial it.
-    fn be_introduced(&mut self, now: Time, question: &Introduce) {
+    fn be_introduced(&mut self, env: &mut Env<'_>, now: Time, question: &Introduce) {
         let caller = question.caller;
-        let is_welcome = self.leaving == Leaving::No
-            && !self.is_suspended_inner()
-            && self.members.is_alive(caller)
-            && !self.avoids(caller)
-            && !self.links.reaches(caller);
+        let is_welcome = env.cx.leaving == Leaving::No
+            && !env.cx.is_suspended()
+            && env.membership.members().is_alive(caller)
+            && !env.policy.avoids(caller)
+            && !env.links.reaches(caller);
         if !is_welcome {
             return;
         }
         // What others say of a caller costs it, or whoever is there, no more than it cost them.
         let seen = question.seen.and_then(|seen| NodeAddress::new(caller, [seen]));
-        if let Some(address) = seen.as_ref().and_then(|seen| Some(*self.sane(seen)?.addresses().first()?)) {
+        if let Some(address) =
+            seen.as_ref().and_then(|seen| Some(*env.links.dialable_part(env.cx, seen)?.addresses().first()?))
+        {
             if !self.introductions.knocks.take(now, KNOCKS_MAX, WINDOW) {
-                return self.overloaded("members that want to be let in");
+                return env.cx.overloaded("members that want to be let in");
             }
-            self.order(Output::Knock(address));
+            env.cx.push_output(Output::Knock(address));
         }
         // Whoever can be dialed needs no router to let it in, which that of this node may never do.
         // Where it is seen, since its record may begin with an address of its own network.
-        let own = self.members.get(caller).and_then(|member| member.record.address());
+        let own = env.membership.members().get(caller).and_then(|member| member.record.address());
         if question.dialable
             && let Some(told) = seen.or(own)
             && self.introductions.may_dial(caller, now)
         {
-            self.dial_told(&told);
+            self.dial_told(env, &told);
         }
     }
 
-    pub(crate) fn on_introduced(&mut self, now: Time, from: LinkId, answer: Introduced) {
-        if !self.links.get(from).is_some_and(introduces) {
-            return self.report_violation(from, "an introduction on a link without the feature");
+    pub(crate) fn on_introduced(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, answer: Introduced) {
+        if !env.links.get(from).is_some_and(introduces) {
+            return env.cx.report_violation(from, "an introduction on a link without the feature");
         }
         let key = (answer.nonce, answer.node.node());
         let Some(question) = self.introductions.get(key, now) else { return };
@@ -260,26 +268,27 @@ impl Node {
         if !question.is_answered(from, *address) {
             return; // each neighbor of the wanted one says so
         }
-        match question.from {
-            Some(asker) if self.links.get(asker).is_some_and(Link::is_up) => {
-                self.control(asker, ControlFrame::Introduced(answer));
+        let asker = question.from;
+        match asker {
+            Some(asker) if env.links.get(asker).is_some_and(Link::is_up) => {
+                env.cx.send_control(asker, ControlFrame::Introduced(answer));
             }
             Some(_) => {}
             // Who was banned meanwhile, or is gone, is not wanted any more.
-            None if self.directs.wants(key.1) => self.dial_told(&answer.node),
+            None if self.wants(key.1) => self.dial_told(env, &answer.node),
             None => {}
         }
     }
 
     /// Dials a member at the first address that it is said to have.
-    fn dial_told(&mut self, told: &NodeAddress) {
-        if self.links.up_to(told.node()).is_some() {
+    fn dial_told(&mut self, env: &mut Env<'_>, told: &NodeAddress) {
+        if env.links.up_to(told.node()).is_some() {
             return;
         }
-        if let Some(address) = self.sane(told) {
+        if let Some(address) = env.links.dialable_part(env.cx, told) {
             let addresses = address.addresses().iter().take(1).copied().collect();
             let candidate = Candidate { node: Some(told.node()), addresses };
-            self.dial_for_direct(told.node(), candidate);
+            self.dial_for_direct(env, told.node(), candidate);
         }
     }
 }

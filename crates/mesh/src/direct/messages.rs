@@ -1,16 +1,15 @@
 //! Direct messages: to one member, over an existing link or one made for it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::limits::DIRECT_PAYLOAD_MAX;
 use peerchannel_wire::{ControlFrame, LinkKind, LinkPurpose, MemberStatus, NodeId};
 
-use crate::context::{Dial, Errand, Leaving, Timer};
+use super::{Direct, Env};
+use crate::context::{Context, Dial, DialPurpose, Leaving, Timer};
 use crate::input::{Candidate, LinkId};
 use crate::links::LinkState;
-use crate::node::Node;
 use crate::output::{DirectError, Event, Output};
 use crate::time::Time;
 
@@ -25,7 +24,7 @@ const DIRECT_LIMIT: Duration = Duration::from_secs(10);
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-struct Pending {
+pub(crate) struct Pending {
     to: NodeId,
     /// `None`: only a link is wanted, for streams of the application.
     payload: Option<Bytes>,
@@ -33,24 +32,11 @@ struct Pending {
     sent: Option<LinkId>,
 }
 
-/// Direct messages on their way.
-#[derive(Debug, Default)]
-pub(crate) struct Directs {
-    next: u64,
-    pending: BTreeMap<u64, Pending>,
-}
-
-impl Directs {
-    /// Whether something waits for a link to a member.
-    pub(crate) fn wants(&self, node: NodeId) -> bool {
-        self.pending.values().any(|pending| pending.to == node && pending.sent.is_none())
-    }
-}
-
-impl Node {
+impl Direct {
     /// Implements `Node::send_direct`.
-    pub(crate) fn send_direct_inner(
+    pub(crate) fn send_direct(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         to: NodeId,
         payload: Bytes,
@@ -58,106 +44,117 @@ impl Node {
         if payload.len() > DIRECT_PAYLOAD_MAX {
             return Err(DirectError::TooLarge { size: payload.len(), limit: DIRECT_PAYLOAD_MAX });
         }
-        self.reach(now, to, Some(payload))
+        self.reach(env, now, to, Some(payload))
     }
 
     /// Implements `Node::approach`.
-    pub(crate) fn approach_inner(&mut self, now: Time, member: NodeId) -> Result<Option<u64>, DirectError> {
-        if self.links.up_to(member).is_some() {
+    pub(crate) fn approach(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        member: NodeId,
+    ) -> Result<Option<u64>, DirectError> {
+        if env.links.up_to(member).is_some() {
             return Ok(None);
         }
-        match self.way_to(member) {
+        match self.way_to(env, member) {
             Ok(_) | Err(DirectError::Unreachable) => {}
             Err(error) => return Err(error),
         }
-        if self.directs.pending.len() >= PENDING_MAX {
+        if self.pending.len() >= PENDING_MAX {
             return Err(DirectError::TooMany(PENDING_MAX));
         }
-        if !self.ask_for_introduction(now, member) {
+        if !self.ask_for_introduction(env, now, member) {
             return Err(DirectError::Unreachable);
         }
-        self.timers.set_by(Timer::Introduce(member), now + HEAD_START);
-        Ok(Some(self.expect(now, member, None)))
+        env.cx.timers.set_by(Timer::Introduce(member), now + HEAD_START);
+        Ok(Some(self.expect(env.cx, now, member, None)))
     }
 
-    fn reach(&mut self, now: Time, to: NodeId, payload: Option<Bytes>) -> Result<u64, DirectError> {
-        let way = self.way_to(to);
+    fn reach(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        to: NodeId,
+        payload: Option<Bytes>,
+    ) -> Result<u64, DirectError> {
+        let way = self.way_to(env, to);
         if let Err(error) = way
             && error != DirectError::Unreachable
         {
             return Err(error);
         }
-        if self.directs.pending.len() >= PENDING_MAX {
+        if self.pending.len() >= PENDING_MAX {
             return Err(DirectError::TooMany(PENDING_MAX));
         }
-        let link = self.links.up_to(to).map(|link| link.id);
-        let is_dialed = || self.links.reaches(to) || self.dials.values().any(|dial| dial.node == Some(to));
+        let link = env.links.up_to(to).map(|link| link.id);
+        let is_dialed = || env.links.reaches(to) || env.cx.dials.values().any(|dial| dial.node == Some(to));
         if link.is_none() {
             match way {
-                Ok(candidate) if !is_dialed() => self.dial_for_direct(to, candidate),
-                Err(error) if !is_dialed() && !self.ask_for_introduction(now, to) => return Err(error),
+                Ok(candidate) if !is_dialed() => self.dial_for_direct(env, to, candidate),
+                Err(error) if !is_dialed() && !self.ask_for_introduction(env, now, to) => return Err(error),
                 _ => {}
             }
             // Also where it is being dialed for another purpose, which may come to nothing.
-            self.timers.set_by(Timer::Introduce(to), now + HEAD_START);
+            env.cx.timers.set_by(Timer::Introduce(to), now + HEAD_START);
         }
-        let token = self.expect(now, to, payload);
+        let token = self.expect(env.cx, now, to, payload);
         if let Some(link) = link {
-            self.send_waiting_directs(now, to, link);
+            self.send_waiting_directs(env, now, to, link);
         }
         Ok(token)
     }
 
     /// Waits for a link to a member, and for what is to be sent over it.
-    fn expect(&mut self, now: Time, to: NodeId, payload: Option<Bytes>) -> u64 {
-        let token = self.directs.next;
-        self.directs.next += 1;
-        self.directs.pending.insert(token, Pending { to, payload, sent: None });
-        self.timers.set(Timer::Direct(token), now + DIRECT_LIMIT);
+    fn expect(&mut self, cx: &mut Context, now: Time, to: NodeId, payload: Option<Bytes>) -> u64 {
+        let token = self.next_token;
+        self.next_token += 1;
+        self.pending.insert(token, Pending { to, payload, sent: None });
+        cx.timers.set(Timer::Direct(token), now + DIRECT_LIMIT);
         token
     }
 
     /// Implements `Node::way_for_stream`.
-    pub(crate) fn way_for_stream_inner(
+    pub(crate) fn way_for_stream(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         member: NodeId,
     ) -> Result<Candidate, DirectError> {
-        let way = self.way_to(member)?;
-        if let Some(link) = self.links.up_to(member).filter(|link| link.purpose == LinkPurpose::Direct) {
+        let way = self.way_to(env, member)?;
+        if let Some(link) = env.links.up_to(member).filter(|link| link.purpose == LinkPurpose::Direct) {
             let id = link.id;
-            self.keep_direct_link(now, id);
+            env.links.keep_direct_link(env.cx, now, id);
             // The other end sees no stream on the link either.
-            let nonce = self.chance.number();
-            self.control(id, ControlFrame::Ping(nonce));
+            let nonce = env.cx.rng.number();
+            env.cx.send_control(id, ControlFrame::Ping(nonce));
         }
         Ok(way)
     }
 
-    fn way_to(&self, member: NodeId) -> Result<Candidate, DirectError> {
-        if self.leaving != Leaving::No {
+    fn way_to(&self, env: &Env<'_>, member: NodeId) -> Result<Candidate, DirectError> {
+        if env.cx.leaving != Leaving::No {
             return Err(DirectError::Leaving);
         }
-        if self.is_suspended_inner() {
+        if env.cx.is_suspended() {
             return Err(DirectError::Suspended);
         }
-        if self.bans.has(member) {
+        if env.policy.bans().has(member) {
             return Err(DirectError::Banned);
         }
-        if let Some(link) = self.links.up_to(member) {
+        if let Some(link) = env.links.up_to(member) {
             return Ok(Candidate { node: Some(member), addresses: vec![link.address] });
         }
-        let known = self.members.get(member).ok_or(DirectError::UnknownMember)?;
-        if let Some(absent) = self.absence(member) {
+        let known = env.membership.members().get(member).ok_or(DirectError::UnknownMember)?;
+        if let Some(absent) = self.absence(env, member) {
             return Err(absent);
         }
         let address = known.record.address().ok_or(DirectError::Unreachable)?;
         Ok(Candidate { node: Some(member), addresses: address.addresses().to_vec() })
     }
 
-    pub(crate) fn send_waiting_directs(&mut self, now: Time, peer: NodeId, id: LinkId) {
+    pub(crate) fn send_waiting_directs(&mut self, env: &mut Env<'_>, now: Time, peer: NodeId, id: LinkId) {
         let waiting: Vec<(u64, Option<Bytes>)> = self
-            .directs
             .pending
             .iter_mut()
             .filter(|(_, pending)| pending.to == peer && pending.sent.is_none())
@@ -168,127 +165,146 @@ impl Node {
             .collect();
         for (nonce, payload) in waiting {
             match payload {
-                Some(payload) => self.control(id, ControlFrame::Direct { nonce, payload }),
-                None => self.finish_direct(nonce, Ok(())),
+                Some(payload) => env.cx.send_control(id, ControlFrame::Direct { nonce, payload }),
+                None => self.finish_direct(env.cx, nonce, Ok(())),
             }
         }
-        self.keep_direct_link(now, id);
+        env.links.keep_direct_link(env.cx, now, id);
     }
 
-    pub(crate) fn on_direct(&mut self, now: Time, from: LinkId, nonce: u64, payload: Bytes) {
-        let Some(link) = self.links.get(from) else { return };
+    pub(crate) fn on_direct(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        nonce: u64,
+        payload: Bytes,
+    ) {
+        let Some(link) = env.links.get(from) else { return };
         let peer = link.peer;
-        self.tell(Event::Direct { from: peer, payload });
-        self.control(from, ControlFrame::DirectAck { nonce });
-        self.keep_direct_link(now, from);
+        env.cx.emit(Event::Direct { from: peer, payload });
+        env.cx.send_control(from, ControlFrame::DirectAck { nonce });
+        env.links.keep_direct_link(env.cx, now, from);
     }
 
-    pub(crate) fn on_direct_ack(&mut self, from: LinkId, nonce: u64) {
-        if self.directs.pending.get(&nonce).is_some_and(|pending| pending.sent == Some(from)) {
-            self.finish_direct(nonce, Ok(()));
+    pub(crate) fn on_direct_ack(&mut self, cx: &mut Context, from: LinkId, nonce: u64) {
+        if self.pending.get(&nonce).is_some_and(|pending| pending.sent == Some(from)) {
+            self.finish_direct(cx, nonce, Ok(()));
         }
     }
 
-    pub(crate) fn on_direct_deadline(&mut self, token: u64) {
-        if let Some(pending) = self.directs.pending.get(&token) {
+    pub(crate) fn on_direct_deadline(&mut self, cx: &mut Context, token: u64) {
+        if let Some(pending) = self.pending.get(&token) {
             let error = if pending.sent.is_some() { DirectError::Lost } else { DirectError::Unreachable };
-            self.finish_direct(token, Err(error));
+            self.finish_direct(cx, token, Err(error));
         }
     }
 
     /// The link broke: what was not acknowledged may or may not have arrived.
-    pub(crate) fn fail_sent_directs(&mut self, id: LinkId) {
+    pub(crate) fn forget_link(&mut self, cx: &mut Context, id: LinkId) {
         self.introduction_limits.remove(id);
-        self.fail_directs(|pending| pending.sent == Some(id), DirectError::Lost);
+        self.fail_directs(cx, |pending| pending.sent == Some(id), DirectError::Lost);
     }
 
     /// A member that was dialed for them did not answer: it may be able to dial this node.
-    pub(crate) fn no_way_to(&mut self, now: Time, node: NodeId) {
-        if self.directs.wants(node) && !self.ask_for_introduction(now, node) {
-            self.fail_waiting_directs(node);
+    pub(crate) fn no_way_to(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
+        if self.wants(node) && !self.ask_for_introduction(env, now, node) {
+            self.fail_waiting_directs(env.cx, node);
         }
     }
 
     /// It was dialed a moment ago.
-    pub(crate) fn on_head_start_over(&mut self, now: Time, node: NodeId) {
-        if !self.directs.wants(node) {
+    pub(crate) fn on_head_start_over(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
+        if !self.wants(node) {
             return;
         }
-        if !self.links.reaches(node) {
-            self.ask_for_introduction(now, node);
+        if !env.links.reaches(node) {
+            self.ask_for_introduction(env, now, node);
         }
         // A link that is being made may come to nothing, and an answer may be lost.
-        self.timers.set(Timer::Introduce(node), now + HEAD_START);
+        env.cx.timers.set(Timer::Introduce(node), now + HEAD_START);
     }
 
-    pub(crate) fn fail_waiting_directs(&mut self, node: NodeId) {
-        self.fail_directs(|pending| pending.to == node && pending.sent.is_none(), DirectError::Unreachable);
+    pub(crate) fn fail_waiting_directs(&mut self, cx: &mut Context, node: NodeId) {
+        self.fail_directs(
+            cx,
+            |pending| pending.to == node && pending.sent.is_none(),
+            DirectError::Unreachable,
+        );
     }
 
     /// A member refused a link. Whoever has enough neighbors may still take a message.
-    pub(crate) fn refused_by(&mut self, peer: NodeId, purpose: LinkPurpose) {
-        if !self.directs.wants(peer) || self.links.reaches(peer) {
+    pub(crate) fn refused_by(&mut self, env: &mut Env<'_>, peer: NodeId, purpose: LinkPurpose) {
+        if !self.wants(peer) || env.links.reaches(peer) {
             return;
         }
-        match self.way_to(peer) {
-            Ok(candidate) if purpose == LinkPurpose::Neighbor => self.dial_for_direct(peer, candidate),
-            _ => self.fail_waiting_directs(peer),
+        match self.way_to(env, peer) {
+            Ok(candidate) if purpose == LinkPurpose::Neighbor => self.dial_for_direct(env, peer, candidate),
+            _ => self.fail_waiting_directs(env.cx, peer),
         }
     }
 
     /// What waits for a link gets none.
-    pub(crate) fn fail_directs_unsent(&mut self, error: DirectError) {
-        self.fail_directs(|pending| pending.sent.is_none(), error);
+    pub(crate) fn fail_directs_unsent(&mut self, cx: &mut Context, error: DirectError) {
+        self.fail_directs(cx, |pending| pending.sent.is_none(), error);
     }
 
     /// A member left, failed or suspended: what was not sent yet will not be.
-    pub(crate) fn fail_directs_to_absent(&mut self, node: NodeId) {
-        if let Some(absent) = self.absence(node) {
-            self.fail_directs(|pending| pending.to == node && pending.sent.is_none(), absent);
+    pub(crate) fn fail_directs_to_absent(&mut self, env: &mut Env<'_>, node: NodeId) {
+        if let Some(absent) = self.absence(env, node) {
+            self.fail_directs(env.cx, |pending| pending.to == node && pending.sent.is_none(), absent);
         }
     }
 
     /// Why a member cannot be reached, as far as its last word or that of others tells.
-    fn absence(&self, node: NodeId) -> Option<DirectError> {
-        let member = self.members.get(node)?;
+    fn absence(&self, env: &Env<'_>, node: NodeId) -> Option<DirectError> {
+        let member = env.membership.members().get(node)?;
         let ends = |state: &LinkState| matches!(state, LinkState::Draining(_) | LinkState::Finishing);
         match member.status {
             MemberStatus::Left => Some(DirectError::MemberLeft),
             // Whoever makes a link is there, whatever others say.
             MemberStatus::Failed => {
-                let linking = self.links.iter().any(|link| link.peer == node && !ends(&link.state));
+                let linking = env.links.iter().any(|link| link.peer == node && !ends(&link.state));
                 (!linking).then_some(DirectError::MemberFailed)
             }
             MemberStatus::Alive => member.record.facts().suspended.then_some(DirectError::MemberSuspended),
         }
     }
 
-    pub(crate) fn fail_all_directs(&mut self, error: DirectError) {
-        self.fail_directs(|_| true, error);
+    pub(crate) fn fail_all_directs(&mut self, cx: &mut Context, error: DirectError) {
+        self.fail_directs(cx, |_| true, error);
     }
 
-    fn fail_directs(&mut self, which: impl Fn(&Pending) -> bool, error: DirectError) {
+    fn fail_directs(&mut self, cx: &mut Context, which: impl Fn(&Pending) -> bool, error: DirectError) {
         let failed: Vec<u64> =
-            self.directs.pending.iter().filter(|(_, p)| which(p)).map(|(token, _)| *token).collect();
+            self.pending.iter().filter(|(_, p)| which(p)).map(|(token, _)| *token).collect();
         for token in failed {
-            self.finish_direct(token, Err(error));
+            self.finish_direct(cx, token, Err(error));
         }
     }
 
-    fn finish_direct(&mut self, token: u64, result: Result<(), DirectError>) {
-        self.directs.pending.remove(&token);
-        self.timers.cancel(&Timer::Direct(token));
-        self.tell(Event::DirectDone { token, result });
+    fn finish_direct(&mut self, cx: &mut Context, token: u64, result: Result<(), DirectError>) {
+        self.pending.remove(&token);
+        cx.timers.cancel(&Timer::Direct(token));
+        cx.emit(Event::DirectDone { token, result });
     }
 
     /// Links that carry direct messages only.
-    pub(crate) fn dial_for_direct(&mut self, node: NodeId, candidate: Candidate) {
+    pub(crate) fn dial_for_direct(&mut self, env: &mut Env<'_>, node: NodeId, candidate: Candidate) {
         debug_assert!(
-            self.links.iter().all(|l| l.peer != node || l.purpose == LinkPurpose::Direct || !l.is_up())
+            env.links.iter().all(|l| l.peer != node || l.purpose == LinkPurpose::Direct || !l.is_up())
         );
-        let errand = Errand::Direct;
-        let dial =
-            self.register_dial(Dial { candidate: None, node: Some(node), kind: LinkKind::Near, errand });
-        self.order(Output::Dial { dial, candidate });
+        let purpose = DialPurpose::Direct;
+        let dial = env.policy.register_dial(
+            env.cx,
+            env.links,
+            Dial { candidate: None, node: Some(node), kind: LinkKind::Near, purpose },
+        );
+        env.cx.push_output(Output::Dial { dial, candidate });
+    }
+
+    /// Whether something waits for a link to a member.
+    pub(crate) fn wants(&self, node: NodeId) -> bool {
+        self.pending.values().any(|pending| pending.to == node && pending.sent.is_none())
     }
 }

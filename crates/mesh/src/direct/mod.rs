@@ -3,13 +3,53 @@
 mod hole_punching;
 mod messages;
 
-pub(crate) use self::hole_punching::Introductions;
-pub(crate) use self::messages::Directs;
-use crate::node::Node;
+use std::collections::BTreeMap;
 
-impl Node {
+use self::hole_punching::Introductions;
+use self::messages::Pending;
+use crate::context::{Context, TokenBucket};
+use crate::links::{Links, PerLink};
+use crate::membership::Membership;
+use crate::overlay::Overlay;
+use crate::policy::Policy;
+
+/// The state of this component.
+#[derive(Debug, Default)]
+pub(crate) struct Direct {
+    next_token: u64,
+    /// Messages that are not acknowledged yet, by token.
+    pending: BTreeMap<u64, Pending>,
+    introductions: Introductions,
+    /// Limits each neighbor's own introductions, and those that it forwards.
+    introduction_limits: PerLink<(TokenBucket, TokenBucket)>,
+}
+
+/// The lower components that [`Direct`] works with during one call.
+pub(crate) struct Env<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) links: &'a Links,
+    pub(crate) membership: &'a Membership,
+    pub(crate) policy: &'a Policy,
+    pub(crate) overlay: &'a Overlay,
+}
+
+/// Borrows an [`Env`] from the fields of a value that has them all.
+macro_rules! direct_env {
+    ($owner:expr) => {
+        &mut $crate::direct::Env {
+            cx: &mut $owner.cx,
+            links: &$owner.links,
+            membership: &$owner.membership,
+            policy: &$owner.policy,
+            overlay: &$owner.overlay,
+        }
+    };
+}
+pub(crate) use direct_env;
+
+impl Direct {
     /// Stops a debug build if an invariant does not hold.
-    pub(crate) fn check_direct(&self) {
-        self.introduction_limits.check(&self.links);
+    pub(crate) fn check(&self, links: &Links) {
+        self.introduction_limits.check(links);
     }
 }

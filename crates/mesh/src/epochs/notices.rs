@@ -12,10 +12,10 @@ use peerchannel_wire::{
 };
 
 use super::recovery::UNSIGNED_EPOCH_MAX;
+use super::{Env, Epochs};
 use crate::input::LinkId;
-use crate::links::{Link, LinkState};
+use crate::links::{Link, LinkState, Links};
 use crate::membership::{TOMBSTONE_LIFETIME, share_epoch};
-use crate::node::Node;
 use crate::time::Time;
 
 /// A notice is forwarded once in this time: longer than a flood takes.
@@ -43,11 +43,12 @@ impl NoticeFilter {
     }
 }
 
-impl Node {
+impl Epochs {
     /// Checks the record of a handshake. If the link must not come up, tells the peer why and
     /// returns `true`.
     pub(crate) fn reject_stale_join(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         id: LinkId,
         record: &MemberRecord,
@@ -55,128 +56,157 @@ impl Node {
     ) -> bool {
         let (peer, epoch) = (record.facts().node, record.facts().epoch);
 
-        let Some(link) = self.links.get(id).filter(|link| link.purpose == LinkPurpose::Neighbor) else {
+        let Some(link) = env.links.get(id).filter(|link| link.purpose == LinkPurpose::Neighbor) else {
             return false;
         };
         let recovers = link.features.contains(Features::EPOCH_RECOVERY);
-        let known = self.members.get(peer);
+        let known = env.membership.members().get(peer);
         let supersedes =
             |known: &&Member| known.record.facts().epoch > epoch || share_epoch(&known.record, record);
         let notice = if let Some(known) = known.filter(supersedes) {
             describe(known)
         } else {
             // An established node is heard in its present epoch, unless that was retired.
-            let retired = self.streams.is_retired(peer, epoch);
+            let retired = env.broadcast.streams().is_retired(peer, epoch);
             // A node that is still joining cannot have published in this epoch long ago.
             let long_ago = |at| now.since(at) >= TOMBSTONE_LIFETIME;
-            let reused = known.is_none() && self.streams.highest_epoch(peer, long_ago) == Some(epoch);
+            let reused =
+                known.is_none() && env.broadcast.streams().highest_epoch(peer, long_ago) == Some(epoch);
             let stale = |highest: &Epoch| retired || (joining && (*highest > epoch || reused));
-            let Some(highest) = self.remembered_epoch(peer).filter(stale) else { return false };
+            let Some(highest) = self.remembered_epoch(env, peer).filter(stale) else { return false };
             EpochNotice::unsigned(peer, highest)
         };
-        self.send_notice(id, &notice);
+        self.send_notice(env, id, &notice);
         if notice.state() == JoinState::Listed {
-            self.route_notice(now, Some(id), &EpochNotice::signed(record.clone(), JoinState::Running));
+            self.route_notice(env, now, Some(id), &EpochNotice::signed(record.clone(), JoinState::Running));
         }
         recovers
     }
 
     /// A link is accepted: a process that still holds an older link of the same identity is told.
-    pub(crate) fn announce_replacement(&mut self, now: Time, id: LinkId, record: &MemberRecord) {
+    pub(crate) fn announce_replacement(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        id: LinkId,
+        record: &MemberRecord,
+    ) {
         let facts = record.facts();
         self.recovery.note_link(now, facts.node, id);
         let is_older =
             |link: &&Link| link.id != id && link.peer == facts.node && link.epoch < Some(facts.epoch);
-        let older = self.links.flooding().find(is_older).map(|link| link.id);
+        let older = env.links.flooding().find(is_older).map(|link| link.id);
         if let Some(older) = older {
-            self.send_notice(older, &EpochNotice::signed(record.clone(), JoinState::Running));
+            self.send_notice(env, older, &EpochNotice::signed(record.clone(), JoinState::Running));
         }
     }
 
     /// Gossip cannot order two processes in one epoch, so the one that was seen second is told.
-    pub(crate) fn on_instance_conflict(&mut self, now: Time, from: LinkId, known: &Member) {
-        if self.allows_notice(now, from) {
-            self.route_notice(now, None, &describe(known));
+    pub(crate) fn on_instance_conflict(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        known: &Member,
+    ) {
+        if self.allows_notice(env.links, now, from) {
+            self.route_notice(env, now, None, &describe(known));
         }
     }
 
     /// Tells a node that uses `epoch` about a higher one whose record has expired here.
-    pub(crate) fn report_remembered_epoch(&mut self, now: Time, from: LinkId, node: NodeId, epoch: Epoch) {
-        if node != self.me.node
-            && self.members.get(node).is_none_or(|known| known.record.facts().epoch <= epoch)
-            && let Some(highest) = self.remembered_epoch(node).filter(|highest| *highest > epoch)
-            && self.allows_notice(now, from)
+    pub(crate) fn report_remembered_epoch(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        node: NodeId,
+        epoch: Epoch,
+    ) {
+        if node != env.cx.me.node
+            && env.membership.members().get(node).is_none_or(|known| known.record.facts().epoch <= epoch)
+            && let Some(highest) = self.remembered_epoch(env, node).filter(|highest| *highest > epoch)
+            && self.allows_notice(env.links, now, from)
         {
-            self.route_notice(now, None, &EpochNotice::unsigned(node, highest));
+            self.route_notice(env, now, None, &EpochNotice::unsigned(node, highest));
         }
     }
 
-    pub(crate) fn on_epoch_notice(&mut self, now: Time, from: LinkId, notice: EpochNotice) {
-        let Some(link) = self.links.get(from) else { return };
+    pub(crate) fn on_epoch_notice(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        notice: EpochNotice,
+    ) {
+        let Some(link) = env.links.get(from) else { return };
         if !link.features.contains(Features::EPOCH_RECOVERY) {
-            return self.report_violation(from, "an epoch notice on a link without its feature");
+            return env.cx.report_violation(from, "an epoch notice on a link without its feature");
         }
         let (peer, handshake, floods) =
             (link.peer, link.state == LinkState::Connecting, link.carries_floods());
-        if !self.allows_notice(now, from) {
+        if !self.allows_notice(env.links, now, from) {
             return;
         }
-        if notice.node() != self.me.node {
+        if notice.node() != env.cx.me.node {
             if floods {
-                self.route_notice(now, Some(from), &notice);
+                self.route_notice(env, now, Some(from), &notice);
             }
             return;
         }
-        if notice.state() == JoinState::Listed && notice.epoch() > self.me.epoch {
+        if notice.state() == JoinState::Listed && notice.epoch() > env.cx.me.epoch {
             self.recovery.note_listed(peer, from);
         }
         // A flooded notice may be about this very join. One that precedes the baseline is not.
-        let refused = handshake || !self.knows_baseline();
-        if notice.record().is_some() || notice.epoch() > self.me.epoch || refused {
-            self.verify_notice(now, notice);
+        let refused = handshake || !env.broadcast.knows_baseline();
+        if notice.record().is_some() || notice.epoch() > env.cx.me.epoch || refused {
+            self.verify_notice(env, now, notice);
         }
     }
 
     /// Gossip about this node may be about another join of it. Older releases tell it this way only.
-    pub(crate) fn on_own_statement(&mut self, now: Time, from: LinkId, member: &Member) {
-        let shared = self.record.as_ref().is_some_and(|own| share_epoch(own, &member.record));
-        if (shared || member.record.facts().epoch > self.me.epoch) && self.allows_notice(now, from) {
-            self.verify_notice(now, describe(member));
+    pub(crate) fn on_own_statement(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, member: &Member) {
+        let shared = env.membership.record().is_some_and(|own| share_epoch(own, &member.record));
+        if (shared || member.record.facts().epoch > env.cx.me.epoch)
+            && self.allows_notice(env.links, now, from)
+        {
+            self.verify_notice(env, now, describe(member));
         }
     }
 
     /// The highest epoch of a node that streams or retention remember, and that it would believe.
-    fn remembered_epoch(&self, node: NodeId) -> Option<Epoch> {
-        let highest = self.streams.highest_epoch(node, |_| true).max(self.retention.highest_epoch(node));
+    fn remembered_epoch(&self, env: &Env<'_>, node: NodeId) -> Option<Epoch> {
+        let highest =
+            env.broadcast.streams().highest_epoch(node, |_| true).max(env.store.highest_epoch(node));
         highest.filter(|epoch| epoch.get() <= UNSIGNED_EPOCH_MAX)
     }
 
-    fn allows_notice(&mut self, now: Time, id: LinkId) -> bool {
-        self.links.get(id).is_some_and(|link| self.notice_limits.of_mut(link).take(now, PER_LINK_MAX, WINDOW))
+    fn allows_notice(&mut self, links: &Links, now: Time, id: LinkId) -> bool {
+        links.get(id).is_some_and(|link| self.notice_limits.of_mut(link).take(now, PER_LINK_MAX, WINDOW))
     }
 
-    fn route_notice(&mut self, now: Time, except: Option<LinkId>, notice: &EpochNotice) {
+    fn route_notice(&mut self, env: &mut Env<'_>, now: Time, except: Option<LinkId>, notice: &EpochNotice) {
         if !self.notices.admit(now, notice) {
             return;
         }
         // A link to the process that the notice describes does not lead to its addressee.
         let described = notice.record().is_some_and(|record| {
-            self.members.get(notice.node()).map(|member| &member.record) == Some(record)
+            env.membership.members().get(notice.node()).map(|member| &member.record) == Some(record)
         });
-        let direct = self.links.flooding().find(|link| link.peer == notice.node() && !described);
-        let links = direct.map_or_else(|| self.links.flooding_ids(), |link| vec![link.id]);
+        let direct = env.links.flooding().find(|link| link.peer == notice.node() && !described);
+        let links = direct.map_or_else(|| env.links.flooding_ids(), |link| vec![link.id]);
         for id in links.into_iter().filter(|id| Some(*id) != except) {
-            self.send_notice(id, notice);
+            self.send_notice(env, id, notice);
         }
     }
 
-    fn send_notice(&mut self, id: LinkId, notice: &EpochNotice) {
-        if self.links.get(id).is_some_and(|link| link.features.contains(Features::EPOCH_RECOVERY)) {
-            self.control(id, Extension::EpochNotice(notice.clone()).to_frame());
+    fn send_notice(&mut self, env: &mut Env<'_>, id: LinkId, notice: &EpochNotice) {
+        if env.links.get(id).is_some_and(|link| link.features.contains(Features::EPOCH_RECOVERY)) {
+            env.cx.send_control(id, Extension::EpochNotice(notice.clone()).to_frame());
         }
     }
 
-    pub(crate) fn drop_epochs_link(&mut self, id: LinkId) {
+    pub(crate) fn forget_link(&mut self, id: LinkId) {
         self.notice_limits.remove(id);
     }
 }

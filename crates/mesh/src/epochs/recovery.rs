@@ -10,10 +10,10 @@ use std::time::Duration;
 use peerchannel_wire::limits::SEQUENCE_MAX;
 use peerchannel_wire::{Epoch, EpochNotice, Features, JoinState, NodeId};
 
-use super::EpochsEvent;
-use crate::context::{Allowance, Job, Timer};
+use super::{Env, Epochs, EpochsEvent};
+use crate::context::{Context, Job, Timer, TokenBucket};
 use crate::input::LinkId;
-use crate::node::Node;
+use crate::links::Links;
 use crate::output::{Event, Output};
 use crate::time::Time;
 
@@ -77,9 +77,9 @@ pub(crate) struct Recovery {
     phase: Phase,
     first_link: Option<(Time, NodeId, LinkId)>,
     may_take_over: bool,
-    unsigned: Allowance,
+    unsigned: TokenBucket,
     /// Limits conflict events, indexed by whether this node is displaced.
-    reports: [Allowance; 2],
+    reports: [TokenBucket; 2],
 }
 
 impl Recovery {
@@ -89,7 +89,7 @@ impl Recovery {
             phase: Phase::Current,
             first_link: None,
             may_take_over: true,
-            unsigned: Allowance::default(),
+            unsigned: TokenBucket::default(),
             reports: Default::default(),
         }
     }
@@ -145,38 +145,38 @@ impl Recovery {
     }
 }
 
-impl Node {
+impl Epochs {
     /// Acts on a notice about this identity, once the signature of its record is verified.
-    pub(crate) fn verify_notice(&mut self, now: Time, notice: EpochNotice) {
-        let Some(record) = notice.record() else { return self.on_other_join(now, &notice) };
-        let own = record.instance() == Some(self.recovery.instance) && notice.epoch() <= self.me.epoch;
-        if own || !self.jobs.has_room(record.encoded_len()) {
+    pub(crate) fn verify_notice(&mut self, env: &mut Env<'_>, now: Time, notice: EpochNotice) {
+        let Some(record) = notice.record() else { return self.on_other_join(env, now, &notice) };
+        let own = record.instance() == Some(self.recovery.instance) && notice.epoch() <= env.cx.me.epoch;
+        if own || !env.cx.jobs.has_room(record.encoded_len()) {
             return;
         }
-        let (transcript, signature) = (record.transcript(&self.me.mesh), *record.signature());
-        let job = self.jobs.add(Job::VerifyNotice(notice));
-        self.order(Output::Verify { job, signer: self.me.node, transcript, signature });
+        let (transcript, signature) = (record.transcript(&env.cx.me.mesh), *record.signature());
+        let job = env.cx.jobs.add(Job::VerifyNotice(notice));
+        env.cx.push_output(Output::Verify { job, signer: env.cx.me.node, transcript, signature });
     }
 
-    pub(crate) fn on_other_join(&mut self, now: Time, notice: &EpochNotice) {
-        if self.is_closing() || self.is_suspended_inner() {
+    pub(crate) fn on_other_join(&mut self, env: &mut Env<'_>, now: Time, notice: &EpochNotice) {
+        if env.cx.is_closing() || env.cx.is_suspended() {
             return;
         }
-        let online = self.links.flooding().next().is_some();
-        let reaction = self.recovery.react(now, self.me.epoch, notice, online);
+        let online = env.links.flooding().next().is_some();
+        let reaction = self.recovery.react(now, env.cx.me.epoch, notice, online);
         match reaction {
             Reaction::Ignore => return,
             Reaction::Overtake => {
                 self.recovery.phase = Phase::Draining {
                     known: notice.epoch(),
                     until: now
-                        + if self.links.flooding().any(|link| link.status.is_custodian()) {
+                        + if env.links.flooding().any(|link| link.status.is_custodian()) {
                             DRAIN_MAX
                         } else {
                             DRAIN_MAX_TRANSIENT
                         },
                 };
-                return self.epochs_events.push_back(EpochsEvent::Overtaking);
+                return self.events.push_back(EpochsEvent::Overtaking);
             }
             Reaction::Report | Reaction::Yield => {}
         }
@@ -184,12 +184,12 @@ impl Node {
         if self.recovery.reports[usize::from(displaced)].take(now, 1, CONFLICT_INTERVAL) {
             let addresses =
                 notice.record().map(|record| record.facts().addresses.clone()).unwrap_or_default();
-            self.tell(Event::IdentityConflict { epoch: notice.epoch(), addresses, displaced });
+            env.cx.emit(Event::IdentityConflict { epoch: notice.epoch(), addresses, displaced });
         }
         if displaced {
-            self.timers.set(Timer::Rejoin, now + DISPLACED_MAX);
+            env.cx.timers.set(Timer::Rejoin, now + DISPLACED_MAX);
             let before = std::mem::replace(&mut self.recovery.phase, Phase::Displaced);
-            self.epochs_events.push_back(if before == Phase::Displaced {
+            self.events.push_back(if before == Phase::Displaced {
                 EpochsEvent::StillDisplaced
             } else {
                 EpochsEvent::Displaced
@@ -199,23 +199,23 @@ impl Node {
 
     /// Whether to refuse an incoming link. Older releases do not check the epoch of a node that they
     /// dial, and would take the link as proof that the other process is still alive.
-    pub(crate) fn declines_while_displaced(&self, id: LinkId) -> bool {
+    pub(crate) fn declines_while_displaced(&self, links: &Links, id: LinkId) -> bool {
         self.recovery.phase == Phase::Displaced
-            && !self.links.has_neighbors()
-            && self.links.get(id).is_some_and(|link| !link.features.contains(Features::EPOCH_RECOVERY))
+            && !links.has_neighbors()
+            && links.get(id).is_some_and(|link| !link.features.contains(Features::EPOCH_RECOVERY))
     }
 
     /// Waits for messages in flight, then asks the driver for a higher epoch. Returns `false` if the node
     /// is not draining, so that the deadline ends a displacement or the wait for the driver.
-    pub(crate) fn drain_epoch(&mut self, now: Time, in_flight: bool) -> bool {
+    pub(crate) fn drain_epoch(&mut self, env: &mut Env<'_>, now: Time, in_flight: bool) -> bool {
         let Phase::Draining { known, until } = self.recovery.phase else { return false };
         // A message that a neighbor has accepted would be delivered again in the new epoch.
-        if in_flight && now < until && self.links.flooding().next().is_some() {
-            self.timers.set(Timer::Rejoin, now + DRAIN_POLL);
+        if in_flight && now < until && env.links.flooding().next().is_some() {
+            env.cx.timers.set(Timer::Rejoin, now + DRAIN_POLL);
         } else {
             self.hold_for_epoch();
-            self.timers.set(Timer::Rejoin, now + STORE_MAX);
-            self.tell(Event::EpochStale { known });
+            env.cx.timers.set(Timer::Rejoin, now + STORE_MAX);
+            env.cx.emit(Event::EpochStale { known });
         }
         true
     }
@@ -225,8 +225,8 @@ impl Node {
         self.recovery.phase = Phase::Storing;
     }
 
-    pub(crate) fn end_rejoin(&mut self) {
+    pub(crate) fn end_rejoin(&mut self, cx: &mut Context) {
         self.recovery.phase = Phase::Current;
-        self.timers.cancel(&Timer::Rejoin);
+        cx.timers.cancel(&Timer::Rejoin);
     }
 }

@@ -9,7 +9,6 @@
 //! The cut is where the streams of the channel stand when it begins. It makes history and what
 //! comes one sequence, without a hole and without a duplicate.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,17 +18,17 @@ use peerchannel_wire::{
     HistoryPull, MemberStatus, NodeId, StreamId,
 };
 
-use super::HistoryEvent;
 use super::fetch::{Fetch, Key, Listing, Pulling, Wanted};
 use super::part::Unit;
 use super::reader::CLOCKS_DIFFER_MS;
+use super::{Env, Histories, HistoryEvent};
 use crate::context::{Job, MessageId, Moment, Timer};
 use crate::incomplete::IncompleteReason;
 use crate::input::LinkId;
 use crate::links::Link;
-use crate::node::Node;
 use crate::output::{Delivery, DeliveryLane, Event, GapReason, Output, Past, PastItem};
 use crate::policy::{FilterView, Origination, Verdict};
+use crate::publish::Publisher;
 use crate::store::Retained;
 use crate::time::Time;
 
@@ -71,19 +70,11 @@ pub enum History {
     Latest,
 }
 
-/// The histories that are being gathered. The application alone makes them more.
-#[derive(Debug, Default)]
-pub(crate) struct Histories {
-    next: u64,
-    fetches: BTreeMap<u64, Fetch>,
-    /// Since when this node has all that is published, by its wall clock.
-    complete_since_ms: u64,
-}
-
-impl Node {
+impl Histories {
     /// Implements `Node::history`.
-    pub(crate) fn history_inner(
+    pub(crate) fn request(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         channel: &ChannelName,
         wanted: History,
@@ -93,72 +84,73 @@ impl Node {
             History::Last(count) => Wanted::Last(count),
             History::Since(age) => {
                 let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-                Wanted::Since(self.wall_ms(now).saturating_sub(age))
+                Wanted::Since(env.cx.wall_ms(now).saturating_sub(age))
             }
             History::From(cursor) => Wanted::From(cursor),
             History::Latest => Wanted::Latest,
         };
-        let accepted = self.last_accepted(channel);
-        let own = ((self.me.node, self.me.epoch), accepted);
-        let token = self.histories.next;
-        self.histories.next += 1;
-        let fetch = Fetch::new(channel.clone(), wanted, own, self.config.echo, bytes_max);
+        let accepted = env.publish.last_accepted(channel);
+        let own = ((env.cx.me.node, env.cx.me.epoch), accepted);
+        let token = self.next;
+        self.next += 1;
+        let fetch = Fetch::new(channel.clone(), wanted, own, env.cx.config.echo, bytes_max);
         if let Some(since_ms) = fetch.since_ms().filter(|_| fetch.is_exhaustive()) {
-            self.want_since(channel, self.moment_of(now, since_ms));
+            env.broadcast.want_since(channel, env.cx.moment_of(now, since_ms));
         }
-        self.histories.fetches.insert(token, fetch);
-        if self.knows_baseline() {
-            self.begin_history(now, token);
+        self.fetches.insert(token, fetch);
+        if env.broadcast.knows_baseline() {
+            self.begin_history(env, now, token);
         }
         token
     }
 
     /// The baseline is known, and nothing was delivered yet.
-    pub(crate) fn begin_histories(&mut self, now: Time) {
-        self.histories.complete_since_ms = self.wall_ms(now);
-        let tokens: Vec<u64> = self.histories.fetches.keys().copied().collect();
+    pub(crate) fn begin_histories(&mut self, env: &mut Env<'_>, now: Time) {
+        self.complete_since_ms = env.cx.wall_ms(now);
+        let tokens: Vec<u64> = self.fetches.keys().copied().collect();
         for token in tokens {
-            self.begin_history(now, token);
+            self.begin_history(env, now, token);
         }
     }
 
-    fn begin_history(&mut self, now: Time, token: u64) {
-        let wall_ms = self.wall_ms(now);
-        let Some(fetch) = self.histories.fetches.get_mut(&token).filter(|fetch| fetch.began.is_none()) else {
+    fn begin_history(&mut self, env: &mut Env<'_>, now: Time, token: u64) {
+        let wall_ms = env.cx.wall_ms(now);
+        let Some(fetch) = self.fetches.get_mut(&token).filter(|fetch| fetch.began.is_none()) else {
             return;
         };
         let channel = fetch.channel.clone();
-        fetch.begin(now, wall_ms, self.streams.standing(&channel));
+        fetch.begin(now, wall_ms, env.broadcast.streams().standing(&channel));
         let part = part_of(fetch);
-        let (ranges, ends) = self.list_history(now, &channel, part);
-        let all = !self.passed_over;
-        let complete = self.histories.complete_since_ms.saturating_add(CLOCKS_DIFFER_MS);
-        let Some(fetch) = self.histories.fetches.get_mut(&token) else { return };
-        if self.retention.is_truncated(&channel, part, &ranges) {
+        let (ranges, ends) = self.list_history(env, now, &channel, part);
+        let all = !env.broadcast.has_skipped();
+        let complete = self.complete_since_ms.saturating_add(CLOCKS_DIFFER_MS);
+        let Some(fetch) = self.fetches.get_mut(&token) else { return };
+        if env.store.is_truncated(&channel, part, &ranges) {
             fetch.coverage.note_truncated_list(None);
         }
         fetch.take_list(None, &ranges, &ends);
         fetch.enough |= fetch.since_ms().is_some_and(|since| since > complete);
         fetch.enough &= all;
         if !fetch.enough {
-            for link in self.links.flooding_ids() {
-                self.ask_for_list(now, link, token);
+            for link in env.links.flooding_ids() {
+                self.ask_for_list(env, now, link, token);
             }
         }
-        self.pursue_history(now, token);
+        self.pursue_history(env, now, token);
     }
 
     /// Asks a neighbor what it retains, for every history that is still being looked for.
-    pub(crate) fn ask_for_history(&mut self, now: Time, id: LinkId) {
-        let tokens: Vec<u64> = self.histories.fetches.keys().copied().collect();
+    pub(crate) fn ask_for_history(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let tokens: Vec<u64> = self.fetches.keys().copied().collect();
         for token in tokens {
-            self.ask_for_list(now, id, token);
+            self.ask_for_list(env, now, id, token);
         }
     }
 
-    fn ask_for_list(&mut self, now: Time, id: LinkId, token: u64) {
-        let (history, interest) = (self.speaks(id, Features::HISTORY), self.speaks(id, Features::INTEREST));
-        let Some(fetch) = self.histories.fetches.get_mut(&token) else { return };
+    fn ask_for_list(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, token: u64) {
+        let (history, interest) =
+            (env.links.supports(id, Features::HISTORY), env.links.supports(id, Features::INTEREST));
+        let Some(fetch) = self.fetches.get_mut(&token) else { return };
         let Some((began, _)) = fetch.began else { return };
         let looks = now.since(began) < SETTLING && !fetch.enough;
         // Values are pulled only from those who list them, and the first may not stay.
@@ -172,13 +164,12 @@ impl Node {
             fetch.asked.insert(id, now + wait);
             fetch.listing = fetch.listing.max(Listing::Asked);
             let ask = HistoryAsk { nonce: token, channel: fetch.channel.clone(), part: part_of(fetch) };
-            self.control(id, ControlFrame::HistoryAsk(ask));
+            env.cx.send_control(id, ControlFrame::HistoryAsk(ask));
         }
     }
 
-    pub(crate) fn on_history_list(&mut self, now: Time, from: LinkId, list: &HistoryList) {
-        let asked =
-            self.histories.fetches.get_mut(&list.nonce).filter(|fetch| fetch.asked.contains_key(&from));
+    pub(crate) fn on_history_list(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, list: &HistoryList) {
+        let asked = self.fetches.get_mut(&list.nonce).filter(|fetch| fetch.asked.contains_key(&from));
         let Some(fetch) = asked else { return };
         fetch.take_list(Some(from), &list.ranges, &list.ends);
         if list.last {
@@ -188,64 +179,69 @@ impl Node {
             let informed = |link: &Link| {
                 link.status.is_custodian() && !(link.status.is_joining() && now < link.since + DISCOVERY)
             };
-            if self.links.get(from).is_some_and(informed) {
+            if env.links.get(from).is_some_and(informed) {
                 fetch.coverage.note_custodian_answer();
             }
-            if self.links.get(from).is_some_and(|link| link.status.is_custodian()) {
+            if env.links.get(from).is_some_and(|link| link.status.is_custodian()) {
                 fetch.coverage.note_staying_answer();
                 fetch.enough |= fetch.is_latest();
             }
 
-            self.pursue_history(now, list.nonce);
+            self.pursue_history(env, now, list.nonce);
         }
     }
 
     pub(crate) fn on_history_truncated(&mut self, from: LinkId, token: u64) {
-        if let Some(fetch) =
-            self.histories.fetches.get_mut(&token).filter(|fetch| fetch.asked.contains_key(&from))
-        {
+        if let Some(fetch) = self.fetches.get_mut(&token).filter(|fetch| fetch.asked.contains_key(&from)) {
             fetch.coverage.note_truncated_list(Some(from));
         }
     }
 
     /// Takes the next step of a history, or sets the time for it.
-    pub(crate) fn pursue_history(&mut self, now: Time, token: u64) {
+    pub(crate) fn pursue_history(&mut self, env: &mut Env<'_>, now: Time, token: u64) {
         // Taken out meanwhile: a step looks at all the rest of the node.
-        let Some(mut fetch) = self.histories.fetches.remove(&token) else { return };
-        match self.next_step(now, token, &mut fetch) {
+        let Some(mut fetch) = self.fetches.remove(&token) else { return };
+        match self.next_step(env, now, token, &mut fetch) {
             Some(until) => {
-                self.histories.fetches.insert(token, fetch);
-                self.timers.set(Timer::History(token), until);
+                self.fetches.insert(token, fetch);
+                env.cx.timers.set(Timer::History(token), until);
             }
             None => {
-                self.timers.cancel(&Timer::History(token));
-                self.tell_history(token, fetch);
+                env.cx.timers.cancel(&Timer::History(token));
+                self.tell_history(env, token, fetch);
             }
         }
     }
 
     /// Until when to wait; nothing if the history is as complete as it gets.
-    fn next_step(&mut self, now: Time, token: u64, fetch: &mut Fetch) -> Option<Time> {
+    fn next_step(&mut self, env: &mut Env<'_>, now: Time, token: u64, fetch: &mut Fetch) -> Option<Time> {
         let Some((began, _)) = fetch.began else { return Some(now + SETTLING) };
-        let earned = self.config.time_at_least_rate(fetch.pulled_bytes).min(EARNED_MAX);
-        let limit = began + self.config.repair_limit + earned;
+        let earned = env.cx.config.time_at_least_rate(fetch.pulled_bytes).min(EARNED_MAX);
+        let limit = began + env.cx.config.repair_limit + earned;
         if now >= limit {
             return None;
         }
-        self.step_in_time(now, began, token, fetch).map(|until| until.min(limit))
+        self.step_in_time(env, now, began, token, fetch).map(|until| until.min(limit))
     }
 
     /// The same while there is time left.
-    fn step_in_time(&mut self, now: Time, began: Time, token: u64, fetch: &mut Fetch) -> Option<Time> {
+    fn step_in_time(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        began: Time,
+        token: u64,
+        fetch: &mut Fetch,
+    ) -> Option<Time> {
         let lists_until = fetch.asked.values().copied().filter(|until| now < *until).min();
         // Those that take longer are waited for while what the others listed is pulled.
         if lists_until.is_some() && now < began + LIST_WAIT {
             return Some(began + LIST_WAIT);
         }
-        if !fetch.enough && now < began + SETTLING && self.may_meet_more() {
+        if !fetch.enough && now < began + SETTLING && self.may_meet_more(env) {
             return Some(now + SETTLING_POLL);
         }
-        if self.take_own_history(fetch) {
+        if self.take_own_history(env, fetch) {
             return Some(now + SETTLING_POLL); // an own message is being signed
         }
         match &fetch.pulling {
@@ -257,7 +253,7 @@ impl Node {
         if now < fetch.rests_until {
             return Some(fetch.rests_until);
         }
-        let mut neighbors: Vec<(Duration, LinkId)> = self
+        let mut neighbors: Vec<(Duration, LinkId)> = env
             .links
             .flooding()
             .filter(|l| l.features.contains(Features::HISTORY))
@@ -268,7 +264,7 @@ impl Node {
             let until = now + PULL_WAIT;
             let ranges = fetch.pull(*link, until);
             if !ranges.is_empty() {
-                self.control(*link, ControlFrame::HistoryPull(HistoryPull { nonce: token, ranges }));
+                env.cx.send_control(*link, ControlFrame::HistoryPull(HistoryPull { nonce: token, ranges }));
                 return Some(until);
             }
         }
@@ -279,39 +275,45 @@ impl Node {
         let alone =
             neighbors.is_empty() && matches!(fetch.wanted, Wanted::From(_)) && !fetch.missing().is_empty();
         // A one-shot publisher may be found before the members that know the past.
-        if fetch.is_answered_by_transients_only() && now < self.started + DISCOVERY {
+        if fetch.is_answered_by_transients_only() && now < env.cx.started + DISCOVERY {
             return Some(now + SETTLING_POLL);
         }
         (alone || fetch.needs_a_list()).then(|| now + SETTLING).or(lists_until)
     }
 
     /// Whether neighbors are still to come that may retain more than the present ones.
-    fn may_meet_more(&self) -> bool {
-        !self.snapshot_told || self.links.flooding().count() < self.members.alive()
+    fn may_meet_more(&self, env: &Env<'_>) -> bool {
+        !env.membership.is_synced() || env.links.flooding().count() < env.membership.members().alive()
     }
 
     /// Takes what this node retains itself. Whether some of its own is not signed yet.
-    fn take_own_history(&self, fetch: &mut Fetch) -> bool {
+    fn take_own_history(&self, env: &Env<'_>, fetch: &mut Fetch) -> bool {
         let mut unsigned = false;
         for (key, (first, last)) in fetch.missing() {
             let stream = fetch.stream(key);
             if first == last
-                && let Some(value) = self.retention.value(&stream, first)
+                && let Some(value) = env.store.value(&stream, first)
             {
                 fetch.insert(key, &value.batch, value.hops);
                 continue;
             }
-            for retained in self.retention.between(&stream, first, last) {
+            for retained in env.store.between(&stream, first, last) {
                 fetch.insert(key, &retained.batch, retained.hops);
             }
-            let own = key == (self.me.node, self.me.epoch);
-            unsigned |= own && self.is_unsigned(&stream.channel, last);
+            let own = key == (env.cx.me.node, env.cx.me.epoch);
+            unsigned |= own && env.publish.is_unsigned(&stream.channel, last);
         }
         unsigned
     }
 
-    pub(crate) fn on_history_answer(&mut self, now: Time, from: LinkId, answer: &HistoryAnswer) {
-        let Some(fetch) = self.histories.fetches.get_mut(&answer.nonce) else { return };
+    pub(crate) fn on_history_answer(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        answer: &HistoryAnswer,
+    ) {
+        let Some(fetch) = self.fetches.get_mut(&answer.nonce) else { return };
         let Some(pulling) = fetch.pulling.as_mut().filter(|p| p.link == from && !p.answered) else { return };
         pulling.answered = true;
         fetch.refuse(&answer.later, None);
@@ -321,22 +323,21 @@ impl Node {
             fetch.count_idle(1);
             fetch.rests_until = now + REST;
         }
-        self.pursue_history(now, answer.nonce);
+        self.pursue_history(env, now, answer.nonce);
     }
 
     /// Whether a message was pulled as history from this neighbor.
-    pub(crate) fn awaits_history(&self, from: LinkId, key: &MessageId) -> bool {
+    pub(crate) fn awaits_history(&self, publish: &Publisher, from: LinkId, key: &MessageId) -> bool {
         let (stream, sequence) = key;
         let of = (stream.origin, stream.epoch);
         let awaits =
             |fetch: &Fetch| fetch.channel == stream.channel && fetch.awaits(from, of, *sequence, *sequence);
-        self.histories.fetches.values().any(awaits)
-            || self.backfills().awaits(from, stream, (*sequence, *sequence))
+        self.fetches.values().any(awaits) || publish.backfills().awaits(from, stream, (*sequence, *sequence))
     }
 
     /// A part of a message came that was pulled: there is more time for the rest.
     pub(crate) fn history_comes(&mut self, now: Time, stream: &StreamId) {
-        for fetch in self.histories.fetches.values_mut().filter(|fetch| fetch.channel == stream.channel) {
+        for fetch in self.fetches.values_mut().filter(|fetch| fetch.channel == stream.channel) {
             if let Some(pulling) = &mut fetch.pulling {
                 pulling.until = now + PULL_WAIT;
             }
@@ -344,47 +345,54 @@ impl Node {
     }
 
     /// A batch that a neighbor says was pulled as history.
-    pub(crate) fn on_history_flood(&mut self, now: Time, from: LinkId, flood: Flood) {
+    pub(crate) fn on_history_flood(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
         let key = (flood.stream.origin, flood.stream.epoch);
         let (first, last) = (flood.batch.first(), flood.batch.last());
         let awaits =
             |fetch: &Fetch| fetch.channel == flood.stream.channel && fetch.awaits(from, key, first, last);
         // Nothing else is worth a look: it may come late, after another neighbor sent it.
-        let pulled = self.histories.fetches.values().any(awaits)
-            || self.backfills().awaits(from, &flood.stream, (first, last));
-        if !pulled || self.certified.has_expelled(key.0) {
-            self.stats.duplicates += flood.batch.count() as u64;
+        let pulled = self.fetches.values().any(awaits)
+            || env.publish.backfills().awaits(from, &flood.stream, (first, last));
+        if !pulled || env.membership.certificates().has_expelled(key.0) {
+            env.cx.stats.duplicates += flood.batch.count() as u64;
             return;
         }
-        if !self.config.origin_auth {
-            return self.keep_history(now, &flood);
+        if !env.cx.config.origin_auth {
+            return self.keep_history(env, now, &flood);
         }
         let Some(signature) = flood.batch.signature().copied() else {
-            return self.report_violation(from, "an unsigned batch in a mesh with origin authentication");
+            return env.cx.report_violation(from, "an unsigned batch in a mesh with origin authentication");
         };
-        if !self.jobs.has_room(flood.batch.encoded().len()) {
-            return self.overloaded("verifications"); // and pulled from another
+        if !env.cx.jobs.has_room(flood.batch.encoded().len()) {
+            return env.cx.overloaded("verifications"); // and pulled from another
         }
-        let transcript = flood.batch.transcript(&self.me.mesh, &flood.stream);
-        let job = self.jobs.add(Job::VerifyHistory { from, flood });
-        self.order(Output::Verify { job, signer: key.0, transcript, signature });
+        let transcript = flood.batch.transcript(&env.cx.me.mesh, &flood.stream);
+        let job = env.cx.jobs.add(Job::VerifyHistory { from, flood });
+        env.cx.push_output(Output::Verify { job, signer: key.0, transcript, signature });
     }
 
-    pub(crate) fn on_history_verified(&mut self, now: Time, from: LinkId, flood: &Flood, valid: bool) {
+    pub(crate) fn on_history_verified(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        flood: &Flood,
+        valid: bool,
+    ) {
         if valid {
-            return self.keep_history(now, flood);
+            return self.keep_history(env, now, flood);
         }
-        self.stats.bad_signatures += 1;
+        env.cx.stats.bad_signatures += 1;
         // It verified what it retains, or did not.
-        self.report_violation(from, "a batch with a bad signature");
+        env.cx.report_violation(from, "a batch with a bad signature");
     }
 
     /// An authentic batch of the past: for who wants it, and for those who come later still.
-    fn keep_history(&mut self, now: Time, flood: &Flood) {
+    fn keep_history(&mut self, env: &mut Env<'_>, now: Time, flood: &Flood) {
         let Flood { stream, hops, batch, .. } = flood;
         let hops = hops.saturating_add(1);
-        let (mut over, mut values_only) = (Vec::new(), !self.backfills().is_active(stream));
-        for (token, fetch) in &mut self.histories.fetches {
+        let (mut over, mut values_only) = (Vec::new(), !env.publish.backfills().is_active(stream));
+        for (token, fetch) in &mut self.fetches {
             if fetch.channel == stream.channel {
                 values_only &= fetch.is_latest();
                 fetch.insert((stream.origin, stream.epoch), batch, hops);
@@ -400,7 +408,7 @@ impl Node {
         for (sequence, body) in batch.messages() {
             if let peerchannel_wire::Body::Payload(payload) = body
                 && !self
-                    .judge_past(stream, &batch.key(sequence).cloned().unwrap_or_default(), payload, hops)
+                    .judge_past(env, stream, &batch.key(sequence).cloned().unwrap_or_default(), payload, hops)
                     .propagates()
             {
                 barred.push(sequence);
@@ -415,58 +423,65 @@ impl Node {
             let retained = Retained { batch, hops, route: peerchannel_wire::Route::AllLinks };
             if values_only {
                 // Nobody shall take the messages around them for barred.
-                self.retention.keep_values(stream, &retained);
+                env.store.keep_values(stream, &retained);
             } else {
-                self.retention.keep(stream, retained);
-                self.history_events.push_back(HistoryEvent::Retained(stream.clone()));
+                env.store.keep(stream, retained);
+                self.events.push_back(HistoryEvent::Retained(stream.clone()));
             }
         }
         for token in over {
-            self.pursue_history(now, token);
+            self.pursue_history(env, now, token);
         }
     }
 
-    fn judge_past(&mut self, stream: &StreamId, key: &Bytes, payload: &Bytes, hops: u32) -> Verdict {
-        let own = stream.origin == self.me.node;
+    fn judge_past(
+        &mut self,
+        env: &mut Env<'_>,
+        stream: &StreamId,
+        key: &Bytes,
+        payload: &Bytes,
+        hops: u32,
+    ) -> Verdict {
+        let own = stream.origin == env.cx.me.node;
         let origination = if own { Origination::Local } else { Origination::Remote };
         let (channel, origin) = (&stream.channel, stream.origin);
         let view = FilterView { channel, origin, key, payload, hops, origination };
-        self.filters.judge(&view, &self.bans)
+        env.policy.judge(&view)
     }
 
     /// A neighbor is gone: others are asked for what it was to send.
-    pub(crate) fn history_without(&mut self, now: Time, id: LinkId) {
-        self.history_limits.remove(id);
-        let tokens: Vec<u64> = self.histories.fetches.keys().copied().collect();
+    pub(crate) fn forget_link(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        self.request_limits.remove(id);
+        let tokens: Vec<u64> = self.fetches.keys().copied().collect();
         for token in tokens {
-            let Some(fetch) = self.histories.fetches.get_mut(&token) else { continue };
+            let Some(fetch) = self.fetches.get_mut(&token) else { continue };
             if fetch.asked.contains_key(&id)
-                && self.links.get(id).is_some_and(|link| link.status.is_custodian())
+                && env.links.get(id).is_some_and(|link| link.status.is_custodian())
             {
                 fetch.coverage.note_custodian_lost();
             }
             fetch.forget_link(id);
             if fetch.began.is_some() {
-                self.timers.set_by(Timer::History(token), now);
+                env.cx.timers.set_by(Timer::History(token), now);
             }
         }
     }
 
-    fn tell_history(&mut self, token: u64, mut fetch: Fetch) {
+    fn tell_history(&mut self, env: &mut Env<'_>, token: u64, mut fetch: Fetch) {
         let channel = fetch.channel.clone();
         // The last member of a mesh has nobody to ask: what it retains is all there is.
-        let others = self.links.has_neighbors()
-            || self.members.iter().any(|member| member.status != MemberStatus::Left);
-        fetch.asked.retain(|id, _| self.links.get(*id).is_some_and(|link| link.status.is_custodian()));
+        let others = env.links.has_neighbors()
+            || env.membership.members().iter().any(|member| member.status != MemberStatus::Left);
+        fetch.asked.retain(|id, _| env.links.get(*id).is_some_and(|link| link.status.is_custodian()));
         if fetch.is_latest() && !fetch.coverage.has_custodian_answer() {
             // The members that keep the values may still turn up.
-            self.want_since(&channel, Moment::EARLIEST);
+            env.broadcast.want_since(&channel, Moment::EARLIEST);
         }
         if fetch.coverage.is_truncated() {
-            self.tell(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryTruncated });
+            env.cx.emit(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryTruncated });
         }
         if fetch.is_unanswered(others) {
-            self.tell(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryUnanswered });
+            env.cx.emit(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryUnanswered });
             let channel = channel.as_str();
             tracing::warn!(
                 event = "history_unanswered",
@@ -475,13 +490,13 @@ impl Node {
             );
         }
         fetch.leave_out(|stream| {
-            self.streams.get(stream).is_some_and(|inbound| inbound.proven && !inbound.is_past)
+            env.broadcast.streams().get(stream).is_some_and(|inbound| inbound.proven && !inbound.is_past)
         });
         let stream = |(origin, epoch): Key| StreamId { origin, epoch, channel: channel.clone() };
         let (units, read) = fetch.assemble(|of: Key, key, payload, hops| {
-            self.judge_past(&stream(of), key, payload, hops).delivers()
+            self.judge_past(env, &stream(of), key, payload, hops).delivers()
         });
-        let me: NodeId = self.me.node;
+        let me: NodeId = env.cx.me.node;
         let items = units.into_iter().map(|(key, unit)| match unit {
             Unit::Message { sequence, published_ms, hops, key: of, payload } => PastItem::Message(Delivery {
                 stream: stream(key),
@@ -498,7 +513,7 @@ impl Node {
             }
         });
         let past = Past { items: items.collect(), read };
-        self.order(Output::History { token, past });
+        env.cx.push_output(Output::History { token, past });
     }
 }
 

@@ -7,17 +7,70 @@ mod part;
 mod reader;
 mod serve;
 
+use std::collections::{BTreeMap, VecDeque};
+
 use peerchannel_wire::StreamId;
 
-pub(crate) use self::gather::Histories;
+use self::fetch::Fetch;
 pub use self::gather::History;
 pub use self::reader::Reader;
-use crate::node::Node;
+use crate::broadcast::Broadcast;
+use crate::context::{Context, TokenBucket};
+use crate::links::{Links, PerLink};
+use crate::membership::Membership;
+use crate::policy::Policy;
+use crate::publish::Publisher;
+use crate::store::Store;
 
-impl Node {
+/// The state of this component.
+#[derive(Debug, Default)]
+pub(crate) struct Histories {
+    /// The next request token.
+    next: u64,
+    /// Open requests. Only the application adds to them.
+    fetches: BTreeMap<u64, Fetch>,
+    /// Since when this node has everything that is published, by its wall clock.
+    complete_since_ms: u64,
+    /// Limits the history requests that each neighbor may send.
+    request_limits: PerLink<TokenBucket>,
+    events: VecDeque<HistoryEvent>,
+}
+
+/// The lower components that [`Histories`] works with during one call.
+pub(crate) struct Env<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) links: &'a Links,
+    pub(crate) store: &'a mut Store,
+    pub(crate) membership: &'a Membership,
+    pub(crate) policy: &'a mut Policy,
+    pub(crate) broadcast: &'a mut Broadcast,
+    pub(crate) publish: &'a Publisher,
+}
+
+/// Borrows an [`Env`] from the fields of a value that has them all.
+macro_rules! history_env {
+    ($owner:expr) => {
+        &mut $crate::history::Env {
+            cx: &mut $owner.cx,
+            links: &$owner.links,
+            store: &mut $owner.store,
+            membership: &$owner.membership,
+            policy: &mut $owner.policy,
+            broadcast: &mut $owner.broadcast,
+            publish: &$owner.publish,
+        }
+    };
+}
+pub(crate) use history_env;
+
+impl Histories {
     /// Stops a debug build if an invariant does not hold.
-    pub(crate) fn check_history(&self) {
-        self.history_limits.check(&self.links);
+    pub(crate) fn check(&self, links: &Links) {
+        self.request_limits.check(links);
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<HistoryEvent> {
+        self.events.pop_front()
     }
 }
 

@@ -12,11 +12,11 @@ use peerchannel_wire::{
 };
 
 use super::reader::CLOCKS_DIFFER_MS;
-use crate::broadcast::Inbound;
+use super::{Env, Histories};
+use crate::broadcast::{Inbound, broadcast_env};
 use crate::context::united;
 use crate::input::LinkId;
 use crate::links::Level;
-use crate::node::Node;
 use crate::output::Output;
 use crate::store::LISTED_MAX;
 use crate::time::Time;
@@ -36,15 +36,15 @@ const ASKS_WINDOW: Duration = Duration::from_secs(60);
 /// frame takes 256 of all kinds.
 const NAMED_MAX: usize = 64;
 
-impl Node {
-    pub(crate) fn on_history_ask(&mut self, now: Time, from: LinkId, ask: &HistoryAsk) {
-        let Some(link) = self.links.get(from) else { return };
-        if !self.history_limits.of_mut(link).take(now, ASKS_MAX, ASKS_WINDOW) {
-            return self.overloaded("questions for history");
+impl Histories {
+    pub(crate) fn on_history_ask(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, ask: &HistoryAsk) {
+        let Some(link) = env.links.get(from) else { return };
+        if !self.request_limits.of_mut(link).take(now, ASKS_MAX, ASKS_WINDOW) {
+            return env.cx.overloaded("questions for history");
         }
-        let (ranges, ends) = self.list_history(now, &ask.channel, ask.part);
-        if self.retention.is_truncated(&ask.channel, ask.part, &ranges) {
-            self.send_extension(from, &Extension::HistoryTruncated(ask.nonce));
+        let (ranges, ends) = self.list_history(env, now, &ask.channel, ask.part);
+        if env.store.is_truncated(&ask.channel, ask.part, &ranges) {
+            env.links.send_extension(env.cx, from, &Extension::HistoryTruncated(ask.nonce));
         }
         let mut frames: Vec<HistoryList> = Vec::new();
         let frame = |ranges, ends| HistoryList { nonce: ask.nonce, ranges, ends, last: false };
@@ -57,7 +57,7 @@ impl Node {
             last.last = true;
         }
         for frame in frames {
-            self.control(from, ControlFrame::HistoryList(frame));
+            env.cx.send_control(from, ControlFrame::HistoryList(frame));
         }
     }
 
@@ -65,19 +65,21 @@ impl Node {
     /// nothing is retained: pulling them ends in a gap.
     pub(crate) fn list_history(
         &self,
+        env: &Env<'_>,
         now: Time,
         channel: &ChannelName,
         part: HistoryPart,
     ) -> (Vec<StreamRange>, Vec<Position>) {
-        let (mut ranges, ends) = self.retained_history(channel, part);
+        let (mut ranges, ends) = env.broadcast.retained_history(env.store, channel, part);
         if let HistoryPart::Since { ms, ends: true } = part {
             // The request allows for clock skew. Half of that margin goes to timelines, which date late.
-            let since = self.moment_of(now, ms.saturating_add(CLOCKS_DIFFER_MS / 2));
-            let evicted = self
-                .streams
+            let since = env.cx.moment_of(now, ms.saturating_add(CLOCKS_DIFFER_MS / 2));
+            let evicted = env
+                .broadcast
+                .streams()
                 .iter()
                 .filter(|(stream, inbound)| stream.channel == *channel && inbound.proven)
-                .filter(|(stream, _)| self.retention.next_after(stream, Sequence::ZERO).is_none())
+                .filter(|(stream, _)| env.store.next_after(stream, Sequence::ZERO).is_none())
                 .filter_map(|(stream, inbound)| {
                     StreamRange::new(stream.clone(), inbound.timeline.before(since).next(), inbound.stood())
                 });
@@ -86,19 +88,20 @@ impl Node {
         (ranges, ends)
     }
 
-    pub(crate) fn on_history_pull(&mut self, now: Time, from: LinkId, pull: &HistoryPull) {
-        let Some(link) = self.links.get(from) else { return };
+    pub(crate) fn on_history_pull(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, pull: &HistoryPull) {
+        let Some(link) = env.links.get(from) else { return };
         let mut answer = HistoryAnswer { nonce: pull.nonce, ..HistoryAnswer::default() };
         // What is said now goes first.
         let mut budget = if link.level.max(link.bulk) == Level::Low { PORTION } else { 0 };
         for range in &pull.ranges {
-            self.serve_history(now, from, range, &mut budget, &mut answer);
+            self.serve_history(env, now, from, range, &mut budget, &mut answer);
         }
-        self.control(from, ControlFrame::HistoryAnswer(answer));
+        env.cx.send_control(from, ControlFrame::HistoryAnswer(answer));
     }
 
     fn serve_history(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         to: LinkId,
         range: &StreamRange,
@@ -116,20 +119,19 @@ impl Node {
                 return answer.later.extend(named(first, last));
             }
             // One message is perhaps the latest value of a key, and alone where it is.
-            let value = if first == last { self.retention.value(&stream, first) } else { None };
-            let Some(retained) = value.or_else(|| self.retention.find(&stream, first)) else {
+            let value = if first == last { env.store.value(&stream, first) } else { None };
+            let Some(retained) = value.or_else(|| env.store.find(&stream, first)) else {
                 // The application would wait for the past before it gets what comes.
-                let reads = self.interest.includes(&stream.channel);
+                let reads = env.broadcast.interest().includes(&stream.channel);
                 let skipped = |inbound: &Inbound| inbound.was_spared(first);
-                if !reads && self.streams.get(&stream).is_some_and(skipped) {
-                    self.fetch_for_another(now, &stream, first);
+                if !reads && env.broadcast.streams().get(&stream).is_some_and(skipped) {
+                    env.broadcast.fetch_for_another(broadcast_env!(env), now, &stream, first);
                     return answer.later.extend(named(first, last));
                 }
-                let end =
-                    self.retention.next_after(&stream, first).map_or(last, Sequence::previous).min(last);
-                let inbound = self.streams.get(&stream);
+                let end = env.store.next_after(&stream, first).map_or(last, Sequence::previous).min(last);
+                let inbound = env.broadcast.streams().get(&stream);
                 let barred = inbound.and_then(|inbound| inbound.barred_through(first));
-                let had = self.had_through(&stream);
+                let had = env.broadcast.had_through(env.cx, &stream);
                 let end = match barred {
                     Some(through) => {
                         let end = end.min(through);
@@ -137,7 +139,7 @@ impl Node {
                         end
                     }
                     // It is on its way here too.
-                    None if first > had && self.follows(&stream) => {
+                    None if first > had && env.broadcast.follows(env.cx, &stream) => {
                         return answer.later.extend(named(first, last));
                     }
                     None => {
@@ -154,7 +156,7 @@ impl Node {
             };
             let (batch, hops) = (retained.batch.clone(), retained.hops);
             *budget = budget.saturating_sub(batch.encoded().len());
-            self.stats.served += batch.count() as u64;
+            env.cx.stats.served += batch.count() as u64;
             let withheld = batch.messages().filter(|(_, body)| matches!(body, Body::Withheld(_)));
             let withheld = withheld.map(|(sequence, _)| (sequence, sequence)).collect();
             let mut withheld = united(withheld);
@@ -171,8 +173,14 @@ impl Node {
             let end = batch.last();
             if batch.fits_frame() {
                 let flood = Flood { stream: stream.clone(), hops, route: Route::History, batch };
-                self.order(Output::Data { link: to, frame: DataFrame::Flood(flood) });
-            } else if !self.send_large_history(now, to, &(stream.clone(), first), hops) {
+                env.cx.push_output(Output::Data { link: to, frame: DataFrame::Flood(flood) });
+            } else if !env.broadcast.send_large_history(
+                broadcast_env!(env),
+                now,
+                to,
+                &(stream.clone(), first),
+                hops,
+            ) {
                 answer.gone.extend(named(first, end));
             }
             if end >= last {

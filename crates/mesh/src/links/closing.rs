@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{DisconnectReason, Epoch, NodeId};
 
+use super::Links;
 use super::link::LinkState;
-use crate::context::Timer;
+use crate::context::{Context, Timer};
 use crate::input::{DialId, LinkId};
-use crate::node::Node;
 use crate::output::{Farewell, NeighborLoss, Output};
 use crate::time::Time;
 
@@ -27,55 +27,67 @@ pub(crate) struct Closed {
     pub(crate) unanswered: Option<DialId>,
 }
 
-impl Node {
+impl Links {
     /// Sets the reason that the application will be given, unless there is one already.
     pub(crate) fn note_loss(&mut self, id: LinkId, loss: NeighborLoss) {
-        if let Some(link) = self.links.get_mut(id) {
+        if let Some(link) = self.get_mut(id) {
             link.verdict.get_or_insert(loss);
         }
     }
 
     /// Sends a farewell. Returns whether the application counted the peer as a neighbor until now.
-    pub(crate) fn finish_link(&mut self, now: Time, id: LinkId, farewell: Farewell) -> bool {
-        let Some(link) = self.links.get_mut(id).filter(|link| link.state != LinkState::Finishing) else {
+    pub(crate) fn finish(&mut self, cx: &mut Context, now: Time, id: LinkId, farewell: Farewell) -> bool {
+        let Some(link) = self.get_mut(id).filter(|link| link.state != LinkState::Finishing) else {
             return false;
         };
         let was_present = link.is_present();
         link.state = LinkState::Finishing;
-        self.timers.cancel_link(id);
-        self.timers.set(Timer::Link(id), now + DRAIN_LIMIT + DRAIN_LIMIT);
-        self.order(Output::Finish { link: id, farewell });
+        cx.timers.cancel_link(id);
+        cx.timers.set(Timer::Link(id), now + DRAIN_LIMIT + DRAIN_LIMIT);
+        cx.push_output(Output::Finish { link: id, farewell });
         was_present
     }
 
     /// The peer sent Disconnect. Returns whether messages may still arrive on its data lanes.
-    pub(crate) fn begin_draining(&mut self, now: Time, id: LinkId, reason: DisconnectReason) -> bool {
-        let Some(link) = self.links.get_mut(id) else { return false };
+    pub(crate) fn begin_draining(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        id: LinkId,
+        reason: DisconnectReason,
+    ) -> bool {
+        let Some(link) = self.get_mut(id) else { return false };
         let pending = link.carries_floods() && link.lanes_finished < 2;
         link.state = LinkState::Draining(reason);
         link.verdict = Some(NeighborLoss::Disconnected(reason));
-        self.timers.cancel_link(id);
+        cx.timers.cancel_link(id);
         if pending {
-            self.timers.set(Timer::Link(id), now + DRAIN_LIMIT);
+            cx.timers.set(Timer::Link(id), now + DRAIN_LIMIT);
         }
         pending
     }
 
     /// The peer finished a data lane. Returns whether that ends the draining of the link.
     pub(crate) fn note_lane_finished(&mut self, id: LinkId) -> bool {
-        let Some(link) = self.links.get_mut(id) else { return false };
+        let Some(link) = self.get_mut(id) else { return false };
         link.lanes_finished = link.lanes_finished.saturating_add(1);
         link.lanes_finished >= 2 && matches!(link.state, LinkState::Draining(_))
     }
 
     /// Takes a link out of service. It stays readable until [`discard_link`](Self::discard_link).
     /// Returns `None` if it is unknown, or has to stand in for its replacement a little longer.
-    pub(crate) fn close_link(&mut self, now: Time, id: LinkId, loss: NeighborLoss) -> Option<Closed> {
+    pub(crate) fn close(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        id: LinkId,
+        loss: NeighborLoss,
+    ) -> Option<Closed> {
         let waits = self.awaits_replacement(id);
-        let link = self.links.get_mut(id)?;
+        let link = self.get_mut(id)?;
         if waits {
             link.replaced = true;
-            self.timers.set(Timer::Link(id), now + DRAIN_LIMIT);
+            cx.timers.set(Timer::Link(id), now + DRAIN_LIMIT);
             return None;
         }
         let loss = link.verdict.get_or_insert(loss).clone();
@@ -93,14 +105,14 @@ impl Node {
         Some(closed)
     }
 
-    pub(crate) fn discard_link(&mut self, id: LinkId) {
-        self.links.remove(id);
-        self.timers.cancel_link(id);
+    pub(crate) fn discard(&mut self, cx: &mut Context, id: LinkId) {
+        self.remove(id);
+        cx.timers.cancel_link(id);
     }
 
     /// A duplicate link to this peer whose replacement is up, or never will be.
     pub(crate) fn replaced_link(&self, peer: NodeId) -> Option<LinkId> {
-        let of_peer = || self.links.iter().filter(|link| link.peer == peer);
+        let of_peer = || self.iter().filter(|link| link.peer == peer);
         if of_peer().any(|link| link.counts() && !link.is_up()) {
             return None;
         }
@@ -110,9 +122,9 @@ impl Node {
     /// Whether a duplicate was dropped by its peer in favor of a link that is not up here yet:
     /// its Welcome may still be on the way, and the peer is a neighbor all along.
     fn awaits_replacement(&self, id: LinkId) -> bool {
-        let Some(link) = self.links.get(id) else { return false };
+        let Some(link) = self.get(id) else { return false };
         link.state == LinkState::Draining(DisconnectReason::DuplicateNeighbor)
             && !link.replaced
-            && self.links.iter().any(|other| other.peer == link.peer && other.counts() && !other.is_up())
+            && self.iter().any(|other| other.peer == link.peer && other.counts() && !other.is_up())
     }
 }

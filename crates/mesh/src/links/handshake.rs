@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use peerchannel_wire::{Connect, ControlFrame, Epoch, LinkKind, LinkPurpose, Welcome};
 
+use super::Links;
 use super::link::{Level, Link, LinkState};
 use super::status::NeighborStatus;
 use super::vivaldi::RoundTrips;
-use crate::context::{Dial, Errand, Timer};
+use crate::context::{Context, Dial, DialPurpose, Timer};
 use crate::input::{LinkId, LinkOpened};
-use crate::node::Node;
 use crate::time::Time;
 
 /// Most links of one mesh at once, handshakes and direct ones included. Beyond, new ones are
@@ -44,15 +44,19 @@ const TEST_MIN: Duration = Duration::from_millis(50);
 /// A link made for direct messages closes when unused for this long.
 pub(crate) const DIRECT_IDLE: Duration = Duration::from_secs(30);
 
-impl Node {
+impl Links {
     /// Adds a link whose handshake is still to come. `dial` is the dial that opened it, if any.
-    pub(crate) fn open_link(&mut self, now: Time, opened: &LinkOpened, dial: Option<&Dial>) {
-        let errand = dial.map(|dial| dial.errand);
-        self.links.insert(Link {
+    pub(crate) fn open(&mut self, cx: &mut Context, now: Time, opened: &LinkOpened, dial: Option<&Dial>) {
+        let purpose = dial.map(|dial| dial.purpose);
+        self.insert(Link {
             id: opened.link,
             state: LinkState::Awaiting,
             peer: opened.peer,
-            purpose: if errand == Some(Errand::Direct) { LinkPurpose::Direct } else { LinkPurpose::Neighbor },
+            purpose: if purpose == Some(DialPurpose::Direct) {
+                LinkPurpose::Direct
+            } else {
+                LinkPurpose::Neighbor
+            },
             kind: dial.map_or(LinkKind::Near, |dial| dial.kind),
             level: Level::Low,
             high_since: now,
@@ -77,15 +81,15 @@ impl Node {
             coordinate: None,
             balance: None,
             confirming: None,
-            heals_until: (errand == Some(Errand::Heal)).then(|| now + HEALING),
-            came_to_mend: false,
+            heals_until: (purpose == Some(DialPurpose::Heal)).then(|| now + HEALING),
+            came_to_heal: false,
         });
-        self.timers.set(Timer::Link(opened.link), now + self.config.connect_timeout);
+        cx.timers.set(Timer::Link(opened.link), now + cx.config.connect_timeout);
     }
 
     /// Our Connect is being sent.
     pub(crate) fn note_connect_sent(&mut self, id: LinkId) {
-        if let Some(link) = self.links.get_mut(id) {
+        if let Some(link) = self.get_mut(id) {
             link.state = LinkState::Connecting;
         }
     }
@@ -94,36 +98,36 @@ impl Node {
     pub(crate) fn note_connect(&mut self, id: LinkId, connect: &Connect) {
         let peer = connect.member.facts().node;
         // A further link to the same peer is no better than the first.
-        let came_to_mend = self.links.flooding().any(|link| link.peer == peer && link.came_to_mend);
-        let Some(link) = self.links.get_mut(id) else { return };
+        let came_to_heal = self.flooding().any(|link| link.peer == peer && link.came_to_heal);
+        let Some(link) = self.get_mut(id) else { return };
         link.purpose = connect.purpose;
         link.epoch = Some(connect.epoch);
         link.kind = if connect.kind == LinkKind::Far { LinkKind::Far } else { LinkKind::Near };
-        link.came_to_mend = came_to_mend;
+        link.came_to_heal = came_to_heal;
         link.coordinate = connect.coordinate;
     }
 
     /// Records what the peer's Welcome says about the link.
     pub(crate) fn note_welcome(&mut self, id: LinkId, welcome: &Welcome) {
-        if let Some(link) = self.links.get_mut(id) {
+        if let Some(link) = self.get_mut(id) {
             link.epoch = Some(welcome.epoch);
             link.coordinate = welcome.coordinate;
         }
     }
 
     /// Ends the handshake: the link may carry every frame from here on.
-    pub(crate) fn set_up(&mut self, now: Time, id: LinkId, status: NeighborStatus) {
-        let Some(link) = self.links.get_mut(id) else { return };
-        debug_assert!(link.peer != self.me.node, "nobody is its own neighbor");
+    pub(crate) fn set_up(&mut self, cx: &mut Context, now: Time, id: LinkId, status: NeighborStatus) {
+        let Some(link) = self.get_mut(id) else { return };
+        debug_assert!(link.peer != cx.me.node, "nobody is its own neighbor");
         (link.state, link.since, link.status) = (LinkState::Up, now, status);
-        self.timers.cancel(&Timer::Link(id));
-        self.keep_direct_link(now, id);
+        cx.timers.cancel(&Timer::Link(id));
+        self.keep_direct_link(cx, now, id);
     }
 
     /// A link for direct messages lives on while it is used.
-    pub(crate) fn keep_direct_link(&mut self, now: Time, id: LinkId) {
-        if self.links.get(id).is_some_and(|l| l.purpose == LinkPurpose::Direct && l.is_up()) {
-            self.timers.set(Timer::Link(id), now + DIRECT_IDLE);
+    pub(crate) fn keep_direct_link(&self, cx: &mut Context, now: Time, id: LinkId) {
+        if self.get(id).is_some_and(|l| l.purpose == LinkPurpose::Direct && l.is_up()) {
+            cx.timers.set(Timer::Link(id), now + DIRECT_IDLE);
         }
     }
 
@@ -131,18 +135,18 @@ impl Node {
     /// peer's epoch in the member table.
     pub(crate) fn judge_duplicate(
         &self,
+        cx: &Context,
         now: Time,
         id: LinkId,
         except: Option<LinkId>,
         known: Option<Epoch>,
     ) -> DuplicateVerdict {
-        let Some(new) = self.links.get(id) else { return DuplicateVerdict::KeepOld };
+        let Some(new) = self.get(id) else { return DuplicateVerdict::KeepOld };
 
         if known > new.epoch {
             return DuplicateVerdict::Stale;
         }
-        let Some(old) =
-            self.links.flooding().find(|l| l.peer == new.peer && l.id != id && Some(l.id) != except)
+        let Some(old) = self.flooding().find(|l| l.peer == new.peer && l.id != id && Some(l.id) != except)
         else {
             return DuplicateVerdict::KeepNew { drop: None };
         };
@@ -157,7 +161,7 @@ impl Node {
             return DuplicateVerdict::Test(old.id);
         }
         // One was dialed by each side, at once: the one dialed by the larger id is closed.
-        let dialed_by_larger = |link: &Link| link.opened_by_us() == (self.me.node > link.peer);
+        let dialed_by_larger = |link: &Link| link.opened_by_us() == (cx.me.node > link.peer);
         if dialed_by_larger(new) {
             DuplicateVerdict::KeepOld
         } else {
@@ -165,17 +169,24 @@ impl Node {
         }
     }
 
-    pub(crate) fn test_older(&mut self, now: Time, id: LinkId, old: LinkId, connect: Connect) {
-        let fresh = self.chance.number();
-        let Some(link) = self.links.get_mut(old) else { return };
+    pub(crate) fn test_older(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        id: LinkId,
+        old: LinkId,
+        connect: Connect,
+    ) {
+        let fresh = cx.rng.number();
+        let Some(link) = self.get_mut(old) else { return };
         // A test that is under way answers for this one too.
         let nonce = link.ping.map_or(fresh, |(nonce, _)| nonce);
         let wait = TEST_MIN.max(link.rtt * 2);
         link.ping = Some((nonce, now));
-        self.control(old, ControlFrame::Ping(nonce));
-        if let Some(link) = self.links.get_mut(id) {
+        cx.send_control(old, ControlFrame::Ping(nonce));
+        if let Some(link) = self.get_mut(id) {
             link.state = LinkState::Testing { old, connect: Box::new(connect) };
-            self.timers.set(Timer::Link(id), now + wait);
+            cx.timers.set(Timer::Link(id), now + wait);
         }
     }
 
@@ -183,6 +194,6 @@ impl Node {
     pub(crate) fn waiting_for(&self, old: LinkId) -> Vec<LinkId> {
         let waits =
             |link: &&Link| matches!(link.state, LinkState::Testing { old: tested, .. } if tested == old);
-        self.links.iter().filter(waits).map(|link| link.id).collect()
+        self.iter().filter(waits).map(|link| link.id).collect()
     }
 }

@@ -118,7 +118,7 @@ pub(crate) struct Link {
     /// The link was made to heal a partition, and is not dropped before this time.
     pub(crate) heals_until: Option<Time>,
     /// The neighbor opened it to heal a partition, and was accepted for that alone.
-    pub(crate) came_to_mend: bool,
+    pub(crate) came_to_heal: bool,
 }
 
 impl Link {
@@ -151,97 +151,12 @@ impl Link {
     }
 
     /// Whether it was made to mend a split, and may not have yet.
-    pub(crate) fn mends(&self, now: Time) -> bool {
+    pub(crate) fn is_healing(&self, now: Time) -> bool {
         self.heals_until.is_some_and(|until| now < until)
     }
 
     /// Whether both ends compare tables.
     pub(crate) fn compares(&self) -> bool {
         self.carries_floods() && self.features.contains(Features::MEMBERSHIP)
-    }
-}
-
-/// All links of a node in one mesh.
-///
-/// A node has about ten: a search through a short list costs less than a walk down a tree, and
-/// each link lies by itself, so that a look at the others touches only their first lines.
-#[derive(Debug, Default)]
-pub(crate) struct Links {
-    // Invariant: ascending by id, each link under its own.
-    table: Vec<(LinkId, Box<Link>)>,
-}
-
-impl Links {
-    pub(crate) fn insert(&mut self, link: Link) {
-        let (id, link) = (link.id, Box::new(link));
-        match self.index_of(id) {
-            Ok(index) => self.table[index].1 = link,
-            Err(index) => self.table.insert(index, (id, link)),
-        }
-    }
-
-    pub(crate) fn remove(&mut self, id: LinkId) -> Option<Box<Link>> {
-        let index = self.index_of(id).ok()?;
-        Some(self.table.remove(index).1)
-    }
-
-    pub(crate) fn get(&self, id: LinkId) -> Option<&Link> {
-        let index = self.index_of(id).ok()?;
-        Some(&self.table[index].1)
-    }
-
-    pub(crate) fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {
-        let index = self.index_of(id).ok()?;
-        Some(&mut self.table[index].1)
-    }
-
-    fn index_of(&self, id: LinkId) -> Result<usize, usize> {
-        self.table.binary_search_by_key(&id, |(id, _)| *id)
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Link> {
-        self.table.iter().map(|(_, link)| &**link)
-    }
-
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Link> {
-        self.table.iter_mut().map(|(_, link)| &mut **link)
-    }
-
-    /// Links that carry floods, in order of their ids.
-    pub(crate) fn flooding(&self) -> impl Iterator<Item = &Link> {
-        self.iter().filter(|link| link.carries_floods())
-    }
-
-    pub(crate) fn flooding_ids(&self) -> Vec<LinkId> {
-        self.flooding().map(|link| link.id).collect()
-    }
-
-    /// Whether the application counts a node as a neighbor.
-    pub(crate) fn has_neighbor(&self, peer: NodeId) -> bool {
-        self.iter().any(|link| link.peer == peer && link.is_present())
-    }
-
-    /// Whether it counts anyone as a neighbor.
-    pub(crate) fn has_neighbors(&self) -> bool {
-        self.iter().any(Link::is_present)
-    }
-
-    /// The up link to a node; of two, the one that carries floods.
-    pub(crate) fn up_to(&self, peer: NodeId) -> Option<&Link> {
-        let up = || self.iter().filter(move |link| link.peer == peer && link.is_up());
-        up().find(|link| link.carries_floods()).or_else(|| up().next())
-    }
-
-    /// Whether a link to this node is up or being made.
-    pub(crate) fn reaches(&self, peer: NodeId) -> bool {
-        self.iter().any(|link| link.peer == peer && link.counts())
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.table.len()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.table.is_empty()
     }
 }

@@ -9,41 +9,132 @@ mod status;
 mod updates;
 mod vivaldi;
 
+use peerchannel_wire::NodeId;
+
 pub(crate) use self::closing::Closed;
 pub(crate) use self::handshake::{DuplicateVerdict, HEALING, HEALING_MAX, LINKS_MAX};
-pub(crate) use self::link::{Level, Link, LinkState, Links};
+pub(crate) use self::link::{Level, Link, LinkState};
 pub(crate) use self::per_link::PerLink;
 pub(crate) use self::status::{Arrival, NeighborStatus};
-pub(crate) use self::vivaldi::Place;
-use crate::context::{Suspension, Timer};
-use crate::node::Node;
+pub(crate) use self::vivaldi::Vivaldi;
+use crate::context::{Context, Suspension, Timer};
+use crate::input::LinkId;
 
-impl Node {
+/// All links of a node in one mesh.
+///
+/// A node has about ten: a search through a short list costs less than a walk down a tree, and
+/// each link lies by itself, so that a look at the others touches only their first lines.
+#[derive(Debug, Default)]
+pub(crate) struct Links {
+    // Invariant: ascending by id, each link under its own.
+    table: Vec<(LinkId, Box<Link>)>,
+    /// This node's network coordinate.
+    vivaldi: Vivaldi,
+}
+
+impl Links {
+    fn insert(&mut self, link: Link) {
+        let (id, link) = (link.id, Box::new(link));
+        match self.index_of(id) {
+            Ok(index) => self.table[index].1 = link,
+            Err(index) => self.table.insert(index, (id, link)),
+        }
+    }
+
+    fn remove(&mut self, id: LinkId) -> Option<Box<Link>> {
+        let index = self.index_of(id).ok()?;
+        Some(self.table.remove(index).1)
+    }
+
+    pub(crate) fn get(&self, id: LinkId) -> Option<&Link> {
+        let index = self.index_of(id).ok()?;
+        Some(&self.table[index].1)
+    }
+
+    fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {
+        let index = self.index_of(id).ok()?;
+        Some(&mut self.table[index].1)
+    }
+
+    fn index_of(&self, id: LinkId) -> Result<usize, usize> {
+        self.table.binary_search_by_key(&id, |(id, _)| *id)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Link> {
+        self.table.iter().map(|(_, link)| &**link)
+    }
+
+    fn iter_mut(&mut self) -> impl Iterator<Item = &mut Link> {
+        self.table.iter_mut().map(|(_, link)| &mut **link)
+    }
+
+    /// Links that carry floods, in order of their ids.
+    pub(crate) fn flooding(&self) -> impl Iterator<Item = &Link> {
+        self.iter().filter(|link| link.carries_floods())
+    }
+
+    pub(crate) fn flooding_ids(&self) -> Vec<LinkId> {
+        self.flooding().map(|link| link.id).collect()
+    }
+
+    /// Whether the application counts a node as a neighbor.
+    pub(crate) fn has_neighbor(&self, peer: NodeId) -> bool {
+        self.iter().any(|link| link.peer == peer && link.is_present())
+    }
+
+    /// Whether it counts anyone as a neighbor.
+    pub(crate) fn has_neighbors(&self) -> bool {
+        self.iter().any(Link::is_present)
+    }
+
+    /// The up link to a node; of two, the one that carries floods.
+    pub(crate) fn up_to(&self, peer: NodeId) -> Option<&Link> {
+        let up = || self.iter().filter(move |link| link.peer == peer && link.is_up());
+        up().find(|link| link.carries_floods()).or_else(|| up().next())
+    }
+
+    /// Whether a link to this node is up or being made.
+    pub(crate) fn reaches(&self, peer: NodeId) -> bool {
+        self.iter().any(|link| link.peer == peer && link.counts())
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.table.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.table.is_empty()
+    }
+
+    pub(crate) const fn vivaldi(&self) -> &Vivaldi {
+        &self.vivaldi
+    }
+
     /// Stops a debug build if the link table breaks a rule of docs/protocol.md section 3.
-    pub(crate) fn check_links(&self) {
-        debug_assert!(self.links.len() <= LINKS_MAX, "{} links", self.links.len());
+    pub(crate) fn check(&self, cx: &Context) {
+        debug_assert!(self.len() <= LINKS_MAX, "{} links", self.len());
         let mut neighbors = 0;
-        for link in self.links.iter() {
-            debug_assert!(link.peer != self.me.node, "a link to oneself");
+        for link in self.iter() {
+            debug_assert!(link.peer != cx.me.node, "a link to oneself");
             debug_assert!(!link.is_up() || link.epoch.is_some(), "an up link of no epoch");
             if let LinkState::Testing { old, .. } = &link.state {
                 debug_assert!(*old != link.id, "a link tests itself");
-                debug_assert!(self.timers.is_set(&Timer::Link(link.id)), "a test without an end");
+                debug_assert!(cx.timers.is_set(&Timer::Link(link.id)), "a test without an end");
             }
             if link.carries_floods() {
-                let twice = self.links.flooding().take(neighbors).any(|earlier| earlier.peer == link.peer);
+                let twice = self.flooding().take(neighbors).any(|earlier| earlier.peer == link.peer);
                 debug_assert!(!twice, "two links to {}", link.peer.short());
                 neighbors += 1;
             }
         }
-        let most = self.config.dialable_high + HEALING_MAX;
+        let most = cx.config.dialable_high + HEALING_MAX;
         debug_assert!(neighbors <= most, "{neighbors} neighbors of {most}");
         debug_assert!(
-            neighbors == 0 || self.suspension != Suspension::Suspended,
+            neighbors == 0 || cx.suspension != Suspension::Suspended,
             "neighbors of a suspended node"
         );
-        debug_assert!(neighbors == 0 || !self.is_closing(), "neighbors of a node that left");
-        let present = self.links.iter().filter(|link| link.is_present()).count();
+        debug_assert!(neighbors == 0 || !cx.is_closing(), "neighbors of a node that left");
+        let present = self.iter().filter(|link| link.is_present()).count();
         debug_assert!(neighbors <= present, "neighbors that the application does not know");
     }
 }

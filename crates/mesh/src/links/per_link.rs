@@ -1,6 +1,7 @@
 //! Per-link state of a component other than `links`.
 
-use super::link::{Link, Links};
+use super::Links;
+use super::link::Link;
 use crate::input::LinkId;
 
 /// One value per link, in the order of link ids.

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use peerchannel_wire::{Balance, ControlFrame, Coordinate, Features, Pong};
 
+use super::Links;
+use crate::context::Context;
 use crate::input::LinkId;
-use crate::node::Node;
 use crate::time::Time;
 
 /// A ping that was not answered for this long is not waited for.
@@ -19,11 +20,11 @@ const PING_LIMIT: Duration = Duration::from_secs(10);
 /// pings of a quiet mesh are a seventh of its traffic with 10 s.
 const MEASURED_PAUSE: Duration = Duration::from_secs(60);
 
-impl Node {
+impl Links {
     /// Measures a link, unless that was done just now.
-    pub(crate) fn measure(&mut self, now: Time, id: LinkId) {
-        let nonce = self.chance.number();
-        let Some(link) = self.links.get_mut(id).filter(|link| link.carries_floods()) else { return };
+    pub(crate) fn measure(&mut self, cx: &mut Context, now: Time, id: LinkId) {
+        let nonce = cx.rng.number();
+        let Some(link) = self.get_mut(id).filter(|link| link.carries_floods()) else { return };
         let recently = link.measuring.is_some_and(|(_, sent)| now.since(sent) < PING_LIMIT)
             || (link.round_trips.is_full() && now.since(link.measured) < MEASURED_PAUSE);
         if recently {
@@ -31,64 +32,64 @@ impl Node {
         }
         link.measuring = Some((nonce, now));
         link.measured = now;
-        self.control(id, ControlFrame::Ping(nonce));
+        cx.send_control(id, ControlFrame::Ping(nonce));
     }
 
     /// Asks a neighbor, now, what links it can spare.
-    pub(crate) fn ask_balance(&mut self, now: Time, id: LinkId) {
-        let nonce = self.chance.number();
-        let Some(link) = self.links.get_mut(id).filter(|link| link.carries_floods()) else { return };
+    pub(crate) fn ask_balance(&mut self, cx: &mut Context, now: Time, id: LinkId) {
+        let nonce = cx.rng.number();
+        let Some(link) = self.get_mut(id).filter(|link| link.carries_floods()) else { return };
         // A ping that is under way will be answered with the same.
         if link.measuring.is_none_or(|(_, sent)| now.since(sent) >= PING_LIMIT) {
             link.measuring = Some((nonce, now));
             link.measured = now;
-            self.control(id, ControlFrame::Ping(nonce));
+            cx.send_control(id, ControlFrame::Ping(nonce));
         }
     }
 
-    pub(crate) fn on_ping(&mut self, now: Time, id: LinkId, nonce: u64, balance: Balance) {
-        self.keep_direct_link(now, id);
-        let pong = if self.speaks(id, Features::NEIGHBORHOOD) {
-            Pong { nonce, coordinate: self.place.told(), balance: Some(balance) }
+    pub(crate) fn on_ping(&self, cx: &mut Context, now: Time, id: LinkId, nonce: u64, balance: Balance) {
+        self.keep_direct_link(cx, now, id);
+        let pong = if self.supports(id, Features::NEIGHBORHOOD) {
+            Pong { nonce, coordinate: self.vivaldi.told(), balance: Some(balance) }
         } else {
             Pong::plain(nonce)
         };
-        self.control(id, ControlFrame::Pong(pong));
+        cx.send_control(id, ControlFrame::Pong(pong));
     }
 
     /// Takes what a pong tells; returns whether it completed a measurement.
-    pub(crate) fn on_measured(&mut self, now: Time, id: LinkId, pong: &Pong) -> bool {
-        let Some(link) = self.links.get_mut(id) else { return false };
+    pub(crate) fn on_measured(&mut self, cx: &mut Context, now: Time, id: LinkId, pong: &Pong) -> bool {
+        let Some(link) = self.get_mut(id) else { return false };
         link.coordinate = pong.coordinate.or(link.coordinate);
         link.balance = pong.balance.or(link.balance);
         let Some((_, sent)) = link.measuring.filter(|(nonce, _)| *nonce == pong.nonce) else { return false };
         link.measuring = None;
         link.round_trips.add(now.since(sent));
         link.rtt = link.round_trips.least().unwrap_or(link.rtt);
-        let measured = self.links.flooding().filter(|link| link.round_trips.count() > 0);
+        let measured = self.flooding().filter(|link| link.round_trips.count() > 0);
         let springs: Vec<(Coordinate, Duration)> =
             measured.filter_map(|link| Some((link.coordinate?, link.rtt))).collect();
-        self.place.settle(&springs, &mut self.chance);
+        self.vivaldi.settle(&springs, &mut cx.rng);
         true
     }
 
     /// What this node tells of its place in a handshake, where the other side knows the word.
     pub(crate) fn place_for(&self, id: LinkId) -> Option<Coordinate> {
-        self.place.told().filter(|_| self.speaks(id, Features::NEIGHBORHOOD))
+        self.vivaldi.told().filter(|_| self.supports(id, Features::NEIGHBORHOOD))
     }
 
     /// Sends a ping that must be answered for the link to stay.
-    pub(crate) fn confirm_link(&mut self, id: LinkId) {
-        let nonce = self.chance.number();
-        if let Some(link) = self.links.get_mut(id) {
+    pub(crate) fn confirm_link(&mut self, cx: &mut Context, id: LinkId) {
+        let nonce = cx.rng.number();
+        if let Some(link) = self.get_mut(id) {
             link.confirming = Some(nonce);
         }
-        self.control(id, ControlFrame::Ping(nonce));
+        cx.send_control(id, ControlFrame::Ping(nonce));
     }
 
     /// Matches a pong to a confirmation or to the test of a duplicate. Returns whether it passed such a test.
     pub(crate) fn note_pong(&mut self, now: Time, id: LinkId, nonce: u64) -> bool {
-        let Some(link) = self.links.get_mut(id) else { return false };
+        let Some(link) = self.get_mut(id) else { return false };
         if link.confirming.take_if(|expected| *expected == nonce).is_some() {
             return false;
         }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{ControlFrame, Extension, Features, LinkKind, NodeAddress, PeerStatus};
 
+use super::Links;
 use super::link::Level;
+use crate::context::Context;
 use crate::input::LinkId;
-use crate::node::Node;
 use crate::time::Time;
 
 /// What a neighbor's status frame changed.
@@ -21,16 +22,16 @@ pub(crate) struct StatusChange {
     pub(crate) forgotten: Option<Duration>,
 }
 
-impl Node {
+impl Links {
     /// A control frame arrived.
     pub(crate) fn note_heard(&mut self, now: Time, id: LinkId) {
-        if let Some(link) = self.links.get_mut(id) {
+        if let Some(link) = self.get_mut(id) {
             link.heard = now;
         }
     }
 
     pub(crate) fn on_moved(&mut self, id: LinkId, address: SocketAddr) {
-        if let Some(link) = self.links.get_mut(id) {
+        if let Some(link) = self.get_mut(id) {
             link.address = address;
         }
     }
@@ -41,7 +42,7 @@ impl Node {
         id: LinkId,
         status: PeerStatus,
     ) -> Option<StatusChange> {
-        let known = &mut self.links.get_mut(id)?.status;
+        let known = &mut self.get_mut(id)?.status;
         let promoted = status.custodian && !known.is_custodian();
         let forgot = known.forgot_while_apart(now, status);
         Some(StatusChange {
@@ -53,8 +54,8 @@ impl Node {
 
     /// Records the level of the data lane, and tells the neighbor when congestion begins or ends.
     /// Returns whether the lane has drained and takes messages again.
-    pub(crate) fn set_data_level(&mut self, now: Time, id: LinkId, level: Level) -> bool {
-        let Some(link) = self.links.get_mut(id) else { return false };
+    pub(crate) fn set_data_level(&mut self, cx: &mut Context, now: Time, id: LinkId, level: Level) -> bool {
+        let Some(link) = self.get_mut(id) else { return false };
         if link.level == Level::Low {
             link.high_since = now;
         }
@@ -63,63 +64,66 @@ impl Node {
         let (congested, up) = (link.level == Level::Full, link.carries_floods());
         if up && (congested || level == Level::Low) && congested != link.told_congested {
             link.told_congested = congested;
-            self.control(id, ControlFrame::Congestion { congested });
+            cx.send_control(id, ControlFrame::Congestion { congested });
         }
         level == Level::Low && up
     }
 
     /// Records the level of the bulk lane. Returns whether it has drained and takes messages again.
     pub(crate) fn set_bulk_level(&mut self, id: LinkId, level: Level) -> bool {
-        let Some(link) = self.links.get_mut(id) else { return false };
+        let Some(link) = self.get_mut(id) else { return false };
         link.bulk = if level == Level::Low { level } else { link.bulk.max(level) };
         level == Level::Low && link.carries_floods()
     }
 
     /// A trial link is an ordinary near link from here on.
     pub(crate) fn end_trial(&mut self, id: LinkId) {
-        if let Some(link) = self.links.get_mut(id).filter(|link| link.kind == LinkKind::Trial) {
+        if let Some(link) = self.get_mut(id).filter(|link| link.kind == LinkKind::Trial) {
             link.kind = LinkKind::Near;
         }
     }
 
     /// The peer says that it comes to heal a partition. Until `protected_until` the link is not pruned.
     pub(crate) fn note_healer(&mut self, id: LinkId, protected_until: Option<Time>) {
-        if let Some(link) = self.links.get_mut(id) {
-            link.came_to_mend = true;
+        if let Some(link) = self.get_mut(id) {
+            link.came_to_heal = true;
             link.heals_until = protected_until.or(link.heals_until);
         }
     }
 
     /// Ends the protection of links that have had their time to heal a partition.
     pub(crate) fn end_healing(&mut self, now: Time) {
-        for link in self.links.iter_mut().filter(|link| link.is_up() && !link.mends(now)) {
+        for link in self.iter_mut().filter(|link| link.is_up() && !link.is_healing(now)) {
             link.heals_until = None;
         }
     }
 
     /// Whether both ends of a link know a feature.
-    pub(crate) fn speaks(&self, id: LinkId, feature: Features) -> bool {
-        self.links.get(id).is_some_and(|link| link.features.contains(feature))
+    pub(crate) fn supports(&self, id: LinkId, feature: Features) -> bool {
+        self.get(id).is_some_and(|link| link.features.contains(feature))
     }
 
     /// Sends a frame, unless the link lacks its feature.
-    pub(crate) fn send_extension(&mut self, link: LinkId, extension: &Extension) {
-        if self.speaks(link, extension.feature()) {
-            self.control(link, extension.to_frame());
+    pub(crate) fn send_extension(&self, cx: &mut Context, link: LinkId, extension: &Extension) {
+        if self.supports(link, extension.feature()) {
+            cx.send_control(link, extension.to_frame());
         }
     }
 
     /// What others say of where a node is, without this node's own addresses, and without loopback ones
     /// unless it is itself known by one, or has a neighbor there: it would dial its own machine.
-    pub(crate) fn sane<'a>(&self, told: &'a NodeAddress) -> Option<Cow<'a, NodeAddress>> {
-        let own = &self.me.addresses;
+    pub(crate) fn dialable_part<'a>(
+        &self,
+        cx: &Context,
+        told: &'a NodeAddress,
+    ) -> Option<Cow<'a, NodeAddress>> {
+        let own = &cx.me.addresses;
         let is_loopback = |address: &SocketAddr| address.ip().is_loopback();
         let is_odd = |address: &SocketAddr| is_loopback(address) || own.contains(address);
         if !told.addresses().iter().any(is_odd) {
             return Some(Cow::Borrowed(told));
         }
-        let is_local =
-            own.iter().any(is_loopback) || self.links.iter().any(|link| is_loopback(&link.address));
+        let is_local = own.iter().any(is_loopback) || self.iter().any(|link| is_loopback(&link.address));
         let may_be = |address: &&SocketAddr| !own.contains(address) && (is_local || !is_loopback(address));
         NodeAddress::new(told.node(), told.addresses().iter().filter(may_be).copied()).map(Cow::Owned)
     }

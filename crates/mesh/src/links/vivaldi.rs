@@ -13,7 +13,7 @@ use std::time::Duration;
 use peerchannel_wire::Coordinate;
 use peerchannel_wire::limits::COORDINATE_MAX_US;
 
-use crate::context::Chance;
+use crate::context::Rng;
 
 /// How far one sample moves the place at most. Vivaldi (section 3.4) has 0.25 for raw samples;
 /// ours are the least of several, and so may pull harder (simulated: half the pings until
@@ -40,7 +40,7 @@ pub(crate) const TRUSTED_ERROR: u32 = 500;
 
 /// This node's place, moved by each measurement.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Vivaldi {
     // Microseconds; always finite and within the limits of the wire.
     x: f64,
     y: f64,
@@ -49,13 +49,13 @@ pub(crate) struct Place {
     error: f64,
 }
 
-impl Default for Place {
+impl Default for Vivaldi {
     fn default() -> Self {
         Self { x: 0.0, y: 0.0, height: HEIGHT_MIN_US, error: 1.0 }
     }
 }
 
-impl Place {
+impl Vivaldi {
     /// What is told to others; `None` before the first measurement.
     pub(crate) fn told(&self) -> Option<Coordinate> {
         (self.error < 1.0).then(|| self.coordinate())
@@ -75,15 +75,15 @@ impl Place {
     }
 
     /// The springs to all neighbors pull: where each says it is, and what pings to it take.
-    pub(crate) fn settle(&mut self, springs: &[(Coordinate, Duration)], chance: &mut Chance) {
+    pub(crate) fn settle(&mut self, springs: &[(Coordinate, Duration)], rng: &mut Rng) {
         for _ in 0..ROUNDS {
             for (other, rtt) in springs {
-                self.pull(other, *rtt, chance);
+                self.pull(other, *rtt, rng);
             }
         }
     }
 
-    fn pull(&mut self, other: &Coordinate, rtt: Duration, chance: &mut Chance) {
+    fn pull(&mut self, other: &Coordinate, rtt: Duration, rng: &mut Rng) {
         let most = f64::from(COORDINATE_MAX_US);
         let rtt = u32::try_from(rtt.as_micros()).map_or(most, f64::from).clamp(1.0, most);
         let theirs = (f64::from(other.x()), f64::from(other.y()), f64::from(other.height()));
@@ -106,7 +106,7 @@ impl Place {
             self.height += (self.height + theirs.2) / distance * force;
         } else {
             // Two nodes in one place part in a direction of their own.
-            let (ux, uy) = direction(chance);
+            let (ux, uy) = direction(rng);
             self.x += ux * force;
             self.y += uy * force;
         }
@@ -129,9 +129,9 @@ fn whole(value: f64) -> i32 {
 }
 
 /// A random unit vector: a random point of the square, if it is in the ring.
-fn direction(chance: &mut Chance) -> (f64, f64) {
+fn direction(rng: &mut Rng) -> (f64, f64) {
     for _ in 0..16 {
-        let mut side = || f64::from(u32::try_from(chance.below(2001)).unwrap_or(1000)) / 1000.0 - 1.0;
+        let mut side = || f64::from(u32::try_from(rng.below(2001)).unwrap_or(1000)) / 1000.0 - 1.0;
         let (x, y) = (side(), side());
         let length = (x * x + y * y).sqrt();
         if (0.1..=1.0).contains(&length) {
@@ -188,10 +188,10 @@ mod tests {
     /// Nodes on a 100 x 60 ms map with a last mile, each with 8 random neighbors that it pings
     /// in turn. Returns the mean relative error of the predictions for all pairs.
     fn converge(pings: usize) -> f64 {
-        let mut chance = Chance::fork([3; 32], 0);
+        let mut rng = Rng::fork([3; 32], 0);
         let real: Vec<(f64, f64, f64)> = (0..NODES)
             .map(|_| {
-                let mut micros = |most: usize| f64::from(u32::try_from(chance.below(most)).unwrap());
+                let mut micros = |most: usize| f64::from(u32::try_from(rng.below(most)).unwrap());
                 (micros(100_000), micros(60_000), 500.0 + micros(8_000))
             })
             .collect();
@@ -200,8 +200,8 @@ mod tests {
             (dx * dx + dy * dy).sqrt() + real[a].2 + real[b].2
         };
         let neighbors: Vec<Vec<usize>> =
-            (0..NODES).map(|a| chance.sample((0..NODES).filter(|b| *b != a).collect(), 8)).collect();
-        let mut places: Vec<Place> = (0..NODES).map(|_| Place::default()).collect();
+            (0..NODES).map(|a| rng.sample((0..NODES).filter(|b| *b != a).collect(), 8)).collect();
+        let mut places: Vec<Vivaldi> = (0..NODES).map(|_| Vivaldi::default()).collect();
         let mut springs: Vec<Vec<(Coordinate, Duration)>> = vec![Vec::new(); NODES];
         for ping in 0..pings {
             for a in 0..NODES {
@@ -212,7 +212,7 @@ mod tests {
                 } else {
                     springs[a][ping % 8] = spring;
                 }
-                places[a].settle(&springs[a], &mut chance);
+                places[a].settle(&springs[a], &mut rng);
             }
         }
         let mut sum = 0.0;
@@ -234,12 +234,12 @@ mod tests {
 
     #[test]
     fn nonsense_moves_a_place_only_so_far() {
-        let mut chance = Chance::fork([0; 32], 0);
-        let mut place = Place::default();
+        let mut rng = Rng::fork([0; 32], 0);
+        let mut place = Vivaldi::default();
         assert_eq!(place.told(), None, "nothing measured yet");
         let liar = Coordinate::new(i32::MIN, i32::MAX, u32::MAX, 0);
         for rtt in [0, 1, u64::MAX / 2].repeat(100) {
-            place.settle(&[(liar, Duration::from_micros(rtt))], &mut chance);
+            place.settle(&[(liar, Duration::from_micros(rtt))], &mut rng);
             let told = place.coordinate();
             assert_eq!(told, Coordinate::new(told.x(), told.y(), told.height(), told.error()));
         }
@@ -248,9 +248,9 @@ mod tests {
 
     #[test]
     fn a_vague_place_predicts_nothing() {
-        let place = Place::default();
+        let place = Vivaldi::default();
         assert_eq!(place.predict(&Coordinate::new(1, 1, 1, 0)), None);
-        let place = Place { error: 0.1, ..Place::default() };
+        let place = Vivaldi { error: 0.1, ..Vivaldi::default() };
         assert_eq!(place.predict(&Coordinate::new(1, 1, 1, 900)), None);
         assert!(place.predict(&Coordinate::new(1, 1, 1, 200)).is_some());
     }

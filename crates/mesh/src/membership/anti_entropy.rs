@@ -15,14 +15,13 @@ use peerchannel_wire::{
     ControlFrame, MemberContent, MemberDigest, MemberMark, MemberRange, MemberStatus, MemberSum, NodeId,
 };
 
-use super::MembershipEvent;
 use super::members::rank_of;
 use super::range_sums::Range;
 use super::table::Row;
-use crate::context::{Leaving, Timer};
+use super::{Env, Membership, MembershipEvent};
+use crate::context::{Context, Leaving, Timer};
 use crate::input::LinkId;
-use crate::links::Link;
-use crate::node::Node;
+use crate::links::{Link, Links};
 use crate::output::Event;
 use crate::time::Time;
 
@@ -73,87 +72,87 @@ const HINTS_MAX: usize = 200;
 /// Marks with their sums, in the order of ids.
 type Marks = Vec<(MemberMark, MemberSum)>;
 
-impl Node {
+impl Membership {
     /// A link is up: both ends learn what the other knows. The end that opened it begins.
-    pub(crate) fn start_members(&mut self, now: Time, id: LinkId) {
-        if !self.snapshot_told && !self.timers.is_set(&Timer::Snapshot) {
-            self.timers.set(Timer::Snapshot, now + SNAPSHOT_LIMIT);
+    pub(crate) fn start_members(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        if !self.synced && !env.cx.timers.is_set(&Timer::Snapshot) {
+            env.cx.timers.set(Timer::Snapshot, now + SNAPSHOT_LIMIT);
         }
-        let Some(link) = self.links.get(id) else { return };
+        let Some(link) = env.links.get(id) else { return };
         let (compares, ours) = (link.compares(), link.opened_by_us());
         let heals = link.heals_until.is_some();
         if heals && ours {
-            self.stats.reservoir_merges += 1;
+            env.cx.stats.reservoir_merges += 1;
         }
         if !compares {
             // An older node: every member, those that are gone included, as it does.
             let nodes: Vec<NodeId> = self.members.iter().map(|m| m.record.facts().node).collect();
-            return self.owe_records(now, id, nodes);
+            return self.queue_records(env, now, id, nodes);
         }
         // A newcomer asks one neighbor at a time for the whole table.
         let asked = self.rumors.snapshot_asked.is_some_and(|at| now.since(at) < SNAPSHOT_TURN);
-        if ours && !self.snapshot_told && asked && !heals {
-            if let Some(link) = self.links.get(id) {
-                self.member_peers.of_mut(link).compare_at = now + SNAPSHOT_TURN;
+        if ours && !self.synced && asked && !heals {
+            if let Some(link) = env.links.get(id) {
+                self.peers.of_mut(link).compare_at = now + SNAPSHOT_TURN;
             }
         } else if ours {
             self.rumors.snapshot_asked = Some(now);
-            self.compare_members(now, id);
-        } else if let Some(link) = self.links.get(id) {
-            self.member_peers.of_mut(link).compare_at = now + COMPARE_AGAIN;
+            self.compare_members(env, now, id);
+        } else if let Some(link) = env.links.get(id) {
+            self.peers.of_mut(link).compare_at = now + COMPARE_AGAIN;
         }
-        self.start_paying(now, id);
+        self.start_gossip(env, now, id);
     }
 
     /// Compares tables on a link, if it is time.
-    pub(crate) fn compare_members_if_due(&mut self, now: Time, id: LinkId) {
-        if self.links.get(id).is_some_and(|link| now >= self.member_peers.of(link).compare_at) {
-            self.compare_members(now, id);
+    pub(crate) fn compare_members_if_due(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        if env.links.get(id).is_some_and(|link| now >= self.peers.of(link).compare_at) {
+            self.compare_members(env, now, id);
         }
     }
 
-    pub(crate) fn compare_members(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get(id).filter(|link| link.compares()) else { return };
-        self.member_peers.of_mut(link).compare_at =
-            now + if self.member_peers.of(link).agreed { COMPARE_AGREED } else { COMPARE_AGAIN };
-        if self.member_peers.of(link).differs {
-            let at = self.member_peers.of(link).compare_at;
-            self.timers.set_by(Timer::Digest(id), at);
+    pub(crate) fn compare_members(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let Some(link) = env.links.get(id).filter(|link| link.compares()) else { return };
+        self.peers.of_mut(link).compare_at =
+            now + if self.peers.of(link).agreed { COMPARE_AGREED } else { COMPARE_AGAIN };
+        if self.peers.of(link).differs {
+            let at = self.peers.of(link).compare_at;
+            env.cx.timers.set_by(Timer::Digest(id), at);
         }
         let level = self.members.level();
-        let content = MemberContent::Sum(self.sum_of_range(now, level, (None, None)));
-        self.send_member_ranges(id, level, vec![MemberRange { from: None, until: None, content }]);
+        let content = MemberContent::Sum(self.sum_of_range(env.cx, now, level, (None, None)));
+        self.send_member_ranges(env.cx, id, level, vec![MemberRange { from: None, until: None, content }]);
     }
 
     /// Marks of members that changed: whoever lacks one pulls its record.
-    pub(crate) fn send_hints(&mut self, id: LinkId, marks: &[MemberMark]) {
+    pub(crate) fn send_hints(&mut self, cx: &mut Context, id: LinkId, marks: &[MemberMark]) {
         for marks in marks.chunks(HINTS_MAX) {
             let content = MemberContent::Marks { marks: marks.to_vec(), reply: false };
             let level = self.members.level();
-            self.send_member_ranges(id, level, vec![MemberRange { from: None, until: None, content }]);
+            self.send_member_ranges(cx, id, level, vec![MemberRange { from: None, until: None, content }]);
         }
     }
 
     /// Sends ranges with the level they were looked at: an answer to a neighbor that keeps a
     /// coarser sample is about that sample, or the two would begin anew with every frame.
-    fn send_member_ranges(&mut self, id: LinkId, level: u32, ranges: Vec<MemberRange>) {
+    fn send_member_ranges(&mut self, cx: &mut Context, id: LinkId, level: u32, ranges: Vec<MemberRange>) {
         let members = u32::try_from(self.members.alive() + 1).unwrap_or(u32::MAX);
         for ranges in by_weight(ranges) {
-            self.control(id, ControlFrame::MemberDigest(MemberDigest { level, members, ranges }));
+            cx.send_control(id, ControlFrame::MemberDigest(MemberDigest { level, members, ranges }));
         }
     }
 
     /// The sum of this node's marks of a range, its own included.
-    fn sum_of_range(&mut self, now: Time, level: u32, range: Range) -> MemberSum {
+    fn sum_of_range(&mut self, cx: &Context, now: Time, level: u32, range: Range) -> MemberSum {
         let sum = self.members.sum(level, range, now);
-        self.own_mark(level, range).map_or(sum, |own| sum.plus(MemberSum::of(&own)))
+        self.own_mark(cx, level, range).map_or(sum, |own| sum.plus(MemberSum::of(&own)))
     }
 
     /// This node's marks of a range in order, its own included.
-    fn marks(&self, now: Time, level: u32, range: Range) -> Marks {
+    fn marks(&self, cx: &Context, now: Time, level: u32, range: Range) -> Marks {
         let compared = self.members.compared(level, range, now);
         let mut marks: Marks = compared.map(|row| (MemberMark::of(&row.member), row.sum)).collect();
-        if let Some(own) = self.own_mark(level, range) {
+        if let Some(own) = self.own_mark(cx, level, range) {
             let at = marks.partition_point(|(other, _)| other.node < own.node);
             marks.insert(at, (own, MemberSum::of(&own)));
         }
@@ -161,8 +160,8 @@ impl Node {
     }
 
     /// This node's own mark, where a range and a level hold it.
-    fn own_mark(&self, level: u32, (from, until): Range) -> Option<MemberMark> {
-        let me = self.me.node;
+    fn own_mark(&self, cx: &Context, level: u32, (from, until): Range) -> Option<MemberMark> {
+        let me = cx.me.node;
         let inside = from.is_none_or(|f| f <= me) && until.is_none_or(|u| me < u);
         // Its place is judged at this node's own level: a coarser one only asks for less.
         if !inside || !self.members.is_inside_at(me, level) {
@@ -173,16 +172,22 @@ impl Node {
         Some(MemberMark { node: me, epoch, incarnation, status: MemberStatus::Alive })
     }
 
-    pub(crate) fn on_member_digest(&mut self, now: Time, from: LinkId, digest: MemberDigest) {
-        if !self.links.get(from).is_some_and(Link::compares) {
+    pub(crate) fn on_member_digest(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        digest: MemberDigest,
+    ) {
+        if !env.links.get(from).is_some_and(Link::compares) {
             return;
         }
         if !are_in_order(&digest.ranges) {
-            return self.report_violation(from, "ranges of a member digest out of order");
+            return env.cx.report_violation(from, "ranges of a member digest out of order");
         }
-        self.hear_level(now, from, &digest);
+        self.hear_level(env, now, from, &digest);
         if digest.ranges.is_empty() {
-            return self.note_agreement(now, from, true);
+            return self.note_agreement(env, now, from, true);
         }
         let mine = self.members.level();
         let level = mine.max(digest.level);
@@ -193,33 +198,33 @@ impl Node {
             let part = ids != (None, None);
             if part && digest.level == mine {
                 // Parts are looked at only of tables that differ.
-                self.note_difference(now, from);
+                self.note_difference(env, now, from);
             }
             match range.content {
                 // Its sum is over members this node does not keep: it is told this node's.
                 MemberContent::Sum(_) if digest.level < mine => coarser |= ids == (None, None),
                 MemberContent::Sum(theirs) => {
-                    let ours = self.sum_of_range(now, level, ids);
+                    let ours = self.sum_of_range(env.cx, now, level, ids);
                     let same = ours == theirs;
                     if ids == (None, None) {
-                        self.note_agreement(now, from, same);
+                        self.note_agreement(env, now, from, same);
                     }
                     if same {
-                        self.tell_agreement(from, level);
+                        self.tell_agreement(env, from, level);
                         continue;
                     }
                     if theirs.count() <= NEARLY_EMPTY && ours.count() as usize > LISTED {
-                        self.owe_all(now, from, level, ids);
+                        self.queue_range(env, now, from, level, ids);
                     } else {
-                        answer.extend(narrower(&self.marks(now, level, ids), ids));
+                        answer.extend(narrower(&self.marks(env.cx, now, level, ids), ids));
                     }
                 }
                 MemberContent::Marks { marks: theirs, reply } => {
                     let whole = reply.then_some(ids);
-                    let (same, conflicts) = self.settle_marks(now, from, level, &theirs, whole);
+                    let (same, conflicts) = self.settle_marks(env, now, from, level, &theirs, whole);
                     if same && whole == Some((None, None)) {
-                        self.note_agreement(now, from, true);
-                        self.tell_agreement(from, level);
+                        self.note_agreement(env, now, from, true);
+                        self.tell_agreement(env, from, level);
                     }
                     if !conflicts.is_empty() {
                         let content = MemberContent::Marks { marks: conflicts, reply: false };
@@ -229,35 +234,37 @@ impl Node {
             }
         }
         if coarser {
-            self.compare_members(now, from);
+            self.compare_members(env, now, from);
         }
-        self.send_member_ranges(from, level, answer);
+        self.send_member_ranges(env.cx, from, level, answer);
     }
 
     /// Takes over the level of most neighbors, if they see a far larger mesh. One of them alone
     /// could make this node forget whom it knows.
-    fn hear_level(&mut self, now: Time, from: LinkId, digest: &MemberDigest) {
+    fn hear_level(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, digest: &MemberDigest) {
         let whole =
             |range: &MemberRange| range.until.is_none() && matches!(range.content, MemberContent::Sum(_));
         // An answer is at the coarser of two levels, only a question at its sender's own.
         if !digest.ranges.iter().any(|range| range.from.is_none() && whole(range)) {
             return;
         }
-        let full = (digest.members as usize).saturating_mul(4) >= self.config.members_max;
-        if let Some(link) = self.links.get(from) {
-            self.member_peers.of_mut(link).claims = Some((digest.level, full));
+        let full = (digest.members as usize).saturating_mul(4) >= env.cx.config.members_max;
+        if let Some(link) = env.links.get(from) {
+            self.peers.of_mut(link).claims = Some((digest.level, full));
         }
-        if let Some(level) = self.claimed_level(true).filter(|level| *level > self.members.level() + 1) {
+        if let Some(level) =
+            self.claimed_level(env.links, true).filter(|level| *level > self.members.level() + 1)
+        {
             self.members.set_level(level);
-            self.level_changed();
-            self.timers.set_by(Timer::Sample, now + COMPARE_AGAIN);
+            self.level_changed(env);
+            env.cx.timers.set_by(Timer::Sample, now + COMPARE_AGAIN);
         }
     }
 
     /// The level in the middle of those that neighbors claim; of two, the lower. Of those whose
     /// table is not full it may be left open how far they should go.
-    pub(crate) fn claimed_level(&self, full_only: bool) -> Option<u32> {
-        let claims = self.links.flooding().filter_map(|link| self.member_peers.of(link).claims);
+    pub(crate) fn claimed_level(&self, links: &Links, full_only: bool) -> Option<u32> {
+        let claims = links.flooding().filter_map(|link| self.peers.of(link).claims);
         let mut levels: Vec<u32> =
             claims.map(|(level, full)| if full || !full_only { level } else { 0 }).collect();
         levels.sort_unstable();
@@ -265,55 +272,57 @@ impl Node {
     }
 
     /// Who begins on a new link learns that there is nothing to learn; later it need not know.
-    fn tell_agreement(&mut self, id: LinkId, level: u32) {
-        let Some(link) = self.links.get(id) else { return };
-        if !std::mem::replace(&mut self.member_peers.of_mut(link).agreement_told, true) {
+    fn tell_agreement(&mut self, env: &mut Env<'_>, id: LinkId, level: u32) {
+        let Some(link) = env.links.get(id) else { return };
+        if !std::mem::replace(&mut self.peers.of_mut(link).agreement_told, true) {
             let members = u32::try_from(self.members.alive() + 1).unwrap_or(u32::MAX);
-            self.control(id, ControlFrame::MemberDigest(MemberDigest { level, members, ranges: vec![] }));
+            env.cx.send_control(
+                id,
+                ControlFrame::MemberDigest(MemberDigest { level, members, ranges: vec![] }),
+            );
         }
     }
 
-    fn note_agreement(&mut self, now: Time, id: LinkId, same: bool) {
-        let Some(link) = self.links.get(id) else { return };
-        self.member_peers.of_mut(link).agreed = same;
+    fn note_agreement(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, same: bool) {
+        let Some(link) = env.links.get(id) else { return };
+        self.peers.of_mut(link).agreed = same;
         if same {
-            self.member_peers.of_mut(link).differs = false;
-            self.members_known();
+            self.peers.of_mut(link).differs = false;
+            self.members_known(env.cx);
         } else {
-            self.note_difference(now, id);
+            self.note_difference(env, now, id);
         }
     }
 
     /// Tables differ: they are compared until they do not, and then both ends are told.
-    fn note_difference(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get(id) else { return };
-        self.member_peers.of_mut(link).differs = true;
-        self.member_peers.of_mut(link).agreement_told = false;
-        self.member_peers.of_mut(link).compare_at =
-            self.member_peers.of(link).compare_at.min(now + COMPARE_AGAIN);
-        let at = self.member_peers.of(link).compare_at;
-        self.timers.set_by(Timer::Digest(id), at);
+    fn note_difference(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let Some(link) = env.links.get(id) else { return };
+        self.peers.of_mut(link).differs = true;
+        self.peers.of_mut(link).agreement_told = false;
+        self.peers.of_mut(link).compare_at = self.peers.of(link).compare_at.min(now + COMPARE_AGAIN);
+        let at = self.peers.of(link).compare_at;
+        env.cx.timers.set_by(Timer::Digest(id), at);
     }
 
     /// What a joining node was to be told of the members, it was told.
-    pub(crate) fn members_known(&mut self) {
-        if !std::mem::replace(&mut self.snapshot_told, true) {
-            self.timers.cancel(&Timer::Snapshot);
+    pub(crate) fn members_known(&mut self, cx: &mut Context) {
+        if !std::mem::replace(&mut self.synced, true) {
+            cx.timers.cancel(&Timer::Snapshot);
             self.rumors.forget_snapshot();
-            self.membership_events.push_back(MembershipEvent::Synced);
-            let members = self.members.estimate(self.me.node);
-            self.tell(Event::MembersKnown { members, complete: self.members.is_complete() });
+            self.events.push_back(MembershipEvent::Synced);
+            let members = self.members.estimate(cx.me.node);
+            cx.emit(Event::MembersKnown { members, complete: self.members.is_complete() });
         }
     }
 
     /// Tells a neighbor the whole range, but what it says itself meanwhile.
-    fn owe_all(&mut self, now: Time, id: LinkId, level: u32, range: Range) {
-        self.stats.members_merged += 1;
-        if let Some(link) = self.links.get(id) {
+    fn queue_range(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, level: u32, range: Range) {
+        env.cx.stats.members_merged += 1;
+        if let Some(link) = env.links.get(id) {
             self.gossip.of_mut(link).compare_after = true;
         }
         let nodes: Vec<NodeId> = self.members.compared(level, range, now).map(Row::node).collect();
-        self.owe_records(now, id, nodes);
+        self.queue_records(env, now, id, nodes);
     }
 
     /// Compares a neighbor's marks with this node's. Tells whether nothing differs, and those of
@@ -321,6 +330,7 @@ impl Node {
     /// has; it then wants to hear of what differs.
     fn settle_marks(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         from: LinkId,
         level: u32,
@@ -329,21 +339,21 @@ impl Node {
     ) -> (bool, Vec<MemberMark>) {
         let (mut owed, mut wanted, mut conflicts) = (Vec::new(), Vec::new(), Vec::new());
         for mark in theirs {
-            let known = if mark.node == self.me.node {
-                self.own_mark(level, (None, None))
+            let known = if mark.node == env.cx.me.node {
+                self.own_mark(env.cx, level, (None, None))
             } else {
                 self.members.compared_mark(mark.node, level, now)
             };
             match known {
-                None if self.members.get(mark.node).is_some() || mark.node == self.me.node => {
+                None if self.members.get(mark.node).is_some() || mark.node == env.cx.me.node => {
                     // Known, but too long gone or too far out to be compared.
-                    self.doubt_if_buried(now, from, mark);
+                    self.doubt_if_buried(env, now, from, mark);
                 }
                 None if self.members.is_inside(mark.node) => wanted.push(mark.node),
                 None => {}
                 Some(known) if (known.epoch, known.incarnation) == (mark.epoch, mark.incarnation) => {
                     match (known.status, mark.status) {
-                        (MemberStatus::Alive, MemberStatus::Failed) => self.doubt(now, from, *mark),
+                        (MemberStatus::Alive, MemberStatus::Failed) => self.doubt(env, now, from, *mark),
                         (MemberStatus::Failed, MemberStatus::Alive) if whole.is_some() => {
                             conflicts.push(known);
                         }
@@ -353,7 +363,7 @@ impl Node {
                         (MemberStatus::Alive | MemberStatus::Failed, MemberStatus::Left) => {
                             wanted.push(mark.node);
                         }
-                        (ours, theirs) if ours == theirs => self.settle(from, mark.node),
+                        (ours, theirs) if ours == theirs => self.settle(env.links, from, mark.node),
                         _ => {}
                     }
                 }
@@ -366,67 +376,67 @@ impl Node {
             theirs.sort_unstable();
             let lacks = |node: &NodeId| theirs.binary_search(node).is_err();
             owed.extend(self.members.compared(level, range, now).map(Row::node).filter(lacks));
-            owed.extend(self.own_mark(level, range).map(|own| own.node).filter(lacks));
+            owed.extend(self.own_mark(env.cx, level, range).map(|own| own.node).filter(lacks));
         }
         if whole.is_none() {
             // Of what just changed several neighbors tell at once: the first is asked.
             wanted.retain(|node| self.rumors.may_ask(*node, now));
         }
         // Who joined with this node knows as little.
-        let informed = || self.links.get(from).is_some_and(|link| !self.member_peers.of(link).newcomer);
+        let informed = || env.links.get(from).is_some_and(|link| !self.peers.of(link).newcomer);
         let listed_all = whole == Some((None, None)) && informed();
-        if listed_all && !self.snapshot_told && self.rumors.lacks_of_snapshot(&wanted) {
-            self.members_known();
+        if listed_all && !self.synced && self.rumors.lacks_of_snapshot(&wanted) {
+            self.members_known(env.cx);
         }
         let differ = owed.len() + wanted.len() > 0;
         if differ {
-            self.stats.members_merged += 1;
+            env.cx.stats.members_merged += 1;
         }
-        self.owe_records(now, from, owed);
+        self.queue_records(env, now, from, owed);
         for chunk in wanted.chunks(POSITIONS_MAX) {
-            self.control(from, ControlFrame::MemberPull(chunk.to_vec()));
+            env.cx.send_control(from, ControlFrame::MemberPull(chunk.to_vec()));
         }
         (!differ && conflicts.is_empty(), conflicts)
     }
 
-    pub(crate) fn on_member_pull(&mut self, now: Time, from: LinkId, nodes: Vec<NodeId>) {
+    pub(crate) fn on_member_pull(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, nodes: Vec<NodeId>) {
         let known: Vec<NodeId> = nodes
             .into_iter()
-            .filter(|node| *node == self.me.node || self.members.get(*node).is_some())
+            .filter(|node| *node == env.cx.me.node || self.members.get(*node).is_some())
             .collect();
-        self.owe_records(now, from, known);
+        self.queue_records(env, now, from, known);
     }
 
     // ---- doubts ------------------------------------------------------------
 
     /// A neighbor knows as alive whom this node buried long ago.
-    fn doubt_if_buried(&mut self, now: Time, from: LinkId, theirs: &MemberMark) {
+    fn doubt_if_buried(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, theirs: &MemberMark) {
         let Some(known) = self.members.get(theirs.node).map(MemberMark::of) else { return };
         if known.status == MemberStatus::Failed && rank_of(&known) > rank_of(theirs) {
-            self.owe_doubt(now, from, known);
+            self.queue_doubt(env, now, from, known);
         } else if rank_of(theirs) > rank_of(&known) {
-            self.control(from, ControlFrame::MemberPull(vec![theirs.node]));
+            env.cx.send_control(from, ControlFrame::MemberPull(vec![theirs.node]));
         }
     }
 
     /// Somebody says that a member failed whom this node knows as alive: the member is asked.
-    pub(crate) fn doubt(&mut self, now: Time, from: LinkId, mark: MemberMark) {
-        if mark.node == self.me.node {
-            return self.answer_doubt(now, &mark);
+    pub(crate) fn doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, mark: MemberMark) {
+        if mark.node == env.cx.me.node {
+            return self.answer_doubt(env.cx, now, &mark);
         }
-        if self.may_doubt(now, from, mark.node) {
-            self.stats.members_doubted += 1;
-            self.pass_doubt(now, from, mark);
+        if self.may_doubt(env, now, from, mark.node) {
+            env.cx.stats.members_doubted += 1;
+            self.pass_doubt(env, now, from, mark);
             let within = DOUBT_LIMIT + self.answer_spread();
-            self.suspect_unless_answered(now, mark.node, within);
+            self.suspect_unless_answered(env, now, mark.node, within);
         }
     }
 
     /// This node itself wants to hear from a member. Tells whether there is anybody to pass it on.
-    pub(crate) fn doubt_openly(&mut self, now: Time, mark: MemberMark) -> bool {
-        let others: Vec<LinkId> = self.links.flooding().filter(|l| l.compares()).map(|l| l.id).collect();
+    pub(crate) fn doubt_openly(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
+        let others: Vec<LinkId> = env.links.flooding().filter(|l| l.compares()).map(|l| l.id).collect();
         for id in &others {
-            self.owe_doubt(now, *id, mark);
+            self.queue_doubt(env, now, *id, mark);
         }
         // Its answer serves for what others ask meanwhile.
         self.members.may_doubt(mark.node, DOUBT_PAUSE, now);
@@ -434,32 +444,38 @@ impl Node {
     }
 
     /// Whether a doubt is passed on: each costs the mesh a flood, and its answer another.
-    fn may_doubt(&mut self, now: Time, from: LinkId, node: NodeId) -> bool {
+    fn may_doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, node: NodeId) -> bool {
         if !self.members.may_doubt(node, DOUBT_PAUSE, now) {
             return false;
         }
         let burst = DOUBTS_BURST + self.members.len();
-        let link = self.links.get(from);
-        let able = link
-            .is_some_and(|link| self.member_peers.of_mut(link).questioned.take(now, burst, DOUBTS_WINDOW));
+        let link = env.links.get(from);
+        let able =
+            link.is_some_and(|link| self.peers.of_mut(link).questioned.take(now, burst, DOUBTS_WINDOW));
         if !able {
-            self.overloaded("doubts about members");
+            env.cx.overloaded("doubts about members");
         }
         able
     }
 
-    fn pass_doubt(&mut self, now: Time, from: LinkId, mark: MemberMark) {
+    fn pass_doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, mark: MemberMark) {
         let others: Vec<LinkId> =
-            self.links.iter().filter(|l| l.compares() && l.id != from).map(|l| l.id).collect();
+            env.links.iter().filter(|l| l.compares() && l.id != from).map(|l| l.id).collect();
         for id in others {
-            self.owe_doubt(now, id, mark);
+            self.queue_doubt(env, now, id, mark);
         }
     }
 
-    pub(crate) fn on_member_doubt(&mut self, now: Time, from: LinkId, marks: Vec<MemberMark>) {
+    pub(crate) fn on_member_doubt(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        marks: Vec<MemberMark>,
+    ) {
         for mark in marks {
-            if mark.node == self.me.node {
-                self.answer_doubt(now, &mark);
+            if mark.node == env.cx.me.node {
+                self.answer_doubt(env.cx, now, &mark);
                 continue;
             }
             let Some(known) = self.members.get(mark.node).map(MemberMark::of) else { continue };
@@ -467,25 +483,25 @@ impl Node {
                 continue;
             }
             if rank_of(&known) > rank_of(&mark) {
-                self.owe_records(now, from, [mark.node]);
+                self.queue_records(env, now, from, [mark.node]);
             } else if known.epoch == mark.epoch
                 && known.incarnation == mark.incarnation
-                && self.may_doubt(now, from, mark.node)
+                && self.may_doubt(env, now, from, mark.node)
             {
-                self.pass_doubt(now, from, mark);
+                self.pass_doubt(env, now, from, mark);
             }
         }
     }
 
     /// Somebody says that this node failed. Of many that are asked at once each takes its time.
-    fn answer_doubt(&mut self, now: Time, mark: &MemberMark) {
-        let current = (self.me.epoch, self.incarnation);
-        if (mark.epoch, mark.incarnation) != current || self.leaving != Leaving::No {
+    fn answer_doubt(&mut self, cx: &mut Context, now: Time, mark: &MemberMark) {
+        let current = (cx.me.epoch, self.incarnation);
+        if (mark.epoch, mark.incarnation) != current || cx.leaving != Leaving::No {
             return;
         }
         let spread = self.answer_spread();
-        let within = self.chance.within(spread);
-        self.refute_within(now, within);
+        let within = cx.rng.within(spread);
+        self.refute_within(cx, now, within);
     }
 
     pub(crate) fn answer_spread(&self) -> Duration {

@@ -11,11 +11,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{ControlFrame, Member, MemberCertificate, MemberStatus, NodeId};
 
-use super::MembershipEvent;
-use crate::context::Job;
+use super::{Env, Membership, MembershipEvent};
+use crate::context::{Context, Job};
 use crate::input::LinkId;
-use crate::links::Link;
-use crate::node::Node;
+use crate::links::{Link, Links};
 use crate::output::{Event, MemberLoss, Output};
 use crate::time::Time;
 
@@ -36,7 +35,7 @@ const EXPELLED_MAX: usize = 4096;
 
 /// What only meshes with certificates need.
 #[derive(Debug, Default)]
-pub(crate) struct Certified {
+pub(crate) struct Certificates {
     /// This node's certificate; without one the mesh asks for none.
     own: Option<Arc<MemberCertificate>>,
 
@@ -45,7 +44,7 @@ pub(crate) struct Certified {
     expelled_in_turn: VecDeque<NodeId>,
 }
 
-impl Certified {
+impl Certificates {
     pub(crate) const fn own(&self) -> Option<&Arc<MemberCertificate>> {
         self.own.as_ref()
     }
@@ -66,26 +65,31 @@ impl Certified {
     }
 }
 
-impl Node {
+impl Membership {
     /// Implements `Node::set_certificate`.
-    pub(crate) fn set_certificate_inner(&mut self, now: Time, certificate: Arc<MemberCertificate>) {
-        self.certified.own = Some(certificate);
+    pub(crate) fn set_certificate(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        certificate: Arc<MemberCertificate>,
+    ) {
+        self.certificates.own = Some(certificate);
         if self.record.is_some() {
-            return self.change_own_record(now, Duration::ZERO);
+            return self.change_own_record(cx, now, Duration::ZERO);
         }
         // The record that is being signed does not have it.
         self.incarnation = self.incarnation.saturating_add(1);
-        self.sign_own_record();
+        self.sign_own_record(cx);
     }
 
     /// Orders that a record is verified.
-    pub(crate) fn verify_member(&mut self, from: LinkId, member: Member) {
+    pub(crate) fn verify_member(&mut self, cx: &mut Context, from: LinkId, member: Member) {
         let record = member.record.clone();
-        let job = self.jobs.add(Job::VerifyMember { from, member });
-        self.order(if self.certified.own.is_some() {
+        let job = cx.jobs.add(Job::VerifyMember { from, member });
+        cx.push_output(if self.certificates.own.is_some() {
             Output::VerifyMember { job, record }
         } else {
-            let (transcript, signature) = (record.transcript(&self.me.mesh), *record.signature());
+            let (transcript, signature) = (record.transcript(&cx.me.mesh), *record.signature());
             Output::Verify { job, signer: record.facts().node, transcript, signature }
         });
     }
@@ -101,11 +105,11 @@ impl Node {
         member.status == MemberStatus::Alive && known < Some(facts.epoch)
     }
 
-    pub(crate) fn certification(&self, origin: NodeId) -> Certification {
-        if self.certified.own.is_none() || origin == self.me.node {
+    pub(crate) fn certification(&self, cx: &Context, origin: NodeId) -> Certification {
+        if self.certificates.own.is_none() || origin == cx.me.node {
             return Certification::Accepted;
         }
-        if self.certified.has_expelled(origin) {
+        if self.certificates.has_expelled(origin) {
             return Certification::Expelled;
         }
         // A sampled table does not hold every record.
@@ -114,25 +118,25 @@ impl Node {
     }
 
     /// Asks a neighbor for the record of a publisher whose messages it forwards.
-    pub(crate) fn request_record(&mut self, now: Time, from: LinkId, origin: NodeId) {
-        if self.links.get(from).is_some_and(Link::compares) && self.rumors.may_ask(origin, now) {
-            self.control(from, ControlFrame::MemberPull(vec![origin]));
+    pub(crate) fn request_record(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, origin: NodeId) {
+        if env.links.get(from).is_some_and(Link::compares) && self.rumors.may_ask(origin, now) {
+            env.cx.send_control(from, ControlFrame::MemberPull(vec![origin]));
         }
     }
 
     /// A record is genuine, and its certificate is accepted.
     pub(crate) fn note_certified(&mut self, node: NodeId) {
-        if self.certified.expelled.remove(&node) {
-            self.certified.expelled_in_turn.retain(|expelled| *expelled != node);
+        if self.certificates.expelled.remove(&node) {
+            self.certificates.expelled_in_turn.retain(|expelled| *expelled != node);
         }
-        if self.certified.own.is_some() {
-            self.membership_events.push_back(MembershipEvent::Certified(node));
+        if self.certificates.own.is_some() {
+            self.events.push_back(MembershipEvent::Certified(node));
         }
     }
 
     /// Removes a member whose certificate is no longer accepted.
-    pub(crate) fn expel_member(&mut self, node: NodeId) {
-        self.certified.expel(node);
+    pub(crate) fn expel(&mut self, env: &mut Env<'_>, node: NodeId) {
+        self.certificates.expel(node);
         let inside = self.members.is_inside(node);
         let told_as_gone = self.just_failed.remove(&node).is_some();
         if let Some(member) = self.members.expel(node)
@@ -141,14 +145,14 @@ impl Node {
             && !told_as_gone
         {
             let name = member.record.facts().name.clone();
-            self.tell(Event::MemberDown { node, name, loss: MemberLoss::Expelled });
+            env.cx.emit(Event::MemberDown { node, name, loss: MemberLoss::Expelled });
         }
-        self.acquit(node);
+        self.clear_suspicion(env, node);
     }
 
     /// Links whose peer showed a certificate only in admission. Without a record it could never be revoked.
-    pub(crate) fn unproven_links(&self, now: Time) -> Vec<LinkId> {
-        if self.certified.own.is_none() {
+    pub(crate) fn unproven_links(&self, links: &Links, now: Time) -> Vec<LinkId> {
+        if self.certificates.own.is_none() {
             return Vec::new();
         }
         let complete = self.members.is_complete();
@@ -157,6 +161,6 @@ impl Node {
             let should_be_known = link.is_up() && (complete || link.carries_floods());
             should_be_known && now.since(link.since) >= UNPROVEN_MAX && self.members.get(link.peer).is_none()
         };
-        self.links.iter().filter(unproven).map(|link| link.id).collect()
+        links.iter().filter(unproven).map(|link| link.id).collect()
     }
 }

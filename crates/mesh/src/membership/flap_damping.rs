@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use peerchannel_wire::{Epoch, Member, MemberStatus, NodeId};
 
+use super::Membership;
 use super::members::Change;
-use crate::context::Timer;
-use crate::node::Node;
+use crate::context::{Context, Timer};
 use crate::output::Event;
 use crate::time::Time;
 
@@ -24,9 +24,15 @@ const LASTING: Duration = Duration::from_secs(10);
 /// reports of members that are gone which neighbors may make in [`LASTING`].
 pub(crate) type JustFailed = BTreeMap<NodeId, Epoch>;
 
-impl Node {
+impl Membership {
     /// Whether the application is told of a change now. Asking counts as telling.
-    pub(crate) fn is_to_tell(&mut self, now: Time, member: &Member, change: &Change) -> bool {
+    pub(crate) fn is_to_tell(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        member: &Member,
+        change: &Change,
+    ) -> bool {
         let facts = member.record.facts();
         let failed = self.just_failed.get(&facts.node).copied();
         match change {
@@ -37,7 +43,7 @@ impl Node {
             }
             Change::Down if failed.is_none() && member.status == MemberStatus::Failed => {
                 self.just_failed.insert(facts.node, facts.epoch);
-                self.timers.set(Timer::JustFailed(facts.node), now + LASTING);
+                cx.timers.set(Timer::JustFailed(facts.node), now + LASTING);
                 true
             }
             _ => failed.is_none(),
@@ -45,13 +51,13 @@ impl Node {
     }
 
     /// Tells of a member that is back meanwhile.
-    pub(crate) fn on_failed_for_a_while(&mut self, node: NodeId) {
+    pub(crate) fn on_failed_for_a_while(&mut self, cx: &mut Context, node: NodeId) {
         if self.just_failed.remove(&node).is_some()
             && let Some(member) = self.members.get(node).filter(|member| member.status == MemberStatus::Alive)
         {
             let facts = member.record.facts();
             let (name, epoch) = (facts.name.clone(), facts.epoch);
-            self.tell(Event::MemberUp { node, name, epoch });
+            cx.emit(Event::MemberUp { node, name, epoch });
         }
     }
 }

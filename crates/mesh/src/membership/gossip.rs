@@ -15,10 +15,10 @@ use peerchannel_wire::limits::POSITIONS_MAX;
 use peerchannel_wire::{ControlFrame, Member, MemberMark, MemberStatus, NodeId};
 
 use super::rumor::{EAGER, HINT_PAUSE};
-use crate::context::Timer;
+use super::{Env, Membership};
+use crate::context::{Context, Timer};
 use crate::input::LinkId;
-use crate::links::Link;
-use crate::node::Node;
+use crate::links::{Link, Links};
 use crate::time::Time;
 
 /// Pause between two frames of records on a link, while there is more than one frame to send or
@@ -35,7 +35,7 @@ const FRAME_BYTES: usize = 16 * 1024;
 
 /// The records and doubts that wait to be sent on one link.
 #[derive(Debug, Default)]
-pub(crate) struct Debt {
+pub(crate) struct GossipQueue {
     /// Members whose record changed. Bounded by the table, as the others are.
     fresh: BTreeSet<NodeId>,
     /// Members the neighbor lacks, after a comparison.
@@ -49,7 +49,7 @@ pub(crate) struct Debt {
     pub(crate) compare_after: bool,
 }
 
-impl Debt {
+impl GossipQueue {
     /// The neighbor told it itself.
     fn settle(&mut self, node: NodeId) {
         self.fresh.remove(&node);
@@ -61,10 +61,10 @@ impl Debt {
     }
 }
 
-impl Node {
+impl Membership {
     /// A neighbor told of a member itself: it is owed nothing of it.
-    pub(crate) fn settle(&mut self, id: LinkId, node: NodeId) {
-        if let Some(link) = self.links.get(id) {
+    pub(crate) fn settle(&mut self, links: &Links, id: LinkId, node: NodeId) {
+        if let Some(link) = links.get(id) {
             self.gossip.of_mut(link).settle(node);
         }
         self.rumors.note_known(node, id);
@@ -72,51 +72,52 @@ impl Node {
 
     /// Tells all neighbors of a member, as it then stands, but the one it comes from: where
     /// many members change, most of them later and by its mark.
-    pub(crate) fn spread(&mut self, now: Time, node: NodeId, except: Option<LinkId>) {
-        let mut links = self.links.flooding_ids();
+    pub(crate) fn spread(&mut self, env: &mut Env<'_>, now: Time, node: NodeId, except: Option<LinkId>) {
+        let mut links = env.links.flooding_ids();
         links.retain(|id| Some(*id) != except);
         let calm = self.rumors.is_calm(now);
         // Who is gone is told to all at once: the mark of a failed member would be a doubt.
-        if calm || links.len() <= EAGER || !(node == self.me.node || self.members.is_alive(node)) {
+        if calm || links.len() <= EAGER || !(node == env.cx.me.node || self.members.is_alive(node)) {
             self.rumors.forget(node);
         } else {
             let (able, plain): (Vec<LinkId>, Vec<LinkId>) =
-                links.into_iter().partition(|id| self.links.get(*id).is_some_and(Link::compares));
-            links = self.chance.sample(able, EAGER);
+                links.into_iter().partition(|id| env.links.get(*id).is_some_and(Link::compares));
+            links = env.cx.rng.sample(able, EAGER);
             links.extend(plain);
             self.rumors.add(node, now, links.iter().copied().chain(except).collect());
-            self.hint_in_time(now);
+            self.hint_in_time(env.cx, now);
         }
         for id in links {
-            self.owe(now, id, |debt| {
-                debt.missing.remove(&node);
-                debt.fresh.insert(node);
+            self.queue_gossip(env, now, id, |queue| {
+                queue.missing.remove(&node);
+                queue.fresh.insert(node);
             });
         }
     }
 
-    fn hint_in_time(&mut self, now: Time) {
+    fn hint_in_time(&mut self, cx: &mut Context, now: Time) {
         if let Some(next) = self.rumors.next()
-            && !self.timers.is_set(&Timer::Hint)
+            && !cx.timers.is_set(&Timer::Hint)
         {
-            self.timers.set(Timer::Hint, next.max(now + HINT_PAUSE));
+            cx.timers.set(Timer::Hint, next.max(now + HINT_PAUSE));
         }
     }
 
     /// Tells neighbors by marks of what changed and they may not have heard of.
-    pub(crate) fn hint(&mut self, now: Time) {
+    pub(crate) fn hint(&mut self, env: &mut Env<'_>, now: Time) {
         let links: Vec<(LinkId, bool)> =
-            self.links.iter().filter(|l| l.compares()).map(|l| (l.id, l.opened_by_us())).collect();
+            env.links.iter().filter(|l| l.compares()).map(|l| (l.id, l.opened_by_us())).collect();
         for (id, nodes) in self.rumors.due(now, &links) {
-            let marks: Vec<MemberMark> = nodes.into_iter().filter_map(|node| self.mark_alive(node)).collect();
-            self.send_hints(id, &marks);
+            let marks: Vec<MemberMark> =
+                nodes.into_iter().filter_map(|node| self.mark_alive(env.cx, node)).collect();
+            self.send_hints(env.cx, id, &marks);
         }
-        self.hint_in_time(now);
+        self.hint_in_time(env.cx, now);
     }
 
     /// The mark of a member that is alive and not a neighbor's private affair.
-    fn mark_alive(&self, node: NodeId) -> Option<MemberMark> {
-        if node == self.me.node {
+    fn mark_alive(&self, cx: &Context, node: NodeId) -> Option<MemberMark> {
+        if node == cx.me.node {
             let record = self.record.clone()?;
             return Some(MemberMark::of(&Member { status: MemberStatus::Alive, record }));
         }
@@ -126,44 +127,56 @@ impl Node {
     }
 
     /// Sends a neighbor the records of these, in time.
-    pub(crate) fn owe_records(&mut self, now: Time, id: LinkId, nodes: impl IntoIterator<Item = NodeId>) {
-        self.owe(now, id, |debt| debt.missing.extend(nodes));
+    pub(crate) fn queue_records(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        id: LinkId,
+        nodes: impl IntoIterator<Item = NodeId>,
+    ) {
+        self.queue_gossip(env, now, id, |queue| queue.missing.extend(nodes));
     }
 
     /// Tells a neighbor that somebody says these failed.
-    pub(crate) fn owe_doubt(&mut self, now: Time, id: LinkId, mark: MemberMark) {
-        self.owe(now, id, |debt| {
-            debt.doubts.insert(mark.node, mark);
+    pub(crate) fn queue_doubt(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, mark: MemberMark) {
+        self.queue_gossip(env, now, id, |queue| {
+            queue.doubts.insert(mark.node, mark);
         });
     }
 
-    fn owe(&mut self, now: Time, id: LinkId, what: impl FnOnce(&mut Debt)) {
-        let Some(link) = self.links.get(id) else { return };
-        let debt = self.gossip.of_mut(link);
-        what(debt);
-        if link.carries_floods() && !debt.is_empty() {
-            let at = now.max(debt.sent + debt.pause);
-            self.timers.set_by(Timer::Owed(id), at);
+    fn queue_gossip(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        id: LinkId,
+        what: impl FnOnce(&mut GossipQueue),
+    ) {
+        let Some(link) = env.links.get(id) else { return };
+        let queue = self.gossip.of_mut(link);
+        what(queue);
+        if link.carries_floods() && !queue.is_empty() {
+            let at = now.max(queue.sent + queue.pause);
+            env.cx.timers.set_by(Timer::GossipFlush(id), at);
         }
     }
 
     /// What gathered before the link was up may go now.
-    pub(crate) fn start_paying(&mut self, now: Time, id: LinkId) {
-        self.owe(now, id, |_| ());
+    pub(crate) fn start_gossip(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        self.queue_gossip(env, now, id, |_| ());
     }
 
-    pub(crate) fn pay(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get(id).filter(|link| link.carries_floods()) else { return };
+    pub(crate) fn flush_gossip(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let Some(link) = env.links.get(id).filter(|link| link.carries_floods()) else { return };
         let compares = link.compares();
-        let debt = self.gossip.of_mut(link);
-        let busy = now.since(debt.sent) <= debt.pause * 2;
-        let pause = if busy { (debt.pause * 2).min(PACE_MAX) } else { PACE };
-        (debt.sent, debt.pause) = (now, self.chance.jitter(pause));
-        let doubts = std::mem::take(&mut debt.doubts);
+        let queue = self.gossip.of_mut(link);
+        let busy = now.since(queue.sent) <= queue.pause * 2;
+        let pause = if busy { (queue.pause * 2).min(PACE_MAX) } else { PACE };
+        (queue.sent, queue.pause) = (now, env.cx.rng.jitter(pause));
+        let doubts = std::mem::take(&mut queue.doubts);
         let (mut members, mut bytes) = (Vec::new(), 0);
         while bytes < FRAME_BYTES && members.len() < POSITIONS_MAX {
-            let Some(node) = debt.fresh.pop_first().or_else(|| debt.missing.pop_first()) else { break };
-            let member = if node == self.me.node {
+            let Some(node) = queue.fresh.pop_first().or_else(|| queue.missing.pop_first()) else { break };
+            let member = if node == env.cx.me.node {
                 self.record.clone().map(|record| Member { status: MemberStatus::Alive, record })
             } else {
                 self.members.get(node).cloned()
@@ -173,29 +186,29 @@ impl Node {
             bytes += member.record.encoded_len();
             members.push(member);
         }
-        let more = !debt.is_empty();
-        let compare = !more && std::mem::take(&mut debt.compare_after);
+        let more = !queue.is_empty();
+        let compare = !more && std::mem::take(&mut queue.compare_after);
         if !members.is_empty() {
-            self.control(id, ControlFrame::Members(members));
+            env.cx.send_control(id, ControlFrame::Members(members));
         }
         if compares {
             let doubts: Vec<MemberMark> = doubts.into_values().collect();
             for chunk in doubts.chunks(POSITIONS_MAX) {
-                self.control(id, ControlFrame::MemberDoubt(chunk.to_vec()));
+                env.cx.send_control(id, ControlFrame::MemberDoubt(chunk.to_vec()));
             }
         }
         if more {
-            self.timers.set(Timer::Owed(id), now + PACE);
+            env.cx.timers.set(Timer::GossipFlush(id), now + PACE);
         } else if compare {
-            self.compare_members(now, id);
+            self.compare_members(env, now, id);
         }
     }
 
     /// Sends this node's record on a link at once, followed by whatever else is queued.
-    pub(crate) fn flush_own_record(&mut self, now: Time, id: LinkId) {
+    pub(crate) fn flush_own_record(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(record) = self.record.clone() else { return };
-        self.control(id, ControlFrame::Members(vec![Member { status: MemberStatus::Alive, record }]));
-        self.settle(id, self.me.node);
-        self.pay(now, id);
+        env.cx.send_control(id, ControlFrame::Members(vec![Member { status: MemberStatus::Alive, record }]));
+        self.settle(env.links, id, env.cx.me.node);
+        self.flush_gossip(env, now, id);
     }
 }

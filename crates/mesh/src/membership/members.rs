@@ -21,7 +21,7 @@ use peerchannel_wire::{
 };
 
 use super::table::{Row, Table};
-use crate::context::Allowance;
+use crate::context::TokenBucket;
 use crate::time::Time;
 
 /// How long it is remembered that a member left or failed, so that old news of it does not
@@ -90,7 +90,7 @@ struct Lately {
     /// When somebody's doubt about it was last passed on, and about which state of it.
     doubted: Option<(Time, (Epoch, u32))>,
     /// Limits the changes of its facts that are passed on.
-    changes: Allowance,
+    changes: TokenBucket,
 }
 
 /// What a statement changed.
@@ -331,7 +331,7 @@ impl Members {
 
     fn lately(&mut self, node: NodeId) -> Option<&mut Lately> {
         self.table.get(node)?;
-        Some(self.lately.entry(node).or_insert(Lately { doubted: None, changes: Allowance::default() }))
+        Some(self.lately.entry(node).or_insert(Lately { doubted: None, changes: TokenBucket::default() }))
     }
 
     /// Takes the next coarser level.
@@ -436,6 +436,12 @@ impl Members {
             lately.changes.full_at() > now || lately.doubted.is_some_and(|(at, _)| now.since(at) < LATELY)
         });
     }
+
+    /// Whether a member takes a break, as far as is known.
+    pub(crate) fn takes_break(&self, node: NodeId) -> bool {
+        let member = self.get(node).filter(|member| member.status == MemberStatus::Alive);
+        member.is_some_and(|member| member.record.facts().suspended)
+    }
 }
 
 /// Whether a member takes part: alive, and not on a break.
@@ -463,12 +469,6 @@ const fn rank_of_status(status: MemberStatus) -> u8 {
         MemberStatus::Failed => 1,
         MemberStatus::Left => 2,
     }
-}
-
-/// Whether a member takes a break, as far as is known.
-pub(crate) fn takes_break(members: &Members, node: NodeId) -> bool {
-    let member = members.get(node).filter(|member| member.status == MemberStatus::Alive);
-    member.is_some_and(|member| member.record.facts().suspended)
 }
 
 /// Whether two records of one node were signed by different processes in the same epoch.

@@ -13,48 +13,144 @@ mod rumor;
 mod suspicion;
 mod table;
 
-use peerchannel_wire::{Epoch, Member, NodeId};
+use std::collections::VecDeque;
+use std::num::NonZeroU32;
 
-pub(crate) use self::certificates::{Certification, Certified};
-pub(crate) use self::flap_damping::JustFailed;
-pub(crate) use self::gossip::Debt;
+use bytes::Bytes;
+use peerchannel_wire::{Epoch, Member, MemberRecord, NodeId};
+
+use self::certificates::Certificates;
+pub(crate) use self::certificates::Certification;
+use self::flap_damping::JustFailed;
+use self::gossip::GossipQueue;
 pub use self::members::MemberView;
-pub(crate) use self::members::{Members, TOMBSTONE_LIFETIME, is_present, share_epoch, takes_break};
+use self::members::Members;
+pub(crate) use self::members::{TOMBSTONE_LIFETIME, is_present, share_epoch};
 pub use self::own_record::MetadataTooLong;
-pub(crate) use self::own_record::{Refuting, instance_of};
-pub(crate) use self::peer::Peer;
-pub(crate) use self::presence::Withheld;
-pub(crate) use self::range_sums::Range;
-pub(crate) use self::rumor::Rumors;
-pub(crate) use self::suspicion::Suspects;
-use crate::context::{Depth, Leaving, Timer, check_bound};
+use self::own_record::Refuting;
+pub(crate) use self::own_record::instance_of;
+use self::peer::Peer;
+use self::presence::Withheld;
+use self::rumor::Rumors;
+use self::suspicion::Suspects;
+use crate::context::{Context, Depth, Leaving, Timer, check_bound};
 use crate::input::LinkId;
-use crate::links::LINKS_MAX;
-use crate::node::Node;
+use crate::links::{LINKS_MAX, Links, PerLink};
+use crate::time::Time;
 
-impl Node {
+/// The state of this component.
+#[derive(Debug)]
+pub(crate) struct Membership {
+    members: Members,
+    /// The latest signed record of this node.
+    record: Option<MemberRecord>,
+    incarnation: u32,
+    instance: NonZeroU32,
+    metadata: Bytes,
+    /// Another node has dialed this one.
+    dialable: bool,
+    /// When the own record last changed.
+    own_changed: Time,
+    refuting: Refuting,
+    certificates: Certificates,
+    /// The application was told that the member table is up to date.
+    synced: bool,
+    rumors: Rumors,
+    withheld: Withheld,
+    suspects: Suspects,
+    just_failed: JustFailed,
+    gossip: PerLink<GossipQueue>,
+    peers: PerLink<Peer>,
+    events: VecDeque<MembershipEvent>,
+}
+
+/// The lower components that [`Membership`] works with during one call.
+pub(crate) struct Env<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) links: &'a Links,
+}
+
+/// Borrows an [`Env`] from the fields of a value that has them all.
+macro_rules! membership_env {
+    ($owner:expr) => {
+        &mut $crate::membership::Env { cx: &mut $owner.cx, links: &$owner.links }
+    };
+}
+pub(crate) use membership_env;
+
+impl Membership {
+    pub(crate) fn new(cx: &Context, instance: NonZeroU32) -> Self {
+        Self {
+            members: Members::new(cx.me.mesh, cx.config.members_max),
+            record: None,
+            incarnation: 0,
+            instance,
+            metadata: Bytes::default(),
+            dialable: false,
+            own_changed: cx.started,
+            refuting: Refuting::default(),
+            certificates: Certificates::default(),
+            synced: false,
+            rumors: Rumors::default(),
+            withheld: Withheld::default(),
+            suspects: Suspects::default(),
+            just_failed: JustFailed::default(),
+            gossip: PerLink::default(),
+            peers: PerLink::default(),
+            events: VecDeque::default(),
+        }
+    }
+
     /// Stops a debug build if an invariant does not hold.
-    pub(crate) fn check_membership(&self, depth: Depth) {
-        check_bound("members", self.members.len(), 2 * self.config.members_max + LINKS_MAX);
+    pub(crate) fn check(&self, env: &Env<'_>, depth: Depth) {
+        check_bound("members", self.members.len(), 2 * env.cx.config.members_max + LINKS_MAX);
         check_bound("suspects", self.suspects.len(), self.members.len());
         debug_assert!(
-            self.links.flooding().all(|link| self.suspects.is_none_of(link.peer)),
+            env.links.flooding().all(|link| self.suspects.is_none_of(link.peer)),
             "a neighbor is a suspect"
         );
         if depth == Depth::Full {
             self.members.check();
             self.suspects.check();
-            self.gossip.check(&self.links);
-            self.member_peers.check(&self.links);
-            for timer in self.timers.iter() {
+            self.gossip.check(env.links);
+            self.peers.check(env.links);
+            for timer in env.cx.timers.iter() {
                 let stands = match &timer {
                     Timer::Suspect(node) => !self.suspects.is_none_of(*node),
                     Timer::Probe(nonce, node) => self.suspects.asks(*nonce, *node),
                     _ => true,
                 };
-                debug_assert!(stands || self.leaving == Leaving::Done, "a deadline for nothing: {timer:?}");
+                debug_assert!(stands || env.cx.leaving == Leaving::Done, "a deadline for nothing: {timer:?}");
             }
         }
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<MembershipEvent> {
+        self.events.pop_front()
+    }
+
+    pub(crate) const fn members(&self) -> &Members {
+        &self.members
+    }
+
+    pub(crate) const fn certificates(&self) -> &Certificates {
+        &self.certificates
+    }
+
+    pub(crate) const fn record(&self) -> Option<&MemberRecord> {
+        self.record.as_ref()
+    }
+
+    pub(crate) const fn metadata(&self) -> &Bytes {
+        &self.metadata
+    }
+
+    pub(crate) const fn is_dialable(&self) -> bool {
+        self.dialable
+    }
+
+    pub(crate) const fn is_synced(&self) -> bool {
+        self.synced
     }
 }
 

@@ -10,8 +10,8 @@ use peerchannel_wire::limits::MEMBER_METADATA_MAX;
 use peerchannel_wire::{MemberCertificate, MemberFacts, MemberName, MemberRecord, MemberStatus};
 use thiserror::Error;
 
-use crate::context::{Allowance, Chance, Job, Leaving, Timer};
-use crate::node::Node;
+use super::{Env, Membership};
+use crate::context::{Context, Job, Leaving, Rng, Timer, TokenBucket};
 use crate::output::Output;
 use crate::time::Time;
 
@@ -48,123 +48,139 @@ pub struct MetadataTooLong {
 pub(crate) struct Refuting {
     incarnation: Option<u32>,
     not_before: Time,
-    allowance: Allowance,
+    bucket: TokenBucket,
 }
 
-/// The stream of [`Chance`] that the instance is drawn from.
+/// The stream of [`Rng`] that the instance is drawn from.
 const INSTANCE_STREAM: u64 = u64::MAX;
 
 /// A random number that tells this process from a clone with the same identity and epoch.
 pub(crate) fn instance_of(seed: [u8; 32]) -> NonZeroU32 {
-    let random = u32::try_from(Chance::fork(seed, INSTANCE_STREAM).number() >> 32).ok();
+    let random = u32::try_from(Rng::fork(seed, INSTANCE_STREAM).number() >> 32).ok();
     random.and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN)
 }
 
-impl Node {
+impl Membership {
     /// Implements `Node::set_name`.
-    pub(crate) fn set_name_inner(&mut self, now: Time, name: MemberName) {
-        if self.me.name != name {
-            self.me.name = name;
-            self.change_own_record(now, Duration::ZERO);
+    pub(crate) fn set_name(&mut self, cx: &mut Context, now: Time, name: MemberName) {
+        if cx.me.name != name {
+            cx.me.name = name;
+            self.change_own_record(cx, now, Duration::ZERO);
         }
     }
 
     /// Implements `Node::set_metadata`.
-    pub(crate) fn set_metadata_inner(&mut self, now: Time, metadata: Bytes) -> Result<(), MetadataTooLong> {
+    pub(crate) fn set_metadata(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        metadata: Bytes,
+    ) -> Result<(), MetadataTooLong> {
         if metadata.len() > MEMBER_METADATA_MAX {
             return Err(MetadataTooLong { size: metadata.len(), limit: MEMBER_METADATA_MAX });
         }
         if self.metadata != metadata {
             self.metadata = metadata;
-            self.change_own_record(now, Duration::ZERO);
+            self.change_own_record(cx, now, Duration::ZERO);
         }
         Ok(())
     }
 
-    pub(crate) fn own_facts(&self) -> MemberFacts {
+    pub(crate) fn own_facts(&self, cx: &Context) -> MemberFacts {
         MemberFacts {
-            addresses: self.me.addresses.clone(),
+            addresses: cx.me.addresses.clone(),
             metadata: self.metadata.clone(),
             dialable: self.dialable,
-            suspended: self.is_suspended_inner(),
-            certificate: self.certified.own().cloned(),
-            ..MemberFacts::new(self.me.node, self.me.epoch, self.incarnation, self.me.name.clone())
+            suspended: cx.is_suspended(),
+            certificate: self.certificates.own().cloned(),
+            ..MemberFacts::new(cx.me.node, cx.me.epoch, self.incarnation, cx.me.name.clone())
         }
     }
 
-    pub(crate) fn sign_own_record(&mut self) {
-        let unsigned = self.own_facts().unsigned_with_instance(Some(self.instance));
-        let transcript = unsigned.transcript(&self.me.mesh);
-        let job = self.jobs.add(Job::SignMember(unsigned));
-        self.order(Output::Sign { job, transcript });
+    pub(crate) fn sign_own_record(&mut self, cx: &mut Context) {
+        let unsigned = self.own_facts(cx).unsigned_with_instance(Some(self.instance));
+        let transcript = unsigned.transcript(&cx.me.mesh);
+        let job = cx.jobs.add(Job::SignMember(unsigned));
+        cx.push_output(Output::Sign { job, transcript });
     }
 
     /// Has a change signed and told, with whatever else changes by then.
-    pub(crate) fn change_own_record(&mut self, now: Time, within: Duration) {
+    pub(crate) fn change_own_record(&mut self, cx: &mut Context, now: Time, within: Duration) {
         let at = (now + within).max(self.own_changed + OWN_PAUSE);
-        self.timers.set_by(Timer::OwnRecord, at);
+        cx.timers.set_by(Timer::OwnRecord, at);
     }
 
-    pub(crate) fn on_own_record_due(&mut self, now: Time) {
+    pub(crate) fn on_own_record_due(&mut self, cx: &mut Context, now: Time) {
         self.own_changed = now;
         self.incarnation = self.incarnation.saturating_add(1);
-        self.sign_own_record();
+        self.sign_own_record(cx);
     }
 
     /// Somebody dialed this node: whoever is to be checked by a dial may be.
-    pub(crate) fn found_dialable(&mut self, now: Time) {
+    pub(crate) fn found_dialable(&mut self, cx: &mut Context, now: Time) {
         if !std::mem::replace(&mut self.dialable, true) {
-            let within = self.chance.within(DIALABLE_WITHIN);
-            self.change_own_record(now, within);
+            let within = cx.rng.within(DIALABLE_WITHIN);
+            self.change_own_record(cx, now, within);
         }
     }
 
     /// Someone believes that this node is gone, or knows an older state of it. A higher
     /// incarnation than its own is not from it, and proves nothing.
-    pub(crate) fn refute(&mut self, now: Time, record: &MemberRecord, status: MemberStatus) {
+    pub(crate) fn refute(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        record: &MemberRecord,
+        status: MemberStatus,
+    ) {
         let facts = record.facts();
-        let about_now = (facts.epoch, facts.incarnation) == (self.me.epoch, self.incarnation);
-        if about_now && status != MemberStatus::Alive && self.leaving == Leaving::No {
-            self.refute_within(now, Duration::ZERO);
+        let about_now = (facts.epoch, facts.incarnation) == (cx.me.epoch, self.incarnation);
+        if about_now && status != MemberStatus::Alive && cx.leaving == Leaving::No {
+            self.refute_within(cx, now, Duration::ZERO);
         }
     }
 
     /// Has a new incarnation told within a time, or as soon as others would pass it on.
-    pub(crate) fn refute_within(&mut self, now: Time, within: Duration) {
-        self.stats.refutations += 1;
+    pub(crate) fn refute_within(&mut self, cx: &mut Context, now: Time, within: Duration) {
+        cx.stats.refutations += 1;
         if self.refuting.incarnation != Some(self.incarnation) {
-            let able = self.refuting.allowance.take(now, REFUTATIONS_BURST, REFUTATIONS_WINDOW);
+            let able = self.refuting.bucket.take(now, REFUTATIONS_BURST, REFUTATIONS_WINDOW);
             self.refuting.incarnation = Some(self.incarnation);
             self.refuting.not_before = if able { now } else { now + REFUTATION_PAUSE };
         }
         let within = within.max(self.refuting.not_before.since(now));
-        self.change_own_record(now, within);
+        self.change_own_record(cx, now, within);
     }
 
     /// Publishes a signed record. Returns `false` if a newer one is being signed.
-    pub(crate) fn adopt_record(&mut self, now: Time, record: MemberRecord) -> bool {
+    pub(crate) fn adopt_record(&mut self, env: &mut Env<'_>, now: Time, record: MemberRecord) -> bool {
         if record.facts().incarnation != self.incarnation {
             return false;
         }
         self.record = Some(record);
-        self.spread(now, self.me.node, None);
+        self.spread(env, now, env.cx.me.node, None);
         true
     }
 
-    pub(crate) fn set_addresses(&mut self, now: Time, addresses: Vec<SocketAddr>) {
-        if self.me.addresses != addresses {
-            self.me.addresses = addresses;
+    pub(crate) fn set_addresses(&mut self, cx: &mut Context, now: Time, addresses: Vec<SocketAddr>) {
+        if cx.me.addresses != addresses {
+            cx.me.addresses = addresses;
             self.dialable = false;
-            self.change_own_record(now, Duration::ZERO);
+            self.change_own_record(cx, now, Duration::ZERO);
         }
     }
 
     /// Signs the first record of a new epoch.
-    pub(crate) fn restart_record(&mut self, now: Time, certificate: Option<Arc<MemberCertificate>>) {
+    pub(crate) fn restart_record(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        certificate: Option<Arc<MemberCertificate>>,
+    ) {
         self.record = None;
         match certificate {
-            Some(certificate) => self.set_certificate_inner(now, certificate),
-            None => self.on_own_record_due(now),
+            Some(certificate) => self.set_certificate(cx, now, certificate),
+            None => self.on_own_record_due(cx, now),
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use peerchannel_wire::NodeId;
 
-use crate::context::Allowance;
+use super::{Env, Membership};
+use crate::context::TokenBucket;
 use crate::input::LinkId;
-use crate::links::Closed;
-use crate::node::Node;
+use crate::links::{Closed, Links};
 use crate::time::Time;
 
 /// The state of the table comparison with one neighbor, and its rate limits.
@@ -24,39 +24,39 @@ pub(crate) struct Peer {
     /// The neighbor was joining when the link came up: it knew as little as any newcomer.
     pub(crate) newcomer: bool,
     /// Limits its reports that members are gone.
-    pub(crate) ends: Allowance,
+    pub(crate) ends: TokenBucket,
     /// Limits its doubts about members.
-    pub(crate) questioned: Allowance,
+    pub(crate) questioned: TokenBucket,
     /// Limits its probes of suspects.
-    pub(crate) asks: Allowance,
+    pub(crate) asks: TokenBucket,
 }
 
-impl Node {
+impl Membership {
     /// Whether the last comparison with this neighbor found a difference.
     pub(crate) fn differs_from(&self, id: LinkId) -> bool {
-        self.member_peers.by_id(id).differs
+        self.peers.by_id(id).differs
     }
 
     /// Records whether the peer was joining when the link came up.
-    pub(crate) fn note_newcomer(&mut self, id: LinkId, joining: bool) {
-        if let Some(link) = self.links.get(id) {
-            self.member_peers.of_mut(link).newcomer = joining;
+    pub(crate) fn note_newcomer(&mut self, links: &Links, id: LinkId, joining: bool) {
+        if let Some(link) = links.get(id) {
+            self.peers.of_mut(link).newcomer = joining;
         }
     }
 
     /// A link to a member is up: it is alive, whatever was suspected.
-    pub(crate) fn on_member_linked(&mut self, node: NodeId) {
-        self.acquit(node);
+    pub(crate) fn on_member_linked(&mut self, env: &mut Env<'_>, node: NodeId) {
+        self.clear_suspicion(env, node);
         self.members.set_linked(node, true);
-        self.answer_questions(node);
+        self.answer_questions(env, node);
     }
 
     /// A link closed. If it broke, its peer becomes a suspect.
-    pub(crate) fn on_member_unlinked(&mut self, now: Time, id: LinkId, closed: &Closed) {
-        self.member_peers.remove(id);
+    pub(crate) fn on_member_unlinked(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, closed: &Closed) {
+        self.peers.remove(id);
         self.gossip.remove(id);
-        let suspected = closed.broke && self.suspect(now, closed.peer);
-        if !suspected && self.links.up_to(closed.peer).is_none() {
+        let suspected = closed.broke && self.suspect(env, now, closed.peer);
+        if !suspected && env.links.up_to(closed.peer).is_none() {
             self.members.set_linked(closed.peer, false);
         }
     }

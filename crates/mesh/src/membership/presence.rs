@@ -11,11 +11,11 @@ use peerchannel_wire::{
     Epoch, Features, LinkPurpose, Member, MemberMark, MemberRecord, MemberStatus, NodeId,
 };
 
-use super::MembershipEvent;
 use super::members::{Change, FACTS_INTERVAL, rank, share_epoch};
-use crate::context::{Leaving, Timer};
+use super::{Env, Membership, MembershipEvent};
+use crate::context::{Context, Leaving, Timer};
 use crate::input::LinkId;
-use crate::node::Node;
+use crate::links::Links;
 use crate::output::{Event, MemberLoss};
 use crate::time::Time;
 
@@ -31,143 +31,147 @@ const ENDS_WINDOW: Duration = Duration::from_secs(60);
 /// Over how long those that belong to a finer sample again say so.
 const ANNOUNCE_WITHIN: Duration = Duration::from_secs(3);
 
-impl Node {
+impl Membership {
     // ---- what others say ---------------------------------------------------
 
-    pub(crate) fn on_members(&mut self, now: Time, from: LinkId, members: Vec<Member>) {
+    pub(crate) fn on_members(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, members: Vec<Member>) {
         for member in members {
-            self.on_member_statement(now, from, member.record, member.status);
+            self.on_member_statement(env, now, from, member.record, member.status);
         }
     }
 
     pub(crate) fn on_member_statement(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         from: LinkId,
         record: MemberRecord,
         status: MemberStatus,
     ) {
         let node = record.facts().node;
-        if node == self.me.node {
-            self.refute(now, &record, status);
+        if node == env.cx.me.node {
+            self.refute(env.cx, now, &record, status);
             return self
-                .membership_events
+                .events
                 .push_back(MembershipEvent::OwnRecordSeen { link: from, member: Member { status, record } });
         }
         let member = Member { status, record };
         if let Some(known) = self.members.get(node).filter(|known| share_epoch(&known.record, &member.record))
         {
-            self.membership_events
-                .push_back(MembershipEvent::InstanceConflict { link: from, known: known.clone() });
+            self.events.push_back(MembershipEvent::InstanceConflict { link: from, known: known.clone() });
         }
         let known = self.members.get(node);
         if status == MemberStatus::Alive && known.is_some_and(|known| rank(known) == rank(&member)) {
             // What most neighbors say of a change: the same as the first.
-            self.settle(from, node);
-            return self.complete_snapshot(node);
+            self.settle(env.links, from, node);
+            return self.complete_snapshot(env.cx, node);
         }
         let news = known.is_none_or(|known| rank(&member) > rank(known));
         let verified = known.is_some_and(|known| known.record == member.record);
-        if status != MemberStatus::Alive && news && !self.may_report_end(now, from) {
-            return self.overloaded("reports of members that are gone");
+        if status != MemberStatus::Alive && news && !self.may_report_end(env.links, now, from) {
+            return env.cx.overloaded("reports of members that are gone");
         }
-        if verified || !self.members.is_news(&member, || self.links.reaches(node)) {
-            return self.take_statement(now, from, member);
+        if verified || !self.members.is_news(&member, || env.links.reaches(node)) {
+            return self.take_statement(env, now, from, member);
         }
-        if self.jobs.verifies_record(&member) {
+        if env.cx.jobs.verifies_record(&member) {
             return;
         }
-        if !self.jobs.has_room_of_records(member.record.encoded_len()) {
-            return self.overloaded("verifications");
+        if !env.cx.jobs.has_room_of_records(member.record.encoded_len()) {
+            return env.cx.overloaded("verifications");
         }
-        self.verify_member(from, member);
+        self.verify_member(env.cx, from, member);
     }
 
-    pub(crate) fn on_member_verified(&mut self, now: Time, from: LinkId, member: Member, valid: bool) {
+    pub(crate) fn on_member_verified(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        member: Member,
+        valid: bool,
+    ) {
         if valid {
             let node = member.record.facts().node;
-            self.take_statement(now, from, member);
+            self.take_statement(env, now, from, member);
             return self.note_certified(node);
         }
-        self.stats.bad_signatures += 1;
+        env.cx.stats.bad_signatures += 1;
         // Whoever passes on a record has checked it, or should have.
-        self.report_violation(from, "a member record with a bad signature");
+        env.cx.report_violation(from, "a member record with a bad signature");
     }
 
     /// Whether a neighbor may tell of one more member that is gone: others tell it too, and what
     /// is missed shows when tables are compared.
-    fn may_report_end(&mut self, now: Time, from: LinkId) -> bool {
+    fn may_report_end(&mut self, links: &Links, now: Time, from: LinkId) -> bool {
         let burst = ENDS_BURST + self.members.len();
-        self.links
-            .get(from)
-            .is_some_and(|link| self.member_peers.of_mut(link).ends.take(now, burst, ENDS_WINDOW))
+        links.get(from).is_some_and(|link| self.peers.of_mut(link).ends.take(now, burst, ENDS_WINDOW))
     }
 
-    fn take_statement(&mut self, now: Time, from: LinkId, member: Member) {
+    fn take_statement(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, member: Member) {
         let node = member.record.facts().node;
         if member.status != MemberStatus::Alive
             && member.record.facts().epoch
                 >= self.members.get(node).map_or(member.record.facts().epoch, |m| m.record.facts().epoch)
-            && let Some(link) = self.links.up_to(node)
+            && let Some(link) = env.links.up_to(node)
             && link.id != from
         {
             // We talk to it right now: let it answer the report itself.
             let link = link.id;
-            if self.links.get(link).is_none_or(|link| link.purpose == LinkPurpose::Direct) {
+            if env.links.get(link).is_none_or(|link| link.purpose == LinkPurpose::Direct) {
                 // A link for direct messages carries no statements: it is asked across the mesh.
                 let mark = MemberMark { status: MemberStatus::Failed, ..MemberMark::of(&member) };
-                return self.doubt(now, from, mark);
+                return self.doubt(env, now, from, mark);
             }
-            return self.control(link, peerchannel_wire::ControlFrame::Members(vec![member]));
+            return env.cx.send_control(link, peerchannel_wire::ControlFrame::Members(vec![member]));
         }
-        self.apply(now, Some(from), &member);
-        self.complete_snapshot(node);
+        self.apply(env, now, Some(from), &member);
+        self.complete_snapshot(env.cx, node);
     }
 
     /// The record of a member came, which may be the last that a newcomer waits for.
-    fn complete_snapshot(&mut self, node: NodeId) {
+    fn complete_snapshot(&mut self, cx: &mut Context, node: NodeId) {
         if self.rumors.completes_snapshot(node) {
-            self.members_known();
+            self.members_known(cx);
         }
     }
 
-    pub(crate) fn apply(&mut self, now: Time, from: Option<LinkId>, member: &Member) {
+    pub(crate) fn apply(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>, member: &Member) {
         let record = member.record.clone();
         let facts = record.facts();
         let node = facts.node;
         let level = self.members.level();
         // Of one that is known the table knows it.
-        let linked = self.members.get(node).is_none() && self.links.reaches(node);
+        let linked = self.members.get(node).is_none() && env.links.reaches(node);
         let change = self.members.apply(member.clone(), linked, now);
         self.rumors.note_heard(node);
-        self.check_member_epoch(now, from, member, &change);
+        self.check_member_epoch(env, now, from, member, &change);
         // Of a sample the application hears; a neighbor outside it is a neighbor, no more.
         let inside = self.members.is_inside(node);
         let was_failed = self.just_failed.contains_key(&node);
-        let told = inside && self.is_to_tell(now, member, &change);
+        let told = inside && self.is_to_tell(env.cx, now, member, &change);
         if self.members.level() != level {
-            self.level_changed();
-            self.timers.set_by(Timer::Sample, now + SAMPLE_INTERVAL);
+            self.level_changed(env);
+            env.cx.timers.set_by(Timer::Sample, now + SAMPLE_INTERVAL);
         }
         match change {
-            Change::Nothing => return from.into_iter().for_each(|from| self.settle(from, node)),
+            Change::Nothing => return from.into_iter().for_each(|from| self.settle(env.links, from, node)),
             Change::Outside => return,
-            Change::Contradicted => return self.contradict(now, from, node),
+            Change::Contradicted => return self.contradict(env, now, from, node),
             // It was there all along: only this node's sight grew.
             Change::Up if inside && !was_failed && self.members.is_added(node, now) => {}
             Change::Up | Change::Back if told => {
-                self.tell(Event::MemberUp { node, name: facts.name.clone(), epoch: facts.epoch });
+                env.cx.emit(Event::MemberUp { node, name: facts.name.clone(), epoch: facts.epoch });
             }
-            Change::Facts if told => self.tell(Event::MemberChanged { node, name: facts.name.clone() }),
+            Change::Facts if told => env.cx.emit(Event::MemberChanged { node, name: facts.name.clone() }),
             Change::Down if inside => {
                 let left = member.status == MemberStatus::Left;
                 let loss = if left { MemberLoss::Left } else { MemberLoss::Failed };
                 if told {
-                    self.tell(Event::MemberDown { node, name: facts.name.clone(), loss });
+                    env.cx.emit(Event::MemberDown { node, name: facts.name.clone(), loss });
                 }
                 if !left {
-                    self.membership_events
-                        .push_back(MembershipEvent::Failed { node, alive: self.members.alive() });
+                    self.events.push_back(MembershipEvent::Failed { node, alive: self.members.alive() });
                 }
             }
             // Told as failed already, and gone in any case.
@@ -175,12 +179,12 @@ impl Node {
             Change::Restated | Change::Up | Change::Back | Change::Facts | Change::Down => {}
         }
         if let Some(from) = from {
-            self.settle(from, node);
+            self.settle(env.links, from, node);
         }
         if member.status == MemberStatus::Alive {
-            self.acquit(node);
+            self.clear_suspicion(env, node);
         }
-        self.membership_events.push_back(MembershipEvent::Changed(member.clone()));
+        self.events.push_back(MembershipEvent::Changed(member.clone()));
         // A neighbor outside the sample is nobody else's business.
         if !inside {
             return;
@@ -189,86 +193,92 @@ impl Node {
         let again = matches!(change, Change::Facts | Change::Restated | Change::Back);
         if again && !self.members.may_pass_facts(node, now) {
             self.withheld.insert(node);
-            return self.timers.set_by(Timer::Withheld, now + FACTS_INTERVAL);
+            return env.cx.timers.set_by(Timer::Withheld, now + FACTS_INTERVAL);
         }
-        self.spread(now, node, from);
+        self.spread(env, now, node, from);
     }
 
     /// The sender of a statement has not heard that the member is gone. Perhaps we are wrong.
-    fn contradict(&mut self, now: Time, from: Option<LinkId>, node: NodeId) {
+    fn contradict(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>, node: NodeId) {
         let Some(known) = self.members.get(node) else { return };
         let mark = MemberMark::of(known);
-        let Some(link) = from.and_then(|from| self.links.get(from)) else { return };
+        let Some(link) = from.and_then(|from| env.links.get(from)) else { return };
         let (id, compares) = (link.id, link.features.contains(Features::MEMBERSHIP));
         if compares && mark.status == MemberStatus::Failed {
-            self.owe_doubt(now, id, mark);
+            self.queue_doubt(env, now, id, mark);
         } else {
-            self.owe_records(now, id, [node]);
+            self.queue_records(env, now, id, [node]);
         }
     }
 
     /// Passes on the changes of members that changed too often, as they now stand.
-    pub(crate) fn spread_withheld(&mut self, now: Time) {
+    pub(crate) fn spread_withheld(&mut self, env: &mut Env<'_>, now: Time) {
         for node in std::mem::take(&mut self.withheld) {
             if self.members.may_pass_facts(node, now) {
-                self.spread(now, node, None);
+                self.spread(env, now, node, None);
             } else {
                 self.withheld.insert(node);
-                self.timers.set_by(Timer::Withheld, now + FACTS_INTERVAL);
+                env.cx.timers.set_by(Timer::Withheld, now + FACTS_INTERVAL);
             }
         }
     }
 
     /// Keeps a finer sample where the mesh shrank. Those it adds tell of themselves.
-    pub(crate) fn refine_sample(&mut self, now: Time) {
+    pub(crate) fn refine_sample(&mut self, env: &mut Env<'_>, now: Time) {
         if self.members.is_complete() {
             return;
         }
-        let outside = !self.members.is_inside(self.me.node);
+        let outside = !self.members.is_inside(env.cx.me.node);
         let bound = self.members.bound;
         // Down at once to what neighbors keep, a level at a time below that.
-        if let Some(claimed) = self.claimed_level(false)
+        if let Some(claimed) = self.claimed_level(env.links, false)
             && self.members.has_room()
             && claimed + 1 < self.members.level()
         {
             self.members.set_level(claimed + 1);
         }
         if self.members.lower_level() {
-            for id in self.links.flooding_ids() {
-                if let Some(link) = self.links.get(id) {
-                    self.member_peers.of_mut(link).compare_at = now;
+            for id in env.links.flooding_ids() {
+                if let Some(link) = env.links.get(id) {
+                    self.peers.of_mut(link).compare_at = now;
                 }
             }
-            if outside && self.members.is_inside(self.me.node) {
-                let within = self.chance.within(ANNOUNCE_WITHIN);
-                self.change_own_record(now, within);
+            if outside && self.members.is_inside(env.cx.me.node) {
+                let within = env.cx.rng.within(ANNOUNCE_WITHIN);
+                self.change_own_record(env.cx, now, within);
             }
         }
         if self.members.bound > bound {
             self.members.note_widened(bound, now);
         }
-        let pause = self.chance.jitter(SAMPLE_INTERVAL);
-        self.timers.set(Timer::Sample, now + pause);
+        let pause = env.cx.rng.jitter(SAMPLE_INTERVAL);
+        env.cx.timers.set(Timer::Sample, now + pause);
     }
 
     /// Whoever suspended and did not come back is called failed by those that know it longest.
-    pub(crate) fn give_up_suspended(&mut self, now: Time) {
-        if self.is_suspended_inner() || self.leaving != Leaving::No {
+    pub(crate) fn give_up_suspended(&mut self, env: &mut Env<'_>, now: Time) {
+        if env.cx.is_suspended() || env.cx.leaving != Leaving::No {
             return; // nobody hears it
         }
         for member in self.members.overdue(now) {
-            self.stats.members_failed += 1;
-            self.apply(now, None, &Member { status: MemberStatus::Failed, ..member });
+            env.cx.stats.members_failed += 1;
+            self.apply(env, now, None, &Member { status: MemberStatus::Failed, ..member });
         }
     }
 
     /// A member said goodbye to the join of this epoch. Returns `false` if that is not its latest known join.
-    pub(crate) fn on_member_left(&mut self, now: Time, node: NodeId, epoch: Epoch) -> bool {
-        self.jobs.note_left(node, epoch);
+    pub(crate) fn on_member_left(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        node: NodeId,
+        epoch: Epoch,
+    ) -> bool {
+        env.cx.jobs.note_left(node, epoch);
         let Some(member) = self.members.get(node).filter(|m| m.record.facts().epoch == epoch).cloned() else {
             return false;
         };
-        self.apply(now, None, &Member { status: MemberStatus::Left, ..member });
+        self.apply(env, now, None, &Member { status: MemberStatus::Left, ..member });
         self.members.set_linked(node, false);
         true
     }
@@ -279,18 +289,19 @@ impl Node {
     }
 
     /// Whether the mesh is so small that everyone links to everyone.
-    pub(crate) fn is_small(&self) -> bool {
-        self.members.alive() < self.config.full_mesh()
+    pub(crate) fn is_small(&self, cx: &Context) -> bool {
+        self.members.alive() < cx.config.full_mesh()
     }
 
     /// Whether far and near links are told apart.
-    pub(crate) fn is_large(&self) -> bool {
-        !self.is_small() && self.members.alive() + 1 >= LARGE
+    pub(crate) fn is_large(&self, cx: &Context) -> bool {
+        !self.is_small(cx) && self.members.alive() + 1 >= LARGE
     }
 
     /// Checks a gossiped record against what its sender may not know.
     pub(crate) fn check_member_epoch(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         from: Option<LinkId>,
         member: &Member,
@@ -300,16 +311,16 @@ impl Node {
         let (Some(from), Some(known)) = (from, self.members.get(node)) else { return };
         let known = known.record.facts().epoch;
         if known > epoch && member.status == MemberStatus::Alive {
-            self.owe_records(now, from, [node]);
+            self.queue_records(env, now, from, [node]);
         } else if known == epoch {
             let joined = matches!(change, Change::Up | Change::Back);
-            self.membership_events.push_back(MembershipEvent::EpochSeen { link: from, node, epoch, joined });
+            self.events.push_back(MembershipEvent::EpochSeen { link: from, node, epoch, joined });
         }
     }
 
     /// Implements `Node::size_estimate`.
-    pub(crate) fn size_estimate_inner(&self) -> usize {
-        self.members.estimate(self.me.node).saturating_sub(self.is_suspended_inner().into())
+    pub(crate) fn size_estimate(&self, cx: &Context) -> usize {
+        self.members.estimate(cx.me.node).saturating_sub(cx.is_suspended().into())
     }
 }
 

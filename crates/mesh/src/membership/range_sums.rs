@@ -106,7 +106,7 @@ mod tests {
     use peerchannel_wire::MemberStatus;
 
     use super::*;
-    use crate::context::Chance;
+    use crate::context::Rng;
     use crate::membership::members::is_present;
     use crate::membership::members::tests::{id, members, of};
 
@@ -129,29 +129,29 @@ mod tests {
     #[test]
     fn the_running_sum_is_that_of_the_rows_whatever_happened() {
         for seed in 0..50 {
-            let mut chance = Chance::fork([seed; 32], 0);
+            let mut rng = Rng::fork([seed; 32], 0);
             let mut members = members(24);
             let mut now = Time::ZERO;
             for step in 0..400 {
-                let node = id(chance.below(80));
-                match chance.below(12) {
+                let node = id(rng.below(80));
+                match rng.below(12) {
                     0 => members.set_linked(node, step % 2 == 0),
                     1 => members.forget_old(now),
                     2 => _ = members.lower_level(),
                     3 => members.raise_level(),
-                    4 => now = now + Duration::from_secs(chance.below(40) as u64),
+                    4 => now = now + Duration::from_secs(rng.below(40) as u64),
                     _ => {
                         let status = [MemberStatus::Alive, MemberStatus::Failed, MemberStatus::Left];
-                        let status = status[chance.below(3).min(chance.below(3))];
-                        let member = of(node, 1 + chance.below(3) as u64, 0, status);
-                        members.apply(member, chance.below(9) == 0, now);
+                        let status = status[rng.below(3).min(rng.below(3))];
+                        let member = of(node, 1 + rng.below(3) as u64, 0, status);
+                        members.apply(member, rng.below(9) == 0, now);
                     }
                 }
                 let level = members.level();
                 let rows = members.compared(level, (None, None), now);
                 let expected = rows.fold(MemberSum::default(), |sum, row| sum.plus(row.sum));
                 // Asked now and then only, as comparisons do.
-                if chance.below(3) == 0 {
+                if rng.below(3) == 0 {
                     assert_eq!(members.sum(level, (None, None), now), expected, "seed {seed}, step {step}");
                 }
                 let alive = members.iter().filter(|member| is_present(member)).count();

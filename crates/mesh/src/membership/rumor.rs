@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use peerchannel_wire::NodeId;
 
-use crate::context::Allowance;
+use crate::context::TokenBucket;
 use crate::input::LinkId;
 use crate::time::Time;
 
@@ -72,7 +72,7 @@ pub(crate) struct Rumors {
     // The number of the latest about each member; earlier ones are void.
     latest: BTreeMap<NodeId, u64>,
     asked: BTreeMap<NodeId, Time>,
-    calm: Allowance,
+    calm: TokenBucket,
     /// When a whole table was asked for, by a node that knows none yet.
     pub(crate) snapshot_asked: Option<Time>,
     // Whom its first neighbors named and it does not know yet. Bounded by `SNAPSHOT_WANTS_MAX`.

@@ -31,13 +31,12 @@ use std::time::Duration;
 
 use peerchannel_wire::{ControlFrame, Epoch, Member, MemberMark, MemberStatus, NodeId};
 
-use super::MembershipEvent;
 use super::members::is_present;
+use super::{Env, Membership, MembershipEvent};
 use crate::config::NEIGHBORS_MAX;
-use crate::context::{LATE, Leaving, Timer};
+use crate::context::{Context, LATE, Leaving, Timer};
 use crate::input::LinkId;
 use crate::links::Link;
-use crate::node::Node;
 use crate::time::Time;
 
 /// Shortest wait for answers where every member is a neighbor.
@@ -236,68 +235,75 @@ impl Suspects {
     }
 }
 
-impl Node {
+impl Membership {
     /// A member may have failed: others are asked. Tells whether it is a suspect now.
-    pub(crate) fn suspect(&mut self, now: Time, node: NodeId) -> bool {
-        if !self.may_be_suspected(node) {
+    pub(crate) fn suspect(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) -> bool {
+        if !self.may_be_suspected(env, node) {
             return false;
         }
-        if now < self.withheld_until {
+        if now < env.cx.withheld_until {
             // After a pause this node's own links come first.
-            let stage = if self.own_fault { Stage::Excused } else { Stage::Doubted };
-            return self.set_suspect(node, stage, self.withheld_until, Asked::First);
+            let stage = if env.cx.own_fault { Stage::Excused } else { Stage::Doubted };
+            return self.set_suspect(env.cx, node, stage, env.cx.withheld_until, Asked::First);
         }
-        self.ask_about(now, node, Asked::First)
+        self.ask_about(env, now, node, Asked::First)
     }
 
     /// Asks about a member that this node lost nothing of. One answer is enough: who has a link
     /// that is dead and not noticed yet asks by itself.
-    pub(crate) fn check_on(&mut self, now: Time, node: NodeId) {
-        if self.may_be_suspected(node) && self.suspects.is_none_of(node) && now >= self.withheld_until {
-            self.ask_about(now, node, Asked::Last);
+    pub(crate) fn check_on(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
+        if self.may_be_suspected(env, node) && self.suspects.is_none_of(node) && now >= env.cx.withheld_until
+        {
+            self.ask_about(env, now, node, Asked::Last);
         }
     }
 
-    fn may_be_suspected(&self, node: NodeId) -> bool {
+    fn may_be_suspected(&self, env: &Env<'_>, node: NodeId) -> bool {
         let member = self.members.get(node);
         member.is_some_and(is_present)
             // Nobody but its neighbors knows it, and nobody is to be told.
             && self.members.is_inside(node)
-            && self.links.up_to(node).is_none()
-            && self.leaving == Leaving::No
-            && !self.is_suspended_inner()
+            && env.links.up_to(node).is_none()
+            && env.cx.leaving == Leaving::No
+            && !env.cx.is_suspended()
     }
 
     /// A doubt about a member was passed on: if it does not answer, it is asked about.
-    pub(crate) fn suspect_unless_answered(&mut self, now: Time, node: NodeId, within: Duration) {
+    pub(crate) fn suspect_unless_answered(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        node: NodeId,
+        within: Duration,
+    ) {
         let suspect = self.suspects.table.get(&node);
         // A doubt of others is evidence, which this node's own sleep was not.
         let free = suspect.is_none_or(|suspect| suspect.stage == Stage::Excused);
-        if free && self.may_be_suspected(node) {
-            self.set_suspect(node, Stage::Doubted, now + within, Asked::First);
+        if free && self.may_be_suspected(env, node) {
+            self.set_suspect(env.cx, node, Stage::Doubted, now + within, Asked::First);
         }
     }
 
-    fn set_suspect(&mut self, node: NodeId, stage: Stage, due: Time, asked: Asked) -> bool {
+    fn set_suspect(&mut self, cx: &mut Context, node: NodeId, stage: Stage, due: Time, asked: Asked) -> bool {
         self.suspects.table.insert(node, Suspect { stage, due, asked });
-        self.timers.set(Timer::Suspect(node), due);
+        cx.timers.set(Timer::Suspect(node), due);
         true
     }
 
-    fn ask_about(&mut self, now: Time, node: NodeId, asked: Asked) -> bool {
-        let links = self.links.flooding_ids();
-        self.set_suspect(node, Stage::Asking, now + self.patience(now), asked);
-        self.ask(now, node, None, links);
+    fn ask_about(&mut self, env: &mut Env<'_>, now: Time, node: NodeId, asked: Asked) -> bool {
+        let links = env.links.flooding_ids();
+        self.set_suspect(env.cx, node, Stage::Asking, now + self.patience(env, now), asked);
+        self.ask(env, now, node, None, links);
         true
     }
 
     /// How long answers are waited for.
-    fn patience(&self, now: Time) -> Duration {
-        let links = self.links.flooding().count();
-        let slowest = self.links.flooding().map(|link| link.rtt).max().unwrap_or_default();
+    fn patience(&self, env: &Env<'_>, now: Time) -> Duration {
+        let links = env.links.flooding().count();
+        let slowest = env.links.flooding().map(|link| link.rtt).max().unwrap_or_default();
         if links == 0 {
             // Nobody is asked: this is how long a neighbor may take to come.
-            return ISOLATED_SUSPICION * self.health.factor(now);
+            return ISOLATED_SUSPICION * env.cx.health.factor(now);
         }
         let base = if self.members.alive() <= links + 1 {
             (slowest * 4).max(WAIT_NEAR)
@@ -305,11 +311,18 @@ impl Node {
             (slowest * 8).max(WAIT_SPREAD)
         };
         // After that the question is forgotten, here and on the way.
-        (base.min(WAIT_MAX) * self.health.factor(now)).min(QUESTION_LIFETIME)
+        (base.min(WAIT_MAX) * env.cx.health.factor(now)).min(QUESTION_LIFETIME)
     }
 
     /// Sends a question on, for this node or for the one that asked it.
-    fn ask(&mut self, now: Time, node: NodeId, asker: Option<(LinkId, u64)>, links: Vec<LinkId>) {
+    fn ask(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        node: NodeId,
+        asker: Option<(LinkId, u64)>,
+        links: Vec<LinkId>,
+    ) {
         if links.is_empty() {
             return;
         }
@@ -317,14 +330,14 @@ impl Node {
         if let Some((from, _)) = asker {
             let (room, instead) = self.suspects.room_for(from);
             if !room {
-                return self.overloaded("probes");
+                return env.cx.overloaded("probes");
             }
             if let Some((nonce, node)) = instead {
-                self.forget_question(nonce, node);
+                self.forget_question(env.cx, nonce, node);
             }
         }
         // A question keeps its nonce from node to node, so that its copies are known as such.
-        let nonce = asker.map_or_else(|| self.chance.number(), |(_, nonce)| nonce);
+        let nonce = asker.map_or_else(|| env.cx.rng.number(), |(_, nonce)| nonce);
         let question = Question {
             askers: asker.into_iter().map(|(link, _)| link).collect(),
             first: asker.map(|(link, _)| link),
@@ -332,95 +345,95 @@ impl Node {
             answered: false,
         };
         self.suspects.remember((nonce, node), question);
-        self.timers.set(Timer::Probe(nonce, node), now + QUESTION_LIFETIME);
+        env.cx.timers.set(Timer::Probe(nonce, node), now + QUESTION_LIFETIME);
         for id in links {
-            let Some(link) = self.links.get(id) else { continue };
+            let Some(link) = env.links.get(id) else { continue };
             let spread = link.compares();
-            self.control(id, ControlFrame::Probe { node, nonce, spread });
+            env.cx.send_control(id, ControlFrame::Probe { node, nonce, spread });
         }
     }
 
     /// A copy of a question that was passed on already.
-    fn on_copy(&mut self, node: NodeId, nonce: u64, from: LinkId) {
+    fn on_copy(&mut self, env: &mut Env<'_>, node: NodeId, nonce: u64, from: LinkId) {
         let Some(question) = self.suspects.questions.get_mut(&(nonce, node)) else { return };
         if question.answered {
-            self.answer_probe(from, nonce, true);
+            self.answer_probe(env, from, nonce, true);
         } else if question.askers.len() < ASKERS_MAX && !question.askers.contains(&from) {
             question.askers.push(from);
         }
     }
 
-    pub(crate) fn forget_question(&mut self, nonce: u64, node: NodeId) {
+    pub(crate) fn forget_question(&mut self, cx: &mut Context, nonce: u64, node: NodeId) {
         self.suspects.forget((nonce, node));
-        self.timers.cancel(&Timer::Probe(nonce, node));
+        cx.timers.cancel(&Timer::Probe(nonce, node));
     }
 
     /// A link came up. Its peer may know of suspects what those who were asked so far, perhaps
     /// as cut off as this node was, do not: it is asked too, and its answer waited for.
-    pub(crate) fn resume_suspicions(&mut self, now: Time, new: LinkId) {
+    pub(crate) fn resume_suspicions(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
         let asking = |suspect: &Suspect| suspect.stage == Stage::Asking;
         let suspects: Vec<NodeId> =
             self.suspects.table.iter().filter(|(_, s)| asking(s)).map(|(node, _)| *node).collect();
         if suspects.is_empty() {
             return;
         }
-        if self.links.flooding().count() == 1 {
+        if env.links.flooding().count() == 1 {
             // Whoever was asked is gone, and what they were asked too.
             let own = self.suspects.questions.iter().filter(|(_, question)| question.first.is_none());
             let own: Vec<QuestionKey> = own.map(|(key, _)| *key).collect();
             for (nonce, node) in own {
-                self.forget_question(nonce, node);
+                self.forget_question(env.cx, nonce, node);
             }
             for node in suspects {
-                self.suspect(now, node);
+                self.suspect(env, now, node);
             }
             return;
         }
-        let spread = self.links.get(new).is_some_and(Link::compares);
-        let until = now + self.patience(now);
+        let spread = env.links.get(new).is_some_and(Link::compares);
+        let until = now + self.patience(env, now);
         for node in suspects {
             let Some(nonce) = self.suspects.own_question(node) else { continue };
-            self.control(new, ControlFrame::Probe { node, nonce, spread });
+            env.cx.send_control(new, ControlFrame::Probe { node, nonce, spread });
             if let Some(suspect) = self.suspects.table.get(&node) {
                 let (due, asked) = (suspect.due.max(until), suspect.asked);
-                self.set_suspect(node, Stage::Asking, due, asked);
+                self.set_suspect(env.cx, node, Stage::Asking, due, asked);
             }
         }
     }
 
-    pub(crate) fn on_suspicion_deadline(&mut self, now: Time, node: NodeId) {
+    pub(crate) fn on_suspicion_deadline(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         let Some(suspect) = self.suspects.table.remove(&node) else { return };
-        if !self.may_be_suspected(node) {
-            if self.links.up_to(node).is_none() {
+        if !self.may_be_suspected(env, node) {
+            if env.links.up_to(node).is_none() {
                 self.members.set_linked(node, false);
             }
             return;
         }
         let Suspect { stage, due, asked } = suspect;
         let late = now.since(due) > LATE;
-        if now < self.withheld_until {
+        if now < env.cx.withheld_until {
             let stage = if stage == Stage::Excused { stage } else { Stage::Doubted };
-            self.set_suspect(node, stage, self.withheld_until, asked);
-        } else if stage == Stage::Excused && self.links.flooding().next().is_some() {
+            self.set_suspect(env.cx, node, stage, env.cx.withheld_until, asked);
+        } else if stage == Stage::Excused && env.links.flooding().next().is_some() {
             // Its other neighbors miss it if it is gone, and tell.
             self.members.set_linked(node, false);
         } else if matches!(stage, Stage::Asking | Stage::Summoned) && !late {
-            self.conclude(now, node);
+            self.conclude(env, now, node);
         } else {
             // An answer may have come while this node was not listening.
-            self.ask_about(now, node, asked);
+            self.ask_about(env, now, node, asked);
         }
     }
 
-    fn conclude(&mut self, now: Time, node: NodeId) {
+    fn conclude(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         if let Some(member) = self.members.get(node).cloned() {
-            self.stats.members_failed += 1;
-            self.apply(now, None, &Member { status: MemberStatus::Failed, ..member });
+            env.cx.stats.members_failed += 1;
+            self.apply(env, now, None, &Member { status: MemberStatus::Failed, ..member });
         }
         self.members.set_linked(node, false);
     }
 
-    pub(crate) fn on_probe_result(&mut self, now: Time, nonce: u64, answers: bool) {
+    pub(crate) fn on_probe_result(&mut self, env: &mut Env<'_>, now: Time, nonce: u64, answers: bool) {
         if !answers {
             return; // it has no link to the node: that says nothing
         }
@@ -430,66 +443,70 @@ impl Node {
             let own = question.first.is_none();
             let askers = std::mem::take(&mut question.askers);
             for link in askers {
-                self.answer_probe(link, nonce, true);
+                self.answer_probe(env, link, nonce, true);
             }
             if own {
-                self.vouched(now, key.1);
+                self.vouched(env, now, key.1);
             }
         }
     }
 
     /// A link to a node came up: whoever asked about it lately is told.
-    pub(crate) fn answer_questions(&mut self, node: NodeId) {
+    pub(crate) fn answer_questions(&mut self, env: &mut Env<'_>, node: NodeId) {
         let of_node = self.suspects.questions.iter_mut().filter(|(key, _)| key.1 == node);
         let waiting: Vec<(u64, Vec<LinkId>)> =
             of_node.map(|(key, question)| (key.0, std::mem::take(&mut question.askers))).collect();
         for (nonce, askers) in waiting {
             for link in askers {
-                self.answer_probe(link, nonce, true);
+                self.answer_probe(env, link, nonce, true);
             }
         }
     }
 
     /// Somebody has a link to a suspect.
-    fn vouched(&mut self, now: Time, node: NodeId) {
+    fn vouched(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         let Some(suspect) = self.suspects.table.get(&node) else { return };
         if suspect.stage != Stage::Asking {
             return;
         }
-        self.stats.suspects_vouched += 1;
+        env.cx.stats.suspects_vouched += 1;
         let asked = suspect.asked;
         let enough = self.members.get(node).map(MemberMark::of).is_some_and(|mark| {
-            self.suspects.count_vouch(node, (mark.epoch, mark.incarnation)) && self.summon(now, mark)
+            self.suspects.count_vouch(node, (mark.epoch, mark.incarnation)) && self.summon(env, now, mark)
         });
         match asked {
             _ if enough => {}
-            Asked::First => _ = self.set_suspect(node, Stage::Vouched, now + VOUCHED_AGAIN, Asked::Again),
-            Asked::Again => _ = self.set_suspect(node, Stage::Vouched, now + VOUCHED_LAST, Asked::Last),
+            Asked::First => {
+                _ = self.set_suspect(env.cx, node, Stage::Vouched, now + VOUCHED_AGAIN, Asked::Again)
+            }
+            Asked::Again => {
+                _ = self.set_suspect(env.cx, node, Stage::Vouched, now + VOUCHED_LAST, Asked::Last)
+            }
             Asked::Last => {
                 self.suspects.clear(node);
-                self.timers.cancel(&Timer::Suspect(node));
+                env.cx.timers.cancel(&Timer::Suspect(node));
                 self.members.set_linked(node, false);
             }
         }
-        self.membership_events.push_back(MembershipEvent::SuspectVouched);
+        self.events.push_back(MembershipEvent::SuspectVouched);
     }
 
     /// A member must say something itself: a doubt goes to everybody. Tells whether one could.
-    fn summon(&mut self, now: Time, mark: MemberMark) -> bool {
-        if !self.doubt_openly(now, MemberMark { status: MemberStatus::Failed, ..mark }) {
+    fn summon(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
+        if !self.doubt_openly(env, now, MemberMark { status: MemberStatus::Failed, ..mark }) {
             return false;
         }
-        let due = now + SUMMONS + self.answer_spread() + self.patience(now);
-        self.set_suspect(mark.node, Stage::Summoned, due, Asked::Last)
+        let due = now + SUMMONS + self.answer_spread() + self.patience(env, now);
+        self.set_suspect(env.cx, mark.node, Stage::Summoned, due, Asked::Last)
     }
 
     /// A member said something itself: it is no suspect.
-    pub(crate) fn acquit(&mut self, node: NodeId) {
+    pub(crate) fn clear_suspicion(&mut self, env: &mut Env<'_>, node: NodeId) {
         if self.suspects.clear(node) {
-            self.stats.suspects_refuted += 1;
-            self.timers.cancel(&Timer::Suspect(node));
+            env.cx.stats.suspects_refuted += 1;
+            env.cx.timers.cancel(&Timer::Suspect(node));
             // As a suspect it was kept for the link it had.
-            if self.links.up_to(node).is_none() {
+            if env.links.up_to(node).is_none() {
                 self.members.set_linked(node, false);
             }
         }
@@ -497,44 +514,50 @@ impl Node {
 
     /// Others are kept at another level from now on. A suspect outside of the sample was kept for the link
     /// it had, and nobody is to be told of it.
-    pub(crate) fn level_changed(&mut self) {
+    pub(crate) fn level_changed(&mut self, env: &mut Env<'_>) {
         let suspects = self.suspects.table.keys().copied();
         let outside: Vec<NodeId> = suspects.filter(|node| !self.members.is_inside(*node)).collect();
         for node in outside {
             self.suspects.clear(node);
-            self.timers.cancel(&Timer::Suspect(node));
-            if self.links.up_to(node).is_none() {
+            env.cx.timers.cancel(&Timer::Suspect(node));
+            if env.links.up_to(node).is_none() {
                 self.members.set_linked(node, false);
             }
         }
     }
 
     /// A neighbor asks about a third node.
-    pub(crate) fn on_probe(&mut self, now: Time, from: LinkId, node: NodeId, nonce: u64, spread: bool) {
-        let answers = node == self.me.node || self.links.up_to(node).is_some();
+    pub(crate) fn on_probe(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        node: NodeId,
+        nonce: u64,
+        spread: bool,
+    ) {
+        let answers = node == env.cx.me.node || env.links.up_to(node).is_some();
         if answers {
-            return self.answer_probe(from, nonce, true);
+            return self.answer_probe(env, from, nonce, true);
         }
         if !spread {
-            return self.answer_probe(from, nonce, false);
+            return self.answer_probe(env, from, nonce, false);
         }
         if self.suspects.asks(nonce, node) {
-            return self.on_copy(node, nonce, from);
+            return self.on_copy(env, node, nonce, from);
         }
-        let link = self.links.get(from);
-        if !link.is_some_and(|link| {
-            self.member_peers.of_mut(link).asks.take(now, QUESTIONS_MAX, QUESTIONS_WINDOW)
-        }) {
-            return self.overloaded("questions about suspects");
+        let link = env.links.get(from);
+        if !link.is_some_and(|link| self.peers.of_mut(link).asks.take(now, QUESTIONS_MAX, QUESTIONS_WINDOW)) {
+            return env.cx.overloaded("questions about suspects");
         }
         let others: Vec<LinkId> =
-            self.links.iter().filter(|link| link.compares() && link.id != from).map(|link| link.id).collect();
-        self.ask(now, node, Some((from, nonce)), others);
+            env.links.iter().filter(|link| link.compares() && link.id != from).map(|link| link.id).collect();
+        self.ask(env, now, node, Some((from, nonce)), others);
     }
 
-    fn answer_probe(&mut self, to: LinkId, nonce: u64, answers: bool) {
-        if self.links.get(to).is_some_and(Link::is_up) {
-            self.control(to, ControlFrame::ProbeResult { nonce, answers });
+    fn answer_probe(&mut self, env: &mut Env<'_>, to: LinkId, nonce: u64, answers: bool) {
+        if env.links.get(to).is_some_and(Link::is_up) {
+            env.cx.send_control(to, ControlFrame::ProbeResult { nonce, answers });
         }
     }
 }

@@ -151,7 +151,7 @@ mod tests {
     use peerchannel_wire::{Epoch, MemberFacts, MemberName, Signature};
 
     use super::*;
-    use crate::context::Chance;
+    use crate::context::Rng;
 
     // Ids that agree in their first bytes are the case to get wrong.
     fn id(n: usize) -> NodeId {
@@ -171,14 +171,14 @@ mod tests {
     #[test]
     fn it_does_what_a_map_does() {
         for seed in 0..20 {
-            let mut chance = Chance::fork([seed; 32], 0);
+            let mut rng = Rng::fork([seed; 32], 0);
             let (mut table, mut map) = (Table::default(), BTreeMap::new());
             for step in 0..400 {
-                let n = chance.below(60);
-                match chance.below(4) {
+                let n = rng.below(60);
+                match rng.below(4) {
                     0 => assert_eq!(table.remove(id(n)).is_some(), map.remove(&id(n)).is_some()),
                     1 => {
-                        let (a, b) = (id(chance.below(60)), id(n));
+                        let (a, b) = (id(rng.below(60)), id(n));
                         let (from, until) = (a.min(b), a.max(b));
                         let rows: Vec<NodeId> =
                             table.range(Some(from), Some(until)).iter().map(Row::node).collect();

@@ -5,6 +5,8 @@ use std::time::Duration;
 use peerchannel_wire::{DisconnectReason, Epoch, NodeId};
 
 use super::Node;
+use crate::membership::membership_env;
+use crate::overlay::overlay_env;
 use crate::policy::BanError;
 use crate::time::Time;
 
@@ -15,18 +17,18 @@ impl Node {
     /// [`BanError`], and nothing changes.
     pub fn ban(&mut self, now: Time, node: NodeId, lasts: Duration) -> Result<(), BanError> {
         // First, so that nothing that follows takes it for a candidate.
-        self.add_ban(node, now + lasts)?;
+        self.policy.add_ban(&mut self.cx, node, now + lasts)?;
         self.end_links(now, node, None, DisconnectReason::Banned);
-        self.forget_candidate(node);
-        self.fail_waiting_directs(node);
-        self.member_places_changed(now);
+        self.overlay.forget_candidate(node);
+        self.direct.fail_waiting_directs(&mut self.cx, node);
+        self.overlay.member_places_changed(overlay_env!(self), now);
         self.dispatch(now);
         Ok(())
     }
 
     /// Ends a ban. Says whether there was one.
     pub fn unban(&mut self, now: Time, node: NodeId) -> bool {
-        let was = self.remove_ban(node);
+        let was = self.policy.remove_ban(&mut self.cx, node);
         if was {
             self.welcome_back(now, node);
         }
@@ -34,30 +36,30 @@ impl Node {
     }
 
     pub(crate) fn end_bans(&mut self, now: Time) {
-        for node in self.bans.expired(now) {
-            self.remove_ban(node);
+        for node in self.policy.bans().expired(now) {
+            self.policy.remove_ban(&mut self.cx, node);
             self.welcome_back(now, node);
         }
     }
 
     /// A node whose ban is over may be dialed again, where its record says.
     fn welcome_back(&mut self, now: Time, node: NodeId) {
-        let address = self.members.get(node).and_then(|member| member.record.address());
+        let address = self.membership.members().get(node).and_then(|member| member.record.address());
         if let Some(address) = address {
-            self.hear_of_member(now, &address);
+            self.overlay.hear_of_member(overlay_env!(self), now, &address);
         }
-        self.member_places_changed(now);
+        self.overlay.member_places_changed(overlay_env!(self), now);
     }
 
     /// Ends everything with a node whose certificate is no longer accepted. `epoch` limits this to the
     /// links of one join.
     pub(crate) fn expel(&mut self, now: Time, node: NodeId, epoch: Option<Epoch>) {
-        self.discard_uncertified(node);
+        self.broadcast.discard_uncertified(node);
         self.end_links(now, node, epoch, DisconnectReason::Expelled);
-        self.expel_member(node);
-        self.forget_candidate(node);
-        self.forget_past(node);
-        self.fail_waiting_directs(node);
-        self.member_places_changed(now);
+        self.membership.expel(membership_env!(self), node);
+        self.overlay.forget_candidate(node);
+        self.overlay.forget_past(node);
+        self.direct.fail_waiting_directs(&mut self.cx, node);
+        self.overlay.member_places_changed(overlay_env!(self), now);
     }
 }

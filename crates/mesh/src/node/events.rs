@@ -4,13 +4,14 @@ use peerchannel_wire::DisconnectReason;
 
 use super::Node;
 use crate::best_effort::BestEffortEvent;
-use crate::broadcast::BroadcastEvent;
+use crate::broadcast::{BroadcastEvent, broadcast_env};
 use crate::context::Violation;
-use crate::epochs::EpochsEvent;
-use crate::history::HistoryEvent;
-use crate::membership::MembershipEvent;
-use crate::overlay::OverlayEvent;
-use crate::publish::PublishEvent;
+use crate::direct::direct_env;
+use crate::epochs::{EpochsEvent, epochs_env};
+use crate::history::{HistoryEvent, history_env};
+use crate::membership::{MembershipEvent, membership_env};
+use crate::overlay::{OverlayEvent, overlay_env};
+use crate::publish::{PublishEvent, publish_env};
 use crate::time::Time;
 
 impl Node {
@@ -19,21 +20,21 @@ impl Node {
     /// It runs after each input, timer and API call and never inside one, so no component is re-entered.
     pub(crate) fn dispatch(&mut self, now: Time) {
         loop {
-            if let Some(Violation { link, what }) = self.poll_violation() {
+            if let Some(Violation { link, what }) = self.cx.poll_violation() {
                 self.violation(now, link, what);
-            } else if let Some(event) = self.membership_events.pop_front() {
+            } else if let Some(event) = self.membership.poll_event() {
                 self.on_membership_event(now, event);
-            } else if let Some(event) = self.overlay_events.pop_front() {
+            } else if let Some(event) = self.overlay.poll_event() {
                 self.on_overlay_event(now, event);
-            } else if let Some(event) = self.broadcast_events.pop_front() {
+            } else if let Some(event) = self.broadcast.poll_event() {
                 self.on_broadcast_event(now, event);
-            } else if let Some(event) = self.epochs_events.pop_front() {
+            } else if let Some(event) = self.epochs.poll_event() {
                 self.on_epochs_event(now, event);
-            } else if let Some(event) = self.best_effort_events.pop_front() {
+            } else if let Some(event) = self.best_effort.poll_event() {
                 self.on_best_effort_event(now, event);
-            } else if let Some(event) = self.publish_events.pop_front() {
+            } else if let Some(event) = self.publish.poll_event() {
                 self.on_publish_event(now, event);
-            } else if let Some(event) = self.history_events.pop_front() {
+            } else if let Some(event) = self.history.poll_event() {
                 self.on_history_event(now, event);
             } else {
                 return;
@@ -44,59 +45,75 @@ impl Node {
     fn on_membership_event(&mut self, now: Time, event: MembershipEvent) {
         match event {
             MembershipEvent::Changed(member) => {
-                self.on_member_changed(now, &member);
-                self.fail_directs_to_absent(member.record.facts().node);
+                self.overlay.on_member_changed(overlay_env!(self), now, &member);
+                self.direct.fail_directs_to_absent(direct_env!(self), member.record.facts().node);
             }
             MembershipEvent::Failed { node, alive } => {
-                self.note_publisher_failed(now, node);
-                self.note_member_failed(now, alive);
+                self.broadcast.note_publisher_failed(now, node);
+                self.overlay.note_member_failed(overlay_env!(self), now, alive);
             }
-            MembershipEvent::Synced => self.leave_half_the_dials(now),
-            MembershipEvent::SuspectVouched => self.maintain_soon(now),
-            MembershipEvent::Certified(node) => self.release_uncertified(now, node),
+            MembershipEvent::Synced => self.overlay.leave_half_the_dials(overlay_env!(self), now),
+            MembershipEvent::SuspectVouched => self.overlay.maintain_soon(&mut self.cx, now),
+            MembershipEvent::Certified(node) => {
+                self.broadcast.release_uncertified(broadcast_env!(self), now, node)
+            }
             MembershipEvent::EpochSeen { link, node, epoch, joined } => {
-                self.readmit(node, epoch);
+                self.broadcast.readmit(node, epoch);
                 if joined {
-                    self.report_remembered_epoch(now, link, node, epoch);
+                    self.epochs.report_remembered_epoch(epochs_env!(self), now, link, node, epoch);
                 }
             }
-            MembershipEvent::InstanceConflict { link, known } => self.on_instance_conflict(now, link, &known),
-            MembershipEvent::OwnRecordSeen { link, member } => self.on_own_statement(now, link, &member),
+            MembershipEvent::InstanceConflict { link, known } => {
+                self.epochs.on_instance_conflict(epochs_env!(self), now, link, &known)
+            }
+            MembershipEvent::OwnRecordSeen { link, member } => {
+                self.epochs.on_own_statement(epochs_env!(self), now, link, &member)
+            }
         }
     }
 
     fn on_overlay_event(&mut self, now: Time, event: OverlayEvent) {
         match event {
             OverlayEvent::Disconnect(link) => self.drop_link(now, link, DisconnectReason::NotUsefulNeighbor),
-            OverlayEvent::Unreachable(node) => self.check_on(now, node),
+            OverlayEvent::Unreachable(node) => self.membership.check_on(membership_env!(self), now, node),
         }
     }
 
     fn on_broadcast_event(&mut self, now: Time, event: BroadcastEvent) {
         match event {
-            BroadcastEvent::Advanced(stream) => self.on_advanced(now, &stream),
-            BroadcastEvent::PositionMoved(stream) => self.answer_calls(now, &stream),
-            BroadcastEvent::Acknowledged { link, positions } => self.on_ack(now, link, &positions),
-            BroadcastEvent::DigestSent(link) => self.measure(now, link),
-            BroadcastEvent::BaselineWanted => self.set_awaits_baseline(self.looks_for_baseline()),
+            BroadcastEvent::Advanced(stream) => self.publish.on_advanced(publish_env!(self), now, &stream),
+            BroadcastEvent::PositionMoved(stream) => {
+                self.publish.answer_calls(publish_env!(self), now, &stream)
+            }
+            BroadcastEvent::Acknowledged { link, positions } => {
+                self.publish.on_ack(publish_env!(self), now, link, &positions)
+            }
+            BroadcastEvent::DigestSent(link) => self.links.measure(&mut self.cx, now, link),
+            BroadcastEvent::BaselineWanted => {
+                self.overlay.set_awaits_baseline(self.broadcast.looks_for_baseline())
+            }
             BroadcastEvent::BaselineComplete => {
-                if self.fix_baseline() {
-                    self.set_awaits_baseline(false);
+                if self.broadcast.fix_baseline(&mut self.cx) {
+                    self.overlay.set_awaits_baseline(false);
                     // Histories take their cut before anything is delivered.
-                    self.begin_histories(now);
-                    self.release_held(now);
+                    self.history.begin_histories(history_env!(self), now);
+                    self.broadcast.release_held(broadcast_env!(self), now);
                 }
             }
             BroadcastEvent::StaleStream { link, stream } => {
-                self.report_remembered_epoch(now, link, stream.origin, stream.epoch)
+                self.epochs.report_remembered_epoch(epochs_env!(self), now, link, stream.origin, stream.epoch)
             }
-            BroadcastEvent::UnknownPublisher { link, origin } => self.request_record(now, link, origin),
+            BroadcastEvent::UnknownPublisher { link, origin } => {
+                self.membership.request_record(membership_env!(self), now, link, origin)
+            }
             BroadcastEvent::Unresponsive { link, peer } => {
                 self.drop_link(now, link, DisconnectReason::NotUsefulNeighbor);
-                self.forget_candidate(peer);
+                self.overlay.forget_candidate(peer);
             }
-            BroadcastEvent::HistoryChunk(stream) => self.history_comes(now, &stream),
-            BroadcastEvent::HistoryBatch { link, flood } => self.on_history_flood(now, link, flood),
+            BroadcastEvent::HistoryChunk(stream) => self.history.history_comes(now, &stream),
+            BroadcastEvent::HistoryBatch { link, flood } => {
+                self.history.on_history_flood(history_env!(self), now, link, flood)
+            }
         }
     }
 
@@ -115,20 +132,22 @@ impl Node {
 
     fn on_best_effort_event(&mut self, now: Time, event: BestEffortEvent) {
         match event {
-            BestEffortEvent::UnknownPublisher { link, origin } => self.request_record(now, link, origin),
+            BestEffortEvent::UnknownPublisher { link, origin } => {
+                self.membership.request_record(membership_env!(self), now, link, origin)
+            }
         }
     }
 
     fn on_publish_event(&mut self, now: Time, event: PublishEvent) {
         match event {
-            PublishEvent::CustodianWanted => self.discover_custodians(now),
+            PublishEvent::CustodianWanted => self.overlay.discover_custodians(overlay_env!(self), now),
             PublishEvent::HandoffProgress => self.goodbye_when_all_said(now),
         }
     }
 
     fn on_history_event(&mut self, now: Time, event: HistoryEvent) {
         match event {
-            HistoryEvent::Retained(stream) => self.on_backfilled(now, &stream),
+            HistoryEvent::Retained(stream) => self.publish.on_backfilled(&self.store, now, &stream),
         }
     }
 }

@@ -4,14 +4,18 @@ use bytes::Bytes;
 use peerchannel_wire::{Extension, PeerStatus};
 
 use super::Node;
+use crate::broadcast::broadcast_env;
+use crate::epochs::epochs_env;
+use crate::history::history_env;
 use crate::input::LinkId;
+use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
     pub(crate) fn on_extension(&mut self, now: Time, from: LinkId, payload: Bytes) {
         let extension = match Extension::decode(payload) {
             Ok(Some(Extension::EpochNotice(notice))) => {
-                return self.on_epoch_notice(now, from, notice);
+                return self.epochs.on_epoch_notice(epochs_env!(self), now, from, notice);
             }
             Ok(Some(extension)) => extension,
             Ok(None) => return,
@@ -27,31 +31,37 @@ impl Node {
         match extension {
             Extension::Status(status) => self.on_peer_status(now, from, status),
             Extension::Timelines { streams, ends_baseline } => {
-                self.on_timelines(now, from, &streams, ends_baseline);
+                self.broadcast.on_timelines(broadcast_env!(self), now, from, &streams, ends_baseline);
             }
-            Extension::TimelineRequest(stream) => self.send_timelines(now, from, [stream]),
-            Extension::CustodyRequest(request) => self.on_custody_request(now, from, request),
-            Extension::CustodyReply { nonce, positions } => self.on_custody_reply(now, nonce, positions),
-            Extension::HistoryTruncated(token) => self.on_history_truncated(from, token),
-            Extension::PartitionLoss(age) => self.report_absence(now, age),
+            Extension::TimelineRequest(stream) => {
+                self.broadcast.send_timelines(broadcast_env!(self), now, from, [stream])
+            }
+            Extension::CustodyRequest(request) => {
+                self.publish.on_custody_request(publish_env!(self), now, from, request)
+            }
+            Extension::CustodyReply { nonce, positions } => {
+                self.publish.on_custody_reply(publish_env!(self), now, nonce, positions)
+            }
+            Extension::HistoryTruncated(token) => self.history.on_history_truncated(from, token),
+            Extension::PartitionLoss(age) => self.broadcast.report_absence(broadcast_env!(self), now, age),
             _ => {}
         }
     }
 
     fn on_peer_status(&mut self, now: Time, from: LinkId, status: PeerStatus) {
-        let Some(change) = self.update_status(now, from, status) else { return };
+        let Some(change) = self.links.update_status(now, from, status) else { return };
         if status.custodian {
-            self.note_custodian_met();
+            self.broadcast.note_custodian_met();
         }
         if change.missed {
-            self.send_missed_timelines(now, from);
+            self.broadcast.send_missed_timelines(broadcast_env!(self), now, from);
         }
         if change.promoted {
-            self.ask_for_history(now, from);
+            self.history.ask_for_history(history_env!(self), now, from);
         }
         if let Some(age) = change.forgotten {
-            self.report_absence(now, age);
+            self.broadcast.report_absence(broadcast_env!(self), now, age);
         }
-        self.custodians_changed(now);
+        self.publish.custodians_changed(&mut self.cx, now);
     }
 }

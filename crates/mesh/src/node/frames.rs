@@ -6,15 +6,21 @@ use peerchannel_wire::{
 };
 
 use super::Node;
+use crate::best_effort::best_effort_env;
+use crate::broadcast::broadcast_env;
+use crate::direct::direct_env;
+use crate::history::history_env;
 use crate::input::{Lane, LinkId};
 use crate::links::{Level, Link, LinkState};
+use crate::membership::membership_env;
 use crate::output::GapReason;
-use crate::publish::BACKFILL_NONCE;
+use crate::overlay::overlay_env;
+use crate::publish::{BACKFILL_NONCE, publish_env};
 use crate::time::Time;
 
 impl Node {
     pub(crate) fn on_control(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
-        self.note_heard(now, id);
+        self.links.note_heard(now, id);
         let Some(link) = self.links.get(id) else { return };
         match (&link.state, frame) {
             (LinkState::Finishing, _) => {}
@@ -39,54 +45,92 @@ impl Node {
         }
         match frame {
             ControlFrame::Disconnect(disconnect) => self.on_disconnect(now, id, &disconnect),
-            ControlFrame::Ping(nonce) => self.on_ping(now, id, nonce, self.balance()),
+            ControlFrame::Ping(nonce) => { let balance = self.overlay.balance(overlay_env!(self)); self.links.on_ping(&mut self.cx, now, id, nonce, balance); }
             ControlFrame::Pong(pong) => {
-                if self.on_measured(now, id, &pong) {
-                    self.prune_answered(now, id);
+                if self.links.on_measured(&mut self.cx, now, id, &pong) {
+                    self.overlay.prune_answered(overlay_env!(self), now, id);
                 }
-                if self.note_pong(now, id, pong.nonce) {
+                if self.links.note_pong(now, id, pong.nonce) {
                     self.older_answers(now, id);
                 }
             }
-            ControlFrame::Probe { node, nonce, spread } => self.on_probe(now, id, node, nonce, spread),
-            ControlFrame::ProbeResult { nonce, answers } => self.on_probe_result(now, nonce, answers),
-            ControlFrame::Baseline { positions, last } => self.on_baseline(now, id, &positions, last),
-            ControlFrame::Digest(ranges) => self.on_digest(now, id, ranges),
-            ControlFrame::Announce(ranges) => self.on_announce(now, id, &ranges),
-            ControlFrame::Pull(ranges) => self.on_pull(now, id, ranges),
-            ControlFrame::Gone(ranges) => self.on_refused_range(now, id, &ranges, GapReason::Gone),
+            ControlFrame::Probe { node, nonce, spread } => {
+                self.membership.on_probe(membership_env!(self), now, id, node, nonce, spread)
+            }
+            ControlFrame::ProbeResult { nonce, answers } => {
+                self.membership.on_probe_result(membership_env!(self), now, nonce, answers)
+            }
+            ControlFrame::Baseline { positions, last } => {
+                self.broadcast.on_baseline(&mut self.cx, now, id, &positions, last)
+            }
+            ControlFrame::Digest(ranges) => self.broadcast.on_digest(broadcast_env!(self), now, id, ranges),
+            ControlFrame::Announce(ranges) => {
+                self.broadcast.on_announce(broadcast_env!(self), now, id, &ranges)
+            }
+            ControlFrame::Pull(ranges) => self.broadcast.on_pull(broadcast_env!(self), now, id, ranges),
+            ControlFrame::Gone(ranges) => {
+                self.broadcast.on_refused_range(broadcast_env!(self), now, id, &ranges, GapReason::Gone)
+            }
             ControlFrame::NotFromMe(ranges) => {
-                self.on_refused_range(now, id, &ranges, GapReason::Filtered);
+                self.broadcast.on_refused_range(broadcast_env!(self), now, id, &ranges, GapReason::Filtered);
             }
-            ControlFrame::Ack(positions) => self.on_ack(now, id, &positions),
-            ControlFrame::Congestion { congested } => self.on_congestion(now, id, congested),
-            ControlFrame::TreeProbes(probes) => self.on_tree_probes(now, id, probes),
-            ControlFrame::Graft(trees) => self.on_graft(now, id, &trees),
-            ControlFrame::Cut(trees) => self.on_cut(now, id, &trees),
-            ControlFrame::HistoryAsk(ask) => self.on_history_ask(now, id, &ask),
-            ControlFrame::HistoryList(list) => self.on_history_list(now, id, &list),
-            ControlFrame::HistoryPull(pull) => self.on_history_pull(now, id, &pull),
+            ControlFrame::Ack(positions) => self.publish.on_ack(publish_env!(self), now, id, &positions),
+            ControlFrame::Congestion { congested } => {
+                self.broadcast.on_congestion(broadcast_env!(self), now, id, congested)
+            }
+            ControlFrame::TreeProbes(probes) => {
+                self.broadcast.on_tree_probes(broadcast_env!(self), now, id, probes)
+            }
+            ControlFrame::Graft(trees) => self.broadcast.on_graft(broadcast_env!(self), now, id, &trees),
+            ControlFrame::Cut(trees) => self.broadcast.on_cut(broadcast_env!(self), now, id, &trees),
+            ControlFrame::HistoryAsk(ask) => self.history.on_history_ask(history_env!(self), now, id, &ask),
+            ControlFrame::HistoryList(list) => {
+                self.history.on_history_list(history_env!(self), now, id, &list)
+            }
+            ControlFrame::HistoryPull(pull) => {
+                self.history.on_history_pull(history_env!(self), now, id, &pull)
+            }
             ControlFrame::HistoryAnswer(answer) if answer.nonce == BACKFILL_NONCE => {
-                self.on_backfill_answer(id, &answer.later);
+                self.publish.on_backfill_answer(publish_env!(self), id, &answer.later);
             }
-            ControlFrame::HistoryAnswer(answer) => self.on_history_answer(now, id, &answer),
-            ControlFrame::RollCall(call) => self.on_roll_call(now, id, call),
-            ControlFrame::Receipt(receipt) => self.on_receipt(now, id, receipt),
-            ControlFrame::ChunkPull(pull) => self.on_chunk_pull(now, id, pull),
-            ControlFrame::ChunksLater(later) => self.on_chunks_later(now, id, later),
-            ControlFrame::Unwanted(streams) => self.on_unwanted(id, streams),
-            ControlFrame::Wanted(streams) => self.on_wanted(id, &streams),
-            ControlFrame::Revocations(revocations) => self.on_revocations(now, id, &revocations),
-            ControlFrame::Introduce(question) => self.on_introduce(now, id, question),
-            ControlFrame::Introduced(answer) => self.on_introduced(now, id, answer),
-            ControlFrame::Members(members) => self.on_members(now, id, members),
-            ControlFrame::MemberDigest(digest) => self.on_member_digest(now, id, digest),
-            ControlFrame::MemberPull(nodes) => self.on_member_pull(now, id, nodes),
-            ControlFrame::MemberDoubt(marks) => self.on_member_doubt(now, id, marks),
+            ControlFrame::HistoryAnswer(answer) => {
+                self.history.on_history_answer(history_env!(self), now, id, &answer)
+            }
+            ControlFrame::RollCall(call) => self.publish.on_roll_call(publish_env!(self), now, id, call),
+            ControlFrame::Receipt(receipt) => self.publish.on_receipt(publish_env!(self), now, id, receipt),
+            ControlFrame::ChunkPull(pull) => {
+                self.broadcast.on_chunk_pull(broadcast_env!(self), now, id, pull)
+            }
+            ControlFrame::ChunksLater(later) => {
+                self.broadcast.on_chunks_later(broadcast_env!(self), now, id, later)
+            }
+            ControlFrame::Unwanted(streams) => self.broadcast.on_unwanted(broadcast_env!(self), id, streams),
+            ControlFrame::Wanted(streams) => self.broadcast.on_wanted(broadcast_env!(self), id, &streams),
+            ControlFrame::Revocations(revocations) => {
+                self.policy.on_revocations(&mut self.cx, &self.links, now, id, &revocations)
+            }
+            ControlFrame::Introduce(question) => {
+                self.direct.on_introduce(direct_env!(self), now, id, question)
+            }
+            ControlFrame::Introduced(answer) => self.direct.on_introduced(direct_env!(self), now, id, answer),
+            ControlFrame::Members(members) => {
+                self.membership.on_members(membership_env!(self), now, id, members)
+            }
+            ControlFrame::MemberDigest(digest) => {
+                self.membership.on_member_digest(membership_env!(self), now, id, digest)
+            }
+            ControlFrame::MemberPull(nodes) => {
+                self.membership.on_member_pull(membership_env!(self), now, id, nodes)
+            }
+            ControlFrame::MemberDoubt(marks) => {
+                self.membership.on_member_doubt(membership_env!(self), now, id, marks)
+            }
             ControlFrame::Direct { nonce: Extension::NONCE, payload } => self.on_extension(now, id, payload),
-            ControlFrame::Direct { nonce, payload } => self.on_direct(now, id, nonce, payload),
-            ControlFrame::DirectAck { nonce } => self.on_direct_ack(id, nonce),
-            ControlFrame::Shuffle(shuffle) => self.on_shuffle(now, id, &shuffle),
+            ControlFrame::Direct { nonce, payload } => {
+                self.direct.on_direct(direct_env!(self), now, id, nonce, payload)
+            }
+            ControlFrame::DirectAck { nonce } => self.direct.on_direct_ack(&mut self.cx, id, nonce),
+            ControlFrame::Shuffle(shuffle) => self.overlay.on_shuffle(overlay_env!(self), now, id, &shuffle),
             // Its opener left the mesh while our Welcome was on the way.
             ControlFrame::Refuse(refuse)
                 if refuse.reason == RefuseReason::LeavingMesh && !self.opened(id) =>
@@ -109,9 +153,9 @@ impl Node {
     pub(crate) fn on_frame_of_neighbors(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
         match frame {
             ControlFrame::Members(mut members) => {
-                members.retain(|member| member.record.facts().node == self.me.node);
-                self.stats.direct_ignored += u64::from(members.is_empty());
-                self.on_members(now, id, members);
+                members.retain(|member| member.record.facts().node == self.cx.me.node);
+                self.cx.stats.direct_ignored += u64::from(members.is_empty());
+                self.membership.on_members(membership_env!(self), now, id, members);
             }
             ControlFrame::Probe { .. }
             | ControlFrame::ProbeResult { .. }
@@ -121,7 +165,7 @@ impl Node {
             | ControlFrame::MemberDoubt(_)
             | ControlFrame::Introduce(_)
             | ControlFrame::Introduced(_)
-            | ControlFrame::Shuffle(_) => self.stats.direct_ignored += 1,
+            | ControlFrame::Shuffle(_) => self.cx.stats.direct_ignored += 1,
             _ => self.violation(now, id, "a frame of neighbors on a link for direct messages"),
         }
     }
@@ -139,49 +183,59 @@ impl Node {
             return self.violation(now, id, "a flood on a link for direct messages");
         }
         match frame {
-            DataFrame::Flood(flood) if flood.route == Route::History => self.on_history_flood(now, id, flood),
-            DataFrame::Flood(flood) => self.on_flood(now, id, flood),
-            DataFrame::Local(local) => self.on_local(id, local),
-            DataFrame::Volatile(volatile) => self.on_volatile(id, volatile),
+            DataFrame::Flood(flood) if flood.route == Route::History => {
+                self.history.on_history_flood(history_env!(self), now, id, flood)
+            }
+            DataFrame::Flood(flood) => self.broadcast.on_flood(broadcast_env!(self), now, id, flood),
+            DataFrame::Local(local) => self.best_effort.on_local(best_effort_env!(self), id, local),
+            DataFrame::Volatile(volatile) => {
+                self.best_effort.on_volatile(best_effort_env!(self), id, volatile)
+            }
             DataFrame::Large(_) if !link.features.contains(Features::LARGE_MESSAGES) => {
                 self.violation(now, id, "a large message on a link without the feature");
             }
             DataFrame::Large(large) if large.route == Route::History => {
-                let awaited = self.awaits_history(id, &(large.stream.clone(), large.manifest.sequence()));
-                self.on_large_history(now, id, large, awaited);
+                let awaited = self.history.awaits_history(
+                    &self.publish,
+                    id,
+                    &(large.stream.clone(), large.manifest.sequence()),
+                );
+                self.broadcast.on_large_history(broadcast_env!(self), now, id, large, awaited);
             }
-            DataFrame::Large(large) => self.on_large(now, id, large),
-            DataFrame::Chunk(chunk) => self.on_chunk(now, id, chunk),
+            DataFrame::Large(large) => self.broadcast.on_large(broadcast_env!(self), now, id, large),
+            DataFrame::Chunk(chunk) => self.broadcast.on_chunk(broadcast_env!(self), now, id, chunk),
         }
     }
 
     pub(crate) fn on_queue(&mut self, now: Time, id: LinkId, lane: Lane, level: Level) {
         if level == Level::Full {
-            self.stats.queue_full += 1;
+            self.cx.stats.queue_full += 1;
         }
         match lane {
             // A lost control frame would leave the two ends in different states.
             Lane::Control if level == Level::Full => {
                 self.drop_link(now, id, DisconnectReason::NodeTooSlow);
             }
-            Lane::Control => self.on_control_level(now, id, level),
-            Lane::Data if self.set_data_level(now, id, level) => self.on_drained(now, id, lane),
-            Lane::Bulk if self.set_bulk_level(id, level) => self.on_drained(now, id, lane),
+            Lane::Control => self.broadcast.on_control_level(broadcast_env!(self), now, id, level),
+            Lane::Data if self.links.set_data_level(&mut self.cx, now, id, level) => {
+                self.on_drained(now, id, lane)
+            }
+            Lane::Bulk if self.links.set_bulk_level(id, level) => self.on_drained(now, id, lane),
             Lane::Data | Lane::Bulk => {}
         }
     }
 
     /// A lane takes messages again.
     fn on_drained(&mut self, now: Time, id: LinkId, lane: Lane) {
-        self.send_announce(id);
-        self.serve(now, id);
+        self.broadcast.send_announce(broadcast_env!(self), id);
+        self.broadcast.serve(broadcast_env!(self), now, id);
         if lane == Lane::Bulk {
-            self.serve_chunks(now, id);
+            self.broadcast.serve_chunks(broadcast_env!(self), now, id);
         }
         // What a full queue refused was never announced.
-        self.send_digest(now, id);
-        self.send_waiting_inner(now);
-        self.tell_ready();
+        self.broadcast.send_digest(broadcast_env!(self), now, id);
+        self.publish.send_waiting(publish_env!(self), now);
+        self.publish.tell_ready(publish_env!(self));
     }
 }
 

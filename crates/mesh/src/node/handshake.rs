@@ -8,12 +8,17 @@ use peerchannel_wire::{
 };
 
 use super::Node;
-use crate::context::Errand;
-use crate::epochs::REDIAL_DISPLACED;
+use crate::broadcast::broadcast_env;
+use crate::context::DialPurpose;
+use crate::direct::direct_env;
+use crate::epochs::{REDIAL_DISPLACED, epochs_env};
+use crate::history::history_env;
 use crate::input::{DialFailure, DialId, LinkId, LinkOpened};
 use crate::links::{DuplicateVerdict, LINKS_MAX, Link, LinkState, NeighborStatus};
+use crate::membership::membership_env;
 use crate::output::{CloseCause, Event, NeighborLoss, Output};
-use crate::overlay::{PAUSE_AFTER_GOODBYE, Room};
+use crate::overlay::{PAUSE_AFTER_GOODBYE, Room, overlay_env};
+use crate::publish::publish_env;
 use crate::time::Time;
 
 /// Most links for direct messages that others may open.
@@ -21,22 +26,24 @@ const DIRECT_LINKS_MAX: usize = 32;
 
 impl Node {
     pub(crate) fn on_link_opened(&mut self, now: Time, opened: &LinkOpened) {
-        let dial = opened.dial.and_then(|id| self.dials.remove(&id));
-        if dial.as_ref().is_some_and(|dial| dial.errand == Errand::Audit) && !self.lacks(opened.peer) {
+        let dial = opened.dial.and_then(|id| self.cx.dials.remove(&id));
+        if dial.as_ref().is_some_and(|dial| dial.purpose == DialPurpose::Liveness)
+            && !self.overlay.lacks(overlay_env!(self), opened.peer)
+        {
             // The liveness probe has its answer.
-            return self.order(Output::Close { link: opened.link, cause: CloseCause::Done });
+            return self.cx.push_output(Output::Close { link: opened.link, cause: CloseCause::Done });
         }
-        self.note_opened(now, opened, dial.as_ref());
-        let closed = self.is_closing() || self.is_suspended_inner() || self.bans.has(opened.peer);
-        if closed || opened.peer == self.me.node || self.links.len() >= LINKS_MAX {
-            self.dial_came_to_nothing(now, opened.dial, None);
-            return self.order(Output::Close { link: opened.link, cause: CloseCause::Unwanted });
+        self.overlay.note_opened(now, opened, dial.as_ref());
+        let closed = self.cx.is_closing() || self.cx.is_suspended() || self.policy.bans().has(opened.peer);
+        if closed || opened.peer == self.cx.me.node || self.links.len() >= LINKS_MAX {
+            self.overlay.dial_came_to_nothing(&mut self.cx, now, opened.dial, None);
+            return self.cx.push_output(Output::Close { link: opened.link, cause: CloseCause::Unwanted });
         }
-        self.open_link(now, opened, dial.as_ref());
+        self.links.open(&mut self.cx, now, opened, dial.as_ref());
         if opened.dial.is_some() {
             self.send_connect(now, opened.link);
         } else {
-            self.found_dialable(now);
+            self.membership.found_dialable(&mut self.cx, now);
         }
     }
 
@@ -47,36 +54,36 @@ impl Node {
         address: Option<SocketAddr>,
         failure: DialFailure,
     ) {
-        let Some(dial) = self.dials.remove(&id) else { return };
-        self.note_dial_failed(now, id, &dial, &failure);
-        match (dial.errand, dial.node, &failure) {
-            (Errand::Audit | Errand::Heal, ..) => return,
-            (Errand::Direct, Some(node), DialFailure::Unreachable(_) | DialFailure::WrongNode(_)) => {
-                self.no_way_to(now, node)
+        let Some(dial) = self.cx.dials.remove(&id) else { return };
+        self.overlay.note_dial_failed(overlay_env!(self), now, id, &dial, &failure);
+        match (dial.purpose, dial.node, &failure) {
+            (DialPurpose::Liveness | DialPurpose::Heal, ..) => return,
+            (DialPurpose::Direct, Some(node), DialFailure::Unreachable(_) | DialFailure::WrongNode(_)) => {
+                self.direct.no_way_to(direct_env!(self), now, node)
             }
             // A node that refused would refuse again.
-            (Errand::Direct, Some(node), _) => self.fail_waiting_directs(node),
-            (Errand::Direct | Errand::Neighbor, ..) => {}
+            (DialPurpose::Direct, Some(node), _) => self.direct.fail_waiting_directs(&mut self.cx, node),
+            (DialPurpose::Direct | DialPurpose::Neighbor, ..) => {}
         }
         // A member that has left meanwhile is not expected to answer.
         let left = dial
             .node
-            .and_then(|node| self.members.get(node))
+            .and_then(|node| self.membership.members().get(node))
             .is_some_and(|member| member.status != MemberStatus::Alive);
         let expected = left && matches!(failure, DialFailure::Unreachable(_));
         if failure != DialFailure::Oneself && !expected {
-            self.tell(Event::DialFailed { node: dial.node, address, failure });
+            self.cx.emit(Event::DialFailed { node: dial.node, address, failure });
         }
     }
 
     /// Our record is signed: handshakes that waited for it go on, or a suspension does.
     pub(crate) fn on_record_signed(&mut self, now: Time, record: MemberRecord) {
         let suspended = record.facts().suspended;
-        if !self.adopt_record(now, record) {
+        if !self.membership.adopt_record(membership_env!(self), now, record) {
             return;
         }
         if suspended {
-            return self.go_on_break(now);
+            return self.finish_suspending(now);
         }
         let waiting =
             self.links.iter().filter(|link| link.opened_by_us() && link.state == LinkState::Awaiting);
@@ -88,14 +95,16 @@ impl Node {
     /// Sends Connect on a link we opened, once our own record is signed.
     pub(crate) fn send_connect(&mut self, now: Time, id: LinkId) {
         let urgent = self.links.flooding().next().is_none();
-        let coordinate = self.place_for(id);
-        let lacking = self.is_lacking(now);
-        let (Some(member), Some(link)) = (self.record.clone(), self.links.get(id)) else { return };
+        let coordinate = self.links.place_for(id);
+        let lacking = self.overlay.is_lacking(overlay_env!(self), now);
+        let (Some(member), Some(link)) = (self.membership.record().cloned(), self.links.get(id)) else {
+            return;
+        };
 
         let connect = Connect {
-            epoch: self.me.epoch,
+            epoch: self.cx.me.epoch,
             purpose: link.purpose,
-            joining: !self.knows_baseline(),
+            joining: !self.broadcast.knows_baseline(),
             urgent,
             kind: link.kind,
             coordinate,
@@ -103,8 +112,8 @@ impl Node {
             lacking,
             member,
         };
-        self.note_connect_sent(id);
-        self.control(id, ControlFrame::Connect(connect));
+        self.links.note_connect_sent(id);
+        self.cx.send_control(id, ControlFrame::Connect(connect));
     }
 
     pub(crate) fn on_connect(&mut self, now: Time, id: LinkId, connect: Connect) {
@@ -113,8 +122,8 @@ impl Node {
         if connect.member.facts().node != peer || connect.member.facts().epoch != connect.epoch {
             return self.violation(now, id, "a member record of another node or epoch");
         }
-        self.note_connect(id, &connect);
-        if self.record.is_none() || self.declines_while_displaced(id) {
+        self.links.note_connect(id, &connect);
+        if self.membership.record().is_none() || self.epochs.declines_while_displaced(&self.links, id) {
             return self.refuse(now, id, RefuseReason::NodeBusy);
         }
         if connect.purpose == LinkPurpose::Direct {
@@ -124,16 +133,16 @@ impl Node {
             }
             return self.welcome(now, id, &connect);
         }
-        self.readmit(peer, connect.epoch);
-        if self.reject_stale_join(now, id, &connect.member, connect.joining) {
+        self.broadcast.readmit(peer, connect.epoch);
+        if self.epochs.reject_stale_join(epochs_env!(self), now, id, &connect.member, connect.joining) {
             return self.refuse(now, id, RefuseReason::StaleEpoch);
         }
         match self.compare_with_duplicate(now, id, None) {
             DuplicateVerdict::Stale => self.refuse(now, id, RefuseReason::StaleEpoch),
             DuplicateVerdict::KeepOld => self.refuse(now, id, RefuseReason::DuplicateNeighbor),
-            DuplicateVerdict::Test(old) => self.test_older(now, id, old, connect),
+            DuplicateVerdict::Test(old) => self.links.test_older(&mut self.cx, now, id, old, connect),
             DuplicateVerdict::KeepNew { drop } => {
-                let room = self.admit(now, id, &connect, drop);
+                let room = self.overlay.admit(overlay_env!(self), now, id, &connect, drop);
                 if let Room::Refused(reason) = room {
                     return self.refuse(now, id, reason);
                 }
@@ -174,25 +183,27 @@ impl Node {
 
     /// The older link of a test answered: it stays.
     pub(crate) fn older_answers(&mut self, now: Time, old: LinkId) {
-        for id in self.waiting_for(old) {
+        for id in self.links.waiting_for(old) {
             self.refuse(now, id, RefuseReason::DuplicateNeighbor);
         }
     }
 
     pub(crate) fn welcome(&mut self, now: Time, id: LinkId, connect: &Connect) {
-        let referrals = self.referrals(now, id);
-        let (Some(member), Some(link)) = (self.record.clone(), self.links.get(id)) else { return };
+        let referrals = self.overlay.referrals(overlay_env!(self), now, id);
+        let (Some(member), Some(link)) = (self.membership.record().cloned(), self.links.get(id)) else {
+            return;
+        };
         let welcome = Welcome {
-            epoch: self.me.epoch,
-            joining: !self.knows_baseline(),
+            epoch: self.cx.me.epoch,
+            joining: !self.broadcast.knows_baseline(),
             member,
             link_number: link.number,
             referrals,
-            coordinate: self.place_for(id),
+            coordinate: self.links.place_for(id),
         };
         // First: the peer may answer with messages and a goodbye at once.
-        self.order(Output::Establish { link: id, number: link.number });
-        self.control(id, ControlFrame::Welcome(welcome));
+        self.cx.push_output(Output::Establish { link: id, number: link.number });
+        self.cx.send_control(id, ControlFrame::Welcome(welcome));
 
         self.accepted(now, id, connect.member.clone(), connect.joining);
     }
@@ -204,19 +215,19 @@ impl Node {
             return self.violation(now, id, "a Welcome of another node, epoch or link");
         }
         let (purpose, number) = (link.purpose, link.number);
-        self.note_welcome(id, &welcome);
+        self.links.note_welcome(id, &welcome);
         // Of a goodbye too: the other side takes it when the lanes for messages have ended.
-        self.order(Output::Establish { link: id, number });
-        if self.is_closing() {
+        self.cx.push_output(Output::Establish { link: id, number });
+        if self.cx.is_closing() {
             return self.drop_link(now, id, DisconnectReason::LeavingMesh);
         }
-        self.readmit(facts.node, welcome.epoch);
-        if self.reject_stale_join(now, id, &welcome.member, welcome.joining) {
-            self.pause_candidate(facts.node, now + REDIAL_DISPLACED);
+        self.broadcast.readmit(facts.node, welcome.epoch);
+        if self.epochs.reject_stale_join(epochs_env!(self), now, id, &welcome.member, welcome.joining) {
+            self.overlay.pause_candidate(facts.node, now + REDIAL_DISPLACED);
             return self.drop_link(now, id, DisconnectReason::DuplicateNeighbor);
         }
 
-        self.learn_referrals(now, &welcome.referrals);
+        self.overlay.learn_referrals(overlay_env!(self), now, &welcome.referrals);
         let older: Vec<LinkId> = self
             .links
             .flooding()
@@ -242,14 +253,15 @@ impl Node {
 
     /// Both ends have accepted each other.
     fn accepted(&mut self, now: Time, id: LinkId, member: MemberRecord, joining: bool) {
-        self.announce_replacement(now, id, &member);
-        let apart = self.was_apart(now, id, member.facts().node, joining);
-        let status = self.status_on_arrival(now, member.facts().node, joining, apart);
-        self.note_newcomer(id, joining);
-        self.on_member_statement(now, id, member, MemberStatus::Alive);
+        self.epochs.announce_replacement(epochs_env!(self), now, id, &member);
+        let apart = self.broadcast.was_apart(broadcast_env!(self), now, id, member.facts().node, joining);
+        let status =
+            self.broadcast.status_on_arrival(&self.membership, now, member.facts().node, joining, apart);
+        self.membership.note_newcomer(&self.links, id, joining);
+        self.membership.on_member_statement(membership_env!(self), now, id, member, MemberStatus::Alive);
         self.link_up(now, id, status);
         if apart && self.links.get(id).is_some_and(Link::carries_floods) {
-            self.tell_ended(now, id);
+            self.broadcast.tell_ended(broadcast_env!(self), now, id);
         }
     }
 
@@ -258,62 +270,69 @@ impl Node {
         let Some(&Link { peer, address, purpose, .. }) = self.links.get(id) else { return };
         let (online, known, joining) =
             (self.links.has_neighbors(), self.links.has_neighbor(peer), status.is_joining());
-        self.set_up(now, id, status);
-        self.on_member_linked(peer);
+        self.links.set_up(&mut self.cx, now, id, status);
+        self.membership.on_member_linked(membership_env!(self), peer);
         if purpose == LinkPurpose::Direct {
-            return self.send_waiting_directs(now, peer, id);
+            return self.direct.send_waiting_directs(direct_env!(self), now, peer, id);
         }
         if !online {
-            self.tell(Event::Online);
+            self.cx.emit(Event::Online);
         }
         if !known {
-            self.tell(Event::NeighborUp { node: peer, address });
+            self.cx.emit(Event::NeighborUp { node: peer, address });
         }
-        self.start_pacing(now, id);
-        self.send_status(now, id);
-        self.note_online(now);
-        self.custodians_changed(now);
+        self.publish.start_pacing(&self.links, now, id);
+        self.publish.send_status(publish_env!(self), now, id);
+        self.broadcast.note_online(now);
+        self.publish.custodians_changed(&mut self.cx, now);
         if joining {
-            self.tell_or_owe_baseline(now, id);
+            self.broadcast.tell_or_owe_baseline(broadcast_env!(self), now, id);
         }
-        self.start_members(now, id);
-        self.tell_trees(now, id);
-        self.want_for_neighbor(now, id);
-        self.introduce_revocations(id);
-        self.send_acks(id);
-        self.send_unconfirmed(now, id);
-        self.send_waiting_directs(now, peer, id);
-        self.send_digest(now, id);
-        self.ask_for_history(now, id);
-        self.resume_suspicions(now, id);
+        self.membership.start_members(membership_env!(self), now, id);
+        self.broadcast.tell_trees(broadcast_env!(self), now, id);
+        self.broadcast.want_for_neighbor(broadcast_env!(self), now, id);
+        self.policy.introduce_revocations(&mut self.cx, &self.links, id);
+        self.publish.send_acks(publish_env!(self), id);
+        self.publish.send_unconfirmed(publish_env!(self), now, id);
+        self.direct.send_waiting_directs(direct_env!(self), now, peer, id);
+        self.broadcast.send_digest(broadcast_env!(self), now, id);
+        self.history.ask_for_history(history_env!(self), now, id);
+        self.membership.resume_suspicions(membership_env!(self), now, id);
         self.sweep_replaced(now, peer);
-        self.note_new_neighbor(now, id);
-        self.maintain_soon(now);
+        self.overlay.note_new_neighbor(overlay_env!(self), now, id);
+        self.overlay.maintain_soon(&mut self.cx, now);
         self.goodbye_has_link(now);
-        self.go_on_break(now);
+        self.finish_suspending(now);
     }
 
     pub(crate) fn on_refuse(&mut self, now: Time, id: LinkId, refuse: &Refuse) {
-        self.learn_referrals(now, &refuse.referrals);
+        self.overlay.learn_referrals(overlay_env!(self), now, &refuse.referrals);
         let Some(link) = self.links.get(id) else { return };
         let (peer, address, purpose) = (link.peer, link.address, link.purpose);
         // Who has enough links and refuses one that has enough does as it should: nobody needs to
         // know.
-        let enough = self.links.flooding().count() >= self.config.neighbors_low;
+        let enough = self.links.flooding().count() >= self.cx.config.neighbors_low;
         let busy = refuse.reason == RefuseReason::NodeBusy;
         let matters = refuse.reason != RefuseReason::DuplicateNeighbor && !(busy && enough);
-        if matters && !self.is_closing() {
-            self.tell(Event::ConnectRefused { node: peer, address, reason: refuse.reason });
+        if matters && !self.cx.is_closing() {
+            self.cx.emit(Event::ConnectRefused { node: peer, address, reason: refuse.reason });
         }
-        let pause = if self.recovery.is_displaced() { REDIAL_DISPLACED } else { PAUSE_AFTER_GOODBYE };
-        self.note_refused(now, peer, refuse.reason, pause);
-        self.order(Output::Close { link: id, cause: CloseCause::Done });
+        let pause =
+            if self.epochs.recovery().is_displaced() { REDIAL_DISPLACED } else { PAUSE_AFTER_GOODBYE };
+        self.overlay.note_refused(overlay_env!(self), now, peer, refuse.reason, pause);
+        self.cx.push_output(Output::Close { link: id, cause: CloseCause::Done });
         self.on_link_closed(now, id, NeighborLoss::Dropped(DisconnectReason::NotUsefulNeighbor));
-        self.refused_by(peer, purpose);
+        self.direct.refused_by(direct_env!(self), peer, purpose);
     }
 
     fn compare_with_duplicate(&self, now: Time, id: LinkId, except: Option<LinkId>) -> DuplicateVerdict {
-        let member = self.links.get(id).and_then(|link| self.members.get(link.peer));
-        self.judge_duplicate(now, id, except, member.map(|member| member.record.facts().epoch))
+        let member = self.links.get(id).and_then(|link| self.membership.members().get(link.peer));
+        self.links.judge_duplicate(
+            &self.cx,
+            now,
+            id,
+            except,
+            member.map(|member| member.record.facts().epoch),
+        )
     }
 }

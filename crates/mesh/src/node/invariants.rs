@@ -7,7 +7,9 @@
 //! of this crate, never of a peer.
 
 use super::Node;
+use crate::broadcast::broadcast_env;
 use crate::context::{Depth, Leaving, Timer, check_bound};
+use crate::membership::membership_env;
 
 /// What is expensive is looked at once in so many calls.
 const RARELY: u32 = 64;
@@ -20,35 +22,35 @@ impl Node {
         }
         self.calls = self.calls.wrapping_add(1);
         let depth = if self.calls.is_multiple_of(RARELY) { Depth::Full } else { Depth::Quick };
-        self.jobs.check();
-        check_bound("bytes retained", self.retention.bytes(), self.config.retention_bytes);
-        self.check_links();
-        self.check_membership(depth);
-        self.check_overlay(depth);
-        self.check_broadcast(depth);
-        self.check_publish_state(depth);
+        self.cx.jobs.check();
+        check_bound("bytes retained", self.store.bytes(), self.cx.config.retention_bytes);
+        self.links.check(&self.cx);
+        self.membership.check(membership_env!(self), depth);
+        self.overlay.check(&self.links, depth);
+        self.broadcast.check(broadcast_env!(self), depth);
+        self.publish.check(&self.links, depth);
         if depth == Depth::Full {
-            self.check_policy();
-            self.check_epochs();
-            self.check_history();
-            self.check_direct();
+            self.policy.check(&self.links);
+            self.epochs.check(&self.links);
+            self.history.check(&self.links);
+            self.direct.check(&self.links);
             self.check_timers();
-            self.timers.check();
+            self.cx.timers.check();
         }
     }
 
     /// Every deadline has something it is for.
     fn check_timers(&self) {
-        if self.leaving == Leaving::Done {
+        if self.cx.leaving == Leaving::Done {
             return;
         }
-        for timer in self.timers.iter() {
+        for timer in self.cx.timers.iter() {
             let stands = match &timer {
                 Timer::Link(id)
                 | Timer::Digest(id)
                 | Timer::Announce(id)
                 | Timer::Serve(id)
-                | Timer::Owed(id) => self.links.get(*id).is_some(),
+                | Timer::GossipFlush(id) => self.links.get(*id).is_some(),
 
                 _ => true,
             };
@@ -56,7 +58,7 @@ impl Node {
         }
         for link in self.links.iter().filter(|link| !link.is_up()) {
             // Whatever is not up yet, or no longer, ends by itself (section 3.1).
-            debug_assert!(self.timers.is_set(&Timer::Link(link.id)), "{:?} without an end", link.state);
+            debug_assert!(self.cx.timers.is_set(&Timer::Link(link.id)), "{:?} without an end", link.state);
         }
     }
 }

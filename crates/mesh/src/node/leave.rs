@@ -9,6 +9,7 @@ use crate::context::{Handoff, Leaving, Timer, Timers};
 use crate::input::LinkId;
 use crate::links::{Link, LinkState};
 use crate::output::{CloseCause, DirectError, Event, NeighborLoss, Output};
+use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
@@ -19,7 +20,7 @@ impl Node {
     /// [`Event::Left`] follows within twice `leave_timeout`, after [`Event::Uncommitted`] and
     /// [`Event::HandoffFailed`] for whatever no custodian took.
     pub fn leave(&mut self, now: Time) {
-        self.begin_leaving(now, self.config.leave_timeout, Handoff::WhileOthersStay);
+        self.begin_leaving(now, self.cx.config.leave_timeout, Handoff::WhileOthersStay);
     }
 
     /// Like [`leave`](Self::leave), but keeps looking for a custodian for up to `timeout`.
@@ -28,12 +29,12 @@ impl Node {
     }
 
     fn begin_leaving(&mut self, now: Time, timeout: Duration, handoff: Handoff) {
-        if self.leaving != Leaving::No {
+        if self.cx.leaving != Leaving::No {
             return;
         }
-        self.leaving = Leaving::Committing(handoff);
-        self.fail_all_directs(DirectError::Leaving);
-        if self.is_suspended_inner() {
+        self.cx.leaving = Leaving::Committing(handoff);
+        self.direct.fail_all_directs(&mut self.cx, DirectError::Leaving);
+        if self.cx.is_suspended() {
             self.resume(now);
             // Somebody must hear of it: where nobody does, the first link that comes up is told.
             self.goodbye_wants_link = self.links.flooding().next().is_none();
@@ -41,8 +42,8 @@ impl Node {
         if self.all_said() {
             self.say_goodbye(now);
         } else {
-            self.timers.set(Timer::Leave, now + timeout);
-            self.begin_handoff(now);
+            self.cx.timers.set(Timer::Leave, now + timeout);
+            self.publish.begin_handoff(publish_env!(self), now);
             self.goodbye_when_all_said(now);
         }
         self.dispatch(now);
@@ -52,19 +53,22 @@ impl Node {
     /// Whether what this node published is committed, or at least on its way where nobody
     /// acknowledges it.
     fn all_said(&self) -> bool {
-        self.all_committed() && !self.jobs.sign_asides() && !self.goodbye_wants_link && !self.awaits_handoff()
+        self.publish.all_committed()
+            && !self.cx.jobs.sign_asides()
+            && !self.goodbye_wants_link
+            && !self.awaits_handoff()
     }
 
     fn awaits_handoff(&self) -> bool {
         let leavers = self.links.flooding().filter(|link| link.status.is_leaving()).count();
-        let others_stay = self.members.alive().max(self.links.flooding().count()) > leavers;
-        let patient = self.leaving == Leaving::Committing(Handoff::UntilTimeout);
-        (others_stay || patient) && self.unplaced().next().is_some()
+        let others_stay = self.membership.members().alive().max(self.links.flooding().count()) > leavers;
+        let patient = self.cx.leaving == Leaving::Committing(Handoff::UntilTimeout);
+        (others_stay || patient) && self.publish.unplaced(&self.cx, &self.store).next().is_some()
     }
 
     /// Goes on leaving once nothing keeps it any more.
     pub(crate) fn goodbye_when_all_said(&mut self, now: Time) {
-        if matches!(self.leaving, Leaving::Committing(_)) && self.all_said() {
+        if matches!(self.cx.leaving, Leaving::Committing(_)) && self.all_said() {
             self.say_goodbye(now);
         }
     }
@@ -77,9 +81,9 @@ impl Node {
     }
 
     pub(crate) fn say_goodbye(&mut self, now: Time) {
-        self.leaving = Leaving::Closing;
-        self.report_left_behind();
-        self.timers.set(Timer::Leave, now + self.config.leave_timeout);
+        self.cx.leaving = Leaving::Closing;
+        self.publish.report_left_behind(publish_env!(self));
+        self.cx.timers.set(Timer::Leave, now + self.cx.config.leave_timeout);
         // Who was asked to be a neighbor may have accepted already, and would take this node for dead:
         // its Welcome is answered with the goodbye.
         let is_asked =
@@ -95,7 +99,7 @@ impl Node {
                 self.drop_link(now, id, DisconnectReason::LeavingMesh);
             } else if ours {
                 // Only who was asked may refuse.
-                self.order(Output::Close { link: id, cause: CloseCause::Unwanted });
+                self.cx.push_output(Output::Close { link: id, cause: CloseCause::Unwanted });
                 self.on_link_closed(now, id, NeighborLoss::Dropped(DisconnectReason::LeavingMesh));
             } else {
                 self.refuse(now, id, peerchannel_wire::RefuseReason::LeavingMesh);
@@ -107,12 +111,12 @@ impl Node {
     }
 
     pub(crate) fn on_leave_deadline(&mut self, now: Time) {
-        match self.leaving {
+        match self.cx.leaving {
             Leaving::Committing(_) => self.say_goodbye(now),
             Leaving::Closing => {
                 let links: Vec<LinkId> = self.links.iter().map(|link| link.id).collect();
                 for link in links {
-                    self.order(Output::Close { link, cause: CloseCause::Done });
+                    self.cx.push_output(Output::Close { link, cause: CloseCause::Done });
                 }
                 self.left();
             }
@@ -121,10 +125,10 @@ impl Node {
     }
 
     pub(crate) fn left(&mut self) {
-        if std::mem::replace(&mut self.leaving, Leaving::Done) == Leaving::Done {
+        if std::mem::replace(&mut self.cx.leaving, Leaving::Done) == Leaving::Done {
             return;
         }
-        self.timers = Timers::default();
-        self.tell(Event::Left);
+        self.cx.timers = Timers::default();
+        self.cx.emit(Event::Left);
     }
 }

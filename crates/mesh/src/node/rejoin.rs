@@ -5,7 +5,10 @@ use std::sync::Arc;
 use peerchannel_wire::{DisconnectReason, Epoch, MemberCertificate, NodeId};
 
 use super::Node;
+use crate::epochs::epochs_env;
 use crate::links::LinkState;
+use crate::overlay::overlay_env;
+use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
@@ -17,14 +20,14 @@ impl Node {
     ///
     /// Returns `false`, and changes nothing, if the epoch is not higher or the node has left.
     pub fn rejoin(&mut self, now: Time, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {
-        if epoch <= self.me.epoch || self.is_closing() {
+        if epoch <= self.cx.me.epoch || self.cx.is_closing() {
             return false;
         }
-        self.hold_for_epoch();
+        self.epochs.hold_for_epoch();
         self.reopen_links(now);
-        self.renumber(now);
-        self.me.epoch = epoch;
-        self.restart_record(now, certificate);
+        self.publish.renumber(publish_env!(self), now);
+        self.cx.me.epoch = epoch;
+        self.membership.restart_record(&mut self.cx, now, certificate);
         self.release_messages(now);
         self.dispatch(now);
         self.check_invariants();
@@ -32,20 +35,20 @@ impl Node {
     }
 
     pub(crate) fn on_rejoin_deadline(&mut self, now: Time) {
-        if !self.drain_epoch(now, self.has_uncommitted_sent()) {
+        if !self.epochs.drain_epoch(epochs_env!(self), now, self.publish.has_uncommitted_sent()) {
             self.release_messages(now);
         }
     }
 
     fn release_messages(&mut self, now: Time) {
-        self.end_rejoin();
-        self.sign_all(now);
+        self.epochs.end_rejoin(&mut self.cx);
+        self.publish.sign_all(publish_env!(self), now);
     }
 
     /// Ends all links, and makes their peers eligible for the next dials.
     pub(crate) fn reopen_links(&mut self, now: Time) {
         for id in self.links.flooding_ids() {
-            self.keep_as_candidate(now, id);
+            self.overlay.keep_as_candidate(overlay_env!(self), now, id);
         }
         let open = self
             .links
@@ -57,6 +60,6 @@ impl Node {
         for peer in peers {
             self.end_links(now, peer, None, DisconnectReason::DuplicateNeighbor);
         }
-        self.redial_reachable(now);
+        self.overlay.redial_reachable(&mut self.cx, now);
     }
 }

@@ -18,6 +18,7 @@ use super::Node;
 use crate::context::{Leaving, Suspension};
 use crate::input::LinkId;
 use crate::links::{Link, LinkState};
+use crate::membership::membership_env;
 use crate::output::{CloseCause, DirectError, NeighborLoss, Output};
 use crate::time::Time;
 
@@ -26,10 +27,10 @@ impl Node {
     /// for new ones until [`resume`](Self::resume). What is published meanwhile is held as it
     /// is without neighbors. Without effect while leaving or suspended.
     pub fn suspend(&mut self, now: Time) {
-        if self.leaving == Leaving::No && self.suspension == Suspension::Active {
-            self.suspension = Suspension::Pausing;
-            self.fail_directs_unsent(DirectError::Suspended);
-            self.change_own_record(now, Duration::ZERO);
+        if self.cx.leaving == Leaving::No && self.cx.suspension == Suspension::Active {
+            self.cx.suspension = Suspension::Pausing;
+            self.direct.fail_directs_unsent(&mut self.cx, DirectError::Suspended);
+            self.membership.change_own_record(&mut self.cx, now, Duration::ZERO);
         }
     }
 
@@ -37,27 +38,27 @@ impl Node {
     /// far as others still retain it, and the rest is reported as gaps. Without effect if the
     /// node is not suspended.
     pub fn resume(&mut self, now: Time) {
-        if self.suspension == Suspension::Active {
+        if self.cx.suspension == Suspension::Active {
             return;
         }
-        self.suspension = Suspension::Active;
-        self.change_own_record(now, Duration::ZERO);
-        if !self.is_closing() {
-            self.stats.resumes += 1;
-            self.shorten_backoff(now);
-            self.start_maintaining(now);
-            self.start_healing(now);
+        self.cx.suspension = Suspension::Active;
+        self.membership.change_own_record(&mut self.cx, now, Duration::ZERO);
+        if !self.cx.is_closing() {
+            self.cx.stats.resumes += 1;
+            self.overlay.shorten_backoff(now);
+            self.overlay.start_maintaining(&mut self.cx, now);
+            self.overlay.start_healing(&mut self.cx, now);
         }
     }
 
     /// The record that says so is signed and owed to the neighbors: goodbye.
-    pub(crate) fn go_on_break(&mut self, now: Time) {
-        let signed = self.record.as_ref().is_some_and(|record| record.facts().suspended);
-        if !signed || self.suspension != Suspension::Pausing || self.is_half_back() {
+    pub(crate) fn finish_suspending(&mut self, now: Time) {
+        let signed = self.membership.record().is_some_and(|record| record.facts().suspended);
+        if !signed || self.cx.suspension != Suspension::Pausing || self.is_half_back() {
             return;
         }
         // From here on it asks nobody, though its last links end below.
-        self.suspension = Suspension::Suspended;
+        self.cx.suspension = Suspension::Suspended;
         let links: Vec<(LinkId, bool, bool, Features)> = self
             .links
             .iter()
@@ -67,7 +68,7 @@ impl Node {
             if up {
                 // A link that came up since it was signed is not owed it, and others would wait
                 // behind what else they are owed.
-                self.flush_own_record(now, id);
+                self.membership.flush_own_record(membership_env!(self), now, id);
                 let reason = if features.contains(Features::MEMBERSHIP) {
                     DisconnectReason::Suspended
                 } else {
@@ -76,7 +77,7 @@ impl Node {
                 self.drop_link(now, id, reason);
             } else if ours {
                 // Only who was asked may refuse.
-                self.order(Output::Close { link: id, cause: CloseCause::Unwanted });
+                self.cx.push_output(Output::Close { link: id, cause: CloseCause::Unwanted });
                 self.on_link_closed(now, id, NeighborLoss::Dropped(DisconnectReason::Suspended));
             } else {
                 self.refuse(now, id, RefuseReason::NodeBusy);

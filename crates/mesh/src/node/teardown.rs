@@ -3,30 +3,35 @@
 use peerchannel_wire::{Disconnect, DisconnectReason, Epoch, LinkPurpose, NodeId, Refuse, RefuseReason};
 
 use super::Node;
+use crate::broadcast::broadcast_env;
 use crate::context::Leaving;
+use crate::history::history_env;
 use crate::input::{LinkId, LinkLoss};
 use crate::links::{Link, LinkState};
+use crate::membership::membership_env;
 use crate::output::{CloseCause, Event, Farewell, NeighborLoss, Output};
+use crate::overlay::overlay_env;
+use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
     pub(crate) fn refuse(&mut self, now: Time, id: LinkId, reason: RefuseReason) {
-        let referrals = self.referrals(now, id);
+        let referrals = self.overlay.referrals(overlay_env!(self), now, id);
         self.farewell(now, id, Farewell::Refuse(Refuse { reason, referrals }));
     }
 
     /// Ends a link that is up, in good order.
     pub(crate) fn drop_link(&mut self, now: Time, id: LinkId, reason: DisconnectReason) {
         let Some(&Link { peer, .. }) = self.links.get(id) else { return };
-        self.note_loss(id, NeighborLoss::Dropped(reason));
+        self.links.note_loss(id, NeighborLoss::Dropped(reason));
         if reason != DisconnectReason::DuplicateNeighbor {
-            self.keep_as_candidate(now, id);
+            self.overlay.keep_as_candidate(overlay_env!(self), now, id);
             // Who takes a break comes back to its neighbors at once.
-            if !self.is_suspended_inner() {
-                self.pause_after(now, peer, reason);
+            if !self.cx.is_suspended() {
+                self.overlay.pause_after(overlay_env!(self), now, peer, reason);
             }
         }
-        let referrals = self.referrals(now, id);
+        let referrals = self.overlay.referrals(overlay_env!(self), now, id);
         self.farewell(now, id, Farewell::Disconnect(Disconnect { reason, referrals }));
     }
 
@@ -48,35 +53,35 @@ impl Node {
             if up {
                 self.drop_link(now, id, reason);
             } else {
-                self.order(Output::Close { link: id, cause: CloseCause::Unwanted });
+                self.cx.push_output(Output::Close { link: id, cause: CloseCause::Unwanted });
                 self.on_link_closed(now, id, NeighborLoss::Dropped(reason));
             }
         }
     }
 
     fn farewell(&mut self, now: Time, id: LinkId, farewell: Farewell) {
-        if self.finish_link(now, id, farewell) {
+        if self.links.finish(&mut self.cx, now, id, farewell) {
             self.after_link_down(now, id);
         }
     }
 
     /// Closes a link whose peer broke the protocol.
     pub(crate) fn violation(&mut self, now: Time, id: LinkId, what: &'static str) {
-        self.stats.violations += 1;
+        self.cx.stats.violations += 1;
         let Some(link) = self.links.get(id) else { return };
         let (node, up) = (link.peer, link.is_up());
         tracing::debug!(event = "violation", node = %node.short(), what, "a neighbor broke the protocol");
-        self.tell(Event::Misbehaved { node, what });
+        self.cx.emit(Event::Misbehaved { node, what });
         if up {
             self.drop_link(now, id, DisconnectReason::ProtocolViolation);
         } else {
-            self.order(Output::Close { link: id, cause: CloseCause::Violation });
+            self.cx.push_output(Output::Close { link: id, cause: CloseCause::Violation });
             let loss = NeighborLoss::Dropped(DisconnectReason::ProtocolViolation);
             self.on_link_closed(now, id, loss);
         }
         if self.links.has_neighbors() {
-            self.back_off(now, node);
-            self.forget_candidate(node);
+            self.policy.back_off(now, node);
+            self.overlay.forget_candidate(node);
         }
     }
 
@@ -84,29 +89,29 @@ impl Node {
     pub(crate) fn on_password_outdated(&mut self, now: Time, node: NodeId) {
         self.end_links(now, node, None, DisconnectReason::OldPassword);
         // Once nobody has a link to it any more, it is no member.
-        self.suspect(now, node);
+        self.membership.suspect(membership_env!(self), now, node);
     }
 
     pub(crate) fn on_disconnect(&mut self, now: Time, id: LinkId, disconnect: &Disconnect) {
-        self.learn_referrals(now, &disconnect.referrals);
+        self.overlay.learn_referrals(overlay_env!(self), now, &disconnect.referrals);
         let Some(&Link { peer, .. }) = self.links.get(id) else { return };
-        let pending = self.begin_draining(now, id, disconnect.reason);
+        let pending = self.links.begin_draining(&mut self.cx, now, id, disconnect.reason);
         if matches!(disconnect.reason, DisconnectReason::LeavingMesh | DisconnectReason::Suspended) {
-            self.forget_candidate(peer);
+            self.overlay.forget_candidate(peer);
         } else {
-            self.keep_as_candidate(now, id);
+            self.overlay.keep_as_candidate(overlay_env!(self), now, id);
         }
-        self.pause_after(now, peer, disconnect.reason);
-        self.lose_edges(now, id);
-        self.lose_calls(now, id);
-        self.forget_dues(now, id);
+        self.overlay.pause_after(overlay_env!(self), now, peer, disconnect.reason);
+        self.broadcast.lose_edges(broadcast_env!(self), now, id);
+        self.publish.lose_calls(publish_env!(self), now, id);
+        self.broadcast.forget_uploads(broadcast_env!(self), now, id);
         if !pending {
             self.end_draining(now, id);
         }
     }
 
     pub(crate) fn on_lane_finished(&mut self, now: Time, id: LinkId) {
-        if self.note_lane_finished(id) {
+        if self.links.note_lane_finished(id) {
             self.end_draining(now, id);
         }
     }
@@ -114,7 +119,7 @@ impl Node {
     pub(crate) fn end_draining(&mut self, now: Time, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         let loss = link.verdict.clone().unwrap_or(NeighborLoss::Lost(LinkLoss::ClosedLocally));
-        self.order(Output::Close { link: id, cause: CloseCause::Done });
+        self.cx.push_output(Output::Close { link: id, cause: CloseCause::Done });
         self.on_link_closed(now, id, loss);
     }
 
@@ -131,46 +136,46 @@ impl Node {
                 self.older_is_silent(now, id, old, &connect);
             }
             LinkState::Awaiting | LinkState::Connecting | LinkState::Finishing => {
-                self.order(Output::Close { link: id, cause: CloseCause::TooLate });
+                self.cx.push_output(Output::Close { link: id, cause: CloseCause::TooLate });
                 self.on_link_closed(now, id, NeighborLoss::Lost(LinkLoss::TimedOut));
             }
         }
     }
 
     pub(crate) fn on_link_closed(&mut self, now: Time, id: LinkId, loss: NeighborLoss) {
-        let Some(closed) = self.close_link(now, id, loss) else { return };
+        let Some(closed) = self.links.close(&mut self.cx, now, id, loss) else { return };
         if closed.was_present {
             if matches!(closed.loss, NeighborLoss::Lost(_)) {
-                self.keep_as_candidate(now, id);
+                self.overlay.keep_as_candidate(overlay_env!(self), now, id);
             }
             self.after_link_down(now, id);
         }
-        self.dial_came_to_nothing(now, closed.unanswered, Some(id));
-        self.history_without(now, id);
-        self.discard_link(id);
-        self.drop_policy_link(id);
-        self.drop_broadcast_link(id);
-        self.drop_epochs_link(id);
-        self.drop_publish_link(id);
-        self.fail_sent_directs(id);
-        self.on_member_unlinked(now, id, &closed);
-        self.note_closed(now, id, &closed);
+        self.overlay.dial_came_to_nothing(&mut self.cx, now, closed.unanswered, Some(id));
+        self.history.forget_link(history_env!(self), now, id);
+        self.links.discard(&mut self.cx, id);
+        self.policy.forget_link(id);
+        self.broadcast.forget_link(id);
+        self.epochs.forget_link(id);
+        self.publish.forget_link(id);
+        self.direct.forget_link(&mut self.cx, id);
+        self.membership.on_member_unlinked(membership_env!(self), now, id, &closed);
+        self.overlay.note_closed(overlay_env!(self), now, id, &closed);
         if closed.loss == NeighborLoss::Disconnected(DisconnectReason::LeavingMesh)
             && let Some(epoch) = closed.epoch
-            && self.on_member_left(now, closed.peer, epoch)
+            && self.membership.on_member_left(membership_env!(self), now, closed.peer, epoch)
         {
-            self.forget_past(closed.peer);
+            self.overlay.forget_past(closed.peer);
         }
         self.sweep_replaced(now, closed.peer);
-        self.go_on_break(now);
-        if self.leaving == Leaving::Closing && self.links.is_empty() {
+        self.finish_suspending(now);
+        if self.cx.leaving == Leaving::Closing && self.links.is_empty() {
             self.left();
         }
     }
 
     /// Ends duplicates whose replacement is up, or will never be.
     pub(crate) fn sweep_replaced(&mut self, now: Time, peer: NodeId) {
-        if let Some(id) = self.replaced_link(peer) {
+        if let Some(id) = self.links.replaced_link(peer) {
             self.on_link_closed(now, id, NeighborLoss::Disconnected(DisconnectReason::DuplicateNeighbor));
         }
     }
@@ -181,19 +186,19 @@ impl Node {
         let peer = link.peer;
         let loss = link.verdict.clone().unwrap_or(NeighborLoss::Lost(LinkLoss::ClosedLocally));
         if !self.links.has_neighbor(peer) {
-            self.tell(Event::NeighborDown { node: peer, loss });
+            self.cx.emit(Event::NeighborDown { node: peer, loss });
         }
-        if !self.links.has_neighbors() && self.leaving == Leaving::No {
-            self.tell(Event::Offline);
-            self.note_offline(now);
-            self.lift_backoffs(now);
-            self.on_isolated(now);
+        if !self.links.has_neighbors() && self.cx.leaving == Leaving::No {
+            self.cx.emit(Event::Offline);
+            self.broadcast.note_offline(now);
+            self.policy.lift_backoffs(now);
+            self.overlay.on_isolated(&mut self.cx, now);
         }
-        self.lose_edges(now, id);
-        self.lose_calls(now, id);
-        self.lose_chunks(now, id);
-        self.recompute_confirmed();
-        self.custodians_changed(now);
-        self.maintain_soon(now);
+        self.broadcast.lose_edges(broadcast_env!(self), now, id);
+        self.publish.lose_calls(publish_env!(self), now, id);
+        self.broadcast.lose_chunks(broadcast_env!(self), now, id);
+        self.publish.recompute_confirmed(publish_env!(self));
+        self.publish.custodians_changed(&mut self.cx, now);
+        self.overlay.maintain_soon(&mut self.cx, now);
     }
 }

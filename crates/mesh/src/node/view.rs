@@ -39,11 +39,11 @@ impl Node {
     pub fn stats(&self) -> Stats {
         Stats {
             neighbors: self.links.flooding().count() as u64,
-            members: self.members.alive() as u64 + 1,
-            retained_bytes: self.retention.bytes() as u64,
-            held_back_bytes: self.streams.held_bytes as u64,
-            streams: (self.streams.len() + self.channel_count()) as u64,
-            ..self.stats
+            members: self.membership.members().alive() as u64 + 1,
+            retained_bytes: self.store.bytes() as u64,
+            held_back_bytes: self.broadcast.streams().held_bytes as u64,
+            streams: (self.broadcast.streams().len() + self.publish.channel_count()) as u64,
+            ..self.cx.stats
         }
     }
 
@@ -51,27 +51,27 @@ impl Node {
     /// Above `members_max` a uniform sample of them: see [`members_complete`](Self::members_complete).
     pub fn members(&self) -> impl Iterator<Item = MemberView> {
         let me = MemberView {
-            node: self.me.node,
-            name: self.me.name.clone(),
-            status: if self.leaving == Leaving::No { MemberStatus::Alive } else { MemberStatus::Left },
-            suspended: self.is_suspended_inner(),
-            epoch: self.me.epoch,
-            addresses: self.me.addresses.clone(),
-            metadata: self.metadata.clone(),
+            node: self.cx.me.node,
+            name: self.cx.me.name.clone(),
+            status: if self.cx.leaving == Leaving::No { MemberStatus::Alive } else { MemberStatus::Left },
+            suspended: self.cx.is_suspended(),
+            epoch: self.cx.me.epoch,
+            addresses: self.cx.me.addresses.clone(),
+            metadata: self.membership.metadata().clone(),
         };
-        std::iter::once(me).chain(self.members.iter().map(MemberView::of))
+        std::iter::once(me).chain(self.membership.members().iter().map(MemberView::of))
     }
 
     /// One member other than this node, if it is known.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<MemberView> {
-        self.members.get(node).map(MemberView::of)
+        self.membership.members().get(node).map(MemberView::of)
     }
 
     /// Whether [`members`](Self::members) tells of every member, rather than of a sample.
     #[must_use]
     pub fn members_complete(&self) -> bool {
-        self.members.is_complete()
+        self.membership.members().is_complete()
     }
 
     /// The present neighbors.
@@ -83,35 +83,35 @@ impl Node {
             opened_by_us: link.opened_by_us(),
             far: link.kind == LinkKind::Far,
             features: link.features,
-            useful: self.scores.of(link).useful,
-            duplicates: self.scores.of(link).duplicates,
+            useful: self.policy.scores().of(link).useful,
+            duplicates: self.policy.scores().of(link).duplicates,
         })
     }
 
     /// The name a member shows, if it is known.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> Option<&MemberName> {
-        if node == self.me.node {
-            return Some(&self.me.name);
+        if node == self.cx.me.node {
+            return Some(&self.cx.me.name);
         }
-        self.members.get(node).map(|member| &member.record.facts().name)
+        self.membership.members().get(node).map(|member| &member.record.facts().name)
     }
 
     /// The records of other members, for those who judge them again. Also of those that are said to
     /// be gone: messages of them may still come, and a neighbor could say it of itself.
     pub fn records(&self) -> impl Iterator<Item = &MemberRecord> {
-        self.members.iter().map(|member| &member.record)
+        self.membership.members().iter().map(|member| &member.record)
     }
 
     /// The record of one other member, gone or not.
     #[must_use]
     pub fn record_of(&self, node: NodeId) -> Option<&MemberRecord> {
-        self.members.get(node).map(|member| &member.record)
+        self.membership.members().get(node).map(|member| &member.record)
     }
 
     /// Whether a node takes part, or has a link whatever is said of it.
     #[must_use]
     pub fn is_there(&self, node: NodeId) -> bool {
-        self.members.is_alive(node) || self.links.up_to(node).is_some()
+        self.membership.members().is_alive(node) || self.links.up_to(node).is_some()
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::Node;
 use crate::context::{LATE, STOPPED, Timer};
 use crate::input::{LinkId, LinkLoss};
+use crate::membership::membership_env;
 use crate::output::{CloseCause, NeighborLoss, Output};
 use crate::time::Time;
 
@@ -29,13 +30,13 @@ const WITHHELD_AFTER: Duration = Duration::from_secs(2);
 impl Node {
     /// Watches itself: called with every input.
     pub(crate) fn mind_lateness(&mut self, now: Time) {
-        let Some(due) = self.timers.next() else { return };
+        let Some(due) = self.cx.timers.next() else { return };
         let late = now.since(due);
         if late <= LATE {
             return;
         }
-        if self.health.late(now, late) {
-            self.stats.health_raised += 1;
+        if self.cx.health.late(now, late) {
+            self.cx.stats.health_raised += 1;
         }
         if late >= STOPPED {
             // Whether or not the driver noticed and says so.
@@ -46,14 +47,14 @@ impl Node {
     /// The clock behind [`Time`] stood still for this long, as it does on most systems while the machine
     /// sleeps. Call before `Input::Resumed`, and not for a step of the wall clock.
     pub fn clock_stood_still(&mut self, lasted: Duration) {
-        self.age_timelines(lasted);
+        self.broadcast.age_timelines(lasted);
     }
 
     /// The driver says that the node did not run for a while.
     pub(crate) fn on_resumed(&mut self, now: Time, paused: Duration) {
-        self.note_resumed(now, paused);
-        if self.health.late(now, paused) {
-            self.stats.health_raised += 1;
+        self.broadcast.note_resumed(now, paused);
+        if self.cx.health.late(now, paused) {
+            self.cx.stats.health_raised += 1;
         }
         self.wake(now, paused);
         self.refresh(now);
@@ -66,22 +67,22 @@ impl Node {
     }
 
     fn wake(&mut self, now: Time, paused: Duration) {
-        self.woke = now;
+        self.cx.woke = now;
         // A clock that stood still meanwhile makes a long pause look like a short one until the
         // driver tells: then the links are still to be confirmed.
-        let confirm = paused >= CONFIRM_AFTER && !self.timers.is_set(&Timer::Confirm);
-        if now < self.withheld_until && !confirm {
+        let confirm = paused >= CONFIRM_AFTER && !self.cx.timers.is_set(&Timer::Confirm);
+        if now < self.cx.withheld_until && !confirm {
             return; // awake already
         }
-        self.stats.resumes += 1;
+        self.cx.stats.resumes += 1;
         if confirm {
             self.confirm_links(now);
         } else {
-            self.own_fault &= now < self.withheld_until;
-            self.withheld_until = self.withheld_until.max(now + WITHHELD_AFTER);
+            self.cx.own_fault &= now < self.cx.withheld_until;
+            self.cx.withheld_until = self.cx.withheld_until.max(now + WITHHELD_AFTER);
         }
-        self.shorten_backoff(now);
-        self.maintain_soon(now);
+        self.overlay.shorten_backoff(now);
+        self.overlay.maintain_soon(&mut self.cx, now);
     }
 
     /// Every neighbor must answer soon, or its link is given up.
@@ -89,32 +90,32 @@ impl Node {
         let slowest = self.links.flooding().map(|link| link.rtt).max().unwrap_or_default();
         // Not stretched: this node runs again, and the answers are only as old as its question.
         let wait = (slowest * 4).clamp(CONFIRM_MIN, CONFIRM_MAX);
-        self.withheld_until = now + wait + WITHHELD_AFTER;
-        self.own_fault = true;
+        self.cx.withheld_until = now + wait + WITHHELD_AFTER;
+        self.cx.own_fault = true;
         for id in self.links.flooding_ids() {
-            self.confirm_link(id);
+            self.links.confirm_link(&mut self.cx, id);
             // What was said of this node meanwhile shows here.
-            self.compare_members(now, id);
+            self.membership.compare_members(membership_env!(self), now, id);
         }
-        self.timers.set(Timer::Confirm, now + wait);
+        self.cx.timers.set(Timer::Confirm, now + wait);
     }
 
     pub(crate) fn on_confirm_deadline(&mut self, now: Time) {
         let silent: Vec<LinkId> =
             self.links.flooding().filter(|link| link.confirming.is_some()).map(|link| link.id).collect();
         for id in silent {
-            self.stats.links_unconfirmed += 1;
-            if self.health.unanswered(now) {
-                self.stats.health_raised += 1;
+            self.cx.stats.links_unconfirmed += 1;
+            if self.cx.health.unanswered(now) {
+                self.cx.stats.health_raised += 1;
             }
-            self.order(Output::Close { link: id, cause: CloseCause::TooLate });
+            self.cx.push_output(Output::Close { link: id, cause: CloseCause::TooLate });
             self.on_link_closed(now, id, NeighborLoss::Lost(LinkLoss::TimedOut));
         }
     }
 
     /// Asks the resolvers and looks for one more neighbor, now.
     pub fn refresh(&mut self, now: Time) {
-        self.retry_soon(now);
+        self.overlay.retry_soon(&mut self.cx, now);
         self.maintain(now);
         self.dispatch(now);
     }

@@ -9,8 +9,9 @@ use std::time::Duration;
 use peerchannel_wire::NodeId;
 
 use super::passive_view::HEDGE;
-use crate::context::Timer;
-use crate::node::Node;
+use super::{Env, Overlay};
+use crate::context::{Context, Timer};
+use crate::links::Links;
 use crate::time::Time;
 
 /// How long after its join a node that has a neighbor does with one link less than its low limit:
@@ -23,41 +24,44 @@ const ARRIVAL: Duration = Duration::from_secs(6);
 /// The one with the larger id leaves it to the other to dial, for as long as a dial is counted on.
 pub(crate) const GIVE_WAY: Duration = HEDGE;
 
-impl Node {
+impl Overlay {
     /// Until when this node does with few links: for a while after its join, once it has any, and
     /// unless it knows all the members of a small mesh.
-    pub(crate) fn arrives_until(&self) -> Option<Time> {
-        let knows_few = self.snapshot_told && self.is_small();
-        (self.is_linked() && !knows_few).then(|| self.started + ARRIVAL)
+    pub(crate) fn arrives_until(&self, env: &Env<'_>) -> Option<Time> {
+        let knows_few = env.membership.is_synced() && env.membership.is_small(env.cx);
+        (self.is_linked(env.links) && !knows_few).then(|| env.cx.started + ARRIVAL)
     }
 
     /// Links to make at once by a node that has just joined.
-    pub(crate) fn links_at_first(&self) -> usize {
-        let low = self.config.neighbors_low;
+    pub(crate) fn links_at_first(&self, cx: &Context) -> usize {
+        let low = cx.config.neighbors_low;
         low.saturating_sub(1).max(2).min(low)
     }
 
     /// This node knows all the members there are, and so do those that joined with it: in a small mesh
     /// each now looks for a link to each.
-    pub(crate) fn leave_half_the_dials(&mut self, now: Time) {
-        for node in self.candidates.nodes() {
-            if self.leaves_dialing_to(node) {
-                self.candidates.pause(node, now + GIVE_WAY);
+    pub(crate) fn leave_half_the_dials(&mut self, env: &mut Env<'_>, now: Time) {
+        for node in self.passive.nodes() {
+            if self.leaves_dialing_to(env, node) {
+                self.passive.pause(node, now + GIVE_WAY);
             }
         }
-        if self.is_small() {
-            self.timers.set_by(Timer::Maintain, now);
+        if env.membership.is_small(env.cx) {
+            env.cx.timers.set_by(Timer::Maintain, now);
         }
     }
 
     /// Whether a member that this node has just heard of will dial it, and need not be dialed. Not while
     /// all neighbors join themselves: that one may know what was published before, and not know this node.
-    pub(crate) fn leaves_dialing_to(&self, other: NodeId) -> bool {
-        self.is_small() && self.is_linked() && !self.neighborhood.awaits_baseline && other < self.me.node
+    pub(crate) fn leaves_dialing_to(&self, env: &Env<'_>, other: NodeId) -> bool {
+        env.membership.is_small(env.cx)
+            && self.is_linked(env.links)
+            && !self.neighborhood.awaits_baseline
+            && other < env.cx.me.node
     }
 
-    fn is_linked(&self) -> bool {
-        self.links.flooding().next().is_some()
+    fn is_linked(&self, links: &Links) -> bool {
+        links.flooding().next().is_some()
     }
 
     pub(crate) fn set_awaits_baseline(&mut self, awaits: bool) {

@@ -16,7 +16,7 @@ use crate::time::Time;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {
     /// Another member.
-    Hearsay,
+    Referral,
     /// A resolver: kept however often it fails.
     Resolver,
     /// This node itself, in an earlier run: kept, and tried first by a node without neighbors.

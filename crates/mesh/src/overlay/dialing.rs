@@ -8,11 +8,11 @@ use peerchannel_wire::{
 };
 
 use super::candidate::Source;
-use crate::context::{CandidateKey, Dial, Errand};
+use super::{Env, Overlay};
+use crate::context::{CandidateKey, Context, Dial, DialPurpose};
 use crate::input::{DialFailure, DialId, LinkId, LinkOpened};
 use crate::links::Closed;
-use crate::membership::{is_present, takes_break};
-use crate::node::Node;
+use crate::membership::is_present;
 use crate::time::Time;
 
 /// A node whose admission refused this one for good is not dialed again before this.
@@ -35,37 +35,44 @@ const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(1);
 /// A member on a break is not dialed before this, by a node that has nobody else to tell it of its return.
 pub(crate) const PAUSE_OF_BREAK: Duration = Duration::from_secs(20);
 
-impl Node {
+impl Overlay {
     /// A connection was admitted. `dial` is the dial that opened it, if any.
     pub(crate) fn note_opened(&mut self, now: Time, opened: &LinkOpened, dial: Option<&Dial>) {
-        if dial.is_some_and(|dial| dial.errand == Errand::Heal) {
+        if dial.is_some_and(|dial| dial.purpose == DialPurpose::Heal) {
             self.reservoir.answered(opened.peer, now);
         }
         if let Some(key) = dial.and_then(|dial| dial.candidate) {
-            self.candidates.succeeded(key, opened.peer, opened.address, now);
+            self.passive.succeeded(key, opened.peer, opened.address, now);
         }
-        self.candidates.found_at(opened.address, opened.peer);
+        self.passive.found_at(opened.address, opened.peer);
     }
 
-    pub(crate) fn note_dial_failed(&mut self, now: Time, id: DialId, dial: &Dial, failure: &DialFailure) {
-        self.dial_came_to_nothing(now, Some(id), None);
-        match (dial.candidate, dial.node, dial.errand) {
-            (Some(key), ..) => self.back_off_candidate(now, key, failure),
-            (None, Some(node), Errand::Audit) => return self.audit_failed(node, failure),
-            (None, Some(node), Errand::Heal) => {
-                let hurry = self.seeks_past(now);
-                return self.reservoir.failed(node, hurry, now, &mut self.chance);
+    pub(crate) fn note_dial_failed(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        id: DialId,
+        dial: &Dial,
+        failure: &DialFailure,
+    ) {
+        self.dial_came_to_nothing(env.cx, now, Some(id), None);
+        match (dial.candidate, dial.node, dial.purpose) {
+            (Some(key), ..) => self.back_off_candidate(env, now, key, failure),
+            (None, Some(node), DialPurpose::Liveness) => return self.on_probe_failed(env.cx, node, failure),
+            (None, Some(node), DialPurpose::Heal) => {
+                let hurry = self.seeks_past(env.links, now);
+                return self.reservoir.failed(node, hurry, now, &mut env.cx.rng);
             }
             _ => {}
         }
-        self.maintain_soon(now);
+        self.maintain_soon(env.cx, now);
     }
 
-    fn back_off_candidate(&mut self, now: Time, key: CandidateKey, failure: &DialFailure) {
-        let isolated = self.links.flooding().next().is_none();
+    fn back_off_candidate(&mut self, env: &mut Env<'_>, now: Time, key: CandidateKey, failure: &DialFailure) {
+        let isolated = env.links.flooding().next().is_none();
         let given_up = match failure {
             DialFailure::Oneself => {
-                self.candidates.failed_for_long(key, now, &mut self.chance);
+                self.passive.failed_for_long(key, now, &mut env.cx.rng);
                 false
             }
             DialFailure::Refused { reason, retry_after } => {
@@ -84,13 +91,13 @@ impl Node {
                 ) || reason.is_of_certificate();
                 let asked = retry_after.map(|after| after.min(PAUSE_ASKED_MAX));
                 let pause = asked.or(lasting.then_some(PAUSE_REFUSED));
-                self.candidates.failed(key, pause, isolated, now, &mut self.chance)
+                self.passive.failed(key, pause, isolated, now, &mut env.cx.rng)
             }
             DialFailure::Unacceptable { .. } => {
-                self.candidates.failed(key, Some(PAUSE_REFUSED), isolated, now, &mut self.chance)
+                self.passive.failed(key, Some(PAUSE_REFUSED), isolated, now, &mut env.cx.rng)
             }
             DialFailure::Unreachable(_) | DialFailure::WrongNode(_) => {
-                self.candidates.failed(key, None, isolated, now, &mut self.chance)
+                self.passive.failed(key, None, isolated, now, &mut env.cx.rng)
             }
         };
         // Its slot would name it again before its pause is over.
@@ -100,119 +107,127 @@ impl Node {
     }
 
     /// A peer refused our Connect. It is not dialed again for `pause`.
-    pub(crate) fn note_refused(&mut self, now: Time, peer: NodeId, reason: RefuseReason, pause: Duration) {
+    pub(crate) fn note_refused(
+        &mut self,
+        env: &Env<'_>,
+        now: Time,
+        peer: NodeId,
+        reason: RefuseReason,
+        pause: Duration,
+    ) {
         self.pause_candidate(peer, now + pause);
-        if reason == RefuseReason::NodeBusy && self.is_large() {
-            self.candidates.spare(peer, now + PAUSE_AFTER_PRUNE);
+        if reason == RefuseReason::NodeBusy && env.membership.is_large(env.cx) {
+            self.passive.spare(peer, now + PAUSE_AFTER_PRUNE);
         }
     }
 
     pub(crate) fn pause_candidate(&mut self, peer: NodeId, until: Time) {
-        self.candidates.pause(peer, until);
+        self.passive.pause(peer, until);
     }
 
-    pub(crate) fn note_new_neighbor(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get(id) else { return };
-        if let Some(address) = self.address_of(link)
-            && let Some(address) = self.sane(&address)
+    pub(crate) fn note_new_neighbor(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let Some(link) = env.links.get(id) else { return };
+        if let Some(address) = self.address_of(env.membership, link)
+            && let Some(address) = env.links.dialable_part(env.cx, &address)
         {
             self.neighborhood.sampler.feed(&address);
         }
-        let Some(link) = self.links.get(id) else { return };
+        let Some(link) = env.links.get(id) else { return };
         if let Some(dial) = link.dial {
-            self.stats.links_made += 1;
-            self.dialed_link_is_up(now, id, dial);
+            env.cx.stats.links_made += 1;
+            self.dialed_link_is_up(env, now, id, dial);
         } else {
             self.neighborhood.dialable = true;
         }
     }
 
     /// A neighbor that is one no longer may become one again.
-    pub(crate) fn keep_as_candidate(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get(id) else { return };
+    pub(crate) fn keep_as_candidate(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let Some(link) = env.links.get(id) else { return };
         let (peer, coordinate, rtt) = (link.peer, link.coordinate, link.rtt);
         let (dialed, measured) = (link.opened_by_us(), link.round_trips.count() > 0);
-        let Some(address) = self.address_of(link) else { return };
-        self.hear_of(now, &address, Source::Hearsay);
-        self.candidates.was_neighbor(peer, dialed, coordinate, now);
+        let Some(address) = self.address_of(env.membership, link) else { return };
+        self.hear_of(env, now, &address, Source::Referral);
+        self.passive.was_neighbor(peer, dialed, coordinate, now);
         if measured {
-            self.candidates.note_measured(peer, rtt);
+            self.passive.note_measured(peer, rtt);
         }
     }
 
     /// After a goodbye the peer is left alone, for longer if one of the two had too many links.
-    pub(crate) fn pause_after(&mut self, now: Time, peer: NodeId, reason: DisconnectReason) {
-        self.candidates.pause(peer, now + PAUSE_AFTER_GOODBYE);
-        if reason == DisconnectReason::NotUsefulNeighbor && self.is_large() {
-            self.candidates.spare(peer, now + PAUSE_AFTER_PRUNE);
+    pub(crate) fn pause_after(&mut self, env: &Env<'_>, now: Time, peer: NodeId, reason: DisconnectReason) {
+        self.passive.pause(peer, now + PAUSE_AFTER_GOODBYE);
+        if reason == DisconnectReason::NotUsefulNeighbor && env.membership.is_large(env.cx) {
+            self.passive.spare(peer, now + PAUSE_AFTER_PRUNE);
         }
     }
 
     /// The last neighbor is gone.
-    pub(crate) fn on_isolated(&mut self, now: Time) {
-        self.retry_soon(now);
-        self.seek_past(now);
+    pub(crate) fn on_isolated(&mut self, cx: &mut Context, now: Time) {
+        self.retry_soon(cx, now);
+        self.seek_past(cx, now);
     }
 
     /// A link closed and was removed.
-    pub(crate) fn note_closed(&mut self, now: Time, id: LinkId, closed: &Closed) {
-        self.overlay_peers.remove(id);
-        if closed.broke && self.reservoir.lost_link(now, self.links.flooding().count()) {
-            self.split_suspected(now);
+    pub(crate) fn note_closed(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, closed: &Closed) {
+        self.peers.remove(id);
+        if closed.broke && self.reservoir.lost_link(now, env.links.flooding().count()) {
+            self.on_partition_suspected(env, now);
         }
         if closed.unanswered.is_some() {
-            let rests = takes_break(&self.members, closed.peer);
+            let rests = env.membership.members().takes_break(closed.peer);
             self.pause_candidate(closed.peer, now + if rests { PAUSE_OF_BREAK } else { PAUSE_AFTER_SILENCE });
         }
-        self.maintain_soon(now);
+        self.maintain_soon(env.cx, now);
     }
 
     /// The member table changed: live members are candidates, and the others are not.
-    pub(crate) fn on_member_changed(&mut self, now: Time, member: &Member) {
+    pub(crate) fn on_member_changed(&mut self, env: &mut Env<'_>, now: Time, member: &Member) {
         let node = member.record.facts().node;
         if !is_present(member) {
             self.forget_candidate(node);
         } else if let Some(address) = member.record.address() {
-            if self.members.is_complete() || self.links.reaches(node) {
-                self.hear_of_member(now, &address);
+            if env.membership.members().is_complete() || env.links.reaches(node) {
+                self.hear_of_member(env, now, &address);
             }
             self.reservoir.remember(&member.record, now);
         }
         if member.status == MemberStatus::Alive {
-            self.member_places_changed(now);
+            self.member_places_changed(env, now);
         }
     }
 
     /// Other neighbors this one may try, at random.
-    pub(crate) fn referrals(&mut self, now: Time, to: LinkId) -> Vec<NodeAddress> {
-        if !self.candidates.takes_hearsay() {
+    pub(crate) fn referrals(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) -> Vec<NodeAddress> {
+        if !self.passive.takes_referrals() {
             return Vec::new();
         }
-        let peer = self.links.get(to).map(|l| l.peer);
+        let peer = env.links.get(to).map(|l| l.peer);
         // All members keep the same sample: it would be dialed by all. So of a large mesh the
         // candidates are told, and the neighbors.
-        let complete = self.members.is_complete();
-        let records: Vec<&MemberRecord> = self
-            .members
+        let complete = env.membership.members().is_complete();
+        let records: Vec<&MemberRecord> = env
+            .membership
+            .members()
             .iter()
             .filter(|m| is_present(m) && Some(m.record.facts().node) != peer)
-            .filter(|m| complete || self.links.up_to(m.record.facts().node).is_some())
+            .filter(|m| complete || env.links.up_to(m.record.facts().node).is_some())
             .map(|m| &m.record)
             .filter(|record| !record.facts().addresses.is_empty())
             .collect();
         let count = if complete { REFERRALS_MAX } else { records.len() };
-        let chosen = self.chance.sample(records, count);
+        let chosen = env.cx.rng.sample(records, count);
         let mut known: Vec<NodeAddress> = chosen.into_iter().filter_map(MemberRecord::address).collect();
         if !complete {
-            let told = self.candidates.to_tell(REFERRALS_MAX, now, &mut self.chance, |_| false);
+            let told = self.passive.to_tell(REFERRALS_MAX, now, &mut env.cx.rng, |_| false);
             known.extend(told.into_iter().map(|told| told.address).filter(|a| Some(a.node()) != peer));
         }
-        self.chance.sample(known, REFERRALS_MAX)
+        env.cx.rng.sample(known, REFERRALS_MAX)
     }
 
-    pub(crate) fn learn_referrals(&mut self, now: Time, referrals: &[NodeAddress]) {
+    pub(crate) fn learn_referrals(&mut self, env: &mut Env<'_>, now: Time, referrals: &[NodeAddress]) {
         for referral in referrals {
-            self.hear_of(now, referral, Source::Hearsay);
+            self.hear_of(env, now, referral, Source::Referral);
         }
     }
 }

@@ -18,11 +18,11 @@ use super::certificate_limit::Beside;
 use super::quota::Healers;
 use super::sampler::Sampler;
 use super::swap::{PAUSE_FIRST, Swap};
-use crate::context::{Allowance, CandidateKey, Timer};
+use super::{Env, Overlay};
+use crate::context::{CandidateKey, Context, Timer, TokenBucket};
 use crate::input::{Candidate, DialId, LinkId};
-use crate::links::{HEALING_MAX, Link};
-use crate::membership::takes_break;
-use crate::node::Node;
+use crate::links::{HEALING_MAX, Link, Links};
+use crate::membership::Membership;
 use crate::time::Time;
 
 /// A node that joined longer ago than this fills up its far links before its near ones. Before,
@@ -52,7 +52,7 @@ pub(crate) struct Neighborhood {
     pub(crate) lacking: bool,
     pub(crate) swap: Swap,
     pub(crate) swap_pause: Duration,
-    pub(crate) trials: Allowance,
+    pub(crate) trials: TokenBucket,
     /// Whom one holder of a certificate does not vouch for is looked for apart.
     pub(crate) beside: Beside,
     /// So are neighbors that help, where others keep messages back.
@@ -82,7 +82,7 @@ impl Neighborhood {
             lacking: false,
             swap: Swap::Idle,
             swap_pause: PAUSE_FIRST,
-            trials: Allowance::default(),
+            trials: TokenBucket::default(),
             beside: Beside::default(),
             helpers: Beside::default(),
             named: VecDeque::new(),
@@ -95,58 +95,58 @@ impl Neighborhood {
     }
 }
 
-impl Node {
+impl Overlay {
     /// Implements `Node::neighbors_max_now`.
-    pub(crate) fn neighbors_max_now_inner(&self) -> usize {
-        if self.neighborhood.dialable && self.is_large() {
-            self.config.dialable_high
+    pub(crate) fn neighbors_max_now(&self, cx: &Context, membership: &Membership) -> usize {
+        if self.neighborhood.dialable && membership.is_large(cx) {
+            cx.config.dialable_high
         } else {
-            self.config.neighbors_high
+            cx.config.neighbors_high
         }
     }
 
     /// Implements `Node::neighbors_at_most`.
-    pub(crate) fn neighbors_at_most_inner(&self) -> usize {
-        let mending = self.links.flooding().filter(|link| link.heals_until.is_some());
-        self.neighbors_max_now_inner() + mending.count().min(HEALING_MAX)
+    pub(crate) fn neighbors_at_most(&self, cx: &Context, links: &Links, membership: &Membership) -> usize {
+        let healing = links.flooding().filter(|link| link.heals_until.is_some());
+        self.neighbors_max_now(cx, membership) + healing.count().min(HEALING_MAX)
     }
 
     /// Implements `Node::anchors`.
-    pub(crate) fn anchors_inner(&self) -> Vec<Candidate> {
-        let mut links: Vec<&Link> = self.links.flooding().collect();
-        links.sort_by_key(|link| (link.kind != LinkKind::Far, link.since, link.id));
-        let candidates = links.into_iter().filter_map(|link| {
-            let address = self.address_of(link)?;
+    pub(crate) fn anchors(&self, links: &Links, membership: &Membership) -> Vec<Candidate> {
+        let mut neighbors: Vec<&Link> = links.flooding().collect();
+        neighbors.sort_by_key(|link| (link.kind != LinkKind::Far, link.since, link.id));
+        let candidates = neighbors.into_iter().filter_map(|link| {
+            let address = self.address_of(membership, link)?;
             Some(Candidate { node: Some(link.peer), addresses: address.addresses().to_vec() })
         });
         candidates.take(ANCHORS).collect()
     }
 
     /// Implements `Node::add_anchors`.
-    pub(crate) fn add_anchors_inner(&mut self, now: Time, anchors: Vec<Candidate>) {
-        let others = anchors.into_iter().filter(|anchor| anchor.node != Some(self.me.node));
+    pub(crate) fn add_anchors(&mut self, cx: &mut Context, now: Time, anchors: Vec<Candidate>) {
+        let others = anchors.into_iter().filter(|anchor| anchor.node != Some(cx.me.node));
         for anchor in others.take(ANCHORS) {
-            self.candidates.add(anchor, Source::Anchor, now, &mut self.chance);
+            self.passive.add(anchor, Source::Anchor, now, &mut cx.rng);
         }
-        self.timers.set_by(Timer::Maintain, now);
+        cx.timers.set_by(Timer::Maintain, now);
     }
 
     /// Links of the target that are far.
-    pub(crate) fn far_share(&self) -> usize {
-        self.config.neighbors_target / 2
+    pub(crate) fn far_share(&self, cx: &Context) -> usize {
+        cx.config.neighbors_target / 2
     }
 
     /// Far links that this node must have chosen itself.
-    pub(crate) fn own_far_min(&self) -> usize {
-        (self.config.neighbors_target / 4).max(1).min(self.far_share())
+    pub(crate) fn own_far_min(&self, cx: &Context) -> usize {
+        (cx.config.neighbors_target / 4).max(1).min(self.far_share(cx))
     }
 
-    pub(crate) fn far_links(&self) -> usize {
-        self.links.flooding().filter(|link| link.kind == LinkKind::Far).count()
+    pub(crate) fn far_links(&self, links: &Links) -> usize {
+        links.flooding().filter(|link| link.kind == LinkKind::Far).count()
     }
 
-    pub(crate) fn own_far_links(&self) -> usize {
-        self.links.flooding().filter(|link| self.is_own_far(link)).count()
+    pub(crate) fn own_far_links(&self, links: &Links) -> usize {
+        links.flooding().filter(|link| self.is_own_far(link)).count()
     }
 
     /// Whether a link is far, and of this node's own choice.
@@ -155,35 +155,41 @@ impl Node {
     }
 
     /// Far links of its own choice that this node lacks, dials under way not counted.
-    pub(crate) fn own_far_missing(&self) -> usize {
-        if self.is_large() { self.own_far_min().saturating_sub(self.own_far_links()) } else { 0 }
+    pub(crate) fn own_far_missing(&self, env: &Env<'_>) -> usize {
+        if env.membership.is_large(env.cx) {
+            self.own_far_min(env.cx).saturating_sub(self.own_far_links(env.links))
+        } else {
+            0
+        }
     }
 
     /// Whether a link may make way for a nearer one: every near link, and far ones that others
     /// opened, while this node has more far links than it wants links at all. The opener misses
     /// its far link and dials another, so fewer would not do: a quarter of the target less is what
     /// chance brings to one node in three.
-    pub(crate) fn is_replaceable(&self, link: &Link) -> bool {
+    pub(crate) fn is_replaceable(&self, env: &Env<'_>, link: &Link) -> bool {
         match link.kind {
             LinkKind::Near => true,
             LinkKind::Trial => false,
-            LinkKind::Far => !link.opened_by_us() && self.far_links() > self.config.neighbors_target,
+            LinkKind::Far => {
+                !link.opened_by_us() && self.far_links(env.links) > env.cx.config.neighbors_target
+            }
         }
     }
 
     /// What the next dial is for.
-    pub(crate) fn kind_wanted(&self, now: Time) -> LinkKind {
-        if !self.is_large() {
+    pub(crate) fn kind_wanted(&self, env: &Env<'_>, now: Time) -> LinkKind {
+        if !env.membership.is_large(env.cx) {
             return LinkKind::Near;
         }
-        let dialing = self.dials.values().filter(|dial| dial.kind == LinkKind::Far).count();
-        let connecting = self.links.iter().filter(|link| {
+        let dialing = env.cx.dials.values().filter(|dial| dial.kind == LinkKind::Far).count();
+        let connecting = env.links.iter().filter(|link| {
             link.opened_by_us() && link.kind == LinkKind::Far && link.counts() && !link.is_up()
         });
         let coming = dialing + connecting.count();
-        let own = self.own_far_links() + coming < self.own_far_min();
-        let settled = now.since(self.started) >= SETTLED;
-        if own || (settled && self.far_links() + coming < self.far_share()) {
+        let own = self.own_far_links(env.links) + coming < self.own_far_min(env.cx);
+        let settled = now.since(env.cx.started) >= SETTLED;
+        if own || (settled && self.far_links(env.links) + coming < self.far_share(env.cx)) {
             LinkKind::Far
         } else {
             LinkKind::Near
@@ -191,128 +197,126 @@ impl Node {
     }
 
     /// Whom to dial for a link of a kind, if there is anyone to try now.
-    pub(crate) fn choose(&mut self, now: Time, kind: LinkKind) -> Option<CandidateKey> {
-        if let Some(key) = self.choose_beside_crowd(now) {
+    pub(crate) fn choose(&mut self, env: &mut Env<'_>, now: Time, kind: LinkKind) -> Option<CandidateKey> {
+        if let Some(key) = self.choose_beside_crowd(env, now) {
             return Some(key);
         }
-        let linked = self.links.flooding().next().is_some();
+        let linked = env.links.flooding().next().is_some();
         if !linked {
-            let (links, bans, avoided) = (&self.links, &self.bans, &self.avoided);
-            let skip = |node| links.reaches(node) || bans.has(node) || avoided.has(node);
-            if let Some(key) = self.candidates.longest_waiting(now, &mut self.chance, skip) {
+            let skip = |node| env.links.reaches(node) || env.policy.avoids(node);
+            if let Some(key) = self.passive.longest_waiting(now, &mut env.cx.rng, skip) {
                 return Some(key);
             }
         }
         let chosen = match kind {
-            LinkKind::Far => self.choose_far(now),
-            LinkKind::Near | LinkKind::Trial if self.is_large() => {
-                let (links, bans, avoided) = (&self.links, &self.bans, &self.avoided);
-                let rests = |node| linked && takes_break(&self.members, node);
-                let skip = |node| links.reaches(node) || bans.has(node) || avoided.has(node) || rests(node);
-                let nearest = self.candidates.nearest(now, &self.place, skip);
+            LinkKind::Far => self.choose_far(env, now),
+            LinkKind::Near | LinkKind::Trial if env.membership.is_large(env.cx) => {
+                let rests = |node| linked && env.membership.members().takes_break(node);
+                let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || rests(node);
+                let nearest = self.passive.nearest(now, &env.links.vivaldi(), skip);
                 nearest.map(|(key, _)| key)
             }
             LinkKind::Near | LinkKind::Trial => None,
         };
-        let (links, bans, avoided) = (&self.links, &self.bans, &self.avoided);
-        let rests = |node| linked && takes_break(&self.members, node);
-        let skip = |node| links.reaches(node) || bans.has(node) || avoided.has(node) || rests(node);
+        let rests = |node| linked && env.membership.members().takes_break(node);
+        let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || rests(node);
         chosen.or_else(|| {
-            let any = self.candidates.eligible(1, now, &mut self.chance, skip);
+            let any = self.passive.eligible(1, now, &mut env.cx.rng, skip);
             any.first().copied()
         })
     }
 
     /// Whether a member takes a break: of its return others tell, but who is alone has to look itself.
-    pub(crate) fn leaves_alone(&self, node: NodeId) -> bool {
-        takes_break(&self.members, node) && self.links.flooding().next().is_some()
+    pub(crate) fn leaves_alone(&self, env: &Env<'_>, node: NodeId) -> bool {
+        env.membership.members().takes_break(node) && env.links.flooding().next().is_some()
     }
 
-    fn choose_far(&mut self, now: Time) -> Option<CandidateKey> {
+    fn choose_far(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         // Who was heard of by members is in the sample, too.
-        if !self.candidates.takes_hearsay() {
+        if !self.passive.takes_referrals() {
             return None;
         }
-        let me = self.me.node;
+        let me = env.cx.me.node;
         let sample: Vec<NodeAddress> = self
             .neighborhood
             .sampler
             .sample()
-            .filter(|address| address.node() != me && !self.links.reaches(address.node()))
-            .filter(|address| self.candidates.may_dial(address.node(), now))
+            .filter(|address| address.node() != me && !env.links.reaches(address.node()))
+            .filter(|address| self.passive.may_dial(address.node(), now))
             .cloned()
             .collect();
         let roomy: Vec<NodeAddress> =
-            sample.iter().filter(|address| !self.is_crowded(address.addresses())).cloned().collect();
+            sample.iter().filter(|address| !self.is_crowded(env, address.addresses())).cloned().collect();
         // Where there is nobody else, too many of one network are better than too few.
         let pool = if roomy.is_empty() { sample } else { roomy };
-        let chosen = self.chance.sample(pool, 1).pop()?;
+        let chosen = env.cx.rng.sample(pool, 1).pop()?;
         let candidate = Candidate { node: Some(chosen.node()), addresses: chosen.addresses().to_vec() };
-        self.candidates.add(candidate, Source::Hearsay, now, &mut self.chance);
+        self.passive.add(candidate, Source::Referral, now, &mut env.cx.rng);
         Some(CandidateKey::Node(chosen.node()))
     }
 
     /// Whether far links of ours go to a network of these addresses already, or are about to. All
     /// of them count: who names them may begin with one that says nothing.
-    fn is_crowded(&self, addresses: &[SocketAddr]) -> bool {
+    fn is_crowded(&self, env: &Env<'_>, addresses: &[SocketAddr]) -> bool {
         let networks = addresses.iter().filter_map(|address| prefix(address.ip()));
-        networks.into_iter().any(|network| self.far_links_into(network) >= FAR_PER_PREFIX)
+        networks.into_iter().any(|network| self.far_links_into(env, network) >= FAR_PER_PREFIX)
     }
 
-    fn far_links_into(&self, network: (u64, bool)) -> usize {
+    fn far_links_into(&self, env: &Env<'_>, network: (u64, bool)) -> usize {
         let is_there = |address: &SocketAddr| prefix(address.ip()) == Some(network);
-        let own = self.links.iter().filter(|link| {
+        let own = env.links.iter().filter(|link| {
             link.kind == LinkKind::Far && link.opened_by_us() && link.counts() && is_there(&link.address)
         });
-        let dials = self.dials.values().filter(|dial| dial.kind == LinkKind::Far);
+        let dials = env.cx.dials.values().filter(|dial| dial.kind == LinkKind::Far);
         let coming = dials
             .filter_map(|dial| dial.candidate.as_ref())
-            .filter(|key| self.candidates.places_of(key).iter().any(is_there));
+            .filter(|key| self.passive.places_of(key).iter().any(is_there));
         own.count() + coming.count()
     }
 
     /// Where a neighbor can be dialed: where this node dialed it, and where it says.
-    pub(crate) fn address_of(&self, link: &Link) -> Option<NodeAddress> {
-        let said = self.members.get(link.peer).map(|member| member.record.facts().addresses.as_slice());
+    pub(crate) fn address_of(&self, membership: &Membership, link: &Link) -> Option<NodeAddress> {
+        let said =
+            membership.members().get(link.peer).map(|member| member.record.facts().addresses.as_slice());
         let dialed = link.opened_by_us().then_some(link.address);
         NodeAddress::new(link.peer, dialed.into_iter().chain(said.unwrap_or_default().iter().copied()))
     }
 
     /// Somebody told of a node: perhaps a neighbor one day.
-    pub(crate) fn hear_of(&mut self, now: Time, address: &NodeAddress, source: Source) {
+    pub(crate) fn hear_of(&mut self, env: &mut Env<'_>, now: Time, address: &NodeAddress, source: Source) {
         let node = address.node();
-        if node == self.me.node || self.avoids(node) {
+        if node == env.cx.me.node || env.policy.avoids(node) {
             return;
         }
-        let Some(address) = self.sane(address) else { return };
+        let Some(address) = env.links.dialable_part(env.cx, address) else { return };
         self.neighborhood.sampler.feed(&address);
         let candidate = Candidate { node: Some(node), addresses: address.addresses().to_vec() };
-        let is_new = self.candidates.places_of(&CandidateKey::Node(node)).is_empty();
-        self.candidates.add(candidate, source, now, &mut self.chance);
-        if is_new && self.leaves_dialing_to(node) {
-            self.candidates.pause(node, now + GIVE_WAY);
+        let is_new = self.passive.places_of(&CandidateKey::Node(node)).is_empty();
+        self.passive.add(candidate, source, now, &mut env.cx.rng);
+        if is_new && self.leaves_dialing_to(env, node) {
+            self.passive.pause(node, now + GIVE_WAY);
         }
     }
 
     /// A member's record is new. What failed before may work now.
-    pub(crate) fn hear_of_member(&mut self, now: Time, address: &NodeAddress) {
-        if address.node() == self.me.node || self.avoids(address.node()) {
+    pub(crate) fn hear_of_member(&mut self, env: &mut Env<'_>, now: Time, address: &NodeAddress) {
+        if address.node() == env.cx.me.node || env.policy.avoids(address.node()) {
             return;
         }
-        self.candidates.forgive(address.node());
+        self.passive.forgive(address.node());
         // In a large mesh records come by the thousand: they fill the table, but do not churn it.
-        if self.candidates.is_full() {
-            if let Some(address) = self.sane(address) {
+        if self.passive.is_full() {
+            if let Some(address) = env.links.dialable_part(env.cx, address) {
                 self.neighborhood.sampler.feed(&address);
             }
         } else {
-            self.hear_of(now, address, Source::Hearsay);
+            self.hear_of(env, now, address, Source::Referral);
         }
     }
 
     /// A node is gone.
     pub(crate) fn forget_candidate(&mut self, node: NodeId) {
-        self.candidates.remove(node);
+        self.passive.remove(node);
         self.neighborhood.sampler.forget(node);
     }
 }

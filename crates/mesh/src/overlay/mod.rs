@@ -17,28 +17,92 @@ mod selection;
 mod shuffle;
 mod swap;
 
+use std::collections::VecDeque;
+use std::time::Duration;
+
 use peerchannel_wire::NodeId;
 
 pub(crate) use self::dialing::PAUSE_AFTER_GOODBYE;
-pub(crate) use self::kinds::Neighborhood;
-pub(crate) use self::passive_view::Candidates;
-pub(crate) use self::quota::{OverlayPeer, Room};
-use self::reservoir::RESERVOIR_MAX;
-pub(crate) use self::reservoir::Reservoir;
-pub(crate) use self::sampler::Sampler;
-pub(crate) use self::swap::Swap;
-use crate::context::{Depth, check_bound};
+use self::kinds::Neighborhood;
+use self::passive_view::PassiveView;
+use self::quota::OverlayPeer;
+pub(crate) use self::quota::Room;
+use self::reservoir::{RESERVOIR_MAX, Reservoir};
+use self::sampler::Sampler;
+use crate::context::{Context, Depth, check_bound};
 use crate::input::LinkId;
-use crate::node::Node;
+use crate::links::{Links, PerLink};
+use crate::membership::Membership;
+use crate::policy::Policy;
 
-impl Node {
+/// The state of this component.
+#[derive(Debug)]
+pub(crate) struct Overlay {
+    neighborhood: Neighborhood,
+    passive: PassiveView,
+    reservoir: Reservoir,
+    /// A query to the resolvers is outstanding.
+    resolving: bool,
+    resolve_pause: Duration,
+    /// The first answer of the resolvers may lack nodes that the second one names.
+    resolves_in_parts: bool,
+    /// Answers of the resolvers so far.
+    answers: u64,
+    peers: PerLink<OverlayPeer>,
+    events: VecDeque<OverlayEvent>,
+}
+
+/// The lower components that [`Overlay`] works with during one call.
+pub(crate) struct Env<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) links: &'a mut Links,
+    pub(crate) membership: &'a Membership,
+    pub(crate) policy: &'a Policy,
+}
+
+/// Borrows an [`Env`] from the fields of a value that has them all.
+macro_rules! overlay_env {
+    ($owner:expr) => {
+        &mut $crate::overlay::Env {
+            cx: &mut $owner.cx,
+            links: &mut $owner.links,
+            membership: &$owner.membership,
+            policy: &$owner.policy,
+        }
+    };
+}
+pub(crate) use overlay_env;
+
+impl Overlay {
+    pub(crate) fn new(cx: &mut Context) -> Self {
+        Self {
+            neighborhood: Neighborhood::new(Sampler::new(&mut cx.rng)),
+            passive: PassiveView::new(cx.config.passive_max, cx.config.candidates_max),
+            reservoir: Reservoir::new(&mut cx.rng),
+            resolving: false,
+            resolve_pause: Duration::ZERO,
+            resolves_in_parts: false,
+            answers: 0,
+            peers: PerLink::default(),
+            events: VecDeque::default(),
+        }
+    }
+
     /// Stops a debug build if an invariant does not hold.
-    pub(crate) fn check_overlay(&self, depth: Depth) {
+    pub(crate) fn check(&self, links: &Links, depth: Depth) {
         check_bound("members of the past", self.reservoir.len(), RESERVOIR_MAX);
         if depth == Depth::Full {
-            self.candidates.check();
-            self.overlay_peers.check(&self.links);
+            self.passive.check();
+            self.peers.check(links);
         }
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<OverlayEvent> {
+        self.events.pop_front()
+    }
+
+    pub(crate) const fn resolves_in_parts(&self) -> bool {
+        self.resolves_in_parts
     }
 }
 

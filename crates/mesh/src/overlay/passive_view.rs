@@ -13,9 +13,9 @@ use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 use peerchannel_wire::{Coordinate, NodeAddress, NodeId, ShuffledNode};
 
 use super::candidate::{Entry, Source};
-use crate::context::{CandidateKey, Chance};
+use crate::context::{CandidateKey, Rng};
 use crate::input::{Candidate, DialId};
-use crate::links::Place;
+use crate::links::Vivaldi;
 use crate::time::Time;
 
 /// First pause after a failed dial, doubled by each further one.
@@ -54,7 +54,7 @@ pub(crate) const HEDGE: Duration = Duration::from_secs(2);
 const TOLD_AGE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
-pub(crate) struct Candidates {
+pub(crate) struct PassiveView {
     table: BTreeMap<CandidateKey, Entry>,
     /// How many of them came by hearsay.
     heard: usize,
@@ -64,10 +64,10 @@ pub(crate) struct Candidates {
     /// The node has fewer links than it may have: nobody is spared.
     needy: bool,
     /// Whether anybody is taken in by hearsay.
-    by_hearsay: bool,
+    by_referral: bool,
 }
 
-impl Candidates {
+impl PassiveView {
     /// Room for `heard_max` by hearsay and `named_max` that resolvers or earlier runs named.
     pub(crate) fn new(heard_max: usize, named_max: usize) -> Self {
         Self {
@@ -77,25 +77,25 @@ impl Candidates {
             named_max,
             shunned: BTreeMap::new(),
             needy: false,
-            by_hearsay: true,
+            by_referral: true,
         }
     }
 
-    pub(crate) fn add(&mut self, candidate: Candidate, source: Source, now: Time, chance: &mut Chance) {
+    pub(crate) fn add(&mut self, candidate: Candidate, source: Source, now: Time, rng: &mut Rng) {
         let Some(place) = candidate.addresses.first() else { return };
         let key = candidate.node.map_or(CandidateKey::Place(*place), CandidateKey::Node);
-        if source == Source::Hearsay && !self.by_hearsay && !self.table.contains_key(&key) {
+        if source == Source::Referral && !self.by_referral && !self.table.contains_key(&key) {
             return;
         }
         let addresses = bounded(candidate.addresses);
-        let heard_of = self.table.get(&key).is_some_and(|entry| entry.source == Source::Hearsay);
-        let named_now = source > Source::Hearsay && self.table.len() - self.heard >= self.named_max;
-        if heard_of && named_now && !self.make_room(source, chance) {
+        let heard_of = self.table.get(&key).is_some_and(|entry| entry.source == Source::Referral);
+        let named_now = source > Source::Referral && self.table.len() - self.heard >= self.named_max;
+        if heard_of && named_now && !self.make_room(source, rng) {
             return;
         }
         if let Some(entry) = self.table.get_mut(&key) {
-            let named = entry.source > Source::Hearsay;
-            self.heard -= usize::from(!named && source > Source::Hearsay);
+            let named = entry.source > Source::Referral;
+            self.heard -= usize::from(!named && source > Source::Referral);
             entry.source = entry.source.max(source);
             let unknown = addresses.iter().any(|address| !entry.addresses.contains(address));
             if !unknown {
@@ -103,7 +103,7 @@ impl Candidates {
             }
             // A new address is worth a try at once. What a resolver said is added to, never
             // replaced, by hearsay.
-            if source > Source::Hearsay || !named {
+            if source > Source::Referral || !named {
                 entry.replace_addresses(addresses);
             } else {
                 for address in addresses {
@@ -116,14 +116,14 @@ impl Candidates {
             entry.not_before = now;
             return;
         }
-        if source == Source::Hearsay {
+        if source == Source::Referral {
             if candidate.node.is_some_and(|node| self.shuns(node, now)) {
                 return;
             }
-            if self.heard >= self.heard_max && !self.make_room(source, chance) {
+            if self.heard >= self.heard_max && !self.make_room(source, rng) {
                 return;
             }
-        } else if self.table.len() - self.heard >= self.named_max && !self.make_room(source, chance) {
+        } else if self.table.len() - self.heard >= self.named_max && !self.make_room(source, rng) {
             return;
         }
         let entry = Entry {
@@ -142,7 +142,7 @@ impl Candidates {
             coordinate: None,
             measured: None,
         };
-        self.heard += usize::from(source == Source::Hearsay);
+        self.heard += usize::from(source == Source::Referral);
         self.table.insert(key, entry);
     }
 
@@ -177,7 +177,7 @@ impl Candidates {
 
     /// Stops a debug build if an invariant does not hold.
     pub(crate) fn check(&self) {
-        let heard = self.table.values().filter(|entry| entry.source == Source::Hearsay).count();
+        let heard = self.table.values().filter(|entry| entry.source == Source::Referral).count();
         let named = self.table.len() - heard;
         debug_assert!(heard == self.heard, "{heard} by hearsay, not {}", self.heard);
         debug_assert!(heard <= self.heard_max, "{heard} by hearsay");
@@ -187,20 +187,20 @@ impl Candidates {
 
     /// Whether one more by hearsay would push another out.
     pub(crate) fn is_full(&self) -> bool {
-        !self.by_hearsay || self.heard >= self.heard_max
+        !self.by_referral || self.heard >= self.heard_max
     }
 
-    pub(crate) const fn takes_hearsay(&self) -> bool {
-        self.by_hearsay
+    pub(crate) const fn takes_referrals(&self) -> bool {
+        self.by_referral
     }
 
     /// Whether nodes are taken in that only members told of. If not, those that were are dropped,
     /// but for dials under way.
-    pub(crate) fn take_hearsay(&mut self, take: bool) {
-        self.by_hearsay = take;
+    pub(crate) fn allow_referrals(&mut self, take: bool) {
+        self.by_referral = take;
         if !take {
-            self.table.retain(|_, entry| entry.source > Source::Hearsay || entry.dialing.is_some());
-            self.heard = self.table.values().filter(|entry| entry.source == Source::Hearsay).count();
+            self.table.retain(|_, entry| entry.source > Source::Referral || entry.dialing.is_some());
+            self.heard = self.table.values().filter(|entry| entry.source == Source::Referral).count();
         }
     }
 
@@ -208,23 +208,23 @@ impl Candidates {
     /// if none failed, a random one that never was a neighbor, as long as those that were take
     /// no more than half. A flood of new ones cannot push out all that worked. Says whether one
     /// did: not if all are being dialed.
-    fn make_room(&mut self, source: Source, chance: &mut Chance) -> bool {
-        let max = if source > Source::Hearsay { self.named_max } else { self.heard_max };
-        let of_kind = |entry: &Entry| (entry.source > Source::Hearsay) == (source > Source::Hearsay);
+    fn make_room(&mut self, source: Source, rng: &mut Rng) -> bool {
+        let max = if source > Source::Referral { self.named_max } else { self.heard_max };
+        let of_kind = |entry: &Entry| (entry.source > Source::Referral) == (source > Source::Referral);
         let free = || self.table.iter().filter(|(_, e)| e.dialing.is_none() && of_kind(e));
         let worst = free().map(|(_, entry)| entry.failures).max().unwrap_or(0);
         let worked = free().filter(|(_, entry)| entry.worked).count();
         let spare_worked = worst == 0 && worked <= max / 2;
         let able = |entry: &Entry| entry.failures == worst && !(spare_worked && entry.worked);
         let keys: Vec<CandidateKey> = free().filter(|(_, e)| able(e)).map(|(key, _)| *key).collect();
-        let Some(key) = chance.sample(keys, 1).first().copied() else { return false };
+        let Some(key) = rng.sample(keys, 1).first().copied() else { return false };
         self.drop_entry(key);
         true
     }
 
     fn drop_entry(&mut self, key: CandidateKey) {
         if let Some(entry) = self.table.remove(&key) {
-            self.heard -= usize::from(entry.source == Source::Hearsay);
+            self.heard -= usize::from(entry.source == Source::Referral);
         }
     }
 
@@ -246,7 +246,7 @@ impl Candidates {
         &self,
         count: usize,
         now: Time,
-        chance: &mut Chance,
+        rng: &mut Rng,
         skip: impl Fn(NodeId) -> bool,
     ) -> Vec<CandidateKey> {
         let ready = || {
@@ -257,9 +257,9 @@ impl Candidates {
             let kept = ready().filter(|(_, entry)| (entry.source == Source::Anchor) == anchors);
             kept.map(|(key, _)| *key).collect::<Vec<CandidateKey>>()
         };
-        let mut chosen = chance.sample(keys(true), count);
+        let mut chosen = rng.sample(keys(true), count);
         let rest = count - chosen.len();
-        chosen.extend(chance.sample(keys(false), rest));
+        chosen.extend(rng.sample(keys(false), rest));
         chosen
     }
 
@@ -268,7 +268,7 @@ impl Candidates {
     pub(crate) fn longest_waiting(
         &self,
         now: Time,
-        chance: &mut Chance,
+        rng: &mut Rng,
         skip: impl Fn(NodeId) -> bool,
     ) -> Option<CandidateKey> {
         let waits = |entry: &Entry| entry.is_ready(now, self.needy) && now.since(entry.not_before) >= HEDGE;
@@ -278,14 +278,14 @@ impl Candidates {
         };
         let first = waiting().map(|(_, entry)| entry.not_before).min()?;
         let equals = waiting().filter(|(_, entry)| entry.not_before == first).map(|(key, _)| *key);
-        chance.sample(equals.collect(), 1).pop()
+        rng.sample(equals.collect(), 1).pop()
     }
 
     /// The ready candidate with the shortest expected round-trip time, and that time.
     pub(crate) fn nearest(
         &self,
         now: Time,
-        place: &Place,
+        place: &Vivaldi,
         skip: impl Fn(NodeId) -> bool,
     ) -> Option<(CandidateKey, Duration)> {
         let ready = self.table.iter().filter(|(_, entry)| entry.is_ready(now, self.needy));
@@ -317,7 +317,7 @@ impl Candidates {
         &self,
         count: usize,
         now: Time,
-        chance: &mut Chance,
+        rng: &mut Rng,
         skip: impl Fn(NodeId) -> bool,
     ) -> Vec<ShuffledNode> {
         let told = self.table.iter().filter_map(|(key, entry)| {
@@ -327,7 +327,7 @@ impl Candidates {
             let worth = dialable && entry.failures == 0 && age < TOLD_AGE_MAX && !skip(*node);
             worth.then_some((*node, entry, age))
         });
-        let chosen = chance.sample(told.collect(), count);
+        let chosen = rng.sample(told.collect(), count);
         let told = |(node, entry, age): (NodeId, &Entry, Duration)| {
             let address = NodeAddress::new(node, entry.addresses.iter().copied())?;
             let age_s = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
@@ -348,7 +348,7 @@ impl Candidates {
 
     /// Whether only members told of a node.
     pub(crate) fn is_hearsay(&self, node: NodeId) -> bool {
-        self.table.get(&CandidateKey::Node(node)).is_some_and(|entry| entry.source == Source::Hearsay)
+        self.table.get(&CandidateKey::Node(node)).is_some_and(|entry| entry.source == Source::Referral)
     }
 
     /// When the next one may be tried.
@@ -423,7 +423,7 @@ impl Candidates {
         pause: Option<Duration>,
         isolated: bool,
         now: Time,
-        chance: &mut Chance,
+        rng: &mut Rng,
     ) -> bool {
         let many = self.heard > self.heard_max / 2 && !isolated;
         let isolated_max = self.isolated_max();
@@ -435,7 +435,7 @@ impl Candidates {
             entry.found = None;
         }
         let most = if many && !entry.worked { FAILURES_OF_STRANGERS } else { FAILURES_MAX + 1 };
-        if entry.failures >= most && entry.source == Source::Hearsay {
+        if entry.failures >= most && entry.source == Source::Referral {
             self.drop_entry(key);
             if let (true, CandidateKey::Node(node)) = (many, key) {
                 self.shun(node, now);
@@ -444,7 +444,7 @@ impl Candidates {
         }
         let max = if isolated { isolated_max } else { BACKOFF_MAX };
         let usual = (BACKOFF_FIRST * 2u32.saturating_pow(entry.failures.min(16) - 1)).min(max);
-        entry.not_before = now + pause.unwrap_or_default().max(chance.jitter(usual));
+        entry.not_before = now + pause.unwrap_or_default().max(rng.jitter(usual));
         false
     }
 
@@ -458,8 +458,8 @@ impl Candidates {
         self.shunned.insert(node, now + SHUNNED_FOR);
     }
 
-    pub(crate) fn failed_for_long(&mut self, key: CandidateKey, now: Time, chance: &mut Chance) {
-        self.failed(key, Some(BACKOFF_LASTING), false, now, chance);
+    pub(crate) fn failed_for_long(&mut self, key: CandidateKey, now: Time, rng: &mut Rng) {
+        self.failed(key, Some(BACKOFF_LASTING), false, now, rng);
     }
 
     /// The longest pause of a node without neighbors: the more there are to try, the longer.

@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use peerchannel_wire::{Balance, LinkKind};
 
-use super::OverlayEvent;
-use super::selection::Worth;
+use super::selection::Rating;
 use super::swap::LIVED;
-use crate::context::Timer;
+use super::{Env, Overlay, OverlayEvent};
+use crate::context::{Context, Timer};
 use crate::input::LinkId;
-use crate::links::Link;
-use crate::node::Node;
+use crate::links::{Link, Links};
 use crate::policy::PeerScore;
 use crate::time::Time;
 
@@ -45,24 +44,24 @@ const COPIES_MIN: u64 = 64;
 /// equal links each brings 125.
 const USEFUL: u64 = 250;
 
-impl Node {
+impl Overlay {
     /// The least useful neighbor, if there are more than `most`. Utility is the share of first
     /// copies; of equals the newest goes. Far links of its own choice go last.
-    pub(crate) fn link_to_shed(&self, now: Time, most: usize) -> Option<LinkId> {
-        if self.links.flooding().count() <= most {
+    pub(crate) fn link_to_shed(&self, env: &Env<'_>, now: Time, most: usize) -> Option<LinkId> {
+        if env.links.flooding().count() <= most {
             return None;
         }
-        let crowd = self.crowd();
-        let ranked = self.links.flooding().map(|link| {
-            let far = self.is_large() && !self.is_replaceable(link);
-            let rank = (self.is_own_far(link), far, useful_share(self.scores.of(link)).unwrap_or(0));
+        let crowd = self.crowd(env);
+        let ranked = env.links.flooding().map(|link| {
+            let far = env.membership.is_large(env.cx) && !self.is_replaceable(env, link);
+            let rank = (self.is_own_far(link), far, useful_share(env.policy.scores().of(link)).unwrap_or(0));
             (
-                self.worth(now, link),
-                link.mends(now),
-                self.turn(now, link),
-                crowd.is_some() && !self.is_of(crowd.as_ref(), link),
+                self.rating(env, now, link),
+                link.is_healing(now),
+                self.turn(env, now, link),
+                crowd.is_some() && !self.is_of(env, crowd.as_ref(), link),
                 // Of those that came to mend a split the newest, whatever they say or bring.
-                (!came_to_mend(now, link)).then_some(rank),
+                (!came_to_heal(now, link)).then_some(rank),
                 std::cmp::Reverse(link.since),
                 link.id,
             )
@@ -71,71 +70,72 @@ impl Node {
     }
 
     /// When the next of the links above the limit has had its time.
-    pub(crate) fn next_shed(&self, now: Time) -> Option<Time> {
-        if self.links.flooding().count() <= self.neighbors_max_now_inner() {
+    pub(crate) fn next_shed(&self, env: &Env<'_>, now: Time) -> Option<Time> {
+        if env.links.flooding().count() <= self.neighbors_max_now(env.cx, env.membership) {
             return None;
         }
-        let times = self.links.flooding().filter_map(|link| link.heals_until);
+        let times = env.links.flooding().filter_map(|link| link.heals_until);
         times.filter(|until| *until > now).min()
     }
 
     /// Starts pruning if there are more links than wanted.
-    pub(crate) fn prune_soon(&mut self, now: Time) {
-        let surplus = self.lasting_links(now).saturating_sub(self.wanted());
-        if surplus > 0 && self.is_large() && !self.timers.is_set(&Timer::Prune) {
-            let pause = if self.is_burdened(now) { PRUNE_PAUSE_ABOVE_HIGH } else { PRUNE_PAUSE };
+    pub(crate) fn prune_soon(&mut self, env: &mut Env<'_>, now: Time) {
+        let surplus = self.lasting_links(env.links, now).saturating_sub(self.wanted(env));
+        if surplus > 0 && env.membership.is_large(env.cx) && !env.cx.timers.is_set(&Timer::Prune) {
+            let pause = if self.is_burdened(env, now) { PRUNE_PAUSE_ABOVE_HIGH } else { PRUNE_PAUSE };
             let pause = pause / u32::try_from(surplus.min(32)).unwrap_or(1);
-            let next = now + self.chance.jitter(pause);
-            self.timers.set(Timer::Prune, next);
+            let next = now + env.cx.rng.jitter(pause);
+            env.cx.timers.set(Timer::Prune, next);
         }
     }
 
     /// One link too many is looked at, and its peer asked.
-    pub(crate) fn prune(&mut self, now: Time) {
-        if self.is_closing() || !self.is_large() {
+    pub(crate) fn prune(&mut self, env: &mut Env<'_>, now: Time) {
+        if env.cx.is_closing() || !env.membership.is_large(env.cx) {
             return;
         }
-        if let Some(id) = self.least_useful(now) {
-            if self.links.get(id).is_some_and(|link| link.balance.is_some()) {
+        if let Some(id) = self.least_useful(env, now) {
+            if env.links.get(id).is_some_and(|link| link.balance.is_some()) {
                 self.neighborhood.pruning = Some(id);
-                self.ask_balance(now, id);
+                env.links.ask_balance(env.cx, now, id);
             } else {
-                self.drop_pruned(id);
+                self.drop_pruned(env.cx, id);
             }
         }
-        self.prune_soon(now);
+        self.prune_soon(env, now);
     }
 
     /// The peer of a link that is to be pruned has answered.
-    pub(crate) fn prune_answered(&mut self, now: Time, id: LinkId) {
+    pub(crate) fn prune_answered(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         if self.neighborhood.pruning != Some(id) {
             return;
         }
         self.neighborhood.pruning = None;
-        if self.links.get(id).is_some_and(|link| link.carries_floods() && self.can_go(now, link)) {
-            self.drop_pruned(id);
+        if env.links.get(id).is_some_and(|link| link.carries_floods() && self.can_go(env, now, link)) {
+            self.drop_pruned(env.cx, id);
         }
     }
 
-    fn drop_pruned(&mut self, id: LinkId) {
-        self.stats.pruned += 1;
-        self.overlay_events.push_back(OverlayEvent::Disconnect(id));
+    fn drop_pruned(&mut self, cx: &mut Context, id: LinkId) {
+        cx.stats.pruned += 1;
+        self.events.push_back(OverlayEvent::Disconnect(id));
     }
 
-    fn least_useful(&self, now: Time) -> Option<LinkId> {
-        let crowd = self.crowd();
-        let parts = |link: &Link| crowd.is_some() && !self.is_of(crowd.as_ref(), link);
-        let able = self.links.flooding().filter(|link| self.is_too_much(now, link) && !parts(link));
-        let worth_asking = able.filter(|link| self.is_spared(now, link) || self.may_have_changed(now, link));
+    fn least_useful(&self, env: &Env<'_>, now: Time) -> Option<LinkId> {
+        let crowd = self.crowd(env);
+        let parts = |link: &Link| crowd.is_some() && !self.is_of(env, crowd.as_ref(), link);
+        let able = env.links.flooding().filter(|link| self.is_too_much(env, now, link) && !parts(link));
+        let worth_asking =
+            able.filter(|link| self.is_spared(env, now, link) || self.may_have_changed(env, now, link));
         worth_asking
             .min_by_key(|link| {
-                let useful = useful_share(self.scores.of(link)).is_some_and(|share| share > USEFUL);
+                let useful = useful_share(env.policy.scores().of(link)).is_some_and(|share| share > USEFUL);
                 // Who said that it can do without comes before those that may have changed.
                 (
-                    self.worth(now, link),
-                    !self.is_spared(now, link),
-                    !came_to_mend(now, link),
-                    came_to_mend(now, link).then_some(std::cmp::Reverse(link.since)),
+                    self.rating(env, now, link),
+                    !self.is_spared(env, now, link),
+                    !came_to_heal(now, link),
+                    came_to_heal(now, link).then_some(std::cmp::Reverse(link.since)),
                     useful,
                     link.kind == LinkKind::Far,
                     std::cmp::Reverse(link.rtt),
@@ -146,41 +146,41 @@ impl Node {
     }
 
     /// Whether both ends can do without a link.
-    fn can_go(&self, now: Time, link: &Link) -> bool {
-        self.is_too_much(now, link) && self.is_spared(now, link)
+    fn can_go(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
+        self.is_too_much(env, now, link) && self.is_spared(env, now, link)
     }
 
     /// Links without those that mend a split: for these nobody goes, whoever opens them.
-    fn lasting_links(&self, now: Time) -> usize {
-        self.links.flooding().filter(|link| !link.mends(now)).count()
+    fn lasting_links(&self, links: &Links, now: Time) -> usize {
+        links.flooding().filter(|link| !link.is_healing(now)).count()
     }
 
     /// Whether this node has more links than its high limit; where there is no place beyond it for
     /// those that lack links, as many.
-    fn is_burdened(&self, now: Time) -> bool {
-        let (have, high) = (self.lasting_links(now), self.config.neighbors_high);
-        have > high || (have == high && self.config.dialable_high == high)
+    fn is_burdened(&self, env: &Env<'_>, now: Time) -> bool {
+        let (have, high) = (self.lasting_links(env.links, now), env.cx.config.neighbors_high);
+        have > high || (have == high && env.cx.config.dialable_high == high)
     }
 
     /// Whether this end can do without a link.
-    fn is_too_much(&self, now: Time, link: &Link) -> bool {
-        let burdened = self.is_burdened(now);
+    fn is_too_much(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
+        let burdened = self.is_burdened(env, now);
         // What another chose for its own safety is its to give up, unless it is too much.
         let chosen = link.kind == LinkKind::Far && !link.opened_by_us();
-        let able = self.is_replaceable(link) || (burdened && chosen) || came_to_mend(now, link);
+        let able = self.is_replaceable(env, link) || (burdened && chosen) || came_to_heal(now, link);
         let lived = now.since(link.since) >= if burdened { LIVED_ABOVE_HIGH } else { LIVED };
-        let able = able && self.worth(now, link) != Worth::Helps;
-        self.lasting_links(now) > self.wanted() && able && lived && !link.mends(now)
+        let able = able && self.rating(env, now, link) != Rating::Helps;
+        self.lasting_links(env.links, now) > self.wanted(env) && able && lived && !link.is_healing(now)
     }
 
     /// Whether the other end can do without it, as far as it said.
-    fn is_spared(&self, now: Time, link: &Link) -> bool {
-        let burdened = self.is_burdened(now);
+    fn is_spared(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
+        let burdened = self.is_burdened(env, now);
         match link.balance {
             // Whatever it says.
-            _ if self.worth(now, link) == Worth::Useless => true,
+            _ if self.rating(env, now, link) == Rating::Useless => true,
             // It came on top of the others, and by now knows whom else to link to.
-            _ if came_to_mend(now, link) => true,
+            _ if came_to_heal(now, link) => true,
             // A peer that has just what it wants would dial another in its place, which has too
             // many then: below the high limit such a link stays, or the mesh never comes to rest.
             Some(Balance { surplus, spare }) => surplus > 0 || (burdened && spare > 0),
@@ -190,24 +190,24 @@ impl Node {
     }
 
     /// Above the high limit, whether the other end may have more links than when it last said.
-    fn may_have_changed(&self, now: Time, link: &Link) -> bool {
+    fn may_have_changed(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
         let pause = if link.round_trips.is_full() { SAID_OFTEN } else { SAID_LONG_AGO };
-        self.is_burdened(now) && link.balance.is_some() && now.since(link.measured) >= pause
+        self.is_burdened(env, now) && link.balance.is_some() && now.since(link.measured) >= pause
     }
 
     /// What links this node could lose.
-    pub(crate) fn balance(&self) -> Balance {
+    pub(crate) fn balance(&self, env: &Env<'_>) -> Balance {
         // Those that came to mend a split are no reason for others to go.
-        let links = self.links.flooding().filter(|link| !link.came_to_mend).count();
+        let links = env.links.flooding().filter(|link| !link.came_to_heal).count();
         let above = |limit: usize| u32::try_from(links.saturating_sub(limit)).unwrap_or(u32::MAX);
-        Balance { spare: above(self.config.neighbors_low), surplus: above(self.wanted()) }
+        Balance { spare: above(env.cx.config.neighbors_low), surplus: above(self.wanted(env)) }
     }
 }
 
 /// Whether another node opened a link to mend a split and has had the time for it. Anyone can say
 /// that it does: of links too many these go first.
-fn came_to_mend(now: Time, link: &Link) -> bool {
-    link.came_to_mend && !link.mends(now)
+fn came_to_heal(now: Time, link: &Link) -> bool {
+    link.came_to_heal && !link.is_healing(now)
 }
 
 /// First copies per thousand, once there were enough to tell.

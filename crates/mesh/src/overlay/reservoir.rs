@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{LinkKind, MemberRecord, NodeId};
 
-use crate::context::{Chance, Dial, Errand, Timer};
+use super::{Env, Overlay};
+use crate::context::{Context, Dial, DialPurpose, Rng, Timer};
 use crate::input::Candidate;
-use crate::links::HEALING_MAX;
-use crate::node::Node;
+use crate::links::{HEALING_MAX, Links};
 use crate::output::Output;
 use crate::time::Time;
 
@@ -80,10 +80,10 @@ pub(crate) struct Reservoir {
 }
 
 impl Reservoir {
-    pub(crate) fn new(chance: &mut Chance) -> Self {
+    pub(crate) fn new(rng: &mut Rng) -> Self {
         Self {
             table: BTreeMap::new(),
-            secret: chance.number(),
+            secret: rng.number(),
             losses: VecDeque::new(),
             failures: (Time::ZERO, 0),
             suspected_until: Time::ZERO,
@@ -131,7 +131,7 @@ impl Reservoir {
     }
 
     /// `hurry`: the mesh may be split, or it is this node that is away. Then a failure says little.
-    pub(crate) fn failed(&mut self, node: NodeId, hurry: bool, now: Time, chance: &mut Chance) {
+    pub(crate) fn failed(&mut self, node: NodeId, hurry: bool, now: Time, rng: &mut Rng) {
         let key = self.key(node);
         let Some(past) = self.table.get_mut(&key) else { return };
         past.dialing = false;
@@ -139,7 +139,7 @@ impl Reservoir {
         past.failures += u32::from(!hurry);
         let longer = 2u32.saturating_pow(past.failures.clamp(1, 16) - 1);
         let pause = if hurry { BACKOFF_SPLIT } else { (BACKOFF_FIRST * longer).min(BACKOFF_MAX) };
-        past.not_before = now + chance.jitter(pause);
+        past.not_before = now + rng.jitter(pause);
         if past.failures > FAILURES_MAX {
             self.table.remove(&key);
         }
@@ -194,10 +194,10 @@ impl Reservoir {
     }
 
     /// Whom to dial now: a random one of those for whom `wanted` says so.
-    fn next(&mut self, now: Time, chance: &mut Chance, wanted: impl Fn(NodeId) -> bool) -> Option<Candidate> {
+    fn next(&mut self, now: Time, rng: &mut Rng, wanted: impl Fn(NodeId) -> bool) -> Option<Candidate> {
         let ready = |past: &Past| !past.dialing && past.not_before <= now && wanted(past.record.facts().node);
         let keys: Vec<u64> = self.table.iter().filter(|(_, past)| ready(past)).map(|(key, _)| *key).collect();
-        let key = *chance.sample(keys, 1).first()?;
+        let key = *rng.sample(keys, 1).first()?;
         let past = self.table.get_mut(&key)?;
         let address = past.record.address()?;
         past.dialing = true;
@@ -206,73 +206,78 @@ impl Reservoir {
     }
 }
 
-impl Node {
-    pub(crate) fn start_healing(&mut self, now: Time) {
-        let at = now + self.chance.jitter(PROBE_INTERVAL);
-        self.timers.set(Timer::Reservoir, at);
-        let at = now + self.chance.jitter(self.config.audit_interval);
-        self.timers.set(Timer::Audit, at);
+impl Overlay {
+    pub(crate) fn start_healing(&mut self, cx: &mut Context, now: Time) {
+        let at = now + cx.rng.jitter(PROBE_INTERVAL);
+        cx.timers.set(Timer::Reservoir, at);
+        let at = now + cx.rng.jitter(cx.config.audit_interval);
+        cx.timers.set(Timer::Liveness, at);
     }
 
     /// Dials a member of the past.
-    pub(crate) fn probe_past(&mut self, now: Time) {
-        if self.is_closing() || self.is_suspended_inner() {
+    pub(crate) fn probe_past(&mut self, env: &mut Env<'_>, now: Time) {
+        if env.cx.is_closing() || env.cx.is_suspended() {
             return;
         }
         // Who is alone may know them as alive, and have given up all its candidates.
-        let alone = self.links.flooding().next().is_none();
-        let (members, links, dials, bans) = (&self.members, &self.links, &self.dials, &self.bans);
+        let alone = env.links.flooding().next().is_none();
         let wanted = |node| {
-            let lost = alone || (members.is_inside(node) && !members.is_alive(node));
-            lost && !links.reaches(node)
-                && !bans.has(node)
-                && !dials.values().any(|dial| dial.node == Some(node))
+            let lost = alone
+                || (env.membership.members().is_inside(node) && !env.membership.members().is_alive(node));
+            lost && !env.links.reaches(node)
+                && !env.policy.bans().has(node)
+                && !env.cx.dials.values().any(|dial| dial.node == Some(node))
         };
         // More would drop others when they come up.
-        let room = links.flooding().count() < self.neighbors_max_now_inner() + HEALING_MAX
-            && self.candidates.takes_hearsay();
-        if room && let Some(candidate) = self.reservoir.next(now, &mut self.chance, wanted) {
-            self.stats.reservoir_probes += 1;
-            let dial = self.register_dial(Dial {
-                candidate: None,
-                node: candidate.node,
-                kind: LinkKind::Far,
-                errand: Errand::Heal,
-            });
-            self.order(Output::Dial { dial, candidate });
+        let room = env.links.flooding().count()
+            < self.neighbors_max_now(env.cx, env.membership) + HEALING_MAX
+            && self.passive.takes_referrals();
+        if room && let Some(candidate) = self.reservoir.next(now, &mut env.cx.rng, wanted) {
+            env.cx.stats.reservoir_probes += 1;
+            let dial = env.policy.register_dial(
+                env.cx,
+                env.links,
+                Dial {
+                    candidate: None,
+                    node: candidate.node,
+                    kind: LinkKind::Far,
+                    purpose: DialPurpose::Heal,
+                },
+            );
+            env.cx.push_output(Output::Dial { dial, candidate });
         }
-        let hurry = self.seeks_past(now);
-        let pause = self.chance.jitter(if hurry { PROBE_INTERVAL_SPLIT } else { PROBE_INTERVAL });
-        self.timers.set(Timer::Reservoir, now + pause);
+        let hurry = self.seeks_past(env.links, now);
+        let pause = env.cx.rng.jitter(if hurry { PROBE_INTERVAL_SPLIT } else { PROBE_INTERVAL });
+        env.cx.timers.set(Timer::Reservoir, now + pause);
     }
 
     /// Whether members of the past are dialed in haste: a split is suspected, or there is no
     /// neighbor while somebody is remembered.
-    pub(crate) fn seeks_past(&self, now: Time) -> bool {
-        let alone = self.links.flooding().next().is_none() && self.reservoir.len() > 0;
+    pub(crate) fn seeks_past(&self, links: &Links, now: Time) -> bool {
+        let alone = links.flooding().next().is_none() && self.reservoir.len() > 0;
         alone || self.reservoir.suspects_split(now)
     }
 
     /// The last neighbor is gone.
-    pub(crate) fn seek_past(&mut self, now: Time) {
+    pub(crate) fn seek_past(&mut self, cx: &mut Context, now: Time) {
         self.reservoir.hurry(now);
-        let at = now + self.chance.jitter(PROBE_INTERVAL_SPLIT);
-        self.timers.set_by(Timer::Reservoir, at);
+        let at = now + cx.rng.jitter(PROBE_INTERVAL_SPLIT);
+        cx.timers.set_by(Timer::Reservoir, at);
     }
 
     /// Links or members went all at once: the mesh may have fallen apart.
-    pub(crate) fn split_suspected(&mut self, now: Time) {
-        self.stats.splits_suspected += 1;
-        let at = now + self.chance.jitter(PROBE_INTERVAL_SPLIT);
-        self.timers.set_by(Timer::Reservoir, at);
-        self.resolve_soon(now);
-        self.audit_soon(now);
+    pub(crate) fn on_partition_suspected(&mut self, env: &mut Env<'_>, now: Time) {
+        env.cx.stats.splits_suspected += 1;
+        let at = now + env.cx.rng.jitter(PROBE_INTERVAL_SPLIT);
+        env.cx.timers.set_by(Timer::Reservoir, at);
+        self.resolve_soon(env.cx, now);
+        self.probe_liveness_soon(env, now);
     }
 
     /// A member failed while `alive` others remain.
-    pub(crate) fn note_member_failed(&mut self, now: Time, alive: usize) {
+    pub(crate) fn note_member_failed(&mut self, env: &mut Env<'_>, now: Time, alive: usize) {
         if self.reservoir.lost_member(now, alive) {
-            self.split_suspected(now);
+            self.on_partition_suspected(env, now);
         }
     }
 
@@ -301,8 +306,8 @@ mod tests {
     fn it_keeps_a_uniform_sample_however_often_each_is_seen() {
         let mut early = 0;
         for seed in 0..20 {
-            let mut chance = Chance::fork([seed; 32], 0);
-            let mut reservoir = Reservoir::new(&mut chance);
+            let mut rng = Rng::fork([seed; 32], 0);
+            let mut reservoir = Reservoir::new(&mut rng);
             for round in 0..4 {
                 for n in 0..2000 {
                     // The later half is seen once, the earlier again and again.
@@ -320,44 +325,44 @@ mod tests {
 
     #[test]
     fn the_dead_are_dialed_ever_less_and_those_that_left_never() {
-        let mut chance = Chance::fork([0; 32], 0);
-        let mut reservoir = Reservoir::new(&mut chance);
+        let mut rng = Rng::fork([0; 32], 0);
+        let mut reservoir = Reservoir::new(&mut rng);
         reservoir.remember(&record(1), Time::ZERO);
         let node = record(1).facts().node;
         let (mut now, mut dials) = (Time::ZERO, 0);
         while now < Time::ZERO + Duration::from_secs(36_000) {
-            if reservoir.next(now, &mut chance, |_| true).is_some() {
+            if reservoir.next(now, &mut rng, |_| true).is_some() {
                 dials += 1;
-                reservoir.failed(node, false, now, &mut chance);
+                reservoir.failed(node, false, now, &mut rng);
             }
             now = now + Duration::from_secs(30);
         }
         assert!((10..25).contains(&dials), "{dials} in ten hours");
         reservoir.remember(&record(1), now);
         reservoir.forget(node);
-        assert!(reservoir.next(now, &mut chance, |_| true).is_none());
+        assert!(reservoir.next(now, &mut rng, |_| true).is_none());
     }
 
     #[test]
     fn a_split_however_long_makes_nobody_forget_the_other_half() {
-        let mut chance = Chance::fork([0; 32], 0);
-        let mut reservoir = Reservoir::new(&mut chance);
+        let mut rng = Rng::fork([0; 32], 0);
+        let mut reservoir = Reservoir::new(&mut rng);
         reservoir.remember(&record(1), Time::ZERO);
         let (node, mut now) = (record(1).facts().node, Time::ZERO);
         for dial in 0..200 {
             now = now + 2 * BACKOFF_SPLIT;
-            assert!(reservoir.next(now, &mut chance, |_| true).is_some(), "dial {dial}");
-            reservoir.failed(node, true, now, &mut chance);
+            assert!(reservoir.next(now, &mut rng, |_| true).is_some(), "dial {dial}");
+            reservoir.failed(node, true, now, &mut rng);
         }
         // Not suspected any more: the half day begins.
-        reservoir.failed(node, false, now, &mut chance);
+        reservoir.failed(node, false, now, &mut rng);
         assert_eq!(reservoir.len(), 1);
     }
 
     #[test]
     fn many_losses_at_once_look_like_a_split_and_single_ones_do_not() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
-        let mut reservoir = Reservoir::new(&mut Chance::fork([0; 32], 0));
+        let mut reservoir = Reservoir::new(&mut Rng::fork([0; 32], 0));
         assert!(!reservoir.lost_link(at(100), 7));
         assert!(!reservoir.lost_link(at(200), 7));
         assert!(reservoir.lost_link(at(210), 6), "two of eight");

@@ -7,7 +7,7 @@
 
 use peerchannel_wire::{NodeAddress, NodeId};
 
-use crate::context::Chance;
+use crate::context::Rng;
 
 /// Slots: four for each far link, so that some are left when some of their nodes are gone
 /// (Brahms: a few times the links drawn from it).
@@ -29,9 +29,9 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
-    pub(crate) fn new(chance: &mut Chance) -> Self {
-        let words = [0; 4].map(|_: u64| chance.number());
-        let slots = (0..SLOTS).map(|_| Slot { key: chance.number(), best: None }).collect();
+    pub(crate) fn new(rng: &mut Rng) -> Self {
+        let words = [0; 4].map(|_: u64| rng.number());
+        let slots = (0..SLOTS).map(|_| Slot { key: rng.number(), best: None }).collect();
         Self { words, slots }
     }
 
@@ -95,7 +95,7 @@ mod tests {
     }
 
     fn sampler(seed: u8) -> Sampler {
-        Sampler::new(&mut Chance::fork([seed; 32], 0))
+        Sampler::new(&mut Rng::fork([seed; 32], 0))
     }
 
     #[test]

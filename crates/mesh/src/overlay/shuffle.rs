@@ -9,10 +9,10 @@ use std::time::Duration;
 use peerchannel_wire::{ControlFrame, Features, LinkKind, NodeAddress, Shuffle, ShuffledNode};
 
 use super::candidate::Source;
-use crate::context::{Chance, Timer};
+use super::{Env, Overlay};
+use crate::context::{Context, Rng, Timer};
 use crate::input::LinkId;
 use crate::links::Link;
-use crate::node::Node;
 use crate::time::Time;
 
 /// Pause between two shuffles of a node that joined lately, lengthened or shortened by half.
@@ -42,131 +42,138 @@ const TAKEN_BY_RELAYS: usize = 2;
 /// in ten seconds on each link, even in a crowd.
 const SHUFFLES_MAX: usize = 16;
 const SHUFFLES_WINDOW: Duration = Duration::from_secs(8);
-impl Node {
-    pub(crate) fn start_shuffling(&mut self, now: Time) {
-        let first = now + half_jitter(PAUSE_YOUNG, &mut self.chance);
-        self.timers.set(Timer::Shuffle, first);
+impl Overlay {
+    pub(crate) fn start_shuffling(&mut self, cx: &mut Context, now: Time) {
+        let first = now + half_jitter(PAUSE_YOUNG, &mut cx.rng);
+        cx.timers.set(Timer::Shuffle, first);
     }
 
-    pub(crate) fn shuffle(&mut self, now: Time) {
-        if self.is_closing() {
+    pub(crate) fn shuffle(&mut self, env: &mut Env<'_>, now: Time) {
+        if env.cx.is_closing() {
             return;
         }
-        let young = now.since(self.started) < YOUNG || self.is_choosy(now);
+        let young = now.since(env.cx.started) < YOUNG
+            || env.policy.selects_by_score(env.cx, env.links, env.membership, now);
         let pause = if young { PAUSE_YOUNG } else { PAUSE };
-        let next = now + half_jitter(pause, &mut self.chance);
-        self.timers.set(Timer::Shuffle, next);
-        if !self.is_large() || !self.candidates.takes_hearsay() {
+        let next = now + half_jitter(pause, &mut env.cx.rng);
+        env.cx.timers.set(Timer::Shuffle, next);
+        if !env.membership.is_large(env.cx) || !self.passive.takes_referrals() {
             return;
         }
-        let Some(to) = self.shuffle_link(now, None) else { return };
+        let Some(to) = self.shuffle_link(env, now, None) else { return };
         // Only who can be dialed is told of: a dial that nobody answers is what costs most.
         let mut nodes = Vec::new();
-        if self.dialable {
-            let me = NodeAddress::new(self.me.node, self.me.addresses.iter().copied());
-            let coordinate = self.place.told();
+        if env.membership.is_dialable() {
+            let me = NodeAddress::new(env.cx.me.node, env.cx.me.addresses.iter().copied());
+            let coordinate = env.links.vivaldi().told();
             nodes.extend(me.map(|address| ShuffledNode { address, coordinate, age_s: 0 }));
         }
-        nodes.extend(self.neighbors_to_tell(now, to));
-        let links = &self.links;
-        let linked = |node| links.reaches(node);
-        if !self.is_choosy(now) {
-            nodes.extend(self.candidates.to_tell(PASSIVE, now, &mut self.chance, linked));
+        nodes.extend(self.neighbors_to_tell(env, now, to));
+
+        let linked = |node| env.links.reaches(node);
+        if !env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
+            nodes.extend(self.passive.to_tell(PASSIVE, now, &mut env.cx.rng, linked));
         }
         if !nodes.is_empty() {
-            self.stats.shuffles_sent += 1;
-            self.control(to, ControlFrame::Shuffle(Shuffle::new(HOPS - 1, nodes)));
+            env.cx.stats.shuffles_sent += 1;
+            env.cx.send_control(to, ControlFrame::Shuffle(Shuffle::new(HOPS - 1, nodes)));
         }
     }
 
     /// Neighbors that this node dialed: others can dial them too. If it is choosy, all that help and can be
     /// dialed.
-    fn neighbors_to_tell(&mut self, now: Time, except: LinkId) -> Vec<ShuffledNode> {
-        let choosy = self.is_choosy(now);
-        let says = |node| self.members.get(node).is_some_and(|member| member.record.facts().dialable);
+    fn neighbors_to_tell(&mut self, env: &mut Env<'_>, now: Time, except: LinkId) -> Vec<ShuffledNode> {
+        let by_score = env.policy.selects_by_score(env.cx, env.links, env.membership, now);
+        let says =
+            |node| env.membership.members().get(node).is_some_and(|member| member.record.facts().dialable);
         let worth = |link: &&Link| {
-            let helps = choosy && self.helps(link.id) && (link.opened_by_us() || says(link.peer));
-            link.id != except && (helps || (!choosy && link.opened_by_us()))
+            let helps = by_score
+                && env.policy.delivers(env.links, link.id)
+                && (link.opened_by_us() || says(link.peer));
+            link.id != except && (helps || (!by_score && link.opened_by_us()))
         };
-        let links: Vec<LinkId> = self.links.flooding().filter(worth).map(|link| link.id).collect();
-        let chosen = self.chance.sample(links, if choosy { ACTIVE + PASSIVE } else { ACTIVE });
-        let links = chosen.into_iter().filter_map(|id| self.links.get(id));
+        let links: Vec<LinkId> = env.links.flooding().filter(worth).map(|link| link.id).collect();
+        let chosen = env.cx.rng.sample(links, if by_score { ACTIVE + PASSIVE } else { ACTIVE });
+        let links = chosen.into_iter().filter_map(|id| env.links.get(id));
         links
             .filter_map(|link| {
-                let address = self.address_of(link)?;
+                let address = self.address_of(env.membership, link)?;
                 Some(ShuffledNode { address, coordinate: link.coordinate, age_s: 0 })
             })
             .collect()
     }
 
     /// A random far link whose peer knows shuffles, or any such link if there is none.
-    fn shuffle_link(&mut self, now: Time, except: Option<LinkId>) -> Option<LinkId> {
+    fn shuffle_link(&mut self, env: &mut Env<'_>, now: Time, except: Option<LinkId>) -> Option<LinkId> {
         let able = |link: &&Link| Some(link.id) != except && link.features.contains(Features::NEIGHBORHOOD);
-        if self.is_choosy(now) {
-            let helping = self.links.flooding().filter(able).filter(|link| self.helps(link.id));
+        if env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
+            let helping =
+                env.links.flooding().filter(able).filter(|link| env.policy.delivers(env.links, link.id));
             let helping: Vec<LinkId> = helping.map(|link| link.id).collect();
             if !helping.is_empty() {
-                return self.chance.sample(helping, 1).pop();
+                return env.cx.rng.sample(helping, 1).pop();
             }
         }
-        let far = self.links.flooding().filter(able).filter(|link| link.kind == LinkKind::Far);
+        let far = env.links.flooding().filter(able).filter(|link| link.kind == LinkKind::Far);
         let mut links: Vec<LinkId> = far.map(|link| link.id).collect();
         if links.is_empty() {
-            links = self.links.flooding().filter(able).map(|link| link.id).collect();
+            links = env.links.flooding().filter(able).map(|link| link.id).collect();
         }
-        self.chance.sample(links, 1).pop()
+        env.cx.rng.sample(links, 1).pop()
     }
 
-    pub(crate) fn on_shuffle(&mut self, now: Time, from: LinkId, shuffle: &Shuffle) {
-        if !self.speaks(from, Features::NEIGHBORHOOD) {
-            return self.report_violation(from, "a shuffle without the feature");
+    pub(crate) fn on_shuffle(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, shuffle: &Shuffle) {
+        if !env.links.supports(from, Features::NEIGHBORHOOD) {
+            return env.cx.report_violation(from, "a shuffle without the feature");
         }
-        if !self.links.get(from).is_some_and(|link| {
-            self.overlay_peers.of_mut(link).shuffles.take(now, SHUFFLES_MAX, SHUFFLES_WINDOW)
-        }) {
-            return self.overloaded("shuffles");
+        if !env
+            .links
+            .get(from)
+            .is_some_and(|link| self.peers.of_mut(link).shuffles.take(now, SHUFFLES_MAX, SHUFFLES_WINDOW))
+        {
+            return env.cx.overloaded("shuffles");
         }
-        self.stats.shuffles_received += 1;
+        env.cx.stats.shuffles_received += 1;
         // Who is to take nobody from hearsay tells nobody of others either.
-        if !self.candidates.takes_hearsay() {
+        if !self.passive.takes_referrals() {
             return;
         }
         if shuffle.hops_left() == HOPS - 1 {
-            self.learn_helpers(now, from, shuffle);
+            self.learn_helpers(env, now, from, shuffle);
         }
         // Nothing that is passed on looks like this node's own.
         let next =
             shuffle.further().map(|next| Shuffle::new(next.hops_left().min(HOPS - 2), next.nodes().to_vec()));
-        let onward = next.and_then(|next| Some((self.shuffle_link(now, Some(from))?, next)));
+        let onward = next.and_then(|next| Some((self.shuffle_link(env, now, Some(from))?, next)));
         let taken = if onward.is_some() { TAKEN_BY_RELAYS } else { shuffle.nodes().len() };
-        for node in self.chance.sample(shuffle.nodes().iter().collect(), taken) {
-            self.take_shuffled(now, node);
+        for node in env.cx.rng.sample(shuffle.nodes().iter().collect(), taken) {
+            self.take_shuffled(env, now, node);
         }
         if let Some((to, next)) = onward {
-            self.control(to, ControlFrame::Shuffle(next));
+            env.cx.send_control(to, ControlFrame::Shuffle(next));
         }
     }
 
-    fn take_shuffled(&mut self, now: Time, told: &ShuffledNode) {
+    fn take_shuffled(&mut self, env: &mut Env<'_>, now: Time, told: &ShuffledNode) {
         let node = told.address.node();
-        if self.avoids(node) {
+        if env.policy.avoids(node) {
             return;
         }
-        if let Some(address) = self.sane(&told.address) {
+        if let Some(address) = env.links.dialable_part(env.cx, &told.address) {
             self.neighborhood.sampler.feed(&address);
         }
-        if node == self.me.node || self.links.reaches(node) {
+        if node == env.cx.me.node || env.links.reaches(node) {
             return;
         }
-        self.hear_of(now, &told.address, Source::Hearsay);
+        self.hear_of(env, now, &told.address, Source::Referral);
         let age = Duration::from_secs(told.age_s.into());
-        self.candidates.vouch(node, told.coordinate, age, now);
+        self.passive.vouch(node, told.coordinate, age, now);
     }
 }
 
 /// `base` lengthened or shortened by up to a half.
-fn half_jitter(base: Duration, chance: &mut Chance) -> Duration {
-    let thousandths = 500 + u32::try_from(chance.below(1001)).unwrap_or(500);
+fn half_jitter(base: Duration, rng: &mut Rng) -> Duration {
+    let thousandths = 500 + u32::try_from(rng.below(1001)).unwrap_or(500);
     base * thousandths / 1000
 }
 

@@ -17,11 +17,10 @@ use std::time::Duration;
 
 use peerchannel_wire::{Features, LinkKind};
 
-use super::OverlayEvent;
-use crate::context::Timer;
+use super::{Env, Overlay, OverlayEvent};
+use crate::context::{Context, Timer};
 use crate::input::{DialId, LinkId};
 use crate::links::Link;
-use crate::node::Node;
 use crate::time::Time;
 
 /// Pause between two attempts while they succeed (docs/protocol.md section 3.7).
@@ -75,156 +74,163 @@ pub(crate) enum Swap {
     Measuring { link: LinkId, until: Time },
 }
 
-impl Node {
-    pub(crate) fn start_swapping(&mut self, now: Time) {
-        let first = now + self.chance.jitter(LIVED);
-        self.timers.set(Timer::Swap, first);
-        let rotation = now + self.chance.jitter(ROTATION);
-        self.timers.set(Timer::Rotate, rotation);
+impl Overlay {
+    pub(crate) fn start_swapping(&mut self, cx: &mut Context, now: Time) {
+        let first = now + cx.rng.jitter(LIVED);
+        cx.timers.set(Timer::Swap, first);
+        let rotation = now + cx.rng.jitter(ROTATION);
+        cx.timers.set(Timer::Rotate, rotation);
     }
 
-    pub(crate) fn swap(&mut self, now: Time) {
+    pub(crate) fn swap(&mut self, env: &mut Env<'_>, now: Time) {
         match self.neighborhood.swap {
-            Swap::Idle => self.look_for_nearer(now),
+            Swap::Idle => self.look_for_nearer(env, now),
             // The dial's end will set the next time.
-            Swap::Dialing(_) => self.timers.set(Timer::Swap, now + PAUSE_IDLE_MAX),
-            Swap::Measuring { link, until } => self.judge_trial(now, link, until),
+            Swap::Dialing(_) => env.cx.timers.set(Timer::Swap, now + PAUSE_IDLE_MAX),
+            Swap::Measuring { link, until } => self.judge_trial(env, now, link, until),
         }
     }
 
-    fn look_for_nearer(&mut self, now: Time) {
-        let linked = self.links.iter().filter(|link| link.counts()).count();
-        let able = self.is_large()
-            && !self.is_choosy(now)
+    fn look_for_nearer(&mut self, env: &mut Env<'_>, now: Time) {
+        let linked = env.links.iter().filter(|link| link.counts()).count();
+        let able = env.membership.is_large(env.cx)
+            && !env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && self.neighborhood.trials.has_token(now, TRIALS_AT_FIRST, TRIALS_WINDOW)
-            && !self.is_closing()
-            && !self.is_suspended_inner()
-            && linked >= self.wanted()
-            && linked < self.neighbors_max_now_inner();
-        let (links, bans, avoided) = (&self.links, &self.bans, &self.avoided);
-        let skip = |node| links.reaches(node) || bans.has(node) || avoided.has(node);
-        let nearest = self.candidates.nearest(now, &self.place, skip);
+            && !env.cx.is_closing()
+            && !env.cx.is_suspended()
+            && linked >= self.wanted(env)
+            && linked < self.neighbors_max_now(env.cx, env.membership);
+        let skip = |node| env.links.reaches(node) || env.policy.avoids(node);
+        let nearest = self.passive.nearest(now, &env.links.vivaldi(), skip);
         if able
-            && let Some(slowest) = self.slowest(now, None).map(|link| link.rtt)
+            && let Some(slowest) = self.slowest(env, now, None).map(|link| link.rtt)
             && let Some((key, predicted)) = nearest
             && gains(predicted, slowest)
         {
-            if let Some(dial) = self.dial(now, key, LinkKind::Trial) {
+            if let Some(dial) = self.dial(env, now, key, LinkKind::Trial) {
                 self.neighborhood.swap = Swap::Dialing(dial);
                 self.neighborhood.trials.take(now, TRIALS_AT_FIRST, TRIALS_WINDOW);
             }
-            return self.timers.set(Timer::Swap, now + PAUSE_IDLE_MAX);
+            return env.cx.timers.set(Timer::Swap, now + PAUSE_IDLE_MAX);
         }
-        self.wait_for_swap(now, PAUSE_IDLE_MAX);
+        self.wait_for_swap(env.cx, now, PAUSE_IDLE_MAX);
     }
 
     /// The next attempt comes after a pause, which grows while nothing is gained.
-    fn wait_for_swap(&mut self, now: Time, most: Duration) {
+    fn wait_for_swap(&mut self, cx: &mut Context, now: Time, most: Duration) {
         self.neighborhood.swap = Swap::Idle;
         let pause = self.neighborhood.swap_pause;
         if pause < most {
             self.neighborhood.swap_pause = (pause * 2).min(most);
         }
-        let next = now + self.chance.jitter(pause);
-        self.timers.set(Timer::Swap, next);
+        let next = now + cx.rng.jitter(pause);
+        cx.timers.set(Timer::Swap, next);
     }
 
     /// The slowest link that may make way for a nearer one and whose peer can do without it.
-    fn slowest(&self, now: Time, except: Option<LinkId>) -> Option<&Link> {
-        self.links
+    fn slowest<'a>(&self, env: &'a Env<'_>, now: Time, except: Option<LinkId>) -> Option<&'a Link> {
+        env.links
             .flooding()
-            .filter(|link| Some(link.id) != except && self.is_replaceable(link))
+            .filter(|link| Some(link.id) != except && self.is_replaceable(env, link))
             .filter(|link| now.since(link.since) >= LIVED && link.round_trips.count() >= PINGS)
             .filter(|link| link.balance.is_some_and(|balance| balance.spare > 0))
             .max_by_key(|link| (link.rtt, link.id))
     }
 
     /// A link we dialed is up.
-    pub(crate) fn dialed_link_is_up(&mut self, now: Time, id: LinkId, dial: DialId) {
+    pub(crate) fn dialed_link_is_up(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, dial: DialId) {
         self.neighborhood.vain_top_ups = 0;
         if self.neighborhood.swap == Swap::Dialing(dial) {
             self.neighborhood.swap = Swap::Measuring { link: id, until: now + MEASURE_LIMIT };
-            self.timers.set(Timer::Swap, now + LOOK);
+            env.cx.timers.set(Timer::Swap, now + LOOK);
         } else {
-            self.end_trial(id);
+            env.links.end_trial(id);
         }
         if self.neighborhood.rotation == Some(dial) {
             self.neighborhood.rotation = None;
-            self.finish_rotation(now, id);
+            self.finish_rotation(env, now, id);
         }
     }
 
     /// A dial, or the link it brought, came to nothing.
-    pub(crate) fn dial_came_to_nothing(&mut self, now: Time, dial: Option<DialId>, link: Option<LinkId>) {
+    pub(crate) fn dial_came_to_nothing(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        dial: Option<DialId>,
+        link: Option<LinkId>,
+    ) {
         let trial = match self.neighborhood.swap {
             Swap::Idle => false,
             Swap::Dialing(id) => Some(id) == dial,
             Swap::Measuring { link: id, .. } => Some(id) == link,
         };
         if trial {
-            self.stats.swaps_failed += 1;
-            self.wait_for_swap(now, PAUSE_FAILED_MAX);
+            cx.stats.swaps_failed += 1;
+            self.wait_for_swap(cx, now, PAUSE_FAILED_MAX);
         }
         if dial.is_some() && self.neighborhood.rotation == dial {
             self.neighborhood.rotation = None;
         }
     }
 
-    fn judge_trial(&mut self, now: Time, id: LinkId, until: Time) {
-        let Some(link) = self.links.get(id).filter(|link| link.carries_floods()) else {
-            return self.dial_came_to_nothing(now, None, Some(id));
+    fn judge_trial(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, until: Time) {
+        let Some(link) = env.links.get(id).filter(|link| link.carries_floods()) else {
+            return self.dial_came_to_nothing(env.cx, now, None, Some(id));
         };
         let (peer, measured, pings) = (link.peer, link.rtt, link.round_trips.count());
         if pings < PINGS && now < until {
-            self.measure(now, id);
+            env.links.measure(env.cx, now, id);
             // What the old one's peer can spare must be fresh when it is decided.
-            if let Some(old) = self.slowest(now, Some(id)).map(|link| link.id) {
-                self.ask_balance(now, old);
+            if let Some(old) = self.slowest(env, now, Some(id)).map(|link| link.id) {
+                env.links.ask_balance(env.cx, now, old);
             }
-            return self.timers.set(Timer::Swap, now + LOOK);
+            return env.cx.timers.set(Timer::Swap, now + LOOK);
         }
-        self.candidates.note_measured(peer, measured);
-        let old = self.slowest(now, Some(id)).filter(|old| pings >= PINGS && gains(measured, old.rtt));
+        self.passive.note_measured(peer, measured);
+        let old = self.slowest(env, now, Some(id)).filter(|old| pings >= PINGS && gains(measured, old.rtt));
         let old = old.map(|link| link.id);
-        self.end_trial(id);
+        env.links.end_trial(id);
         self.neighborhood.swap = Swap::Idle;
         if let Some(old) = old {
-            self.stats.swaps += 1;
+            env.cx.stats.swaps += 1;
             self.neighborhood.swap_pause = PAUSE_FIRST;
-            self.overlay_events.push_back(OverlayEvent::Disconnect(old));
-            self.wait_for_swap(now, PAUSE_FIRST);
+            self.events.push_back(OverlayEvent::Disconnect(old));
+            self.wait_for_swap(env.cx, now, PAUSE_FIRST);
         } else {
-            self.stats.swaps_failed += 1;
-            if self.links.flooding().count() > self.wanted() {
-                self.overlay_events.push_back(OverlayEvent::Disconnect(id));
+            env.cx.stats.swaps_failed += 1;
+            if env.links.flooding().count() > self.wanted(env) {
+                self.events.push_back(OverlayEvent::Disconnect(id));
             }
-            self.wait_for_swap(now, PAUSE_FAILED_MAX);
+            self.wait_for_swap(env.cx, now, PAUSE_FAILED_MAX);
         }
     }
 
     // ---- rotation ----------------------------------------------------------
 
     /// Replaces one far link, so that whoever surrounds this node does not do so for ever.
-    pub(crate) fn rotate(&mut self, now: Time) {
-        let next = now + self.chance.jitter(ROTATION);
-        self.timers.set(Timer::Rotate, next);
-        let full = self.links.flooding().count() >= self.neighbors_max_now_inner();
-        if !self.is_large() || self.is_closing() || self.is_suspended_inner() || full {
+    pub(crate) fn rotate(&mut self, env: &mut Env<'_>, now: Time) {
+        let next = now + env.cx.rng.jitter(ROTATION);
+        env.cx.timers.set(Timer::Rotate, next);
+        let full = env.links.flooding().count() >= self.neighbors_max_now(env.cx, env.membership);
+        if !env.membership.is_large(env.cx) || env.cx.is_closing() || env.cx.is_suspended() || full {
             return;
         }
-        if let Some(key) = self.choose(now, LinkKind::Far) {
-            self.neighborhood.rotation = self.dial(now, key, LinkKind::Far);
+        if let Some(key) = self.choose(env, now, LinkKind::Far) {
+            self.neighborhood.rotation = self.dial(env, now, key, LinkKind::Far);
         }
     }
 
     /// The new far link is up: the youngest other one of ours makes way, if there are enough
     /// and its peer can spare it. The oldest ones are anchors.
-    fn finish_rotation(&mut self, now: Time, new: LinkId) {
-        self.stats.rotations += 1;
-        if self.own_far_links() <= self.own_far_min() || self.links.flooding().count() <= self.wanted() {
+    fn finish_rotation(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
+        env.cx.stats.rotations += 1;
+        if self.own_far_links(env.links) <= self.own_far_min(env.cx)
+            || env.links.flooding().count() <= self.wanted(env)
+        {
             return;
         }
-        let old = self
+        let old = env
             .links
             .flooding()
             .filter(|link| link.id != new && link.kind == LinkKind::Far && link.opened_by_us())
@@ -236,7 +242,7 @@ impl Node {
             .max_by_key(|link| (link.since, link.id))
             .map(|link| link.id);
         if let Some(old) = old {
-            self.overlay_events.push_back(OverlayEvent::Disconnect(old));
+            self.events.push_back(OverlayEvent::Disconnect(old));
         }
     }
 }
@@ -247,9 +253,9 @@ mod tests {
 
     #[test]
     fn trials_run_out_and_are_earned_slowly() {
-        use crate::context::Allowance;
+        use crate::context::TokenBucket;
 
-        let mut trials = Allowance::default();
+        let mut trials = TokenBucket::default();
         let mut made = 0;
         for second in 0..3600 {
             let now = Time::ZERO + Duration::from_secs(second);

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use peerchannel_wire::NodeId;
 
-use crate::context::{Dial, Errand};
+use super::Policy;
+use crate::context::{Context, Dial, DialPurpose};
 use crate::input::DialId;
-use crate::node::Node;
+use crate::links::Links;
 use crate::time::Time;
 
 /// For so long a node is avoided the first time.
-const AVOIDED_FOR: Duration = Duration::from_secs(600);
+const BACKOFF_FIRST: Duration = Duration::from_secs(600);
 
 /// It doubles so often: to some eleven hours.
 const DOUBLINGS_MAX: u32 = 6;
@@ -25,22 +26,22 @@ const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
 
 /// Most nodes that are avoided at a time, and as many of whom is remembered that they were. When full,
 /// the one that is over soonest makes room.
-const AVOIDED_MAX: usize = 1024;
+const BACKOFFS_MAX: usize = 1024;
 
 /// Until when a node is avoided, or its last cause is remembered; and how many it gave.
 type Causes = BTreeMap<NodeId, (Time, u32)>;
 
 /// Who is avoided, and who was.
 #[derive(Debug, Default)]
-pub(crate) struct Avoided {
-    // Invariant: at most `AVOIDED_MAX` in each, and nobody in both.
+pub(crate) struct PeerBackoff {
+    // Invariant: at most `BACKOFFS_MAX` in each, and nobody in both.
     now: Causes,
     before: Causes,
     // When the last one was added.
     pub(crate) last: Option<Time>,
 }
 
-impl Avoided {
+impl PeerBackoff {
     pub(crate) fn has(&self, node: NodeId) -> bool {
         self.now.contains_key(&node)
     }
@@ -50,7 +51,7 @@ impl Avoided {
         self.last = Some(now);
         let earlier = self.now.remove(&node).or_else(|| self.before.remove(&node));
         let causes = earlier.map_or(0, |(_, causes)| causes);
-        let lasts = AVOIDED_FOR * 2u32.pow(causes.min(DOUBLINGS_MAX));
+        let lasts = BACKOFF_FIRST * 2u32.pow(causes.min(DOUBLINGS_MAX));
         keep(&mut self.now, node, (now + lasts, causes.saturating_add(1)));
     }
 
@@ -78,7 +79,7 @@ impl Avoided {
 }
 
 fn keep(causes: &mut Causes, node: NodeId, cause: (Time, u32)) {
-    if causes.len() >= AVOIDED_MAX
+    if causes.len() >= BACKOFFS_MAX
         && let Some(soonest) = causes.iter().min_by_key(|(_, (until, _))| *until).map(|(node, _)| *node)
     {
         causes.remove(&soonest);
@@ -86,36 +87,36 @@ fn keep(causes: &mut Causes, node: NodeId, cause: (Time, u32)) {
     causes.insert(node, cause);
 }
 
-impl Node {
+impl Policy {
     /// Whether a node is neither dialed nor told of: it is banned, or was of no use.
     pub(crate) fn avoids(&self, node: NodeId) -> bool {
-        self.bans.has(node) || self.avoided.has(node)
+        self.bans.has(node) || self.backoff.has(node)
     }
 
     /// A neighbor broke the protocol: it is not accepted again for a while.
     pub(crate) fn back_off(&mut self, now: Time, node: NodeId) {
-        self.avoided.add(node, now);
+        self.backoff.add(node, now);
     }
 
     /// An isolated node cannot afford to avoid anyone.
     pub(crate) fn lift_backoffs(&mut self, now: Time) {
-        self.avoided.forgive_all(now);
+        self.backoff.forgive_all(now);
     }
 
     pub(crate) fn expire_backoffs(&mut self, now: Time) {
-        self.avoided.forget_old(now);
+        self.backoff.forget_old(now);
     }
 
     /// Registers a dial. Debug builds check that it is allowed (docs/protocol.md section 3.8).
-    pub(crate) fn register_dial(&mut self, dial: Dial) -> DialId {
-        if dial.errand != Errand::Direct {
-            let reached = dial.node.is_some_and(|node| self.links.reaches(node));
-            debug_assert!(!reached, "a neighbor is dialed: {:?}", dial.errand);
+    pub(crate) fn register_dial(&self, cx: &mut Context, links: &Links, dial: Dial) -> DialId {
+        if dial.purpose != DialPurpose::Direct {
+            let reached = dial.node.is_some_and(|node| links.reaches(node));
+            debug_assert!(!reached, "a neighbor is dialed: {:?}", dial.purpose);
         }
-        debug_assert!(dial.node != Some(self.me.node), "a node dials itself");
+        debug_assert!(dial.node != Some(cx.me.node), "a node dials itself");
         debug_assert!(!dial.node.is_some_and(|node| self.bans.has(node)), "a banned node is dialed");
-        debug_assert!(!self.is_closing() && !self.is_suspended_inner(), "a node that is going dials");
-        self.add_dial(dial)
+        debug_assert!(!cx.is_closing() && !cx.is_suspended(), "a node that is going dials");
+        cx.add_dial(dial)
     }
 }
 
@@ -135,7 +136,7 @@ mod tests {
 
     #[test]
     fn who_gives_cause_again_is_avoided_for_longer_and_in_time_forgiven() {
-        let mut avoided = Avoided::default();
+        let mut avoided = PeerBackoff::default();
         // When cause is given, and until when the node is avoided for it, in minutes.
         for (cause, until) in [(0, 10), (10, 30), (40, 80), (500, 510), (500, 520)] {
             avoided.forget_old(at(cause));
@@ -151,7 +152,7 @@ mod tests {
 
     #[test]
     fn who_is_alone_forgives_and_does_not_forget() {
-        let mut avoided = Avoided::default();
+        let mut avoided = PeerBackoff::default();
         avoided.add(node(1), at(0));
         avoided.forgive_all(at(1));
         assert!(!avoided.has(node(1)));
@@ -162,11 +163,11 @@ mod tests {
 
     #[test]
     fn as_many_are_avoided_as_there_is_room_for() {
-        let mut avoided = Avoided::default();
-        for index in 0..=AVOIDED_MAX {
+        let mut avoided = PeerBackoff::default();
+        for index in 0..=BACKOFFS_MAX {
             avoided.add(node(index), Time::ZERO + Duration::from_secs(index as u64));
         }
-        assert_eq!(avoided.now.len(), AVOIDED_MAX);
+        assert_eq!(avoided.now.len(), BACKOFFS_MAX);
         assert!(!avoided.has(node(0)) && avoided.has(node(1)));
         avoided.forget_old(at(1_000_000));
         assert!(avoided.now.is_empty() && avoided.before.is_empty());

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use peerchannel_wire::NodeId;
 
+use super::Policy;
 use super::filter::{FilterView, Origination, Verdict};
-use crate::context::Timer;
-use crate::node::Node;
+use crate::context::{Context, Timer};
 use crate::time::Time;
 
 /// Most nodes that are banned at a time: a guess, more than a person bans and less than a table
@@ -61,35 +61,35 @@ impl Bans {
     }
 }
 
-impl Node {
+impl Policy {
     /// Implements `Node::bans`.
-    pub(crate) fn bans_inner(&self, now: Time) -> impl Iterator<Item = (NodeId, Duration)> {
+    pub(crate) fn remaining_bans(&self, now: Time) -> impl Iterator<Item = (NodeId, Duration)> {
         self.bans.until.iter().map(move |(node, until)| (*node, until.since(now)))
     }
 
-    fn mind_bans(&mut self) {
+    fn mind_bans(&mut self, cx: &mut Context) {
         match self.bans.first_end() {
-            Some(end) => self.timers.set(Timer::Bans, end),
-            None => self.timers.cancel(&Timer::Bans),
+            Some(end) => cx.timers.set(Timer::Bans, end),
+            None => cx.timers.cancel(&Timer::Bans),
         }
     }
 
-    pub(crate) fn add_ban(&mut self, node: NodeId, until: Time) -> Result<(), BanError> {
-        if node == self.me.node {
+    pub(crate) fn add_ban(&mut self, cx: &mut Context, node: NodeId, until: Time) -> Result<(), BanError> {
+        if node == cx.me.node {
             return Err(BanError::Oneself);
         }
         if self.bans.until.len() >= BANS_MAX && !self.bans.has(node) {
             return Err(BanError::TooMany(BANS_MAX));
         }
         self.bans.until.insert(node, until);
-        self.mind_bans();
+        self.mind_bans(cx);
         Ok(())
     }
 
     /// Returns whether there was a ban.
-    pub(crate) fn remove_ban(&mut self, node: NodeId) -> bool {
+    pub(crate) fn remove_ban(&mut self, cx: &mut Context, node: NodeId) -> bool {
         let was = self.bans.until.remove(&node).is_some();
-        self.mind_bans();
+        self.mind_bans(cx);
         was
     }
 }

@@ -6,8 +6,8 @@ use std::fmt;
 use bytes::Bytes;
 use peerchannel_wire::{ChannelName, NodeId};
 
+use super::Policy;
 use super::bans::Bans;
-use crate::node::Node;
 
 /// Where a message that a filter looks at came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,15 +134,25 @@ impl fmt::Debug for Filters {
     }
 }
 
-impl Node {
+impl Policy {
     /// Implements `Node::set_filter`.
-    pub(crate) fn set_filter_inner(&mut self, filter: Option<Box<dyn Filter>>) {
+    pub(crate) fn set_filter(&mut self, filter: Option<Box<dyn Filter>>) {
         self.filters.set(filter);
     }
 
     /// Implements `Node::set_channel_filter`.
-    pub(crate) fn set_channel_filter_inner(&mut self, channel: ChannelName, filter: Option<Box<dyn Filter>>) {
+    pub(crate) fn set_channel_filter(&mut self, channel: ChannelName, filter: Option<Box<dyn Filter>>) {
         self.filters.set_of_channel(channel, filter);
+    }
+
+    /// What the filters and the bans allow for a message.
+    pub(crate) fn judge(&mut self, message: &FilterView<'_>) -> Verdict {
+        self.filters.judge(message, &self.bans)
+    }
+
+    /// Whether a filter has to see the messages of a channel.
+    pub(crate) fn filters_channel(&self, channel: &ChannelName) -> bool {
+        self.filters.judge_channel(channel)
     }
 }
 

@@ -6,25 +6,63 @@ mod filter;
 mod revocations;
 mod scores;
 
-pub(crate) use self::backoff::Avoided;
-pub(crate) use self::bans::Bans;
+use self::backoff::PeerBackoff;
+use self::bans::Bans;
 pub use self::bans::{BANS_MAX, BanError};
-pub(crate) use self::filter::Filters;
+use self::filter::Filters;
 pub use self::filter::{Filter, FilterView, Origination, Verdict};
-pub(crate) use self::revocations::Revocations;
-pub(crate) use self::scores::{CHOOSY_FOR, HELPS_FOR, PeerScore, PeerScores, Unanswered};
+use self::revocations::Revocations;
+use self::scores::PeerScores;
+pub(crate) use self::scores::{DELIVERS_FOR, PeerScore, SELECTING_FOR, Unanswered};
+use crate::context::TokenBucket;
 use crate::input::LinkId;
-use crate::node::Node;
+use crate::links::{Links, PerLink};
+use crate::time::Time;
 
-impl Node {
-    pub(crate) fn drop_policy_link(&mut self, id: LinkId) {
+/// The state of this component.
+#[derive(Debug)]
+pub(crate) struct Policy {
+    bans: Bans,
+    backoff: PeerBackoff,
+    scores: PeerScores,
+    filters: Filters,
+    revocations: Revocations,
+    /// Limits the revocations that each neighbor may send.
+    revocation_limits: PerLink<TokenBucket>,
+}
+
+impl Policy {
+    pub(crate) fn new(now: Time) -> Self {
+        Self {
+            bans: Bans::default(),
+            backoff: PeerBackoff::default(),
+            scores: PeerScores::new(now),
+            filters: Filters::default(),
+            revocations: Revocations::default(),
+            revocation_limits: PerLink::default(),
+        }
+    }
+
+    pub(crate) fn forget_link(&mut self, id: LinkId) {
         self.forget_score(id);
         self.revocation_limits.remove(id);
     }
 
     /// Stops a debug build if an invariant does not hold.
-    pub(crate) fn check_policy(&self) {
-        self.check_scores();
-        self.revocation_limits.check(&self.links);
+    pub(crate) fn check(&self, links: &Links) {
+        self.check_scores(links);
+        self.revocation_limits.check(links);
+    }
+
+    pub(crate) const fn bans(&self) -> &Bans {
+        &self.bans
+    }
+
+    pub(crate) const fn backoff(&self) -> &PeerBackoff {
+        &self.backoff
+    }
+
+    pub(crate) const fn scores(&self) -> &PeerScores {
+        &self.scores
     }
 }

@@ -11,9 +11,10 @@ use std::time::Duration;
 use peerchannel_wire::limits::{GRANT_LIFETIME_MAX, REVOCATIONS_MAX};
 use peerchannel_wire::{ControlFrame, Features, GrantId, Revocation};
 
+use super::Policy;
+use crate::context::Context;
 use crate::input::LinkId;
-use crate::links::Link;
-use crate::node::Node;
+use crate::links::{Link, Links};
 use crate::output::Event;
 use crate::time::Time;
 
@@ -70,67 +71,80 @@ impl Revocations {
     }
 }
 
-impl Node {
+impl Policy {
     /// Implements `Node::revoke`.
-    pub(crate) fn revoke_inner(&mut self, now: Time, revocation: Revocation) {
-        self.learn_revocations(now, None, &[revocation]);
+    pub(crate) fn revoke(&mut self, cx: &mut Context, links: &Links, now: Time, revocation: Revocation) {
+        self.learn_revocations(cx, links, now, None, &[revocation]);
     }
 
-    pub(crate) fn on_revocations(&mut self, now: Time, from: LinkId, revocations: &[Revocation]) {
-        let Some(link) = self.links.get(from) else { return };
+    pub(crate) fn on_revocations(
+        &mut self,
+        cx: &mut Context,
+        links: &Links,
+        now: Time,
+        from: LinkId,
+        revocations: &[Revocation],
+    ) {
+        let Some(link) = links.get(from) else { return };
         if !hears_revocations(link) {
-            return self.report_violation(from, "revocations on a link without the feature");
+            return cx.report_violation(from, "revocations on a link without the feature");
         }
         let told = revocations
             .iter()
             .take_while(|_| self.revocation_limits.of_mut(link).take(now, TOLD_MAX, TOLD_IN))
             .count();
         if told < revocations.len() {
-            self.overloaded("revoked tickets of a neighbor");
+            cx.overloaded("revoked tickets of a neighbor");
         }
-        self.learn_revocations(now, Some(from), &revocations[..told]);
+        self.learn_revocations(cx, links, now, Some(from), &revocations[..told]);
     }
 
-    fn learn_revocations(&mut self, now: Time, from: Option<LinkId>, revocations: &[Revocation]) {
-        let now_ms = self.wall_ms(now);
+    fn learn_revocations(
+        &mut self,
+        cx: &mut Context,
+        links: &Links,
+        now: Time,
+        from: Option<LinkId>,
+        revocations: &[Revocation],
+    ) {
+        let now_ms = cx.wall_ms(now);
         let mut news = Vec::new();
         for revocation in revocations {
             match self.revocations.add(*revocation, now_ms) {
                 News::None => {}
-                News::NoRoom => self.overloaded("revoked tickets"),
+                News::NoRoom => cx.overloaded("revoked tickets"),
                 News::Revoked { instead } => {
                     if instead {
-                        self.overloaded("revoked tickets");
+                        cx.overloaded("revoked tickets");
                     }
                     news.push(*revocation);
-                    self.tell(Event::GrantRevoked(*revocation));
+                    cx.emit(Event::GrantRevoked(*revocation));
                 }
             }
         }
-        let others: Vec<LinkId> = self
-            .links
+        let others: Vec<LinkId> = links
             .flooding()
             .filter(|link| Some(link.id) != from && hears_revocations(link))
             .map(|link| link.id)
             .collect();
         for link in others {
-            self.tell_revocations(link, &news);
+            self.tell_revocations(cx, link, &news);
         }
     }
 
     /// Tells a new neighbor all there are.
-    pub(crate) fn introduce_revocations(&mut self, to: LinkId) {
-        if self.links.get(to).is_some_and(hears_revocations) {
+    pub(crate) fn introduce_revocations(&mut self, cx: &mut Context, links: &Links, to: LinkId) {
+        if links.get(to).is_some_and(hears_revocations) {
             let revocation =
                 |(grant, expires_ms): (&GrantId, &u64)| Revocation { grant: *grant, expires_ms: *expires_ms };
             let all: Vec<Revocation> = self.revocations.revoked.iter().map(revocation).collect();
-            self.tell_revocations(to, &all);
+            self.tell_revocations(cx, to, &all);
         }
     }
 
-    fn tell_revocations(&mut self, to: LinkId, revocations: &[Revocation]) {
+    fn tell_revocations(&mut self, cx: &mut Context, to: LinkId, revocations: &[Revocation]) {
         for some in revocations.chunks(REVOCATIONS_MAX) {
-            self.control(to, ControlFrame::Revocations(some.to_vec()));
+            cx.send_control(to, ControlFrame::Revocations(some.to_vec()));
         }
     }
 }

@@ -6,17 +6,19 @@
 
 use std::time::Duration;
 
+use super::Policy;
+use crate::context::Context;
 use crate::input::LinkId;
-use crate::links::{Link, PerLink};
-use crate::node::Node;
+use crate::links::{Link, Links, PerLink};
+use crate::membership::Membership;
 use crate::time::Time;
 
 /// Questions in a row that a neighbor may leave open, for messages that it said it has. An honest one
 /// sends them, or says that they are gone.
-const IGNORED_MAX: u32 = 4;
+const UNANSWERED_MAX: u32 = 4;
 
 /// Least time between the first and the last of them: a moment's trouble passes (a guess).
-const IGNORED_FOR: Duration = Duration::from_secs(2);
+const UNANSWERED_FOR: Duration = Duration::from_secs(2);
 
 /// Where no neighbor helps, so long passes between two that are dropped: it may be this node that
 /// cannot take what they send. Who is surrounded has to get through a dozen of them before somebody helps:
@@ -25,15 +27,15 @@ const IGNORED_FOR: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// So long after a neighbor kept a message back a node is wary (a guess).
-const WARY_FOR: Duration = Duration::from_secs(60);
+const FALLBACK_FOR: Duration = Duration::from_secs(60);
 
 /// So long before the latest message a neighbor must have sent one to be relied on. After half of it, it is
 /// tried out again, where that matters.
-pub(crate) const HELPS_FOR: Duration = Duration::from_secs(120);
+pub(crate) const DELIVERS_FOR: Duration = Duration::from_secs(120);
 
 /// So long after a neighbor kept a message back a node chooses its neighbors by what they send: as long as
 /// it avoids that one.
-pub(crate) const CHOOSY_FOR: Duration = Duration::from_secs(600);
+pub(crate) const SELECTING_FOR: Duration = Duration::from_secs(600);
 
 /// Neighbors that are to have sent a message, so that no single one is relied on.
 const HELPERS_MIN: usize = 3;
@@ -42,7 +44,7 @@ const HELPERS_MIN: usize = 3;
 #[derive(Debug, Default)]
 pub(crate) struct PeerScore {
     /// Questions for messages that it left open.
-    pub(crate) ignored: Ignored,
+    pub(crate) unanswered: UnansweredPulls,
     /// When a message last came by it that was new here, or known.
     pub(crate) sent: Option<Time>,
     /// First copies of messages that came by this link.
@@ -55,19 +57,19 @@ pub(crate) struct PeerScore {
 
 /// Questions for messages that a neighbor left open, since it last sent a new one.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Ignored {
+pub(crate) struct UnansweredPulls {
     count: u32,
     since: Time,
 }
 
-impl Ignored {
+impl UnansweredPulls {
     /// One more. Says whether it is one too many.
     fn add(&mut self, now: Time) -> bool {
         if self.count == 0 {
             self.since = now;
         }
         self.count = self.count.saturating_add(1);
-        self.count >= IGNORED_MAX && now.since(self.since) >= IGNORED_FOR
+        self.count >= UNANSWERED_MAX && now.since(self.since) >= UNANSWERED_FOR
     }
 
     pub(crate) const fn is_none(self) -> bool {
@@ -122,64 +124,76 @@ impl PeerScores {
     }
 }
 
-impl Node {
+impl Policy {
     /// A stream advanced.
     pub(crate) fn note_traffic(&mut self, now: Time) {
         self.scores.last_activity = now;
     }
 
     /// A neighbor was the first to send `count` messages.
-    pub(crate) fn note_first_copies(&mut self, now: Time, id: LinkId, count: u64) {
-        let Some(link) = self.links.get(id) else { return };
+    pub(crate) fn note_first_copies(&mut self, links: &Links, now: Time, id: LinkId, count: u64) {
+        let Some(link) = links.get(id) else { return };
         let score = self.scores.peers.of_mut(link);
         score.useful += count;
-        (score.sent, score.ignored) = (Some(now), Ignored::default());
+        (score.sent, score.unanswered) = (Some(now), UnansweredPulls::default());
     }
 
     /// A neighbor sent `count` messages that were here already, or a chunk if `count` is zero.
-    pub(crate) fn note_copies(&mut self, now: Time, id: LinkId, count: u64) {
-        let Some(link) = self.links.get(id) else { return };
+    pub(crate) fn note_copies(&mut self, links: &Links, now: Time, id: LinkId, count: u64) {
+        let Some(link) = links.get(id) else { return };
         let score = self.scores.peers.of_mut(link);
         score.duplicates += count;
         score.sent = Some(now);
     }
 
     /// A neighbor answered a pull that only tested it.
-    pub(crate) fn note_test_passed(&mut self, id: LinkId) {
-        let Some(link) = self.links.get(id) else { return };
-        self.scores.peers.of_mut(link).ignored = Ignored::default();
+    pub(crate) fn note_test_passed(&mut self, links: &Links, id: LinkId) {
+        let Some(link) = links.get(id) else { return };
+        self.scores.peers.of_mut(link).unanswered = UnansweredPulls::default();
     }
 
     /// A neighbor is proven to withhold messages. Returns whether score-based selection began.
-    pub(crate) fn note_withheld(&mut self, now: Time) -> bool {
+    pub(crate) fn note_withheld(
+        &mut self,
+        cx: &Context,
+        links: &Links,
+        membership: &Membership,
+        now: Time,
+    ) -> bool {
         self.scores.last_withheld = Some(now);
-        self.begin_choosing(now)
+        self.begin_selecting(cx, links, membership, now)
     }
 
     /// A neighbor did not answer a pull for messages that it had announced.
-    pub(crate) fn note_unanswered(&mut self, now: Time, id: LinkId) -> Unanswered {
-        let Some(by) = self.links.get(id) else { return Unanswered::default() };
-        let others =
-            || self.links.flooding().filter(|link| link.id != by.id).map(|link| self.scores.of(link));
+    pub(crate) fn note_unanswered(
+        &mut self,
+        cx: &Context,
+        links: &Links,
+        membership: &Membership,
+        now: Time,
+        id: LinkId,
+    ) -> Unanswered {
+        let Some(by) = links.get(id) else { return Unanswered::default() };
+        let others = || links.flooding().filter(|link| link.id != by.id).map(|link| self.scores.of(link));
         let alone = others().next().is_none();
-        let others_help = others().any(|score| score.useful > 0 && score.ignored.is_none());
-        let soon = self.avoided.last.is_some_and(|last| now.since(last) < PAUSE);
+        let others_help = others().any(|score| score.useful > 0 && score.unanswered.is_none());
+        let soon = self.backoff.last.is_some_and(|last| now.since(last) < PAUSE);
         let score = self.scores.peers.of_mut(by);
-        let evict = score.ignored.add(now) && !alone && (!soon || others_help);
+        let evict = score.unanswered.add(now) && !alone && (!soon || others_help);
         score.evicted = evict;
         let silent = score.sent.is_none();
         if silent {
             self.scores.last_unanswered = Some(now);
         }
         if evict {
-            self.avoided.add(by.peer, now);
+            self.backoff.add(by.peer, now);
         }
-        Unanswered { began_selecting: silent && self.begin_choosing(now), evict }
+        Unanswered { began_selecting: silent && self.begin_selecting(cx, links, membership, now), evict }
     }
 
-    fn begin_choosing(&mut self, now: Time) -> bool {
-        let before = self.scores.selecting_since.is_some_and(|at| now.since(at) < CHOOSY_FOR);
-        let begins = !before && self.is_choosy(now);
+    fn begin_selecting(&mut self, cx: &Context, links: &Links, membership: &Membership, now: Time) -> bool {
+        let before = self.scores.selecting_since.is_some_and(|at| now.since(at) < SELECTING_FOR);
+        let begins = !before && self.selects_by_score(cx, links, membership, now);
         if begins {
             self.scores.selecting_since = Some(now);
         }
@@ -190,41 +204,47 @@ impl Node {
         self.scores.peers.remove(id);
     }
 
-    pub(crate) fn check_scores(&self) {
-        self.scores.peers.check(&self.links);
+    pub(crate) fn check_scores(&self, links: &Links) {
+        self.scores.peers.check(links);
     }
 
     /// Whether this node chooses its neighbors by what they send.
-    pub(crate) fn is_choosy(&self, now: Time) -> bool {
-        let met_one = self.scores.last_withheld.is_some_and(|at| now.since(at) < CHOOSY_FOR);
-        self.is_large() && (met_one || self.is_surrounded(now))
+    pub(crate) fn selects_by_score(
+        &self,
+        cx: &Context,
+        links: &Links,
+        membership: &Membership,
+        now: Time,
+    ) -> bool {
+        let met_one = self.scores.last_withheld.is_some_and(|at| now.since(at) < SELECTING_FOR);
+        membership.is_large(cx) && (met_one || self.is_surrounded(links, now))
     }
 
     /// Whether so few neighbors ever sent a message that they may be the only ones: the others are tried out.
-    pub(crate) fn relies_on_few(&self) -> bool {
-        self.is_large()
-            && self.links.flooding().filter(|link| self.scores.of(link).sent.is_some()).count() < HELPERS_MIN
+    pub(crate) fn relies_on_few(&self, cx: &Context, links: &Links, membership: &Membership) -> bool {
+        membership.is_large(cx)
+            && links.flooding().filter(|link| self.scores.of(link).sent.is_some()).count() < HELPERS_MIN
     }
 
     /// Whether there are neighbors that keep messages back. A node that is itself short of processor
     /// time would see them everywhere.
-    pub(crate) fn is_wary(&self, now: Time) -> bool {
-        let lately = |at: Option<Time>| at.is_some_and(|at| now.since(at) < WARY_FOR);
+    pub(crate) fn needs_fallback(&self, cx: &Context, links: &Links, now: Time) -> bool {
+        let lately = |at: Option<Time>| at.is_some_and(|at| now.since(at) < FALLBACK_FOR);
         // Where nobody helps, no message comes that could prove it.
-        self.health.factor(now) == 1 && (lately(self.scores.last_withheld) || self.is_surrounded(now))
+        cx.health.factor(now) == 1 && (lately(self.scores.last_withheld) || self.is_surrounded(links, now))
     }
 
     /// Whether neighbors tell of messages, and none of them sends any.
-    pub(crate) fn is_surrounded(&self, now: Time) -> bool {
-        self.scores.last_unanswered.is_some_and(|at| now.since(at) < WARY_FOR)
-            && !self.links.flooding().any(|link| self.helps(link.id))
+    pub(crate) fn is_surrounded(&self, links: &Links, now: Time) -> bool {
+        self.scores.last_unanswered.is_some_and(|at| now.since(at) < FALLBACK_FOR)
+            && !links.flooding().any(|link| self.delivers(links, link.id))
     }
 
     /// Whether a neighbor has sent messages while there were any, and left no question open since.
-    pub(crate) fn helps(&self, id: LinkId) -> bool {
-        let lately = |at| self.scores.last_activity.since(at) < HELPS_FOR;
-        self.links.get(id).is_some_and(|link| {
-            self.scores.of(link).sent.is_some_and(lately) && self.scores.of(link).ignored.is_none()
+    pub(crate) fn delivers(&self, links: &Links, id: LinkId) -> bool {
+        let lately = |at| self.scores.last_activity.since(at) < DELIVERS_FOR;
+        links.get(id).is_some_and(|link| {
+            self.scores.of(link).sent.is_some_and(lately) && self.scores.of(link).unanswered.is_none()
         })
     }
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Position, Sequence, StreamId, StreamRange};
 
-use super::PublishEvent;
-use crate::context::{Allowance, Leaving, Timer};
+use super::{Env, PublishEvent, Publisher};
+use crate::broadcast::broadcast_env;
+use crate::context::{Context, Leaving, Timer, TokenBucket};
 use crate::input::LinkId;
-use crate::links::Level;
-use crate::node::Node;
+use crate::links::{Level, Links};
 use crate::output::Event;
 use crate::time::Time;
 
@@ -31,9 +31,9 @@ pub(crate) struct Receiver {
     /// When the neighbor last acknowledged something new, or had nothing to acknowledge.
     pub(crate) progress: Time,
     /// Roll calls the neighbor may still pass on.
-    pub(crate) calls: Allowance,
+    pub(crate) calls: TokenBucket,
     /// Limits its custody requests, or our probes if it lacks the feature.
-    requests: Allowance,
+    requests: TokenBucket,
 }
 
 impl Default for Receiver {
@@ -42,8 +42,8 @@ impl Default for Receiver {
             slow: false,
             keeps_up: true,
             progress: Time::ZERO,
-            calls: Allowance::default(),
-            requests: Allowance::default(),
+            calls: TokenBucket::default(),
+            requests: TokenBucket::default(),
         }
     }
 }
@@ -64,166 +64,178 @@ impl Receiver {
     }
 }
 
-impl Node {
+impl Publisher {
     /// A stream advanced here: its publisher is told if it is a neighbor, and so are open roll calls.
-    pub(crate) fn on_advanced(&mut self, now: Time, stream: &StreamId) {
+    pub(crate) fn on_advanced(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         let publisher =
-            self.links.flooding().find(|link| link.peer == stream.origin && link.epoch == Some(stream.epoch));
+            env.links.flooding().find(|link| link.peer == stream.origin && link.epoch == Some(stream.epoch));
         if let Some(link) = publisher
-            && let Some(inbound) = self.streams.get(stream)
+            && let Some(inbound) = env.broadcast.streams().get(stream)
         {
-            self.send_ack(link.id, vec![Position { stream: stream.clone(), contiguous: inbound.contiguous }]);
+            self.send_ack(
+                env,
+                link.id,
+                vec![Position { stream: stream.clone(), contiguous: inbound.contiguous }],
+            );
         }
-        self.answer_calls(now, stream);
+        self.answer_calls(env, now, stream);
     }
 
     /// A new neighbor has its full time to acknowledge from here on.
-    pub(crate) fn start_pacing(&mut self, now: Time, id: LinkId) {
-        if let Some(link) = self.links.get(id) {
-            self.publish_peers.of_mut(link).progress = now;
+    pub(crate) fn start_pacing(&mut self, links: &Links, now: Time, id: LinkId) {
+        if let Some(link) = links.get(id) {
+            self.peers.of_mut(link).progress = now;
         }
     }
 
-    pub(crate) fn drop_publish_link(&mut self, id: LinkId) {
-        self.publish_peers.remove(id);
+    pub(crate) fn forget_link(&mut self, id: LinkId) {
+        self.peers.remove(id);
     }
 
     /// Tells a neighbor that is up again how far its own streams have come here.
-    pub(crate) fn send_acks(&mut self, id: LinkId) {
-        let Some(link) = self.links.get(id) else { return };
-        let positions: Vec<Position> = self
-            .streams
+    pub(crate) fn send_acks(&mut self, env: &mut Env<'_>, id: LinkId) {
+        let Some(link) = env.links.get(id) else { return };
+        let positions: Vec<Position> = env
+            .broadcast
+            .streams()
             .iter()
             .filter(|(stream, _)| stream.origin == link.peer && Some(stream.epoch) == link.epoch)
             .map(|(stream, inbound)| Position { stream: stream.clone(), contiguous: inbound.contiguous })
             .collect();
         for chunk in positions.chunks(peerchannel_wire::limits::POSITIONS_MAX) {
-            self.send_ack(id, chunk.to_vec());
+            self.send_ack(env, id, chunk.to_vec());
         }
     }
 
     /// Begins to look for neighbors that fall behind: each has its full time from here on.
-    pub(crate) fn watch_slow(&mut self, now: Time) {
-        if self.timers.is_set(&Timer::Slow) {
+    pub(crate) fn watch_slow(&mut self, env: &mut Env<'_>, now: Time) {
+        if env.cx.timers.is_set(&Timer::Slow) {
             return;
         }
-        for link in self.links.iter() {
-            self.publish_peers.of_mut(link).progress = now;
+        for link in env.links.iter() {
+            self.peers.of_mut(link).progress = now;
         }
-        self.timers.set(Timer::Slow, now + SLOW_CHECK);
+        env.cx.timers.set(Timer::Slow, now + SLOW_CHECK);
     }
 
     /// Sends uncommitted own messages, as if the new neighbor had pulled them.
-    pub(crate) fn send_unconfirmed(&mut self, now: Time, id: LinkId) {
-        self.on_pull(now, id, self.uncommitted().collect());
+    pub(crate) fn send_unconfirmed(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let ranges = self.uncommitted(env.cx).collect();
+        env.broadcast.on_pull(broadcast_env!(env), now, id, ranges);
     }
 
     /// Own messages that were sent and that no custodian is known to have.
-    pub(crate) fn uncommitted(&self) -> impl Iterator<Item = StreamRange> {
+    pub(crate) fn uncommitted(&self, cx: &Context) -> impl Iterator<Item = StreamRange> {
         self.publishing.channels.iter().filter_map(|(channel, outgoing)| {
-            StreamRange::new(self.own_stream(channel), outgoing.committed.next(), outgoing.flooded)
+            StreamRange::new(cx.own_stream(channel), outgoing.committed.next(), outgoing.flooded)
         })
     }
 
-    pub(crate) fn on_ack(&mut self, now: Time, id: LinkId, positions: &[Position]) {
-        let Some(link) = self.links.get(id).filter(|link| link.carries_floods()) else { return };
+    pub(crate) fn on_ack(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, positions: &[Position]) {
+        let Some(link) = env.links.get(id).filter(|link| link.carries_floods()) else { return };
         let from_custodian = link.status.is_custodian();
         let mut committed = Vec::new();
         for position in positions {
-            if position.stream.origin != self.me.node || position.stream.epoch != self.me.epoch {
+            if position.stream.origin != env.cx.me.node || position.stream.epoch != env.cx.me.epoch {
                 continue;
             }
             let channel = &position.stream.channel;
             let Some(outgoing) = self.publishing.channels.get(channel) else { continue };
             // Nobody can have what was not sent.
             let through = position.contiguous.min(outgoing.flooded);
-            if self.note_acked(id, channel, through)
-                && let Some(link) = self.links.get(id)
+            if env.broadcast.note_acked(env.links, id, channel, through)
+                && let Some(link) = env.links.get(id)
             {
-                self.publish_peers.of_mut(link).progress = now;
+                self.peers.of_mut(link).progress = now;
                 // One that does not read still stands in the way.
-                self.publish_peers.of_mut(link).slow &= link.level != Level::Low;
+                self.peers.of_mut(link).slow &= link.level != Level::Low;
             }
             if from_custodian {
                 committed.push((channel, through));
             }
         }
         for (channel, through) in committed {
-            self.commit(now, channel, through);
+            self.commit(env, now, channel, through);
         }
-        self.after_acknowledgement(now);
+        self.after_acknowledgement(env, now);
     }
 
     /// A custodian has own messages up to this one. Returns whether that is news.
-    pub(crate) fn commit(&mut self, now: Time, channel: &ChannelName, through: Sequence) -> bool {
+    pub(crate) fn commit(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        channel: &ChannelName,
+        through: Sequence,
+    ) -> bool {
         let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return false };
         let through = through.min(outgoing.flooded);
         if through <= outgoing.committed {
             return false;
         }
         outgoing.committed = through;
-        self.note_committed(now, channel, through);
+        env.broadcast.note_committed(now, channel, through);
         // What gathered meanwhile may go.
-        self.sign_next(now, channel);
-        self.tell(Event::Committed { channel: channel.clone(), through });
-        self.tend_counts(now);
+        self.sign_next(env, now, channel);
+        env.cx.emit(Event::Committed { channel: channel.clone(), through });
+        self.tend_counts(env, now);
         true
     }
 
     /// Goes on with everything that waits for a custodian.
-    pub(crate) fn after_acknowledgement(&mut self, now: Time) {
-        self.recompute_confirmed();
-        self.update_custody(now);
-        if self.leaving != Leaving::No {
-            self.publish_events.push_back(PublishEvent::HandoffProgress);
+    pub(crate) fn after_acknowledgement(&mut self, env: &mut Env<'_>, now: Time) {
+        self.recompute_confirmed(env);
+        self.update_custody(env, now);
+        if env.cx.leaving != Leaving::No {
+            self.events.push_back(PublishEvent::HandoffProgress);
         }
     }
 
     /// What every neighbor that keeps up has acknowledged leaves the window.
-    pub(crate) fn recompute_confirmed(&mut self) {
+    pub(crate) fn recompute_confirmed(&mut self, env: &mut Env<'_>) {
         for (channel, outgoing) in &mut self.publishing.channels {
             if outgoing.unconfirmed_bytes == 0 {
                 continue;
             }
-            let acked = self
+            let acked = env
                 .links
                 .flooding()
-                .filter(|link| self.publish_peers.of(link).is_waited_for())
-                .map(|link| self.broadcast_peers.of(link).acked.get(channel).copied().unwrap_or_default())
+                .filter(|link| self.peers.of(link).is_waited_for())
+                .map(|link| env.broadcast.acked_by(link.id, channel))
                 .min();
             // Uncommitted messages stay in the window, so that retention keeps them.
             let confirmed = acked.map_or(outgoing.committed, |acked| acked.min(outgoing.committed));
             outgoing.confirm(confirmed);
         }
-        self.tell_ready();
+        self.tell_ready(env);
     }
 
     /// Neighbors without progress no longer hold up `publish`.
-    pub(crate) fn check_slow(&mut self, now: Time) {
+    pub(crate) fn check_slow(&mut self, env: &mut Env<'_>, now: Time) {
         let behind =
             || self.publishing.channels.iter().filter(|(_, outgoing)| outgoing.unconfirmed_bytes > 0);
         let unconfirmed: Vec<(ChannelName, Sequence)> =
             behind().map(|(channel, outgoing)| (channel.clone(), outgoing.flooded)).collect();
         let largest = behind().map(|(_, outgoing)| outgoing.largest_unconfirmed()).max();
         let patience =
-            self.config.time_at_least_rate(largest.unwrap_or_default()).max(self.config.slow_after);
-        for link in self.links.iter().filter(|link| link.carries_floods()) {
+            env.cx.config.time_at_least_rate(largest.unwrap_or_default()).max(env.cx.config.slow_after);
+        for link in env.links.iter().filter(|link| link.carries_floods()) {
             let unacked = |(channel, flooded): &(ChannelName, Sequence)| {
-                self.broadcast_peers.of(link).acked.get(channel).copied().unwrap_or_default() < *flooded
+                env.broadcast.acked_by(link.id, channel) < *flooded
             };
             let behind = link.level != Level::Low || unconfirmed.iter().any(unacked);
             if !behind {
-                self.publish_peers.of_mut(link).progress = now;
-                self.publish_peers.of_mut(link).slow = false;
-            } else if now.since(self.publish_peers.of(link).progress.max(self.last_chunk_to(link.id)))
+                self.peers.of_mut(link).progress = now;
+                self.peers.of_mut(link).slow = false;
+            } else if now.since(self.peers.of(link).progress.max(env.broadcast.last_chunk_to(link.id)))
                 >= patience
             {
-                self.publish_peers.of_mut(link).slow = true;
+                self.peers.of_mut(link).slow = true;
             }
         }
-        self.recompute_confirmed();
+        self.recompute_confirmed(env);
         if !unconfirmed.is_empty() || self.publishing.turned_away.any() {
-            self.timers.set_by(Timer::Slow, now + SLOW_CHECK);
+            env.cx.timers.set_by(Timer::Slow, now + SLOW_CHECK);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use peerchannel_wire::NodeId;
 
-use crate::node::Node;
+use super::{Env, Publisher};
 use crate::time::Time;
 
 /// Whoever published within this time, and fills more than a 64th of what is retained, has a share.
@@ -18,29 +18,29 @@ const COUNTED_AGAIN: Duration = Duration::from_millis(100);
 
 /// How many origins publish much, this one included.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Sharers {
+pub(crate) struct ActivePublishers {
     others: usize,
     counted: Option<Time>,
 }
 
-impl Sharers {
+impl ActivePublishers {
     /// At least one.
     pub(crate) const fn count(self) -> usize {
         self.others + 1
     }
 }
 
-impl Node {
+impl Publisher {
     /// Looks who else publishes much, before something is published.
-    pub(crate) fn count_sharers(&mut self, now: Time) {
-        let counted = self.publishing.sharers.counted;
+    pub(crate) fn count_active_publishers(&mut self, env: &Env<'_>, now: Time) {
+        let counted = self.publishing.active_publishers.counted;
         if counted.is_some_and(|counted| now.since(counted) < COUNTED_AGAIN) {
             return;
         }
         let is_busy = |origin: &&NodeId| {
-            self.streams.of_origin(**origin).any(|inbound| now.since(inbound.progress) < BUSY_FOR)
+            env.broadcast.streams().of_origin(**origin).any(|inbound| now.since(inbound.progress) < BUSY_FOR)
         };
-        let others = self.retention.origins_with(self.config.retention_bytes / 64).filter(is_busy).count();
-        self.publishing.sharers = Sharers { others, counted: Some(now) };
+        let others = env.store.origins_with(env.cx.config.retention_bytes / 64).filter(is_busy).count();
+        self.publishing.active_publishers = ActivePublishers { others, counted: Some(now) };
     }
 }

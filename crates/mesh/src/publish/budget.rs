@@ -13,14 +13,14 @@ use peerchannel_wire::limits::{BATCH_BYTES_MAX, INTERACTIVE_BODY_MAX};
 use peerchannel_wire::{ChannelName, Flood};
 
 use super::window::Priority;
+use super::{Env, Publisher};
 use crate::context::{Leaving, Timer};
 use crate::links::{Level, Link};
-use crate::node::Node;
 use crate::time::Time;
 
 /// Bytes of own messages that are ordered before the driver takes them. It may take these while
 /// as many are ordered anew: both fit into a queue of 1 MiB that is half full.
-const AHEAD_MAX: usize = 3 * BATCH_BYTES_MAX;
+const BUDGET_MAX: usize = 3 * BATCH_BYTES_MAX;
 
 /// So long a burst waits for a neighbor whose queue is more than half full. Then it goes on to the
 /// others, and this one is told of what does not fit (a guess: what a link of 20 Mbit/s needs).
@@ -31,7 +31,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 /// Own messages on their way to the driver, and those that wait.
 #[derive(Debug, Default)]
-pub(crate) struct Ahead {
+pub(crate) struct SendBudget {
     /// Bytes ordered since the driver last took its orders.
     ordered: usize,
     /// Bytes that are being signed.
@@ -40,7 +40,7 @@ pub(crate) struct Ahead {
     waiting: VecDeque<ChannelName>,
 }
 
-impl Ahead {
+impl SendBudget {
     pub(crate) const fn note_signing(&mut self, bytes: usize) {
         self.signing += bytes;
     }
@@ -57,35 +57,35 @@ impl Ahead {
     }
 }
 
-impl Node {
+impl Publisher {
     /// Implements `Node::send_waiting`.
-    pub(crate) fn send_waiting_inner(&mut self, now: Time) -> bool {
-        let before = self.outputs.len();
-        for _ in 0..self.publishing.ahead.waiting.len() {
-            let Some(channel) = self.publishing.ahead.waiting.front().cloned() else { break };
-            if self.small_batch(&channel).is_some_and(|bytes| self.must_wait(now, bytes)) {
-                self.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
+    pub(crate) fn send_waiting(&mut self, env: &mut Env<'_>, now: Time) -> bool {
+        let before = env.cx.outputs.len();
+        for _ in 0..self.publishing.budget.waiting.len() {
+            let Some(channel) = self.publishing.budget.waiting.front().cloned() else { break };
+            if self.small_batch(&channel).is_some_and(|bytes| self.must_wait(env, now, bytes)) {
+                env.cx.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
                 break;
             }
-            self.publishing.ahead.waiting.pop_front();
-            if !self.gathers(now, &channel) {
-                self.sign_batch(now, &channel);
+            self.publishing.budget.waiting.pop_front();
+            if !self.coalesces(env.cx, now, &channel) {
+                self.sign_batch(env, now, &channel);
             }
         }
-        self.outputs.len() > before
+        env.cx.outputs.len() > before
     }
 
     /// Whether the next batch of a channel has to wait: for the driver, for the queues of links, or
     /// for other channels that do. It is sent in its turn then.
-    pub(crate) fn waits_in_line(&mut self, now: Time, channel: &ChannelName) -> bool {
+    pub(crate) fn waits_in_line(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let Some(bytes) = self.small_batch(channel) else { return false };
-        if self.publishing.ahead.waiting.is_empty() && !self.must_wait(now, bytes) {
+        if self.publishing.budget.waiting.is_empty() && !self.must_wait(env, now, bytes) {
             return false;
         }
-        if !self.publishing.ahead.waiting.contains(channel) {
-            self.publishing.ahead.waiting.push_back(channel.clone());
+        if !self.publishing.budget.waiting.contains(channel) {
+            self.publishing.budget.waiting.push_back(channel.clone());
         }
-        self.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
+        env.cx.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
         true
     }
 
@@ -96,18 +96,18 @@ impl Node {
         small.then(|| outgoing.gathered_bytes().min(BATCH_BYTES_MAX))
     }
 
-    fn must_wait(&self, now: Time, bytes: usize) -> bool {
-        let ahead = &self.publishing.ahead;
+    fn must_wait(&self, env: &Env<'_>, now: Time, bytes: usize) -> bool {
+        let budget = &self.publishing.budget;
         let became_high = |link: &Link| {
-            let waited_for = self.publish_peers.of(link).is_waited_for() && self.leaving == Leaving::No;
+            let waited_for = self.peers.of(link).is_waited_for() && env.cx.leaving == Leaving::No;
             waited_for && link.level != Level::Low && now.since(link.high_since) < HIGH_MAX
         };
-        let on_way = ahead.ordered + ahead.signing;
-        (on_way > 0 && on_way + bytes > AHEAD_MAX) || self.links.flooding().any(became_high)
+        let on_way = budget.ordered + budget.signing;
+        (on_way > 0 && on_way + bytes > BUDGET_MAX) || env.links.flooding().any(became_high)
     }
 
     /// The driver has taken all outputs, so the budget is free again.
     pub(crate) const fn on_outputs_taken(&mut self) {
-        self.publishing.ahead.ordered = 0;
+        self.publishing.budget.ordered = 0;
     }
 }

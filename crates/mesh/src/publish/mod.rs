@@ -9,26 +9,77 @@ mod receipts;
 mod send;
 mod window;
 
-pub(crate) use self::acks::Receiver;
-pub(crate) use self::custody::Custody;
+use std::collections::VecDeque;
+
+use self::acks::Receiver;
+use self::custody::Custody;
 pub(crate) use self::custody::backfill::BACKFILL_NONCE;
 pub use self::custody::role::Role;
-pub(crate) use self::outgoing::Publishing;
-use self::receipts::aggregation::CALLS_MAX;
-pub(crate) use self::receipts::aggregation::{Asked, Calls};
-pub(crate) use self::receipts::queries::Counts;
+use self::outgoing::Publishing;
+use self::receipts::aggregation::{AckAggregation, CALLS_MAX};
+use self::receipts::queries::DeliveryQueries;
 pub use self::receipts::queries::TooManyCounts;
 pub use self::window::Priority;
-use crate::context::{Depth, check_bound};
-use crate::node::Node;
+use crate::best_effort::BestEffort;
+use crate::broadcast::Broadcast;
+use crate::context::{Context, Depth, check_bound};
+use crate::epochs::Epochs;
+use crate::links::{Links, PerLink};
+use crate::membership::Membership;
+use crate::policy::Policy;
+use crate::store::Store;
 
-impl Node {
+/// The state of this component.
+#[derive(Debug, Default)]
+pub(crate) struct Publisher {
+    publishing: Publishing,
+    roll_calls: AckAggregation,
+    queries: DeliveryQueries,
+    custody: Custody,
+    peers: PerLink<Receiver>,
+    events: VecDeque<PublishEvent>,
+}
+
+/// The lower components that [`Publisher`] works with during one call.
+pub(crate) struct Env<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) links: &'a Links,
+    pub(crate) store: &'a mut Store,
+    pub(crate) membership: &'a Membership,
+    pub(crate) policy: &'a mut Policy,
+    pub(crate) broadcast: &'a mut Broadcast,
+    pub(crate) epochs: &'a Epochs,
+    pub(crate) best_effort: &'a mut BestEffort,
+}
+
+/// Borrows an [`Env`] from the fields of a value that has them all.
+macro_rules! publish_env {
+    ($owner:expr) => {
+        &mut $crate::publish::Env {
+            cx: &mut $owner.cx,
+            links: &$owner.links,
+            store: &mut $owner.store,
+            membership: &$owner.membership,
+            policy: &mut $owner.policy,
+            broadcast: &mut $owner.broadcast,
+            epochs: &$owner.epochs,
+            best_effort: &mut $owner.best_effort,
+        }
+    };
+}
+pub(crate) use publish_env;
+
+impl Publisher {
     /// Stops a debug build if an invariant does not hold.
-    pub(crate) fn check_publish_state(&self, depth: Depth) {
+    pub(crate) fn check(&self, links: &Links, depth: Depth) {
         check_bound("roll calls", self.roll_calls.len(), CALLS_MAX);
         if depth == Depth::Full {
-            self.publish_peers.check(&self.links);
+            self.peers.check(links);
         }
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<PublishEvent> {
+        self.events.pop_front()
     }
 }
 

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use peerchannel_wire::limits::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, INTERACTIVE_BODY_MAX, KEYED_BATCH_MAX};
 use peerchannel_wire::{Batch, Body, ChannelName, Sequence, UnsignedBatch};
 
-use super::active_publishers::Sharers;
-use super::budget::Ahead;
+use super::active_publishers::ActivePublishers;
+use super::budget::SendBudget;
 use super::window::{Priority, TurnedAway};
 use crate::time::Time;
 
@@ -212,8 +212,8 @@ pub(crate) struct Publishing {
     pub(crate) channels: BTreeMap<ChannelName, Outgoing>,
     pub(crate) turned_away: TurnedAway,
 
-    pub(crate) sharers: Sharers,
-    pub(crate) ahead: Ahead,
+    pub(crate) active_publishers: ActivePublishers,
+    pub(crate) budget: SendBudget,
 }
 
 impl Publishing {

@@ -8,9 +8,10 @@ use peerchannel_wire::limits::INTERACTIVE_BODY_MAX;
 use peerchannel_wire::{ChannelName, Features};
 
 use super::outgoing::Outgoing;
+use super::{Env, Publisher};
 use crate::broadcast::takes_turns;
+use crate::context::Context;
 use crate::links::{Level, Link};
-use crate::node::Node;
 use crate::output::Event;
 use crate::publish_error::PublishError;
 use crate::time::Time;
@@ -48,30 +49,31 @@ impl TurnedAway {
     }
 }
 
-impl Node {
+impl Publisher {
     /// Implements `Node::set_priority`.
-    pub(crate) fn set_priority_inner(&mut self, channel: &ChannelName, priority: Priority) {
+    pub(crate) fn set_priority(&mut self, cx: &Context, channel: &ChannelName, priority: Priority) {
         let channels = &mut self.publishing.channels;
-        if channels.len() < self.config.channels_per_origin_max || channels.contains_key(channel) {
+        if channels.len() < cx.config.channels_per_origin_max || channels.contains_key(channel) {
             channels.entry(channel.clone()).or_default().priority = priority;
         }
     }
 
     /// Implements `Node::priority`.
-    pub(crate) fn priority_inner(&self, channel: &ChannelName) -> Priority {
+    pub(crate) fn priority(&self, channel: &ChannelName) -> Priority {
         self.publishing.channels.get(channel).map(|outgoing| outgoing.priority).unwrap_or_default()
     }
 
     /// Whether a message of this size may be published now; if not, [`Event::PublishReady`] follows.
     pub(crate) fn check_window(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         channel: &ChannelName,
         size: usize,
     ) -> Result<(), PublishError> {
-        let priority = self.priority_inner(channel);
-        if !self.links.has_neighbors() {
-            let (held, limit) = (self.publishing.unconfirmed_bytes(), self.config.held_alone_bytes);
+        let priority = self.priority(channel);
+        if !env.links.has_neighbors() {
+            let (held, limit) = (self.publishing.unconfirmed_bytes(), env.cx.config.held_alone_bytes);
             // As below: half of it, or one message that is larger than that.
             let (share, most) = (self.in_background().0, limit / 2);
             let (held, limit) = match priority {
@@ -84,18 +86,18 @@ impl Node {
             }
             return Ok(());
         }
-        self.count_sharers(now);
-        if !self.has_room(priority, size) {
+        self.count_active_publishers(env, now);
+        if !self.has_room(env, priority, size) {
             self.publishing.turned_away.note(priority, size);
-            self.watch_slow(now);
-            self.ask_how_far(now);
+            self.watch_slow(env, now);
+            self.ask_how_far(env, now);
             return Err(PublishError::Busy);
         }
         Ok(())
     }
 
-    fn has_room(&self, priority: Priority, size: usize) -> bool {
-        let (window, far) = (self.config.publish_window_bytes, self.far_window());
+    fn has_room(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
+        let (window, far) = (env.cx.config.publish_window_bytes, self.far_window(env.cx));
         let (unconfirmed, unreached) =
             (self.publishing.unconfirmed_bytes(), self.publishing.unreached_bytes());
         let fits = unconfirmed + size <= window && unreached + size as u64 <= far;
@@ -103,7 +105,7 @@ impl Node {
         let (near, spread) = self.in_background();
         let in_share = priority == Priority::Normal
             || (near == 0 || near + size <= window / 2) && (spread == 0 || spread + size as u64 <= far / 2);
-        fits && in_share && !self.queues_are_high(priority, size)
+        fits && in_share && !self.queues_are_high(env, priority, size)
     }
 
     /// Bytes of the background that neighbors lack, and that members lack.
@@ -117,47 +119,48 @@ impl Node {
 
     /// A neighbor that keeps up has a full queue on the lane that such a message takes: own messages
     /// wait rather than overflow it.
-    fn queues_are_high(&self, priority: Priority, size: usize) -> bool {
+    fn queues_are_high(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
         let takes_bulk = size > INTERACTIVE_BODY_MAX || priority == Priority::Background;
         let is_high = |link: &Link| {
             let in_chunks = link.features.contains(Features::LARGE_MESSAGES) && takes_turns(size);
             // Chunks fill what room there is: beside them a message waits for a full queue only.
-            let limit = if self.uploads_to(link.id) { Level::Full } else { Level::High };
+            let limit = if env.broadcast.uploads_to(link.id) { Level::Full } else { Level::High };
             let bulk = takes_bulk && !in_chunks && link.bulk >= limit;
             bulk || link.level != Level::Low
         };
-        self.links.flooding().any(|link| self.publish_peers.of(link).is_waited_for() && is_high(link))
+        env.links.flooding().any(|link| self.peers.of(link).is_waited_for() && is_high(link))
     }
 
     /// Tells publishers that were turned away once there is room again.
-    pub(crate) fn tell_ready(&mut self) {
+    pub(crate) fn tell_ready(&mut self, env: &mut Env<'_>) {
         let mut ready = false;
         for priority in Priority::ALL {
             let Some(size) = self.publishing.turned_away.0[priority as usize] else { continue };
-            if self.has_much_room(priority, size) {
+            if self.has_much_room(env, priority, size) {
                 self.publishing.turned_away.0[priority as usize] = None;
                 ready = true;
             }
         }
         if ready {
-            self.tell(Event::PublishReady);
+            env.cx.emit(Event::PublishReady);
         }
     }
 
     /// Whether half is free, so that publishers are not woken for one message each.
-    fn has_much_room(&self, priority: Priority, size: usize) -> bool {
+    fn has_much_room(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
         let unconfirmed = self.publishing.unconfirmed_bytes();
-        if !self.links.has_neighbors() {
-            return unconfirmed <= self.config.held_alone_bytes / 2;
+        if !env.links.has_neighbors() {
+            return unconfirmed <= env.cx.config.held_alone_bytes / 2;
         }
-        let window = self.config.publish_window_bytes;
+        let window = env.cx.config.publish_window_bytes;
         let (near, far) = self.in_background();
-        let in_share = priority == Priority::Normal || (near <= window / 4 && far <= self.far_window() / 4);
-        let fits = self.publishing.unreached_bytes() + size as u64 <= self.far_window();
+        let in_share =
+            priority == Priority::Normal || (near <= window / 4 && far <= self.far_window(env.cx) / 4);
+        let fits = self.publishing.unreached_bytes() + size as u64 <= self.far_window(env.cx);
         unconfirmed <= window / 2
             && in_share
             && fits
-            && self.is_reached()
-            && !self.queues_are_high(priority, size)
+            && self.is_reached(env.cx)
+            && !self.queues_are_high(env, priority, size)
     }
 }

@@ -44,7 +44,7 @@ type Ring = BTreeMap<Sequence, (u64, Retained)>;
 
 /// The rings of one mesh.
 #[derive(Debug)]
-pub(crate) struct Retention {
+pub(crate) struct Store {
     limit: usize,
     bytes: usize,
     next: u64,
@@ -57,7 +57,7 @@ pub(crate) struct Retention {
     values: Values,
 }
 
-impl Retention {
+impl Store {
     pub(crate) fn new(limit: usize) -> Self {
         Self {
             limit,
@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn a_message_is_found_inside_its_batch() {
-        let mut ring = Retention::new(1 << 20);
+        let mut ring = Store::new(1 << 20);
         ring.keep(&stream(1), retained(5, &[1, 1, 1]));
         assert!(ring.find(&stream(1), seq(4)).is_none());
         assert_eq!(ring.find(&stream(1), seq(7)).unwrap().batch.first(), seq(5));
@@ -339,7 +339,7 @@ mod tests {
 
     #[test]
     fn the_loudest_origin_loses_its_oldest_first() {
-        let mut ring = Retention::new(10_000);
+        let mut ring = Store::new(10_000);
         ring.keep(&stream(1), retained(1, &[500]));
         for first in 1..=30 {
             ring.keep(&stream(2), retained(first, &[1000]));
@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn the_fuller_of_two_copies_stays() {
-        let mut ring = Retention::new(1 << 20);
+        let mut ring = Store::new(1 << 20);
         let full = retained(1, &[10, 10]);
         let withheld = full.batch.withhold(|s| s == seq(1)).unwrap();
         let part = Retained { batch: Arc::new(withheld), ..full };

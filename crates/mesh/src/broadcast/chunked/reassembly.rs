@@ -69,7 +69,7 @@ pub(crate) type Ask = (LinkId, ChunkSet);
 
 /// A large message on its way.
 #[derive(Debug)]
-pub(crate) struct Parcel {
+pub(crate) struct Reassembly {
     pub(crate) hops: u32,
     pub(crate) route: Route,
     assembly: Assembly,
@@ -86,9 +86,9 @@ pub(crate) struct Parcel {
     pub(crate) refused: bool,
 }
 
-impl Parcel {
-    pub(crate) fn new(manifest: Manifestation, now: Time) -> Self {
-        let Manifestation { hops, route, manifest } = manifest;
+impl Reassembly {
+    pub(crate) fn new(manifest: Announcement, now: Time) -> Self {
+        let Announcement { hops, route, manifest } = manifest;
         let (sources, told) = (Vec::new(), Vec::new());
         let assembly = Assembly::new(manifest);
         let (verified, refused, began, progress) = (false, false, None, now);
@@ -314,7 +314,7 @@ impl Parcel {
 
 /// A large message as a neighbor told of it.
 #[derive(Debug)]
-pub(crate) struct Manifestation {
+pub(crate) struct Announcement {
     pub(crate) hops: u32,
     pub(crate) route: Route,
     pub(crate) manifest: std::sync::Arc<Manifest>,
@@ -322,13 +322,13 @@ pub(crate) struct Manifestation {
 
 /// All large messages that are on their way to this node.
 #[derive(Debug, Default)]
-pub(crate) struct Parcels {
-    table: BTreeMap<MessageId, Parcel>,
+pub(crate) struct Reassemblies {
+    table: BTreeMap<MessageId, Reassembly>,
     // Invariant: the sizes of all.
     bytes: usize,
 }
 
-impl Parcels {
+impl Reassemblies {
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -337,11 +337,11 @@ impl Parcels {
         self.table.is_empty()
     }
 
-    pub(crate) fn get(&self, key: &MessageId) -> Option<&Parcel> {
+    pub(crate) fn get(&self, key: &MessageId) -> Option<&Reassembly> {
         self.table.get(key)
     }
 
-    pub(crate) fn get_mut(&mut self, key: &MessageId) -> Option<&mut Parcel> {
+    pub(crate) fn get_mut(&mut self, key: &MessageId) -> Option<&mut Reassembly> {
         self.table.get_mut(key)
     }
 
@@ -355,24 +355,27 @@ impl Parcels {
         self.table.keys().cloned().collect()
     }
 
-    pub(crate) fn insert(&mut self, key: MessageId, parcel: Parcel) {
-        self.bytes += parcel.cost();
-        if let Some(old) = self.table.insert(key, parcel) {
+    pub(crate) fn insert(&mut self, key: MessageId, reassembly: Reassembly) {
+        self.bytes += reassembly.cost();
+        if let Some(old) = self.table.insert(key, reassembly) {
             self.bytes -= old.cost();
         }
     }
 
-    pub(crate) fn remove(&mut self, key: &MessageId) -> Option<Parcel> {
-        let parcel = self.table.remove(key)?;
-        self.bytes -= parcel.cost();
-        Some(parcel)
+    pub(crate) fn remove(&mut self, key: &MessageId) -> Option<Reassembly> {
+        let reassembly = self.table.remove(key)?;
+        self.bytes -= reassembly.cost();
+        Some(reassembly)
     }
 
     /// The message that stands still for longest, if it has to make room for one of this size.
     pub(crate) fn in_the_way(&self, now: Time, size: usize, limit: usize) -> Option<MessageId> {
         let crowded = self.bytes + size > limit;
-        let still = self.table.iter().filter(|(_, parcel)| now.since(parcel.progress) >= STALLED);
-        still.min_by_key(|(_, parcel)| parcel.progress).map(|(key, _)| key.clone()).filter(|_| crowded)
+        let still = self.table.iter().filter(|(_, reassembly)| now.since(reassembly.progress) >= STALLED);
+        still
+            .min_by_key(|(_, reassembly)| reassembly.progress)
+            .map(|(key, _)| key.clone())
+            .filter(|_| crowded)
     }
 }
 
@@ -389,16 +392,16 @@ mod tests {
         Time::ZERO + Duration::from_millis(ms)
     }
 
-    fn parcel(chunks: usize) -> (Parcel, Bytes) {
+    fn reassembly(chunks: usize) -> (Reassembly, Bytes) {
         let body = Bytes::from(vec![9; chunks * CHUNK_BYTES]);
         let batch = UnsignedBatch::new(Sequence::new(1).unwrap(), 0, vec![body.clone()]).unwrap().sign(None);
         let manifest: Arc<Manifest> = batch.manifest().unwrap().clone();
-        (Parcel::new(Manifestation { hops: 1, route: Route::OwnTree, manifest }, at(0)), body)
+        (Reassembly::new(Announcement { hops: 1, route: Route::OwnTree, manifest }, at(0)), body)
     }
 
-    fn take(parcel: &mut Parcel, body: &Bytes, from: u64, index: usize, ms: u64) -> Vec<u64> {
+    fn take(reassembly: &mut Reassembly, body: &Bytes, from: u64, index: usize, ms: u64) -> Vec<u64> {
         let data = body.slice(index * CHUNK_BYTES..(index + 1) * CHUNK_BYTES);
-        let (put, stops) = parcel.put(LinkId(from), index, &data, at(ms));
+        let (put, stops) = reassembly.put(LinkId(from), index, &data, at(ms));
         assert_eq!(put, Put::New);
         assert!(stops.iter().all(|(_, chunks)| chunks.is_empty()));
         stops.iter().map(|(link, _)| link.0).collect()
@@ -412,36 +415,36 @@ mod tests {
 
     #[test]
     fn one_is_asked_and_whoever_sends_first_is_kept() {
-        let (mut parcel, body) = parcel(8);
-        parcel.note(LinkId(1), Supply::Later, at(0));
-        assert_eq!(parcel.next(at(0), &NEAREST), [], "nobody else has it");
-        parcel.note(LinkId(2), Supply::Asked, at(0));
-        parcel.note(LinkId(3), Supply::Asked, at(0));
-        assert_eq!(sizes(&parcel.next(at(0), &NEAREST)), [(3, 8)], "the nearest");
-        assert_eq!(parcel.next(at(1), &NEAREST), []);
-        parcel.postpone(LinkId(3));
-        assert_eq!(sizes(&parcel.next(at(1), &NEAREST)), [(2, 8)]);
-        assert_eq!(take(&mut parcel, &body, 1, 0, 5), [2, 3], "others would send the same");
-        assert_eq!(take(&mut parcel, &body, 1, 1, 6), []);
-        assert_eq!(parcel.next(at(7), &NEAREST), []);
+        let (mut reassembly, body) = reassembly(8);
+        reassembly.note(LinkId(1), Supply::Later, at(0));
+        assert_eq!(reassembly.next(at(0), &NEAREST), [], "nobody else has it");
+        reassembly.note(LinkId(2), Supply::Asked, at(0));
+        reassembly.note(LinkId(3), Supply::Asked, at(0));
+        assert_eq!(sizes(&reassembly.next(at(0), &NEAREST)), [(3, 8)], "the nearest");
+        assert_eq!(reassembly.next(at(1), &NEAREST), []);
+        reassembly.postpone(LinkId(3));
+        assert_eq!(sizes(&reassembly.next(at(1), &NEAREST)), [(2, 8)]);
+        assert_eq!(take(&mut reassembly, &body, 1, 0, 5), [2, 3], "others would send the same");
+        assert_eq!(take(&mut reassembly, &body, 1, 1, 6), []);
+        assert_eq!(reassembly.next(at(7), &NEAREST), []);
     }
 
     #[test]
     fn when_the_sender_is_lost_several_send_the_rest_and_help_each_other() {
-        let (mut parcel, body) = parcel(40);
+        let (mut reassembly, body) = reassembly(40);
         for link in 1..=3 {
-            parcel.note(LinkId(link), Supply::Asked, at(0));
+            reassembly.note(LinkId(link), Supply::Asked, at(0));
         }
-        parcel.note(LinkId(4), Supply::Follows, at(0));
+        reassembly.note(LinkId(4), Supply::Follows, at(0));
         for index in 0..10 {
-            assert_eq!(take(&mut parcel, &body, 4, index, 5), []);
+            assert_eq!(take(&mut reassembly, &body, 4, index, 5), []);
         }
-        parcel.forget(LinkId(4));
-        assert_eq!(sizes(&parcel.next(at(9), &NEAREST)), [(3, 10), (1, 10), (2, 10)]);
+        reassembly.forget(LinkId(4));
+        assert_eq!(sizes(&reassembly.next(at(9), &NEAREST)), [(3, 10), (1, 10), (2, 10)]);
         for index in 10..20 {
-            assert_eq!(take(&mut parcel, &body, 3, index, 10), []);
+            assert_eq!(take(&mut reassembly, &body, 3, index, 10), []);
         }
-        let asks = parcel.next(at(11), &NEAREST);
+        let asks = reassembly.next(at(11), &NEAREST);
         assert_eq!(asks.len(), 2);
         assert!(asks.iter().all(|(_, chunks)| chunks.len() == 5));
         assert_eq!(asks[1].0, LinkId(3), "it is done, and takes half of another's");
@@ -449,20 +452,20 @@ mod tests {
 
     #[test]
     fn who_sends_nothing_is_replaced_and_asked_again_at_last() {
-        let (mut parcel, _) = parcel(8);
-        parcel.note(LinkId(1), Supply::Follows, at(0));
-        parcel.note(LinkId(2), Supply::Asked, at(0));
+        let (mut reassembly, _) = reassembly(8);
+        reassembly.note(LinkId(1), Supply::Follows, at(0));
+        reassembly.note(LinkId(2), Supply::Asked, at(0));
         let patience = |_| Duration::from_millis(100);
-        assert_eq!(parcel.give_up_silent(at(99), patience), []);
-        assert_eq!(sizes(&parcel.give_up_silent(at(100), patience)), [(1, 0)]);
-        assert_eq!(sizes(&parcel.next(at(100), &NEAREST)), [(2, 8)]);
-        assert_eq!(sizes(&parcel.give_up_silent(at(200), patience)), [(2, 0)]);
-        assert_eq!(sizes(&parcel.next(at(200), &NEAREST)), [(1, 8)]);
+        assert_eq!(reassembly.give_up_silent(at(99), patience), []);
+        assert_eq!(sizes(&reassembly.give_up_silent(at(100), patience)), [(1, 0)]);
+        assert_eq!(sizes(&reassembly.next(at(100), &NEAREST)), [(2, 8)]);
+        assert_eq!(sizes(&reassembly.give_up_silent(at(200), patience)), [(2, 0)]);
+        assert_eq!(sizes(&reassembly.next(at(200), &NEAREST)), [(1, 8)]);
     }
 
     #[test]
     fn only_what_stands_still_makes_room() {
-        let mut parcels = Parcels::default();
+        let mut reassemblies = Reassemblies::default();
         let key = |n: u64| {
             let (origin, epoch) =
                 (peerchannel_wire::NodeId::from_bytes([1; 32]), peerchannel_wire::Epoch::new(1).unwrap());
@@ -470,15 +473,15 @@ mod tests {
             (StreamId { origin, epoch, channel }, Sequence::new(n).unwrap())
         };
         for n in 1..=2 {
-            let (mut parcel, _) = parcel(4);
-            parcel.progress = at(100 * n);
-            parcels.insert(key(n), parcel);
+            let (mut reassembly, _) = reassembly(4);
+            reassembly.progress = at(100 * n);
+            reassemblies.insert(key(n), reassembly);
         }
         let size = 4 * CHUNK_BYTES;
-        assert_eq!(parcels.in_the_way(at(2050), size, 3 * size), None, "there is room");
-        assert_eq!(parcels.in_the_way(at(2050), size, 2 * size), None, "both come");
-        assert_eq!(parcels.in_the_way(at(2500), size, 2 * size), Some(key(1)));
-        parcels.remove(&key(1));
-        assert_eq!(parcels.bytes(), size);
+        assert_eq!(reassemblies.in_the_way(at(2050), size, 3 * size), None, "there is room");
+        assert_eq!(reassemblies.in_the_way(at(2050), size, 2 * size), None, "both come");
+        assert_eq!(reassemblies.in_the_way(at(2500), size, 2 * size), Some(key(1)));
+        reassemblies.remove(&key(1));
+        assert_eq!(reassemblies.bytes(), size);
     }
 }

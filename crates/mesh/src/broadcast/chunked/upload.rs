@@ -13,11 +13,11 @@ use peerchannel_wire::{
     StreamRange, Supply,
 };
 
-use super::reassembly::Parcel;
-use crate::context::{MessageId, Timer};
+use super::reassembly::Reassembly;
+use crate::broadcast::{Broadcast, Env};
+use crate::context::{Context, MessageId, Timer};
 use crate::input::LinkId;
 use crate::links::Level;
-use crate::node::Node;
 use crate::output::Output;
 use crate::time::Time;
 
@@ -34,7 +34,7 @@ const SERVED_AT_ONCE: usize = 3;
 const TURN: Duration = Duration::from_secs(1);
 
 /// Most messages of which a neighbor is owed chunks. It asks again for what is left out.
-pub(crate) const DUES_MAX: usize = 256;
+pub(crate) const UPLOADS_MAX: usize = 256;
 
 /// Bytes of chunks ordered in one go: the queue tells how full it is after each.
 const BURST: usize = 256 * 1024;
@@ -49,7 +49,7 @@ pub(crate) const fn takes_turns(size: usize) -> bool {
 
 /// What one neighbor is to be sent of one message.
 #[derive(Debug)]
-struct Due {
+struct Upload {
     link: LinkId,
     /// Empty: all is on its way to it.
     wanted: ChunkSet,
@@ -59,20 +59,20 @@ struct Due {
 
 /// What all neighbors are to be sent.
 #[derive(Debug, Default)]
-pub(crate) struct Dues {
-    by_message: BTreeMap<MessageId, Vec<Due>>,
+pub(crate) struct UploadQueue {
+    by_message: BTreeMap<MessageId, Vec<Upload>>,
     /// For each neighbor the messages it is owed chunks of, in turn: streams take turns, the
     /// messages of one come one after the other.
     by_link: BTreeMap<LinkId, VecDeque<MessageId>>,
 }
 
-impl Dues {
+impl UploadQueue {
     /// Most messages any neighbor is owed chunks of.
     pub(crate) fn most(&self) -> usize {
         self.by_link.values().map(VecDeque::len).max().unwrap_or_default()
     }
 
-    fn due(&mut self, key: &MessageId, link: LinkId) -> Option<&mut Due> {
+    fn due(&mut self, key: &MessageId, link: LinkId) -> Option<&mut Upload> {
         self.by_message.get_mut(key)?.iter_mut().find(|due| due.link == link)
     }
 
@@ -88,7 +88,7 @@ impl Dues {
     ) -> Option<bool> {
         let queue = self.by_link.entry(link).or_default();
         if !queue.contains(key) {
-            if queue.len() >= DUES_MAX {
+            if queue.len() >= UPLOADS_MAX {
                 return None;
             }
             queue.push_back(key.clone());
@@ -99,7 +99,7 @@ impl Dues {
             return Some(due.since.is_some());
         }
         let now_served = may_begin(dues, size, now);
-        dues.push(Due { link, wanted, since: now_served.then_some(now) });
+        dues.push(Upload { link, wanted, since: now_served.then_some(now) });
         Some(now_served)
     }
 
@@ -158,187 +158,204 @@ impl Dues {
     }
 }
 
-fn may_begin(dues: &[Due], size: usize, now: Time) -> bool {
+fn may_begin(dues: &[Upload], size: usize, now: Time) -> bool {
     let served = dues.iter().filter(|due| due.since.is_some_and(|since| now.since(since) < TURN));
     !takes_turns(size) || served.count() < SERVED_AT_ONCE
 }
 
-impl Node {
+impl Broadcast {
     /// Tells a neighbor of a large message. Its chunks follow if the neighbor certainly takes such
     /// messages from here: nobody is sent a large body twice to find that out.
-    pub(crate) fn push_large(&mut self, now: Time, id: LinkId, mut large: Large) {
+    pub(crate) fn push_large(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, mut large: Large) {
         let key = (large.stream.clone(), large.manifest.sequence());
         let branch = large.route.tree(key.0.origin).and_then(|tree| self.trees.get(&tree));
         let edge = branch.is_some_and(|branch| branch.parent == Some(id) || branch.children.contains(&id));
         let (size, chunks) = (large.manifest.size(), large.manifest.chunks());
         // On its way to this node it may be late itself.
-        let comes = self.parcels.get(&key).is_none_or(Parcel::is_coming);
+        let comes = self.reassemblies.get(&key).is_none_or(Reassembly::is_coming);
         large.supply = Supply::Asked;
-        if edge && let Some(served) = self.dues.owe(&key, id, ChunkSet::first_of(chunks), size, now) {
+        if edge && let Some(served) = self.uploads.owe(&key, id, ChunkSet::first_of(chunks), size, now) {
             large.supply = if served && comes { Supply::Follows } else { Supply::Later };
         }
         if large.hops > 0 {
-            self.stats.forwarded += 1;
+            env.cx.stats.forwarded += 1;
         }
-        self.order(Output::Data { link: id, frame: DataFrame::Large(large) });
+        env.cx.push_output(Output::Data { link: id, frame: DataFrame::Large(large) });
         if edge {
-            self.serve_chunks(now, id);
-            self.timers.set_by(Timer::Chunks, now + TICK);
+            self.serve_chunks(env, now, id);
+            env.cx.timers.set_by(Timer::Chunks, now + TICK);
         }
     }
 
     /// Sends a message that was pulled as history and fits no frame. `false`: it cannot go there.
-    pub(crate) fn send_large_history(&mut self, now: Time, to: LinkId, key: &MessageId, hops: u32) -> bool {
-        let Some(mut large) = self.large_for(to, key) else { return false };
+    pub(crate) fn send_large_history(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        to: LinkId,
+        key: &MessageId,
+        hops: u32,
+    ) -> bool {
+        let Some(mut large) = self.large_for(env, to, key) else { return false };
         let all = ChunkSet::first_of(large.manifest.chunks());
-        let owed = self.dues.owe(key, to, all, large.manifest.size(), now);
+        let owed = self.uploads.owe(key, to, all, large.manifest.size(), now);
         (large.hops, large.route) = (hops, peerchannel_wire::Route::History);
         large.supply = if owed.is_some() { Supply::Follows } else { Supply::Asked };
-        self.order(Output::Data { link: to, frame: DataFrame::Large(large) });
-        self.timers.set_by(Timer::Chunks, now + TICK);
-        self.serve_chunks(now, to);
+        env.cx.push_output(Output::Data { link: to, frame: DataFrame::Large(large) });
+        env.cx.timers.set_by(Timer::Chunks, now + TICK);
+        self.serve_chunks(env, now, to);
         true
     }
 
-    pub(crate) fn on_chunk_pull(&mut self, now: Time, from: LinkId, pull: ChunkPull) {
-        if !self.speaks(from, Features::LARGE_MESSAGES) {
-            return self.report_violation(from, "a pull of chunks on a link without the feature");
+    pub(crate) fn on_chunk_pull(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, pull: ChunkPull) {
+        if !env.links.supports(from, Features::LARGE_MESSAGES) {
+            return env.cx.report_violation(from, "a pull of chunks on a link without the feature");
         }
         let ChunkPull { stream, sequence, mut chunks } = pull;
         let key = (stream, sequence);
         if chunks.is_empty() {
-            self.dues.settle(&key, from);
-            return self.serve_next(now, &key);
+            self.uploads.settle(&key, from);
+            return self.serve_next(env, now, &key);
         }
-        let Some(manifest) = self.manifest_of(&key) else {
-            return self.refuse_chunks(from, &key);
+        let Some(manifest) = self.manifest_of(env, &key) else {
+            return self.refuse_chunks(env.cx, from, &key);
         };
         chunks.truncate(manifest.chunks());
-        let comes = self.parcels.get(&key).is_none_or(Parcel::is_coming);
-        match self.dues.owe(&key, from, chunks, manifest.size(), now) {
+        let comes = self.reassemblies.get(&key).is_none_or(Reassembly::is_coming);
+        match self.uploads.owe(&key, from, chunks, manifest.size(), now) {
             Some(served) => {
                 if !served || !comes {
                     let later = ChunksLater { stream: key.0, sequence: key.1 };
-                    self.control(from, ControlFrame::ChunksLater(later));
+                    env.cx.send_control(from, ControlFrame::ChunksLater(later));
                 }
-                self.timers.set_by(Timer::Chunks, now + TICK);
-                self.serve_chunks(now, from);
+                env.cx.timers.set_by(Timer::Chunks, now + TICK);
+                self.serve_chunks(env, now, from);
             }
-            None => self.overloaded("chunks for a neighbor"),
+            None => env.cx.overloaded("chunks for a neighbor"),
         }
     }
 
     /// A large message for a neighbor that asked for it, without its body; `None` if it is none, or
     /// if the neighbor takes it whole.
-    pub(crate) fn large_for(&self, to: LinkId, key: &MessageId) -> Option<Large> {
-        if !self.speaks(to, Features::LARGE_MESSAGES) {
+    pub(crate) fn large_for(&self, env: &Env<'_>, to: LinkId, key: &MessageId) -> Option<Large> {
+        if !env.links.supports(to, Features::LARGE_MESSAGES) {
             return None;
         }
-        let (hops, route) = match self.parcels.get(key) {
-            Some(parcel) => (parcel.hops, parcel.route),
+        let (hops, route) = match self.reassemblies.get(key) {
+            Some(reassembly) => (reassembly.hops, reassembly.route),
             None => {
-                let retained = self.retention.find(&key.0, key.1);
+                let retained = env.store.find(&key.0, key.1);
                 let retained = retained.filter(|retained| takes_turns(retained.batch.payload_bytes()))?;
                 (retained.hops, retained.route)
             }
         };
-        let manifest = self.manifest_of(key)?;
+        let manifest = self.manifest_of(env, key)?;
         Some(Large { stream: key.0.clone(), hops, route, supply: Supply::Asked, manifest })
     }
 
     /// That of a message of which this node has chunks it may pass on.
-    pub(crate) fn manifest_of(&self, key: &MessageId) -> Option<std::sync::Arc<Manifest>> {
-        if let Some(parcel) = self.parcels.get(key) {
-            return Some(parcel.manifest().clone()).filter(|_| self.passes_on(key, parcel));
+    pub(crate) fn manifest_of(&self, env: &Env<'_>, key: &MessageId) -> Option<std::sync::Arc<Manifest>> {
+        if let Some(reassembly) = self.reassemblies.get(key) {
+            return Some(reassembly.manifest().clone())
+                .filter(|_| self.passes_on(env.policy, key, reassembly));
         }
-        self.retention.find(&key.0, key.1)?.batch.manifest().cloned()
+        env.store.find(&key.0, key.1)?.batch.manifest().cloned()
     }
 
     /// Chunks of a message that came just now go on at once.
-    pub(crate) fn pass_on_chunk(&mut self, now: Time, key: &MessageId, index: usize, data: &Bytes) {
-        let Some(dues) = self.dues.by_message.get_mut(key) else { return };
+    pub(crate) fn pass_on_chunk(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        key: &MessageId,
+        index: usize,
+        data: &Bytes,
+    ) {
+        let Some(dues) = self.uploads.by_message.get_mut(key) else { return };
         let mut to = Vec::new();
         for due in dues.iter_mut().filter(|due| due.since.is_some()) {
-            let link = self.links.get(due.link).filter(|l| l.carries_floods() && l.bulk == Level::Low);
+            let link = env.links.get(due.link).filter(|l| l.carries_floods() && l.bulk == Level::Low);
             if let Some(link) = link
                 && due.wanted.remove(index)
             {
-                self.broadcast_peers.of_mut(link).chunk_sent = now;
+                self.peers.of_mut(link).chunk_sent = now;
                 to.push((due.link, due.wanted.is_empty()));
             }
         }
         for (link, over) in to {
-            self.send_chunk(link, key, index, data.clone());
+            self.send_chunk(env.cx, link, key, index, data.clone());
             if over {
-                self.all_sent(key, link);
+                self.all_sent(env, key, link);
             }
         }
     }
 
-    fn send_chunk(&mut self, link: LinkId, key: &MessageId, index: usize, data: Bytes) {
+    fn send_chunk(&mut self, cx: &mut Context, link: LinkId, key: &MessageId, index: usize, data: Bytes) {
         let (stream, sequence) = key.clone();
         let index = u32::try_from(index).unwrap_or(u32::MAX);
         let chunk = Chunk { stream, sequence, index, data };
-        self.order(Output::Data { link, frame: DataFrame::Chunk(chunk) });
+        cx.push_output(Output::Data { link, frame: DataFrame::Chunk(chunk) });
     }
 
     /// A neighbor is owed nothing more of a message. Where neighbors take turns it says itself
     /// when it has all, which makes room for the next.
-    fn all_sent(&mut self, key: &MessageId, link: LinkId) {
-        let size = self.manifest_of(key).map_or(0, |manifest| manifest.size());
+    fn all_sent(&mut self, env: &Env<'_>, key: &MessageId, link: LinkId) {
+        let size = self.manifest_of(env, key).map_or(0, |manifest| manifest.size());
         if takes_turns(size) {
-            self.dues.leave_queue(key, link);
+            self.uploads.leave_queue(key, link);
         } else {
-            self.dues.settle(key, link);
+            self.uploads.settle(key, link);
         }
     }
 
     /// Sends a neighbor chunks that are here, while its queue is low.
-    pub(crate) fn serve_chunks(&mut self, now: Time, to: LinkId) {
+    pub(crate) fn serve_chunks(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {
         let mut sent = 0;
-        while let Some(link) = self.links.get(to)
+        while let Some(link) = env.links.get(to)
             && link.carries_floods()
             && link.bulk == Level::Low
         {
             if sent >= BURST {
                 // After the queue has told how full it is.
-                return self.timers.set_by(Timer::Serve(to), now + Duration::from_nanos(1));
+                return env.cx.timers.set_by(Timer::Serve(to), now + Duration::from_nanos(1));
             }
-            let Some((key, index, data)) = self.next_chunk(to) else { return };
+            let Some((key, index, data)) = self.next_chunk(env, to) else { return };
             sent += data.len();
-            if let Some(link) = self.links.get(to) {
-                self.broadcast_peers.of_mut(link).chunk_sent = now;
+            if let Some(link) = env.links.get(to) {
+                self.peers.of_mut(link).chunk_sent = now;
             }
-            self.send_chunk(to, &key, index, data);
-            let over = self.dues.due(&key, to).is_some_and(|due| {
+            self.send_chunk(env.cx, to, &key, index, data);
+            let over = self.uploads.due(&key, to).is_some_and(|due| {
                 due.wanted.remove(index);
                 due.wanted.is_empty()
             });
             if over {
-                self.all_sent(&key, to);
+                self.all_sent(env, &key, to);
             }
-            self.dues.pass_turn(&key, to);
+            self.uploads.pass_turn(&key, to);
         }
     }
 
     /// The next chunk a neighbor is owed and this node has.
-    fn next_chunk(&mut self, to: LinkId) -> Option<(MessageId, usize, Bytes)> {
+    fn next_chunk(&mut self, env: &mut Env<'_>, to: LinkId) -> Option<(MessageId, usize, Bytes)> {
         let mut place = 0;
         loop {
-            let key = self.dues.by_link.get(&to)?.get(place)?.clone();
+            let key = self.uploads.by_link.get(&to)?.get(place)?.clone();
             place += 1;
-            let due = self.dues.due(&key, to);
+            let due = self.uploads.due(&key, to);
             let Some(due) = due.filter(|due| due.since.is_some() && !due.wanted.is_empty()) else { continue };
-            if let Some(parcel) = self.parcels.get(&key) {
-                let index =
-                    due.wanted.first_outside(parcel.missing()).filter(|_| self.passes_on(&key, parcel));
-                if let Some((index, data)) = index.and_then(|index| Some((index, parcel.chunk(index)?))) {
+            if let Some(reassembly) = self.reassemblies.get(&key) {
+                let index = due
+                    .wanted
+                    .first_outside(reassembly.missing())
+                    .filter(|_| self.passes_on(env.policy, &key, reassembly));
+                if let Some((index, data)) = index.and_then(|index| Some((index, reassembly.chunk(index)?))) {
                     return Some((key, index, data));
                 }
                 continue;
             }
             let index = due.wanted.first_outside(&ChunkSet::default());
-            let retained = self.retention.find(&key.0, key.1).map(|retained| &retained.batch);
+            let retained = env.store.find(&key.0, key.1).map(|retained| &retained.batch);
             let body = retained.and_then(|batch| match batch.messages().next() {
                 Some((_, Body::Payload(body))) => Some((batch.manifest()?, body)),
                 _ => None,
@@ -346,57 +363,58 @@ impl Node {
             if let (Some(index), Some((manifest, body))) = (index, body) {
                 return Some((key, index, body.slice(manifest.place(index))));
             }
-            self.dues.settle(&key, to);
+            self.uploads.settle(&key, to);
             place -= 1;
-            self.refuse_chunks(to, &key);
+            self.refuse_chunks(env.cx, to, &key);
         }
     }
 
     /// Tells those whose turn it is. They may get it from somebody else by now: who wants it asks.
-    fn serve_next(&mut self, now: Time, key: &MessageId) {
-        let Some(size) = self.manifest_of(key).map(|manifest| manifest.size()) else { return };
-        for link in self.dues.begin_next(key, size, now) {
+    fn serve_next(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
+        let Some(size) = self.manifest_of(env, key).map(|manifest| manifest.size()) else { return };
+        for link in self.uploads.begin_next(key, size, now) {
             let range = StreamRange::new(key.0.clone(), key.1, key.1);
-            self.control(link, ControlFrame::Announce(range.into_iter().collect()));
+            env.cx.send_control(link, ControlFrame::Announce(range.into_iter().collect()));
         }
     }
 
     /// Looks after those who wait for their turn.
-    pub(crate) fn tend_dues(&mut self, now: Time) {
-        let keys: Vec<MessageId> = self.dues.by_message.keys().cloned().collect();
+    pub(crate) fn tend_uploads(&mut self, env: &mut Env<'_>, now: Time) {
+        let keys: Vec<MessageId> = self.uploads.by_message.keys().cloned().collect();
         for key in keys {
-            let retained = self.manifest_of(&key).is_some();
+            let retained = self.manifest_of(env, &key).is_some();
             // Who has everything and does not say so is forgotten.
-            let has_all =
-                |due: &Due| due.wanted.is_empty() && due.since.is_some_and(|since| now.since(since) >= TURN);
-            let dues = self.dues.by_message.get(&key).into_iter().flatten();
+            let has_all = |due: &Upload| {
+                due.wanted.is_empty() && due.since.is_some_and(|since| now.since(since) >= TURN)
+            };
+            let dues = self.uploads.by_message.get(&key).into_iter().flatten();
             let over =
                 dues.filter(|due| !retained || has_all(due)).map(|due| (due.link, due.wanted.is_empty()));
             for (link, has_all) in over.collect::<Vec<_>>() {
-                self.dues.settle(&key, link);
+                self.uploads.settle(&key, link);
                 if !has_all {
-                    self.refuse_chunks(link, &key);
+                    self.refuse_chunks(env.cx, link, &key);
                 }
             }
-            self.serve_next(now, &key);
+            self.serve_next(env, now, &key);
         }
     }
 
     /// Others may be asked for a message that is not retained here any more.
-    fn refuse_chunks(&mut self, to: LinkId, key: &MessageId) {
+    fn refuse_chunks(&mut self, cx: &mut Context, to: LinkId, key: &MessageId) {
         let range = StreamRange::new(key.0.clone(), key.1, key.1);
-        self.control(to, ControlFrame::Gone(range.into_iter().collect()));
+        cx.send_control(to, ControlFrame::Gone(range.into_iter().collect()));
     }
 
-    pub(crate) fn has_dues(&self) -> bool {
-        !self.dues.by_message.is_empty()
+    pub(crate) fn has_uploads(&self) -> bool {
+        !self.uploads.by_message.is_empty()
     }
 
     /// A link carries nothing more.
-    pub(crate) fn forget_dues(&mut self, now: Time, id: LinkId) {
-        for key in self.dues.by_link.remove(&id).unwrap_or_default() {
-            self.dues.settle(&key, id);
-            self.serve_next(now, &key);
+    pub(crate) fn forget_uploads(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        for key in self.uploads.by_link.remove(&id).unwrap_or_default() {
+            self.uploads.settle(&key, id);
+            self.serve_next(env, now, &key);
         }
     }
 }

@@ -6,11 +6,11 @@ use peerchannel_wire::limits::BATCH_BYTES_MAX;
 use peerchannel_wire::{ControlFrame, Sequence, StreamId, StreamRange};
 
 use super::search::{ANSWER_MIN, REPAIR_MAX, REPAIR_MIN, RETRY};
-use crate::broadcast::tree::state::Branch;
-use crate::context::Timer;
+use crate::broadcast::tree::state::TreeState;
+use crate::broadcast::{Broadcast, Env};
+use crate::context::{Context, Timer};
 use crate::incomplete::IncompleteReason;
 use crate::input::LinkId;
-use crate::node::Node;
 use crate::output::GapReason;
 use crate::time::Time;
 
@@ -29,46 +29,46 @@ struct Lack {
     /// How long the next batch may take, where they come slowly.
     slowly: Option<Duration>,
     /// Neighbors may keep them back here.
-    is_wary: bool,
+    fallback: bool,
 }
 
-impl Node {
+impl Broadcast {
     /// Waits for the missing messages of a stream, asks a neighbor for them, or gives them up.
-    pub(crate) fn repair(&mut self, now: Time, stream: &StreamId) {
-        self.report_lost_source(now, stream);
-        if self.awaits_timeline(now, stream) {
-            return self.timers.set(Timer::Repair(stream.clone()), now + REPAIR_MIN);
+    pub(crate) fn repair(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+        self.report_lost_source(env.cx, now, stream);
+        if self.awaits_timeline(env, now, stream) {
+            return env.cx.timers.set(Timer::Repair(stream.clone()), now + REPAIR_MIN);
         }
-        self.try_another(now, stream);
-        let Some(holes) = self.open_holes(now, stream) else { return };
-        let Some(lack) = self.due_now(now, stream, holes) else { return };
-        self.note_who_failed(now, stream);
-        let Some((neighbor, all_asked)) = self.whom_to_ask(stream, &lack) else {
-            return self.nobody_serves(now, stream);
+        self.try_another(env, now, stream);
+        let Some(holes) = self.open_holes(env, now, stream) else { return };
+        let Some(lack) = self.due_now(env, now, stream, holes) else { return };
+        self.note_who_failed(env, now, stream);
+        let Some((neighbor, all_asked)) = self.whom_to_ask(env, stream, &lack) else {
+            return self.nobody_serves(env, now, stream);
         };
-        self.pull_from(now, stream, lack, neighbor);
+        self.pull_from(env, now, stream, lack, neighbor);
         if all_asked {
             // Messages come by one neighbor only: what that one lacks too, others may have.
-            self.compare_with_all(now);
+            self.compare_with_all(env, now);
         }
     }
 
     /// Reports messages that were announced only on links that are gone. No gap would ever name them.
-    fn report_lost_source(&mut self, now: Time, stream: &StreamId) {
-        let absent = self.is_suspended_inner() || now.since(self.woke) < self.config.repair_limit;
+    fn report_lost_source(&mut self, cx: &mut Context, now: Time, stream: &StreamId) {
+        let absent = cx.is_suspended() || now.since(cx.woke) < cx.config.repair_limit;
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let unoffered = inbound.first_missing().is_none() && inbound.stood() == inbound.contiguous;
         let Some(repair) = inbound.repair.as_mut().filter(|_| unoffered && !absent) else { return };
-        if now.since(repair.asked_at) >= self.config.repair_limit {
+        if now.since(repair.asked_at) >= cx.config.repair_limit {
             inbound.repair = None;
-            self.report_incomplete(now, Some(&stream.channel), IncompleteReason::SourceLost);
+            self.report_incomplete(cx, now, Some(&stream.channel), IncompleteReason::SourceLost);
         }
     }
 
     /// What is missing. None if nobody can be asked now, and the time to look again is set, or if it was
     /// missed for too long and is given up.
-    fn open_holes(&mut self, now: Time, stream: &StreamId) -> Option<Holes> {
-        let isolated = self.links.flooding().next().is_none();
+    fn open_holes(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) -> Option<Holes> {
+        let isolated = env.links.flooding().next().is_none();
         let inbound = self.streams.get_mut(stream)?;
         let holes = inbound.missing(inbound.known_through());
         let first_gap_end = inbound.first_gap_end();
@@ -80,28 +80,28 @@ impl Node {
         } else if holes.is_empty() {
             // Everything known is here or being verified.
             now + RETRY
-        } else if inbound.flow.backlog.is_some() && now < self.woke + ANSWER_MIN {
+        } else if inbound.flow.backlog.is_some() && now < env.cx.woke + ANSWER_MIN {
             // What came while this node did not run is still to be read.
-            self.woke + ANSWER_MIN
+            env.cx.woke + ANSWER_MIN
         } else if let Some(last) = first_gap_end
-            && now.since(repair.since) >= self.config.repair_limit
+            && now.since(repair.since) >= env.cx.config.repair_limit
         {
-            self.give_up(now, stream, last, GapReason::TimedOut);
+            self.give_up(env, now, stream, last, GapReason::TimedOut);
             return None;
         } else {
             return Some(holes);
         };
-        self.timers.set(Timer::Repair(stream.clone()), look_by);
+        env.cx.timers.set(Timer::Repair(stream.clone()), look_by);
         None
     }
 
     /// What to ask for now. None if it is on its way, or the neighbor that was asked still sends it: the
     /// time to look again is set then.
-    fn due_now(&mut self, now: Time, stream: &StreamId, mut holes: Holes) -> Option<Lack> {
-        let batch_time = self.config.time_at_least_rate(BATCH_BYTES_MAX).min(REPAIR_MAX);
-        let health = self.health.factor(now);
+    fn due_now(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId, mut holes: Holes) -> Option<Lack> {
+        let batch_time = env.cx.config.time_at_least_rate(BATCH_BYTES_MAX).min(REPAIR_MAX);
+        let health = env.cx.health.factor(now);
         let route = self.streams.get(stream)?.route;
-        let is_wary = self.is_wary_of(now, stream.origin, route);
+        let fallback = self.needs_fallback_for(env, now, stream.origin, route);
         let has_parent = self.parent_of(stream).is_some();
         let inbound = self.streams.get_mut(stream)?;
         let through = inbound.known_through();
@@ -112,21 +112,22 @@ impl Node {
         let slowly = inbound.flow.batch_time(now, batch_time).filter(|_| repair.refused.is_empty());
         // It may share the line with another.
         let slowly = slowly.map(|time| time * 2);
-        let late = self.lateness.clamp(ANSWER_MIN, REPAIR_MAX).max(slowly.unwrap_or_default());
-        let asked = repair.asked.and_then(|id| self.links.get(id));
-        let is_silent = is_wary
+        let late = self.reorder_delay.clamp(ANSWER_MIN, REPAIR_MAX).max(slowly.unwrap_or_default());
+        let asked = repair.asked.and_then(|id| env.links.get(id));
+        let is_silent = fallback
             && asked.is_some_and(|link| {
-                self.scores.of(link).sent.is_none() || !self.scores.of(link).ignored.is_none()
+                env.policy.scores().of(link).sent.is_none()
+                    || !env.policy.scores().of(link).unanswered.is_none()
             });
         let serves = repair.asked.is_some() && repair.refused.is_empty() && !is_silent;
         let comes = if is_last {
             (inbound.heard + late * 2).min(repair.asked_at + SERVES_NOT)
         } else {
             // What comes later is pushed by others, and takes its share of a slow line.
-            repair.asked_at + slowly.filter(|_| !is_wary).unwrap_or_default()
+            repair.asked_at + slowly.filter(|_| !fallback).unwrap_or_default()
         };
         if serves && now < comes {
-            self.timers.set(Timer::Repair(stream.clone()), inbound.flow.look_by(comes));
+            env.cx.timers.set(Timer::Repair(stream.clone()), inbound.flow.look_by(comes));
             return None;
         }
         // While messages come, many at the end are on their way: asked for, they would come twice.
@@ -134,28 +135,28 @@ impl Node {
             Some(_) => (inbound.heard + late * 2).min(inbound.flow.stands_since() + SERVES_NOT),
             None => inbound.flow.until(late, health),
         };
-        let flows = !is_wary && now < flows_until;
+        let flows = !fallback && now < flows_until;
         if flows {
             inbound.flow.spare_queue(&mut holes, through, slowly.is_some());
             if holes.is_empty() {
-                self.timers.set(Timer::Repair(stream.clone()), inbound.flow.look_by(flows_until));
+                env.cx.timers.set(Timer::Repair(stream.clone()), inbound.flow.look_by(flows_until));
                 return None;
             }
         }
         let is_new = repair.asked.is_none() && repair.refused.is_empty();
-        let may_be_queued = !flows && is_last && is_new && !is_wary && has_parent;
+        let may_be_queued = !flows && is_last && is_new && !fallback && has_parent;
         if may_be_queued && inbound.flow.expect_backlog(now, &holes) {
-            self.try_another(now, stream);
-            self.timers.set(Timer::Repair(stream.clone()), now + ANSWER_MIN);
+            self.try_another(env, now, stream);
+            env.cx.timers.set(Timer::Repair(stream.clone()), now + ANSWER_MIN);
             return None;
         }
-        Some(Lack { holes, flows, slowly, is_wary })
+        Some(Lack { holes, flows, slowly, fallback })
     }
 
     /// Takes note of the neighbors that did not bring the first missing message though they should have.
-    fn note_who_failed(&mut self, now: Time, stream: &StreamId) {
+    fn note_who_failed(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         let parent = self.parent_of(stream);
-        let health = self.health.factor(now);
+        let health = env.cx.health.factor(now);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let Some(repair) = &mut inbound.repair else { return };
         // Who pushes them slowly would send them slowly, too.
@@ -166,13 +167,13 @@ impl Node {
         let due = |asked: &LinkId| !repair.refused.contains_key(asked) && repair.shown.contains(asked);
         if let Some(asked) = repair.asked.filter(due) {
             let asked_at = repair.asked_at;
-            self.was_ignored(now, asked, asked_at);
+            self.on_unanswered_pull(env, now, asked, asked_at);
         }
     }
 
     /// Whom to ask: the nearest that has it and was not asked yet; and whether every neighbor was asked
     /// once now. None if all said no, or some did and the others do not have it either.
-    fn whom_to_ask(&mut self, stream: &StreamId, lack: &Lack) -> Option<(LinkId, bool)> {
+    fn whom_to_ask(&mut self, env: &Env<'_>, stream: &StreamId, lack: &Lack) -> Option<(LinkId, bool)> {
         let inbound = self.streams.get_mut(stream)?;
         // Who fetches for others goes towards the origin: there somebody has it.
         let behind = inbound.stood() > inbound.contiguous;
@@ -186,14 +187,14 @@ impl Node {
             .iter()
             .filter(|(id, has)| *has >= repair.missing && !repair.refused.contains_key(id))
             .filter_map(|(id, _)| {
-                let link = self
+                let link = env
                     .links
                     .get(id)
-                    .filter(|link| link.carries_floods() && !self.scores.of(link).evicted)?;
+                    .filter(|link| link.carries_floods() && !env.policy.scores().of(link).evicted)?;
                 Some((
                     (
-                        !self.scores.of(link).ignored.is_none(),
-                        lack.is_wary && self.scores.of(link).sent.is_none(),
+                        !env.policy.scores().of(link).unanswered.is_none(),
+                        lack.fallback && env.policy.scores().of(link).sent.is_none(),
                         link.rtt,
                     ),
                     id,
@@ -218,8 +219,8 @@ impl Node {
         Some((nearest, !std::mem::replace(&mut repair.compared, true)))
     }
 
-    fn pull_from(&mut self, now: Time, stream: &StreamId, lack: Lack, neighbor: LinkId) {
-        let rtt = self.links.get(neighbor).map_or(Duration::ZERO, |link| link.rtt);
+    fn pull_from(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId, lack: Lack, neighbor: LinkId) {
+        let rtt = env.links.get(neighbor).map_or(Duration::ZERO, |link| link.rtt);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let is_hole = lack.flows && inbound.first_gap_end().is_some_and(|end| end < inbound.known_through());
         let route = inbound.route;
@@ -228,15 +229,15 @@ impl Node {
         (repair.asked, repair.asked_at) = (Some(neighbor), now);
         repair.asked_to = lack.holes.last().map_or(repair.missing, |(_, last)| *last);
         let range = |(first, last)| StreamRange::new(stream.clone(), first, last);
-        self.control(neighbor, ControlFrame::Pull(lack.holes.into_iter().filter_map(range).collect()));
+        env.cx.send_control(neighbor, ControlFrame::Pull(lack.holes.into_iter().filter_map(range).collect()));
         // A parent that goes on with what comes behind a hole does push, and had the hole itself.
         let branch = route.tree(stream.origin).and_then(|tree| self.trees.get_mut(&tree));
-        if !(is_hole && branch.is_some_and(Branch::forgive_hole)) {
-            self.graft_to_source(now, neighbor, stream.origin, route);
+        if !(is_hole && branch.is_some_and(TreeState::forgive_hole)) {
+            self.graft_to_source(env, now, neighbor, stream.origin, route);
         }
         let answer_by = now + ANSWER_MIN.max(rtt * 4).max(lack.slowly.unwrap_or_default());
         let look_by = self.streams.get(stream).map_or(answer_by, |inbound| inbound.flow.look_by(answer_by));
-        self.timers.set(Timer::Repair(stream.clone()), look_by);
+        env.cx.timers.set(Timer::Repair(stream.clone()), look_by);
     }
 
     /// Who pushes the messages of a stream to this node.

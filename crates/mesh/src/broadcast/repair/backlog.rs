@@ -11,9 +11,9 @@ use peerchannel_wire::limits::BATCH_BYTES_MAX;
 use peerchannel_wire::{ControlFrame, Features, Flood, Route, Sequence, StreamId, StreamRange, Tree};
 
 use super::search::ANSWER_MIN;
-use crate::context::Timer;
+use crate::broadcast::{Broadcast, Env};
+use crate::context::{Context, Timer};
 use crate::input::LinkId;
-use crate::node::Node;
 use crate::time::Time;
 
 /// Another neighbor is tried when the parent has been behind for so long; then after twice as long.
@@ -97,10 +97,10 @@ impl Backlog {
     }
 }
 
-impl Node {
+impl Broadcast {
     /// Who would push messages tells of them instead: it is asked for them at once, and sends them after
     /// what is in its queue.
-    pub(crate) fn note_unsent(&mut self, now: Time, from: LinkId, range: &StreamRange) {
+    pub(crate) fn note_unsent(&mut self, cx: &mut Context, now: Time, from: LinkId, range: &StreamRange) {
         let stream = range.stream();
         if self.parent_of(stream) != Some(from) {
             return;
@@ -118,13 +118,13 @@ impl Node {
             repair.asked_to = range.last();
         } else if repair.asked.is_none() && !is_hole {
             repair.ask(now, from, range.last());
-            self.timers.set(Timer::Repair(stream.clone()), now + ANSWER_MIN);
+            cx.timers.set(Timer::Repair(stream.clone()), now + ANSWER_MIN);
         }
-        self.control(from, ControlFrame::Pull(vec![news]));
+        cx.send_control(from, ControlFrame::Pull(vec![news]));
     }
 
     /// Asks another neighbor than the parent for one message, if it is time for that.
-    pub(crate) fn try_another(&mut self, now: Time, stream: &StreamId) {
+    pub(crate) fn try_another(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         let parent = self.parent_of(stream);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let missing = inbound.contiguous.next();
@@ -137,22 +137,23 @@ impl Node {
         let tried = backlog.trial.map(|(tried, _)| tried);
         let is_other = |id| ![parent, asked, tried].contains(&Some(id));
         let others = inbound.sources.iter().filter(|(id, has)| is_other(*id) && *has >= missing);
-        let others = others.filter_map(|(id, _)| self.links.get(id));
-        let able = others.filter(|link| link.carries_floods() && self.scores.of(link).ignored.is_none());
+        let others = others.filter_map(|(id, _)| env.links.get(id));
+        let able =
+            others.filter(|link| link.carries_floods() && env.policy.scores().of(link).unanswered.is_none());
         // Each in its turn.
         let next = able.map(|link| link.id).min_by_key(|id| (tried > Some(*id), *id));
         let (Some(next), Some(question)) = (next, StreamRange::new(stream.clone(), missing, missing)) else {
             return;
         };
         backlog.trial = Some((next, now));
-        self.control(next, ControlFrame::Pull(vec![question]));
+        env.cx.send_control(next, ControlFrame::Pull(vec![question]));
     }
 
     /// Something came of a stream whose parent has a long queue.
-    pub(crate) fn compare_with_parent(&mut self, now: Time, from: LinkId, flood: &Flood) {
+    pub(crate) fn compare_with_parent(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: &Flood) {
         let (stream, bytes) = (&flood.stream, flood.batch.encoded().len());
         let parent = self.parent_of(stream);
-        let rtt = self.links.get(from).map_or(Duration::ZERO, |link| link.rtt);
+        let rtt = env.links.get(from).map_or(Duration::ZERO, |link| link.rtt);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let is_news = !inbound.has_all(flood.batch.first(), flood.batch.last());
         let Some(backlog) = &mut inbound.flow.backlog else { return };
@@ -164,13 +165,19 @@ impl Node {
         }
         let Some((_, asked_at)) = backlog.trial.take_if(|(tried, _)| *tried == from) else { return };
         if backlog.is_outdone(now, bytes, now.since(asked_at).saturating_sub(rtt)) {
-            self.replace_parent(now, from, stream, flood.batch.last());
+            self.replace_parent(env, now, from, stream, flood.batch.last());
         }
     }
 
     /// The neighbor that was tried has no such message any more. If nothing comes of the parent either, how
     /// much else it lacks is worth knowing.
-    pub(crate) fn refused_trial(&mut self, now: Time, from: LinkId, stream: &StreamId) -> bool {
+    pub(crate) fn refused_trial(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        from: LinkId,
+        stream: &StreamId,
+    ) -> bool {
         let Some(inbound) = self.streams.get_mut(stream) else { return false };
         let Some(backlog) = &mut inbound.flow.backlog else { return false };
         if backlog.trial.take_if(|(tried, _)| *tried == from).is_none() {
@@ -178,13 +185,13 @@ impl Node {
         }
         if backlog.pushed == 0 {
             inbound.flow.backlog = None;
-            self.ask_for_all(now, from, stream, Sequence::ZERO);
+            self.ask_for_all(cx, now, from, stream, Sequence::ZERO);
         }
         true
     }
 
     /// Asks a neighbor for everything that is missing after a message.
-    fn ask_for_all(&mut self, now: Time, from: LinkId, stream: &StreamId, after: Sequence) {
+    fn ask_for_all(&mut self, cx: &mut Context, now: Time, from: LinkId, stream: &StreamId, after: Sequence) {
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let through = inbound.known_through();
         if let Some(repair) = &mut inbound.repair {
@@ -195,22 +202,30 @@ impl Node {
         };
         let missing: Vec<StreamRange> = inbound.missing(through).into_iter().filter_map(range).collect();
         if !missing.is_empty() {
-            self.control(from, ControlFrame::Pull(missing));
+            cx.send_control(from, ControlFrame::Pull(missing));
         }
     }
 
     /// Takes everything after a message from this neighbor from now on.
-    fn replace_parent(&mut self, now: Time, by: LinkId, stream: &StreamId, came: Sequence) {
+    fn replace_parent(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        by: LinkId,
+        stream: &StreamId,
+        came: Sequence,
+    ) {
         let parent = self.parent_of(stream);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         inbound.flow.stop();
         let route = inbound.route;
-        self.ask_for_all(now, by, stream, came);
-        self.graft_to_source(now, by, stream.origin, route);
-        let before = parent.filter(|parent| route == Route::OwnTree && self.speaks(*parent, Features::TREES));
+        self.ask_for_all(env.cx, now, by, stream, came);
+        self.graft_to_source(env, now, by, stream.origin, route);
+        let before =
+            parent.filter(|parent| route == Route::OwnTree && env.links.supports(*parent, Features::TREES));
         if let Some(before) = before {
-            self.stats.cuts += 1;
-            self.control(before, ControlFrame::Cut(vec![Tree::Own(stream.origin)]));
+            env.cx.stats.cuts += 1;
+            env.cx.send_control(before, ControlFrame::Cut(vec![Tree::Own(stream.origin)]));
         }
     }
 }

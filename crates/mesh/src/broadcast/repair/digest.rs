@@ -9,12 +9,11 @@ use std::time::Duration;
 use peerchannel_wire::limits::POSITIONS_MAX;
 use peerchannel_wire::{ControlFrame, DigestContent, DigestRange, Fingerprint, Position, Sequence, StreamId};
 
-use crate::broadcast::BroadcastEvent;
 use crate::broadcast::stream::baseline::Baseline;
-use crate::context::Timer;
+use crate::broadcast::{Broadcast, BroadcastEvent, Env};
+use crate::context::{Context, Timer};
 use crate::input::LinkId;
-use crate::links::Link;
-use crate::node::Node;
+use crate::links::{Link, Links};
 use crate::time::Time;
 
 /// Pause between two digests of a node while messages flow: one goes to each neighbor in turn
@@ -44,7 +43,7 @@ pub(crate) const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
 /// A fingerprint of all positions is used again for this long while none of them changes: at
 /// one digest a second sent and as many received, most are. What changes by time alone, that a
 /// stream which ended is no longer compared, is noticed that much later.
-const SUMMED_AGAIN: Duration = Duration::from_secs(2);
+const FINGERPRINT_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Streams that one neighbor can have compared within [`COMPARED_IN`]: eight times the whole table of a
 /// busy mesh, which takes a processor some 50 ms. A comparison looks at all four times at most.
@@ -57,45 +56,45 @@ pub(crate) type Positions = Vec<(StreamId, Sequence)>;
 
 /// What this node's positions came to.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Summed {
+pub(crate) struct CachedFingerprint {
     at: Time,
     /// Of all positions; `None` if there are none.
     fingerprint: Option<Fingerprint>,
 }
 
-impl Node {
+impl Broadcast {
     /// A position changed: compare soon and often.
-    pub(crate) fn note_activity(&mut self, now: Time) {
+    pub(crate) fn note_activity(&mut self, env: &mut Env<'_>, now: Time) {
         let was_quiet = now.since(self.active) > ACTIVE;
         self.active = now;
-        self.note_traffic(now);
-        self.summed = None;
+        env.policy.note_traffic(now);
+        self.fingerprint = None;
         if was_quiet {
-            let turns = self.digest_round();
-            for id in self.links.flooding_ids() {
-                let at = now + turns * u32::try_from(self.chance.below(1000)).unwrap_or(0) / 1000;
-                self.timers.set_by(Timer::Digest(id), at);
+            let turns = self.digest_round(env.links);
+            for id in env.links.flooding_ids() {
+                let at = now + turns * u32::try_from(env.cx.rng.below(1000)).unwrap_or(0) / 1000;
+                env.cx.timers.set_by(Timer::Digest(id), at);
             }
         }
     }
 
     /// How long it takes until every neighbor had its turn.
-    fn digest_round(&self) -> Duration {
-        DIGEST_INTERVAL * u32::try_from(self.links.flooding().count()).unwrap_or(1).max(1)
+    fn digest_round(&self, links: &Links) -> Duration {
+        DIGEST_INTERVAL * u32::try_from(links.flooding().count()).unwrap_or(1).max(1)
     }
 
     /// Compares with every neighbor now: something is missing that those asked do not have.
-    pub(crate) fn compare_with_all(&mut self, now: Time) {
-        for id in self.links.flooding_ids() {
-            self.send_digest(now, id);
+    pub(crate) fn compare_with_all(&mut self, env: &mut Env<'_>, now: Time) {
+        for id in env.links.flooding_ids() {
+            self.send_digest(env, now, id);
         }
     }
 
-    pub(crate) fn send_digest(&mut self, now: Time, id: LinkId) {
-        let round = self.digest_round();
+    pub(crate) fn send_digest(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let round = self.digest_round(env.links);
         let active = now.since(self.active) <= ACTIVE;
-        let Some(link) = self.links.get(id).filter(|l| l.carries_floods()) else { return };
-        let neighbor = self.broadcast_peers.of_mut(link);
+        let Some(link) = env.links.get(id).filter(|l| l.carries_floods()) else { return };
+        let neighbor = self.peers.of_mut(link);
         let interval = if active {
             round
         } else {
@@ -103,47 +102,47 @@ impl Node {
         };
         neighbor.digest_interval = interval;
         let since = link.since;
-        let pause = self.chance.jitter(interval);
-        self.timers.set(Timer::Digest(id), now + pause);
-        self.broadcast_events.push_back(BroadcastEvent::DigestSent(id));
+        let pause = env.cx.rng.jitter(interval);
+        env.cx.timers.set(Timer::Digest(id), now + pause);
+        self.events.push_back(BroadcastEvent::DigestSent(id));
         if self.baseline != Baseline::Known {
             if now.since(since) >= BASELINE_LIMIT {
-                self.broadcast_events.push_back(BroadcastEvent::BaselineComplete);
+                self.events.push_back(BroadcastEvent::BaselineComplete);
             }
             return;
         }
-        if let Some(fingerprint) = self.whole_fingerprint(now) {
+        if let Some(fingerprint) = self.whole_fingerprint(env, now) {
             let content = DigestContent::Fingerprint(fingerprint);
             let range = DigestRange { from: None, until: None, content };
-            self.control(id, ControlFrame::Digest(vec![range]));
+            env.cx.send_control(id, ControlFrame::Digest(vec![range]));
         }
     }
 
     /// A neighbor's comparison agreed: in a quiet mesh it serves this end as well, so that the
     /// two of a link take turns by chance.
-    fn compared_by_peer(&mut self, now: Time, id: LinkId) {
+    fn compared_by_peer(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let quiet = now.since(self.active) > ACTIVE;
         // Not where tables of members differ: those are compared soon again.
         let settled = |link: &&Link| {
-            let slow = self.broadcast_peers.of(link).digest_interval == DIGEST_INTERVAL_MAX
-                && link.round_trips.is_full();
-            slow && !self.differs_from(link.id)
+            let slow =
+                self.peers.of(link).digest_interval == DIGEST_INTERVAL_MAX && link.round_trips.is_full();
+            slow && !env.membership.differs_from(link.id)
         };
-        if quiet && self.links.get(id).filter(settled).is_some() {
-            let pause = self.chance.jitter(DIGEST_INTERVAL_MAX);
-            self.timers.set(Timer::Digest(id), now + pause);
+        if quiet && env.links.get(id).filter(settled).is_some() {
+            let pause = env.cx.rng.jitter(DIGEST_INTERVAL_MAX);
+            env.cx.timers.set(Timer::Digest(id), now + pause);
         }
     }
 
-    pub(crate) fn on_digest(&mut self, now: Time, link: LinkId, ranges: Vec<DigestRange>) {
+    pub(crate) fn on_digest(&mut self, env: &mut Env<'_>, now: Time, link: LinkId, ranges: Vec<DigestRange>) {
         if !ascend(&ranges) {
-            return self.report_violation(link, "a digest of ranges that overlap");
+            return env.cx.report_violation(link, "a digest of ranges that overlap");
         }
         if self.baseline != Baseline::Known {
             return;
         }
         // A transient node dates messages when it knows that a custodian is there to receive them.
-        if !self.custodian && self.links.get(link).is_some_and(|link| link.status.is_custodian()) {
+        if !self.custodian && env.links.get(link).is_some_and(|link| link.status.is_custodian()) {
             self.checkpoint_streams(now);
         }
         let mut answer = Vec::new();
@@ -151,39 +150,40 @@ impl Node {
             match range.content {
                 DigestContent::Fingerprint(theirs) => {
                     let (from, until) = (range.from.as_ref(), range.until.as_ref());
-                    if !self.may_compare(now, link, from, until) {
+                    if !self.may_compare(env, now, link, from, until) {
                         break;
                     }
-                    if from.is_none() && until.is_none() && self.whole_fingerprint(now) == Some(theirs) {
-                        self.compared_by_peer(now, link);
-                        self.try_out_any(now, link);
+                    if from.is_none() && until.is_none() && self.whole_fingerprint(env, now) == Some(theirs) {
+                        self.compared_by_peer(env, now, link);
+                        self.try_out_any(env, now, link);
                         continue;
                     }
-                    let own = self.own_flooded();
-                    if Fingerprint::of(self.positions(now, &own, from, until)) != theirs {
-                        let mine = listing(self.positions(now, &own, from, until));
+                    let own = self.own_flooded(env.cx);
+                    if Fingerprint::of(self.positions(env, now, &own, from, until)) != theirs {
+                        let mine = listing(self.positions(env, now, &own, from, until));
                         answer.extend(narrower(mine, from, until));
                     }
                 }
                 DigestContent::Positions { positions, reply } => {
-                    self.take_positions(now, link, &positions);
+                    self.take_positions(env, now, link, &positions);
                     let (from, until) = (range.from.as_ref(), range.until.as_ref());
-                    if reply && self.may_compare(now, link, from, until) {
-                        let own = self.own_flooded();
-                        let mine = listing(self.positions(now, &own, from, until));
+                    if reply && self.may_compare(env, now, link, from, until) {
+                        let own = self.own_flooded(env.cx);
+                        let mine = listing(self.positions(env, now, &own, from, until));
                         answer.extend(listed(mine, from, until, false));
                     }
                 }
             }
         }
         for chunk in by_weight(answer) {
-            self.control(link, ControlFrame::Digest(chunk));
+            env.cx.send_control(link, ControlFrame::Digest(chunk));
         }
     }
 
     /// Whether a neighbor has not had too much compared of late.
     fn may_compare(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         id: LinkId,
         from: Option<&StreamId>,
@@ -191,49 +191,51 @@ impl Node {
     ) -> bool {
         let others = self.streams.between(from, until).len();
         let count = (1 + self.local.len() + others).min(COMPARED_MAX);
-        let Some(link) = self.links.get(id) else { return false };
-        let may =
-            self.broadcast_peers.of_mut(link).compared.take_several(now, count, COMPARED_MAX, COMPARED_IN);
+        let Some(link) = env.links.get(id) else { return false };
+        let may = self.peers.of_mut(link).compared.take_several(now, count, COMPARED_MAX, COMPARED_IN);
         if !may {
-            self.overloaded("comparisons of a neighbor");
+            env.cx.overloaded("comparisons of a neighbor");
         }
         may
     }
 
-    fn take_positions(&mut self, now: Time, from: LinkId, positions: &[Position]) {
+    fn take_positions(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, positions: &[Position]) {
         // A neighbor's position in our own streams acknowledges them.
-        let own = positions.iter().filter(|position| self.is_own(&position.stream)).cloned().collect();
-        self.broadcast_events.push_back(BroadcastEvent::Acknowledged { link: from, positions: own });
+        let own = positions.iter().filter(|position| env.cx.is_own(&position.stream)).cloned().collect();
+        self.events.push_back(BroadcastEvent::Acknowledged { link: from, positions: own });
         for position in positions {
-            if position.contiguous > Sequence::ZERO && !self.may_be_forgotten(&position.stream) {
-                self.try_out(now, from, &position.stream, position.contiguous);
+            if position.contiguous > Sequence::ZERO
+                && !self.may_be_forgotten(env.cx, env.membership, &position.stream)
+            {
+                self.try_out(env, now, from, &position.stream, position.contiguous);
                 let had = (Sequence::ZERO.next(), position.contiguous);
-                self.note_source(now, from, &position.stream, had, true);
+                self.note_source(env, now, from, &position.stream, had, true);
             }
         }
     }
 
     /// The fingerprint of all positions, if there are any.
-    fn whole_fingerprint(&mut self, now: Time) -> Option<Fingerprint> {
-        if let Some(summed) = self.summed.filter(|summed| now.since(summed.at) < SUMMED_AGAIN) {
+    fn whole_fingerprint(&mut self, env: &Env<'_>, now: Time) -> Option<Fingerprint> {
+        if let Some(summed) = self.fingerprint.filter(|summed| now.since(summed.at) < FINGERPRINT_LIFETIME) {
             return summed.fingerprint;
         }
-        let own = self.own_flooded();
-        let mut positions = self.positions(now, &own, None, None).peekable();
+        let own = self.own_flooded(env.cx);
+        let mut positions = self.positions(env, now, &own, None, None).peekable();
         let fingerprint = positions.peek().is_some().then(|| Fingerprint::of(positions));
-        self.summed = Some(Summed { at: now, fingerprint });
+        self.fingerprint = Some(CachedFingerprint { at: now, fingerprint });
         fingerprint
     }
 
     /// How far this node's own streams were sent, in order.
-    pub(crate) fn own_flooded(&self) -> Positions {
+    pub(crate) fn own_flooded(&self, cx: &Context) -> Positions {
         let channels = self.local.iter();
-        channels.map(|(channel, local)| (self.own_stream(channel), local.sent)).collect()
+        channels.map(|(channel, local)| (cx.own_stream(channel), local.sent)).collect()
     }
 
     /// This node's positions in a range of streams, in order, its own among them.
     fn positions<'a>(
         &'a self,
+        env: &Env<'_>,
         now: Time,
         own: &'a Positions,
         from: Option<&'a StreamId>,
@@ -247,7 +249,7 @@ impl Node {
             .filter(move |(id, inbound)| {
                 // What ended before this node came is history to it, and nobody's business.
                 let fresh = inbound.proven && now.since(inbound.progress) < COMPARED_AFTER_END;
-                fresh || !(inbound.over || self.has_ended(id))
+                fresh || !(inbound.over || self.has_ended(env.cx, env.membership, id))
             })
             .map(|(id, inbound)| (id, inbound.contiguous))
             .peekable();
@@ -261,8 +263,8 @@ impl Node {
     }
 
     /// Asks a neighbor to list all of its positions.
-    pub(crate) fn ask_positions(&mut self, id: LinkId) {
-        self.control(id, ControlFrame::Digest(listed(Vec::new(), None, None, true)));
+    pub(crate) fn ask_positions(&mut self, cx: &mut Context, id: LinkId) {
+        cx.send_control(id, ControlFrame::Digest(listed(Vec::new(), None, None, true)));
     }
 }
 

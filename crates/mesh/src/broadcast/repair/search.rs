@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use peerchannel_wire::{Batch, Extension, Sequence, StreamId, StreamRange};
 
-use crate::broadcast::chunked::reassembly::Parcel;
+use crate::broadcast::chunked::reassembly::Reassembly;
 use crate::broadcast::stream::baseline::Baseline;
 use crate::broadcast::stream::inbound::Repair;
 use crate::broadcast::stream::table::{Evidence, Unfollowed};
+use crate::broadcast::{Broadcast, Env};
 use crate::context::Timer;
 use crate::input::LinkId;
-use crate::node::Node;
 use crate::output::{Event, GapReason};
 use crate::time::Time;
 
@@ -25,7 +25,7 @@ pub(crate) const REPAIR_MIN: Duration = Duration::from_millis(20);
 pub(crate) const REPAIR_MAX: Duration = Duration::from_secs(1);
 
 /// Where neighbors keep messages back, few come by themselves.
-const WARY_MAX: Duration = Duration::from_millis(40);
+const FALLBACK_DELAY_MAX: Duration = Duration::from_millis(40);
 
 /// Shortest wait for an asked neighbor before another is asked.
 pub(crate) const ANSWER_MIN: Duration = Duration::from_millis(250);
@@ -37,37 +37,38 @@ const LAST_CHANCE: Duration = Duration::from_millis(2500);
 /// How often is looked whether a search can go on while no neighbor can be asked.
 pub(crate) const RETRY: Duration = Duration::from_secs(1);
 
-impl Node {
+impl Broadcast {
     // ---- asking ------------------------------------------------------------
 
     /// A neighbor has shown that it has messages of a stream, from the first to the last.
     pub(crate) fn note_source(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         from: LinkId,
         stream: &StreamId,
         (first, through): (Sequence, Sequence),
         whole: bool,
     ) {
-        if stream.origin == self.me.node && stream.epoch >= self.me.epoch {
+        if stream.origin == env.cx.me.node && stream.epoch >= env.cx.me.epoch {
             return;
         }
         if self.is_spared_by(stream, from) {
-            return self.pass_over(now, from, stream, through);
+            return self.pass_over(env, now, from, stream, through);
         }
         if self.streams.rests_beyond(stream, through) {
             return; // nothing new of a stream that is silent for long
         }
-        if self.certified.has_expelled(stream.origin) {
+        if env.membership.certificates().has_expelled(stream.origin) {
             return; // its sender has not heard yet that the origin is no member any more
         }
         match self.streams.follow(stream, Sequence::ZERO, Evidence::Said, now) {
             Ok(inbound) => {
                 inbound.note_told(from, through);
                 if let Some(range) = StreamRange::new(stream.clone(), first, through) {
-                    self.note_large_source(now, from, &range, whole);
+                    self.note_large_source(env, now, from, &range, whole);
                 }
-                self.look_for_missing(now, stream);
+                self.look_for_missing(env, now, stream);
                 if let Some(repair) = self.streams.get_mut(stream).and_then(|i| i.repair.as_mut())
                     && first <= repair.missing
                     && repair.missing <= through
@@ -75,41 +76,42 @@ impl Node {
                     repair.shown.insert(from);
                 }
             }
-            Err(Unfollowed::Full) => self.refuse_stream(now, stream),
+            Err(Unfollowed::Full) => self.refuse_stream(env.cx, now, stream),
             Err(Unfollowed::Stale) => {}
         }
     }
 
-    pub(crate) fn on_announce(&mut self, now: Time, from: LinkId, ranges: &[StreamRange]) {
+    pub(crate) fn on_announce(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, ranges: &[StreamRange]) {
         for range in ranges {
-            self.try_out(now, from, range.stream(), range.last());
+            self.try_out(env, now, from, range.stream(), range.last());
             // Of a large one it may have a part so far.
-            self.note_source(now, from, range.stream(), (range.first(), range.last()), false);
-            self.note_unsent(now, from, range);
+            self.note_source(env, now, from, range.stream(), (range.first(), range.last()), false);
+            self.note_unsent(env.cx, now, from, range);
         }
     }
 
     /// Begins, continues or ends the search for missing messages of a stream.
-    pub(crate) fn look_for_missing(&mut self, now: Time, stream: &StreamId) {
+    pub(crate) fn look_for_missing(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         if self.baseline != Baseline::Known {
             return;
         }
         let Some(route) = self.streams.get(stream).map(|inbound| inbound.route) else { return };
-        let is_wary = self.is_wary_of(now, stream.origin, route);
+        let fallback = self.needs_fallback_for(env, now, stream.origin, route);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         // What comes in chunks is asked for in chunks, and what is behind it has time.
-        let in_chunks =
-            |missing: &Sequence| self.parcels.get(&(stream.clone(), *missing)).is_some_and(Parcel::is_live);
+        let in_chunks = |missing: &Sequence| {
+            self.reassemblies.get(&(stream.clone(), *missing)).is_some_and(Reassembly::is_live)
+        };
         // What neighbors keep from here is not missed.
         let missing = inbound
             .first_missing()
-            .filter(|next| !inbound.is_spared() && (self.parcels.is_empty() || !in_chunks(next)));
+            .filter(|next| !inbound.is_spared() && (self.reassemblies.is_empty() || !in_chunks(next)));
         if let Some(repair) = &inbound.repair
             && repair.asked.is_none()
             && missing != Some(repair.missing)
         {
             // It came by itself: that is how long it is worth waiting.
-            self.lateness = (self.lateness * 7 / 8).max(now.since(repair.since)).min(REPAIR_MAX);
+            self.reorder_delay = (self.reorder_delay * 7 / 8).max(now.since(repair.since)).min(REPAIR_MAX);
         }
         let Some(missing) = missing else {
             inbound.flow.rest();
@@ -120,12 +122,13 @@ impl Node {
                 .then(|| inbound.contiguous.next())
                 .filter(|_| !inbound.is_spared());
             if inbound.repair.take_if(|repair| Some(repair.missing) != next).is_some() {
-                self.timers.cancel(&Timer::Repair(stream.clone()));
+                env.cx.timers.cancel(&Timer::Repair(stream.clone()));
             }
             return;
         };
         inbound.flow.wait(now, inbound.contiguous, inbound.known_through());
-        let patience = (self.lateness * 3 / 2).clamp(REPAIR_MIN, if is_wary { WARY_MAX } else { REPAIR_MAX });
+        let patience = (self.reorder_delay * 3 / 2)
+            .clamp(REPAIR_MIN, if fallback { FALLBACK_DELAY_MAX } else { REPAIR_MAX });
         match &mut inbound.repair {
             Some(repair) if repair.missing == missing => {}
             Some(repair) => {
@@ -133,28 +136,27 @@ impl Node {
                 let asked_to = repair.asked_to;
                 let asked = repair.asked.filter(|_| missing <= asked_to);
                 **repair = Repair { asked, asked_to, ..Repair::new(missing, now) };
-                let rtt = asked.and_then(|id| self.links.get(id)).map_or(Duration::ZERO, |l| l.rtt);
+                let rtt = asked.and_then(|id| env.links.get(id)).map_or(Duration::ZERO, |l| l.rtt);
                 let wait = if asked.is_some() { ANSWER_MIN.max(rtt * 4).max(patience) } else { patience };
-                let due = inbound.flow.due(self.health.factor(now)).filter(|_| asked.is_none());
+                let due = inbound.flow.due(env.cx.health.factor(now)).filter(|_| asked.is_none());
                 let look_by = inbound.flow.look_by(due.map_or(now + wait, |due| due.min(now + wait)));
-                self.timers.set(Timer::Repair(stream.clone()), look_by);
+                env.cx.timers.set(Timer::Repair(stream.clone()), look_by);
             }
             None => {
                 inbound.repair = Some(Box::new(Repair::new(missing, now)));
-                let rtt =
-                    inbound.sources.iter().filter_map(|(id, _)| self.links.get(id)).map(|l| l.rtt).min();
+                let rtt = inbound.sources.iter().filter_map(|(id, _)| env.links.get(id)).map(|l| l.rtt).min();
                 let wait = patience.max(rtt.unwrap_or_default() * 3 / 2);
-                self.timers.set(Timer::Repair(stream.clone()), now + wait);
+                env.cx.timers.set(Timer::Repair(stream.clone()), now + wait);
                 if inbound.stood() == Sequence::ZERO && !inbound.dated {
                     // It may predate this node's join.
                     let sources: Vec<LinkId> = inbound
                         .sources
                         .iter()
                         .map(|(id, _)| id)
-                        .filter(|id| self.links.get(*id).is_some_and(|link| link.is_up()))
+                        .filter(|id| env.links.get(*id).is_some_and(|link| link.is_up()))
                         .collect();
                     for id in sources {
-                        self.send_extension(id, &Extension::TimelineRequest(stream.clone()));
+                        env.links.send_extension(env.cx, id, &Extension::TimelineRequest(stream.clone()));
                     }
                 }
             }
@@ -163,39 +165,39 @@ impl Node {
 
     /// Learns from what came while it was being pulled: by the neighbor that was asked, or by
     /// itself after all, so that asking was too soon.
-    pub(crate) fn learn_lateness(&mut self, stream: &StreamId, batch: &Batch, sources: &[LinkId]) {
+    pub(crate) fn learn_reorder_delay(&mut self, stream: &StreamId, batch: &Batch, sources: &[LinkId]) {
         let Some(repair) = self.streams.get(stream).and_then(|inbound| inbound.repair.as_ref()) else {
             return;
         };
         let Some(asked) = repair.asked else { return };
         if batch.first() <= repair.missing && repair.missing <= batch.last() {
-            self.lateness = if sources.contains(&asked) {
-                self.lateness * 7 / 8
+            self.reorder_delay = if sources.contains(&asked) {
+                self.reorder_delay * 7 / 8
             } else {
-                (self.lateness * 2).clamp(REPAIR_MIN, REPAIR_MAX)
+                (self.reorder_delay * 2).clamp(REPAIR_MIN, REPAIR_MAX)
             };
         }
     }
 
     /// All that are known to have the first missing message said no, or there is nobody.
-    pub(crate) fn nobody_serves(&mut self, now: Time, stream: &StreamId) {
+    pub(crate) fn nobody_serves(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         // Where processes wait for processors, answers do too.
-        let last_chance = LAST_CHANCE * self.health.factor(now);
+        let last_chance = LAST_CHANCE * env.cx.health.factor(now);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let gap_end = inbound.first_gap_end();
         let Some(repair) = &mut inbound.repair else { return };
         let (false, Some(gap_end)) = (repair.refused.is_empty(), gap_end) else {
             // Whoever announced it is gone, and another's digest may name it; or it came just
             // now and is being verified.
-            return self.timers.set(Timer::Repair(stream.clone()), now + RETRY);
+            return env.cx.timers.set(Timer::Repair(stream.clone()), now + RETRY);
         };
         let news = repair.refused_by_all.is_none();
         let since = *repair.refused_by_all.get_or_insert(now);
         if now.since(since) < last_chance {
-            self.timers.set(Timer::Repair(stream.clone()), since + last_chance);
+            env.cx.timers.set(Timer::Repair(stream.clone()), since + last_chance);
             if news {
                 // Others may have it without having said so.
-                self.compare_with_all(now);
+                self.compare_with_all(env, now);
             }
             return;
         }
@@ -206,12 +208,19 @@ impl Node {
         };
         let refused_through = repair.refused.values().map(|(_, last)| *last).min();
         let last = refused_through.map_or(gap_end, |last| last.min(gap_end));
-        self.give_up(now, stream, last, reason);
+        self.give_up(env, now, stream, last, reason);
     }
 
     /// Reports the messages from the first missing one to `last` as lost, and goes on.
-    pub(crate) fn give_up(&mut self, now: Time, stream: &StreamId, last: Sequence, reason: GapReason) {
-        let past = stream.origin == self.me.node || self.is_forgotten_history(stream);
+    pub(crate) fn give_up(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        stream: &StreamId,
+        last: Sequence,
+        reason: GapReason,
+    ) {
+        let past = stream.origin == env.cx.me.node || self.is_forgotten_history(env, stream);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         // What was fetched for others is no loss to the application.
         let past = past || last <= inbound.stood();
@@ -220,39 +229,40 @@ impl Node {
         inbound.repair = None;
         self.streams.held_bytes -= dropped;
         if !past {
-            self.stats.gaps += last.get().saturating_sub(first.get()) + 1;
-            self.tell(Event::Gap { stream: stream.clone(), first, last, reason });
+            env.cx.stats.gaps += last.get().saturating_sub(first.get()) + 1;
+            env.cx.emit(Event::Gap { stream: stream.clone(), first, last, reason });
         }
-        self.note_activity(now);
+        self.note_activity(env, now);
         // It is done with here, as what is delivered is.
         self.acknowledge(now, stream);
         // Digests omit an ended stream of which nothing arrived.
         if !past && self.streams.get(stream).is_some_and(|inbound| inbound.dated && !inbound.proven) {
-            self.relay_timeline(now, stream);
+            self.relay_timeline(env, now, stream);
         }
-        self.advance(now, stream);
+        self.advance(env, now, stream);
     }
 
     pub(crate) fn on_refused_range(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         from: LinkId,
         ranges: &[StreamRange],
         reason: GapReason,
     ) {
-        if let Some(link) = self.links.get(from) {
-            self.broadcast_peers.of_mut(link).tried_out = None;
+        if let Some(link) = env.links.get(from) {
+            self.peers.of_mut(link).tried_out = None;
         }
         for range in ranges {
-            self.refused_chunks(now, from, range);
-            if self.refused_trial(now, from, range.stream()) {
+            self.refused_chunks(env, now, from, range);
+            if self.refused_trial(env.cx, now, from, range.stream()) {
                 continue;
             }
             let Some(inbound) = self.streams.get_mut(range.stream()) else { continue };
             let Some(repair) = &mut inbound.repair else { continue };
             if range.first() <= repair.missing && repair.missing <= range.last() {
                 repair.refused.insert(from, (reason, range.last()));
-                self.timers.set_by(Timer::Repair(range.stream().clone()), now);
+                env.cx.timers.set_by(Timer::Repair(range.stream().clone()), now);
             }
         }
     }

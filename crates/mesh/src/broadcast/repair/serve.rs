@@ -5,10 +5,10 @@ use std::time::Duration;
 use peerchannel_wire::{Body, ControlFrame, DataFrame, Flood, Sequence, StreamId, StreamRange};
 
 use crate::broadcast::neighbor::SERVING_MAX;
-use crate::context::Timer;
+use crate::broadcast::{Broadcast, Env};
+use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::links::{Level, Link};
-use crate::node::Node;
 use crate::output::Output;
 use crate::time::Time;
 
@@ -18,10 +18,10 @@ const SERVE_BURST: usize = 256 * 1024;
 /// Pause between two goes.
 const SERVE_PAUSE: Duration = Duration::from_millis(2);
 
-impl Node {
-    pub(crate) fn on_pull(&mut self, now: Time, from: LinkId, ranges: Vec<StreamRange>) {
-        let Some(link) = self.links.get(from) else { return };
-        let serving = &mut self.broadcast_peers.of_mut(link).serving;
+impl Broadcast {
+    pub(crate) fn on_pull(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, ranges: Vec<StreamRange>) {
+        let Some(link) = env.links.get(from) else { return };
+        let serving = &mut self.peers.of_mut(link).serving;
         for range in ranges {
             // A repeated question replaces the first: it is about the same stream.
             let same = serving.iter().position(|waiting| {
@@ -41,25 +41,25 @@ impl Node {
             }
             serving.push_back(range);
         }
-        self.serve(now, from);
+        self.serve(env, now, from);
     }
 
-    pub(crate) fn serve(&mut self, now: Time, to: LinkId) {
+    pub(crate) fn serve(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {
         let mut budget = SERVE_BURST;
         let low = |link: &&Link| link.level.max(link.bulk) == Level::Low;
-        while let Some(link) = self.links.get(to).filter(|link| link.carries_floods()).filter(low) {
-            if self.broadcast_peers.of(link).serving.is_empty() {
+        while let Some(link) = env.links.get(to).filter(|link| link.carries_floods()).filter(low) {
+            if self.peers.of(link).serving.is_empty() {
                 return;
             }
             if budget == 0 {
-                return self.timers.set_by(Timer::Serve(to), now + SERVE_PAUSE);
+                return env.cx.timers.set_by(Timer::Serve(to), now + SERVE_PAUSE);
             }
-            let Some(range) = self.broadcast_peers.of_mut(link).serving.pop_front() else { return };
-            let rest = self.serve_one(now, to, &range, &mut budget);
+            let Some(range) = self.peers.of_mut(link).serving.pop_front() else { return };
+            let rest = self.serve_one(env, now, to, &range, &mut budget);
             if let Some(rest) = rest
-                && let Some(link) = self.links.get(to)
+                && let Some(link) = env.links.get(to)
             {
-                self.broadcast_peers.of_mut(link).serving.push_front(rest);
+                self.peers.of_mut(link).serving.push_front(rest);
             }
         }
     }
@@ -67,6 +67,7 @@ impl Node {
     /// Answers the beginning of a range; returns what is left of it.
     fn serve_one(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         to: LinkId,
         range: &StreamRange,
@@ -77,18 +78,18 @@ impl Node {
         let rest = |after: Sequence| {
             StreamRange::new(stream.clone(), after.next(), range.last()).filter(|_| after < range.last())
         };
-        if let Some(large) = self.large_for(to, &(stream.clone(), first)) {
+        if let Some(large) = self.large_for(env, to, &(stream.clone(), first)) {
             // Who asks may get it from others already: it says which chunks it wants.
             *budget = budget.saturating_sub(large.manifest.encoded_len());
-            self.stats.served += 1;
-            self.order(Output::Data { link: to, frame: DataFrame::Large(large) });
+            env.cx.stats.served += 1;
+            env.cx.push_output(Output::Data { link: to, frame: DataFrame::Large(large) });
             return rest(first);
         }
-        let retained = self.retention.find(stream, first);
+        let retained = env.store.find(stream, first);
         if let Some(retained) = retained.filter(|retained| retained.batch.fits_frame()) {
             let (batch, hops, route) = (retained.batch.clone(), retained.hops, retained.route);
             *budget = budget.saturating_sub(batch.encoded().len());
-            self.stats.served += batch.count() as u64;
+            env.cx.stats.served += batch.count() as u64;
             let withheld: Vec<StreamRange> = batch
                 .messages()
                 .filter(|(sequence, body)| *sequence >= first && matches!(body, Body::Withheld(_)))
@@ -96,26 +97,25 @@ impl Node {
                 .collect();
             let last = batch.last();
             let flood = Flood { stream: stream.clone(), hops, route, batch };
-            self.order(Output::Data { link: to, frame: DataFrame::Flood(flood) });
+            env.cx.push_output(Output::Data { link: to, frame: DataFrame::Flood(flood) });
             for chunk in withheld.chunks(peerchannel_wire::limits::POSITIONS_MAX) {
-                self.control(to, ControlFrame::NotFromMe(chunk.to_vec()));
+                env.cx.send_control(to, ControlFrame::NotFromMe(chunk.to_vec()));
             }
             return rest(last);
         }
         *budget = budget.saturating_sub(1024);
-        let had_through = self.had_through(stream);
+        let had_through = self.had_through(env.cx, stream);
         if first > had_through {
             return None; // not here yet, and somebody else was asked too
         }
-        let whole = self.retention.find(stream, first).map(|retained| retained.batch.last());
+        let whole = env.store.find(stream, first).map(|retained| retained.batch.last());
         if whole.is_none() && self.streams.get(stream).is_some_and(|inbound| inbound.was_spared(first)) {
-            self.fetch_for_another(now, stream, first);
+            self.fetch_for_another(env, now, stream, first);
             return None;
         }
         // One that is too large for a frame is gone for a neighbor that knows no other way.
-        let end = whole.unwrap_or_else(|| {
-            self.retention.next_after(stream, first).map_or(range.last(), Sequence::previous)
-        });
+        let end = whole
+            .unwrap_or_else(|| env.store.next_after(stream, first).map_or(range.last(), Sequence::previous));
         let end = end.min(range.last()).min(had_through);
         let barred = self.streams.get(stream).and_then(|inbound| inbound.barred_through(first));
         let (end, frame): (Sequence, fn(Vec<StreamRange>) -> ControlFrame) = match barred {
@@ -123,21 +123,21 @@ impl Node {
             None => (end, ControlFrame::Gone),
         };
         let refused = StreamRange::new(stream.clone(), first, end)?;
-        self.control(to, frame(vec![refused]));
+        env.cx.send_control(to, frame(vec![refused]));
         rest(end)
     }
 
     /// Up to where this node had a stream's messages.
-    pub(crate) fn had_through(&self, stream: &StreamId) -> Sequence {
-        if stream.origin == self.me.node && stream.epoch == self.me.epoch {
+    pub(crate) fn had_through(&self, cx: &Context, stream: &StreamId) -> Sequence {
+        if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
             return self.local.get(&stream.channel).map_or(Sequence::ZERO, |local| local.sent);
         }
         self.streams.get(stream).map_or(Sequence::ZERO, |inbound| inbound.contiguous)
     }
 
     /// Whether messages of a stream may still come to this node.
-    pub(crate) fn follows(&self, stream: &StreamId) -> bool {
-        let own = stream.origin == self.me.node && stream.epoch == self.me.epoch;
+    pub(crate) fn follows(&self, cx: &Context, stream: &StreamId) -> bool {
+        let own = stream.origin == cx.me.node && stream.epoch == cx.me.epoch;
         own || self.streams.get(stream).is_some()
     }
 }

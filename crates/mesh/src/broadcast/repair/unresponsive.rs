@@ -6,21 +6,20 @@
 //! let in: a node that is surrounded works its way out.
 
 use super::search::ANSWER_MIN;
-use crate::broadcast::BroadcastEvent;
+use crate::broadcast::{Broadcast, BroadcastEvent, Env};
 use crate::input::LinkId;
-use crate::node::Node;
 use crate::policy::Unanswered;
 use crate::time::Time;
 
-impl Node {
+impl Broadcast {
     /// A neighbor was asked for messages that it had announced, and did not answer in time.
-    pub(crate) fn was_ignored(&mut self, now: Time, by: LinkId, asked: Time) {
+    pub(crate) fn on_unanswered_pull(&mut self, env: &mut Env<'_>, now: Time, by: LinkId, asked: Time) {
         // In a small mesh publishers are neighbors, and there is nobody to take instead.
-        if !self.is_large() {
+        if !env.membership.is_large(env.cx) {
             return;
         }
         let Some(link) =
-            self.links.get(by).filter(|link| link.carries_floods() && !self.scores.of(link).evicted)
+            env.links.get(by).filter(|link| link.carries_floods() && !env.policy.scores().of(link).evicted)
         else {
             return;
         };
@@ -29,23 +28,24 @@ impl Node {
             return;
         }
         let peer = link.peer;
-        let Unanswered { began_selecting, evict } = self.note_unanswered(now, by);
+        let Unanswered { began_selecting, evict } =
+            env.policy.note_unanswered(env.cx, env.links, env.membership, now, by);
         if began_selecting {
-            self.compare_with_all(now);
+            self.compare_with_all(env, now);
         }
         if evict {
-            self.stats.unhelpful_dropped += 1;
+            env.cx.stats.unhelpful_dropped += 1;
             tracing::debug!(peer = %peer.short(), "a neighbor sends no messages, asked or not");
-            self.broadcast_events.push_back(BroadcastEvent::Unresponsive { link: by, peer });
-        } else if self.is_wary(now) {
-            self.leave_parent(now, by);
+            self.events.push_back(BroadcastEvent::Unresponsive { link: by, peer });
+        } else if env.policy.needs_fallback(env.cx, env.links, now) {
+            self.leave_parent(env, now, by);
         }
     }
 
     /// A neighbor is proven to withhold messages.
-    pub(crate) fn report_withholding(&mut self, now: Time) {
-        if self.note_withheld(now) {
-            self.compare_with_all(now);
+    pub(crate) fn report_withholding(&mut self, env: &mut Env<'_>, now: Time) {
+        if env.policy.note_withheld(env.cx, env.links, env.membership, now) {
+            self.compare_with_all(env, now);
         }
     }
 }
@@ -57,10 +57,10 @@ mod tests {
     #[test]
     fn four_open_questions_within_two_seconds_and_more_are_too_many() {
         let at = |ms| Time::ZERO + Duration::from_millis(ms);
-        let mut ignored = Ignored::default();
-        let verdicts = [0, 300, 600, 900, 1900, 2000].map(|ms| ignored.add(at(ms)));
+        let mut unanswered = UnansweredPulls::default();
+        let verdicts = [0, 300, 600, 900, 1900, 2000].map(|ms| unanswered.add(at(ms)));
         assert_eq!(verdicts, [false, false, false, false, false, true]);
-        let mut rare = Ignored::default();
+        let mut rare = UnansweredPulls::default();
         assert_eq!([0, 60_000, 120_000, 180_000].map(|ms| rare.add(at(ms))), [false, false, false, true]);
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use peerchannel_wire::{NodeId, PeerStatus};
 
-use crate::context::{Allowance, Moment};
-use crate::node::Node;
+use crate::broadcast::Broadcast;
+use crate::context::{Moment, TokenBucket};
 use crate::time::Time;
 
 /// Links are noticed to be dead this long after their last frame at most (the idle timeout, rounded up).
@@ -22,7 +22,7 @@ const FAILURES_MAX: usize = 256;
 const HEALING: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub(crate) struct Reach {
+pub(crate) struct Absence {
     joined: Moment,
     /// When the latest time without a neighbor began, and when it ended.
     absent_since: Moment,
@@ -36,10 +36,10 @@ pub(crate) struct Reach {
     failures: VecDeque<(NodeId, Moment)>,
     /// Stands for the failures that no longer fit.
     evicted_failure: Option<Moment>,
-    reports: Allowance,
+    reports: TokenBucket,
 }
 
-impl Reach {
+impl Absence {
     pub(crate) fn new(now: Time) -> Self {
         let joined = Moment::at(now);
         Self {
@@ -51,7 +51,7 @@ impl Reach {
             forgotten: None,
             failures: VecDeque::new(),
             evicted_failure: None,
-            reports: Allowance::default(),
+            reports: TokenBucket::default(),
         }
     }
 
@@ -135,24 +135,24 @@ impl Reach {
     }
 }
 
-impl Node {
+impl Broadcast {
     pub(crate) fn note_online(&mut self, now: Time) {
-        self.reach.came_online(now);
+        self.absence.came_online(now);
     }
 
     pub(crate) fn note_offline(&mut self, now: Time) {
-        self.reach.went_offline(now);
+        self.absence.went_offline(now);
     }
 
     pub(crate) fn note_resumed(&mut self, now: Time, paused: Duration) {
-        self.reach.resumed(now, paused);
+        self.absence.resumed(now, paused);
     }
 
     pub(crate) fn note_custodian_met(&mut self) {
-        self.reach.note_custodian();
+        self.absence.note_custodian();
     }
 
     pub(crate) fn note_publisher_failed(&mut self, now: Time, node: NodeId) {
-        self.reach.member_failed(now, node);
+        self.absence.member_failed(now, node);
     }
 }

@@ -8,11 +8,10 @@ use peerchannel_wire::{Batch, ChannelName, ControlFrame, Features, Position, Seq
 use super::expiry::ENDED_STREAM_LIFETIME_CROWDED;
 use super::inbound::Repair;
 use super::table::{Evidence, Unfollowed};
-use crate::broadcast::BroadcastEvent;
 use crate::broadcast::local::LocalStream;
-use crate::context::Timer;
+use crate::broadcast::{Broadcast, BroadcastEvent, Env};
+use crate::context::{Context, Timer};
 use crate::input::LinkId;
-use crate::node::Node;
 use crate::time::Time;
 
 /// What this node knows of the time before it joined.
@@ -53,19 +52,19 @@ pub(crate) struct Discovery {
     pub(crate) in_parts: bool,
 }
 
-impl Node {
+impl Broadcast {
     /// A joining neighbor is told where the streams stand, at once or when this node knows.
     ///
     /// Two nodes that join together must not tell each other that there is no history.
-    pub(crate) fn tell_or_owe_baseline(&mut self, now: Time, id: LinkId) {
-        let own = self.own_positions();
+    pub(crate) fn tell_or_owe_baseline(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let own = self.own_positions(env.cx);
         if self.baseline == Baseline::Known {
-            return self.send_baseline(now, id, own);
+            return self.send_baseline(env, now, id, own);
         }
-        if let Some(link) = self.links.get(id) {
-            self.broadcast_peers.of_mut(link).owed_baseline = Some(own);
+        if let Some(link) = env.links.get(id) {
+            self.peers.of_mut(link).owed_baseline = Some(own);
         }
-        self.await_baseline(now);
+        self.await_baseline(env.cx, now);
     }
 
     /// Whether all neighbors so far join themselves.
@@ -75,55 +74,54 @@ impl Node {
 
     /// A neighbor has sent all of its baseline. A transient neighbor dates messages late, so a
     /// custodian waits briefly for a better one.
-    pub(crate) fn on_baseline_end(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get(id).filter(|_| self.baseline == Baseline::Unknown) else {
+    pub(crate) fn on_baseline_end(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let Some(link) = env.links.get(id).filter(|_| self.baseline == Baseline::Unknown) else {
             return;
         };
         if link.status.is_custodian() || !self.custodian {
-            return self.broadcast_events.push_back(BroadcastEvent::BaselineComplete);
+            return self.events.push_back(BroadcastEvent::BaselineComplete);
         }
-        self.broadcast_peers.of_mut(link).provisional_baseline = true;
-        self.await_baseline(now);
+        self.peers.of_mut(link).provisional_baseline = true;
+        self.await_baseline(env.cx, now);
     }
 
     /// Without anyone who knows, there is nothing to know.
-    pub(crate) fn on_baseline_deadline(&mut self, now: Time, discovery: Discovery) {
+    pub(crate) fn on_baseline_deadline(&mut self, env: &mut Env<'_>, now: Time, discovery: Discovery) {
         let Some(since) = self.baseline_wanted else { return };
         if self.baseline == Baseline::Known {
             return;
         }
         // A neighbor that does not join itself tells first of all.
-        if self.links.flooding().any(|link| {
-            self.broadcast_peers.of(link).owed_baseline.is_none()
-                && !self.broadcast_peers.of(link).provisional_baseline
+        if env.links.flooding().any(|link| {
+            self.peers.of(link).owed_baseline.is_none() && !self.peers.of(link).provisional_baseline
         }) {
-            return self.timers.set(Timer::Baseline, now + BASELINE_POLL);
+            return env.cx.timers.set(Timer::Baseline, now + BASELINE_POLL);
         }
         let waited = now.since(since);
-        let dialing = !self.dials.is_empty() || self.links.iter().any(|l| l.counts() && !l.is_up());
+        let dialing = !env.cx.dials.is_empty() || env.links.iter().any(|l| l.counts() && !l.is_up());
         let (for_answers, for_links) = if discovery.in_parts {
             (BASELINE_GRACE_IN_PARTS, BASELINE_GRACE_IN_PARTS)
         } else {
             (BASELINE_GRACE_RESOLVING, BASELINE_GRACE_DIALING)
         };
         if (discovery.asking && waited < for_answers) || (dialing && waited < for_links) {
-            return self.timers.set(Timer::Baseline, now + BASELINE_POLL);
+            return env.cx.timers.set(Timer::Baseline, now + BASELINE_POLL);
         }
-        self.broadcast_events.push_back(BroadcastEvent::BaselineComplete);
+        self.events.push_back(BroadcastEvent::BaselineComplete);
     }
 
     /// Own messages that nobody has yet are not history to anyone.
-    fn own_positions(&self) -> Vec<Position> {
+    fn own_positions(&self, cx: &Context) -> Vec<Position> {
         let position = |(channel, local): (&ChannelName, &LocalStream)| Position {
-            stream: self.own_stream(channel),
+            stream: cx.own_stream(channel),
             contiguous: local.committed,
         };
         self.local.iter().map(position).collect()
     }
 
-    fn send_baseline(&mut self, now: Time, id: LinkId, own: Vec<Position>) {
-        if self.speaks(id, Features::CUSTODY) {
-            return self.send_dated_baseline(now, id);
+    fn send_baseline(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, own: Vec<Position>) {
+        if env.links.supports(id, Features::CUSTODY) {
+            return self.send_dated_baseline(env, now, id);
         }
         // Of those that ended before that nobody tells who joined since.
         let old = |at: Time| now.since(at) >= ENDED_STREAM_LIFETIME_CROWDED;
@@ -136,45 +134,52 @@ impl Node {
             own.into_iter().chain(others).filter(|position| position.contiguous > Sequence::ZERO).collect();
         let mut chunks = positions.chunks(POSITIONS_MAX).peekable();
         if chunks.peek().is_none() {
-            return self.control(id, ControlFrame::Baseline { positions: Vec::new(), last: true });
+            return env.cx.send_control(id, ControlFrame::Baseline { positions: Vec::new(), last: true });
         }
         let mut frames = Vec::new();
         while let Some(chunk) = chunks.next() {
             frames.push(ControlFrame::Baseline { positions: chunk.to_vec(), last: chunks.peek().is_none() });
         }
         for frame in frames {
-            self.control(id, frame);
+            env.cx.send_control(id, frame);
         }
     }
 
-    pub(crate) fn on_baseline(&mut self, now: Time, id: LinkId, positions: &[Position], last: bool) {
+    pub(crate) fn on_baseline(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        id: LinkId,
+        positions: &[Position],
+        last: bool,
+    ) {
         // Every neighbor of a joining node tells; the first to finish decides.
         if self.baseline == Baseline::Known {
             return;
         }
         for position in positions {
-            if position.stream.origin == self.me.node && position.stream.epoch == self.me.epoch {
+            if position.stream.origin == cx.me.node && position.stream.epoch == cx.me.epoch {
                 continue;
             }
             match self.streams.follow(&position.stream, position.contiguous, Evidence::Said, now) {
                 Ok(inbound) => {
                     let dropped = inbound.skip_to(position.contiguous);
                     inbound.progress = now;
-                    self.summed = None;
+                    self.fingerprint = None;
                     inbound.sources.note(id, position.contiguous);
                     // An undated baseline counts as history for the nodes that join along with this one.
                     inbound.timeline.record(
-                        self.reach.joined().minus(Duration::from_millis(HISTORY_AFTER_MS)),
+                        self.absence.joined().minus(Duration::from_millis(HISTORY_AFTER_MS)),
                         position.contiguous,
                     );
                     self.streams.held_bytes -= dropped;
                 }
-                Err(Unfollowed::Full) => self.overloaded("streams"),
+                Err(Unfollowed::Full) => cx.overloaded("streams"),
                 Err(Unfollowed::Stale) => {}
             }
         }
         if last {
-            self.broadcast_events.push_back(BroadcastEvent::BaselineComplete);
+            self.events.push_back(BroadcastEvent::BaselineComplete);
         }
     }
 
@@ -183,17 +188,26 @@ impl Node {
     ///
     /// Where tables of members are samples, a neighbor that knows that an origin is gone forgets
     /// its streams long before others stop comparing them.
-    pub(crate) fn take_as_history(&mut self, stream: &StreamId, batch: &Batch, sources: &[LinkId]) -> bool {
+    pub(crate) fn take_as_history(
+        &mut self,
+        env: &Env<'_>,
+        stream: &StreamId,
+        batch: &Batch,
+        sources: &[LinkId],
+    ) -> bool {
         // Wall clocks decide only where no timeline can.
-        let old = batch.published_ms().saturating_add(HISTORY_AFTER_MS) < self.me.wall_ms
+        let old = batch.published_ms().saturating_add(HISTORY_AFTER_MS) < env.cx.me.wall_ms
             && sources
                 .iter()
-                .filter_map(|id| self.links.get(*id))
+                .filter_map(|id| env.links.get(*id))
                 .any(|link| !link.features.contains(Features::CUSTODY));
         // Of an earlier join of a member that is there again: whoever passes it on now says it anew.
-        let is_over =
-            self.members.get(stream.origin).is_some_and(|member| member.record.facts().epoch > stream.epoch);
-        if !old || (self.members.is_alive(stream.origin) && !is_over) {
+        let is_over = env
+            .membership
+            .members()
+            .get(stream.origin)
+            .is_some_and(|member| member.record.facts().epoch > stream.epoch);
+        if !old || (env.membership.members().is_alive(stream.origin) && !is_over) {
             return false;
         }
         let Some(inbound) = self.streams.get_mut(stream) else { return false };
@@ -218,20 +232,20 @@ impl Node {
 
     /// The same of a stream of which nothing at all can be had any more: its origin joined
     /// before this node and takes no part, as far as is known.
-    pub(crate) fn is_forgotten_history(&self, stream: &StreamId) -> bool {
-        !self.members.is_complete()
-            && stream.epoch <= self.me.epoch
-            && !self.members.is_alive(stream.origin)
+    pub(crate) fn is_forgotten_history(&self, env: &Env<'_>, stream: &StreamId) -> bool {
+        !env.membership.members().is_complete()
+            && stream.epoch <= env.cx.me.epoch
+            && !env.membership.members().is_alive(stream.origin)
             && self
                 .streams
                 .get(stream)
                 .is_some_and(|inbound| !inbound.dated && !inbound.proven && inbound.hearsay > Sequence::ZERO)
     }
 
-    fn await_baseline(&mut self, now: Time) {
+    fn await_baseline(&mut self, cx: &mut Context, now: Time) {
         self.baseline_wanted.get_or_insert(now);
-        self.timers.set_by(Timer::Baseline, now + BASELINE_POLL);
-        self.broadcast_events.push_back(BroadcastEvent::BaselineWanted);
+        cx.timers.set_by(Timer::Baseline, now + BASELINE_POLL);
+        self.events.push_back(BroadcastEvent::BaselineWanted);
     }
 
     pub(crate) fn knows_baseline(&self) -> bool {
@@ -239,27 +253,26 @@ impl Node {
     }
 
     /// Fixes the baseline where the streams stand now. Returns `false` if it was fixed before.
-    pub(crate) fn fix_baseline(&mut self) -> bool {
-        self.timers.cancel(&Timer::Baseline);
+    pub(crate) fn fix_baseline(&mut self, cx: &mut Context) -> bool {
+        cx.timers.cancel(&Timer::Baseline);
         std::mem::replace(&mut self.baseline, Baseline::Known) == Baseline::Unknown
     }
 
     /// Delivers what arrived before the baseline was fixed, and begins to compare positions.
-    pub(crate) fn release_held(&mut self, now: Time) {
+    pub(crate) fn release_held(&mut self, env: &mut Env<'_>, now: Time) {
         // Before anything is delivered: what came since they are neighbors is not history.
-        for id in self.links.flooding_ids() {
-            if let Some(own) =
-                self.links.get(id).and_then(|link| self.broadcast_peers.of_mut(link).owed_baseline.take())
+        for id in env.links.flooding_ids() {
+            if let Some(own) = env.links.get(id).and_then(|link| self.peers.of_mut(link).owed_baseline.take())
             {
-                self.send_baseline(now, id, own);
+                self.send_baseline(env, now, id, own);
             }
         }
         let streams: Vec<_> = self.streams.iter().map(|(stream, _)| stream.clone()).collect();
         for stream in streams {
-            self.advance(now, &stream);
+            self.advance(env, now, &stream);
         }
-        for link in self.links.flooding_ids() {
-            self.send_digest(now, link);
+        for link in env.links.flooding_ids() {
+            self.send_digest(env, now, link);
         }
     }
 }

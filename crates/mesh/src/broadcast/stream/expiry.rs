@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use peerchannel_wire::{Epoch, Member, MemberStatus, NodeId, StreamId};
 
-use crate::context::Timer;
-use crate::membership::TOMBSTONE_LIFETIME;
-use crate::node::Node;
+use crate::broadcast::{Broadcast, Env};
+use crate::context::{Context, Timer};
+use crate::membership::{Membership, TOMBSTONE_LIFETIME};
 use crate::time::Time;
 
 /// Streams of an epoch that is over are kept this long after their last message, for those who
@@ -22,69 +22,69 @@ pub(crate) const ENDED_STREAM_LIFETIME_CROWDED: Duration = Duration::from_secs(1
 /// or delivered twice. A guess: a night's sleep and a day's cut.
 const SILENT_STREAM_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
-impl Node {
+impl Broadcast {
     /// Forgets streams that ended long ago, and unused trees.
-    pub(crate) fn forget_streams(&mut self, now: Time) {
+    pub(crate) fn forget_streams(&mut self, env: &mut Env<'_>, now: Time) {
         self.expire_uncertified(now);
         self.forget_unwanted();
         self.forget_trees(now);
         for (stream, inbound) in self.streams.iter_mut() {
-            if let Some(member) = self.members.get(stream.origin) {
+            if let Some(member) = env.membership.members().get(stream.origin) {
                 inbound.over = is_over(member, stream);
-            } else if inbound.proven && self.certified.own().is_some() {
+            } else if inbound.proven && env.membership.certificates().own().is_some() {
                 // Without its publisher's certificate nobody could verify it.
-                self.reach.forgot(inbound.timeline.newest());
+                self.absence.forgot(inbound.timeline.newest());
             }
         }
         let ended: Vec<(StreamId, bool)> = self
             .streams
             .iter()
             .filter(|(stream, inbound)| {
-                let lifetime = self.stream_lifetime(stream, inbound.over);
+                let lifetime = self.stream_lifetime(env, stream, inbound.over);
                 lifetime.is_some_and(|lifetime| now.since(inbound.progress) >= lifetime)
             })
-            .map(|(stream, inbound)| (stream.clone(), inbound.over || stream.origin == self.me.node))
+            .map(|(stream, inbound)| (stream.clone(), inbound.over || stream.origin == env.cx.me.node))
             .collect();
         for (stream, over) in ended {
-            self.summed = None;
-            self.reach.forgot(self.streams.get(&stream).and_then(|inbound| inbound.timeline.newest()));
+            self.fingerprint = None;
+            self.absence.forgot(self.streams.get(&stream).and_then(|inbound| inbound.timeline.newest()));
             if over {
                 self.streams.retire(&stream);
             } else {
                 self.streams.rest(&stream);
             }
-            self.timers.cancel(&Timer::Repair(stream));
+            env.cx.timers.cancel(&Timer::Repair(stream));
         }
 
         // What they said stays as history for as long as there is room.
-        self.retention.trim(self.config.streams_max);
+        env.store.trim(env.cx.config.streams_max);
     }
 
     /// How long a stream is kept after its last message; none while its origin takes part.
-    fn stream_lifetime(&self, stream: &StreamId, over: bool) -> Option<Duration> {
-        let crowded = self.streams.len() > self.config.streams_max / 2;
-        if over || stream.origin == self.me.node {
+    fn stream_lifetime(&self, env: &Env<'_>, stream: &StreamId, over: bool) -> Option<Duration> {
+        let crowded = self.streams.len() > env.cx.config.streams_max / 2;
+        if over || stream.origin == env.cx.me.node {
             let lifetime = if crowded { ENDED_STREAM_LIFETIME_CROWDED } else { ENDED_STREAM_LIFETIME };
-            return (over || self.has_ended(stream)).then_some(lifetime);
+            return (over || self.has_ended(env.cx, env.membership, stream)).then_some(lifetime);
         }
         // Failed, or so long ago that it is not remembered, or outside of a sample.
-        let status = self.members.get(stream.origin).map(|member| member.status);
+        let status = env.membership.members().get(stream.origin).map(|member| member.status);
         let silent = if crowded { TOMBSTONE_LIFETIME } else { SILENT_STREAM_LIFETIME };
         (status != Some(MemberStatus::Alive)).then_some(silent)
     }
 
     /// Whether nothing more is to be expected from a stream's origin in that epoch.
-    pub(crate) fn has_ended(&self, stream: &StreamId) -> bool {
-        if stream.origin == self.me.node {
-            return stream.epoch < self.me.epoch;
+    pub(crate) fn has_ended(&self, cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
+        if stream.origin == cx.me.node {
+            return stream.epoch < cx.me.epoch;
         }
-        match self.members.get(stream.origin) {
+        match membership.members().get(stream.origin) {
             Some(member) => {
                 member.status != MemberStatus::Alive || member.record.facts().epoch > stream.epoch
             }
             // Who takes part is in a complete table. One that went before this node came, or longer
             // ago than is remembered, is not.
-            None => self.members.is_complete(),
+            None => membership.members().is_complete(),
         }
     }
 

@@ -7,7 +7,7 @@ use peerchannel_wire::{Route, Sequence};
 
 use super::flow::Flow;
 use super::sources::Sources;
-use crate::broadcast::tree::interest::Sparing;
+use crate::broadcast::tree::interest::Suppression;
 use crate::context::{Moment, Timeline};
 use crate::input::LinkId;
 use crate::output::GapReason;
@@ -152,9 +152,9 @@ pub(crate) struct Inbound {
     /// of it: it may be from before this node joined.
     pub(crate) hearsay: Sequence,
     /// Batches in a row for which there was no use.
-    pub(crate) vain: u8,
+    pub(crate) unsubscribed: u8,
     /// What this node does without, or did.
-    pub(crate) sparing: Option<Box<Sparing>>,
+    pub(crate) suppression: Option<Box<Suppression>>,
     pub(crate) timeline: Timeline,
     /// A neighbor has sent its timeline.
     pub(crate) dated: bool,
@@ -182,8 +182,8 @@ impl Inbound {
             over: false,
             route: Route::AllLinks,
             hearsay: Sequence::ZERO,
-            vain: 0,
-            sparing: None,
+            unsubscribed: 0,
+            suppression: None,
             timeline: Timeline::default(),
             dated: false,
             consumed: None,

@@ -6,23 +6,23 @@
 
 use peerchannel_wire::{Body, Sequence, StreamId, StreamRange};
 
-use crate::broadcast::BroadcastEvent;
-use crate::node::Node;
+use crate::broadcast::{Broadcast, BroadcastEvent};
+use crate::context::Context;
 use crate::output::{Delivery, DeliveryLane, GapReason, PastItem};
-use crate::store::Retained;
+use crate::store::{Retained, Store};
 
-impl Node {
+impl Broadcast {
     /// Implements `Node::set_consumed`.
-    pub(crate) fn set_consumed_inner(&mut self, stream: &StreamId, through: Option<Sequence>) {
+    pub(crate) fn set_consumed(&mut self, stream: &StreamId, through: Option<Sequence>) {
         if let Some(inbound) = self.streams.get_mut(stream) {
             inbound.consumed = through;
-            self.broadcast_events.push_back(BroadcastEvent::PositionMoved(stream.clone()));
+            self.events.push_back(BroadcastEvent::PositionMoved(stream.clone()));
         }
     }
 
     /// Implements `Node::replay`.
-    pub(crate) fn replay_inner(&self, range: &StreamRange) -> Vec<PastItem> {
-        let (stream, first, own) = (range.stream(), range.first(), self.is_own(range.stream()));
+    pub(crate) fn replay(&self, cx: &Context, store: &Store, range: &StreamRange) -> Vec<PastItem> {
+        let (stream, first, own) = (range.stream(), range.first(), cx.is_own(range.stream()));
         let gap = |first, last, reason| PastItem::Gap {
             stream: stream.clone(),
             first,
@@ -30,12 +30,12 @@ impl Node {
             reason,
             hearsay: false,
         };
-        let last = if own { range.last().min(self.had_through(stream)) } else { range.last() };
+        let last = if own { range.last().min(self.had_through(cx, stream)) } else { range.last() };
         if first > last {
             return Vec::new();
         }
-        let Some(Retained { batch, hops, .. }) = self.retention.find(stream, first) else {
-            let end = self.retention.next_after(stream, first).map_or(last, Sequence::previous);
+        let Some(Retained { batch, hops, .. }) = store.find(stream, first) else {
+            let end = store.next_after(stream, first).map_or(last, Sequence::previous);
             return vec![gap(first, end.min(last), GapReason::Gone)];
         };
         let item = |(sequence, body): (Sequence, &Body)| match body {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use peerchannel_wire::{ChannelName, Extension, StreamId};
 
 use super::absence::DETECTION;
-use crate::context::Moment;
+use crate::broadcast::{Broadcast, Env};
+use crate::context::{Context, Moment};
 use crate::incomplete::IncompleteReason;
-use crate::node::Node;
 use crate::output::Event;
 use crate::time::Time;
 
@@ -35,40 +35,41 @@ impl RecentReports {
     }
 }
 
-impl Node {
+impl Broadcast {
     pub(crate) fn report_incomplete(
         &mut self,
+        cx: &mut Context,
         now: Time,
         channel: Option<&ChannelName>,
         reason: IncompleteReason,
     ) {
         if let Some(event) = self.reports.admit(now, channel, reason) {
-            self.tell(event);
+            cx.emit(event);
         }
     }
 
     /// Messages up to this age were published and forgotten while this node could not receive them.
     /// The neighbors that shared its side of a partition missed them too.
-    pub(crate) fn report_absence(&mut self, now: Time, age: Duration) {
-        if !self.reach.admit_report(now) {
+    pub(crate) fn report_absence(&mut self, env: &mut Env<'_>, now: Time, age: Duration) {
+        if !self.absence.admit_report(now) {
             return;
         }
-        if Moment::at(now).minus(age) >= self.reach.joined() {
-            self.report_incomplete(now, None, IncompleteReason::LongAbsence);
+        if Moment::at(now).minus(age) >= self.absence.joined() {
+            self.report_incomplete(env.cx, now, None, IncompleteReason::LongAbsence);
         }
         // Its own absence explains the loss, and is no concern of the others.
-        if self.reach.absent_since(now).is_some_and(|since| since <= Moment::at(now).minus(age)) {
+        if self.absence.absent_since(now).is_some_and(|since| since <= Moment::at(now).minus(age)) {
             return;
         }
-        let same_side = self.links.flooding().filter(|link| now.since(link.since) >= DETECTION);
+        let same_side = env.links.flooding().filter(|link| now.since(link.since) >= DETECTION);
         for id in same_side.map(|link| link.id).collect::<Vec<_>>() {
-            self.send_extension(id, &Extension::PartitionLoss(age));
+            env.links.send_extension(env.cx, id, &Extension::PartitionLoss(age));
         }
     }
 
     /// Messages of a stream are dropped because the stream table has no room for it.
-    pub(crate) fn refuse_stream(&mut self, now: Time, stream: &StreamId) {
-        self.overloaded("streams");
-        self.report_incomplete(now, Some(&stream.channel), IncompleteReason::StreamLimit);
+    pub(crate) fn refuse_stream(&mut self, cx: &mut Context, now: Time, stream: &StreamId) {
+        cx.overloaded("streams");
+        self.report_incomplete(cx, now, Some(&stream.channel), IncompleteReason::StreamLimit);
     }
 }

@@ -15,7 +15,7 @@ impl Inbound {
     /// Nothing after it was ever here, so nothing comes twice.
     pub(crate) fn is_disproved_by(&self, first: Sequence, published_ms: u64, now: Time, now_ms: u64) -> bool {
         let unseen = self.seen < first && first <= self.contiguous;
-        if !unseen || self.is_vain() {
+        if !unseen || self.is_unsubscribed() {
             return false;
         }
         let ago_ms = u64::try_from(now.since(self.progress).as_millis()).unwrap_or(u64::MAX);

@@ -11,10 +11,10 @@ use super::baseline::Baseline;
 use super::expiry::ENDED_STREAM_LIFETIME_CROWDED;
 use super::inbound::Inbound;
 use super::table::{Evidence, Unfollowed};
-use crate::context::{Moment, Timeline, Timer};
+use crate::broadcast::{Broadcast, Env};
+use crate::context::{Context, Moment, Timeline, Timer};
 use crate::input::LinkId;
 use crate::links::Level;
-use crate::node::Node;
 use crate::time::Time;
 
 /// Pause between two frames on a link: the driver reports a congested lane meanwhile.
@@ -26,7 +26,7 @@ const TIMELINE_WAIT: Duration = Duration::from_secs(1);
 /// After this long, digests have shown every stream that a known member had before (two rounds).
 const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
 
-impl Node {
+impl Broadcast {
     /// Dates all messages received so far.
     pub(crate) fn checkpoint_streams(&mut self, now: Time) {
         for (_, inbound) in self.streams.iter_mut() {
@@ -35,41 +35,42 @@ impl Node {
     }
 
     /// Sends a joining neighbor the timelines of live and recently ended streams.
-    pub(crate) fn send_dated_baseline(&mut self, now: Time, id: LinkId) {
-        let own = self.local.keys().map(|channel| self.own_stream(channel));
+    pub(crate) fn send_dated_baseline(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let own = self.local.keys().map(|channel| env.cx.own_stream(channel));
         let others =
-            self.streams.iter().filter(|(stream, inbound)| self.is_in_baseline(now, stream, inbound));
+            self.streams.iter().filter(|(stream, inbound)| self.is_in_baseline(env, now, stream, inbound));
         let streams: Vec<StreamId> = own.chain(others.map(|(stream, _)| stream.clone())).collect();
-        if let Some(link) = self.links.get(id) {
-            self.broadcast_peers.of_mut(link).timelines.end_with_baseline();
+        if let Some(link) = env.links.get(id) {
+            self.peers.of_mut(link).timelines.end_with_baseline();
         }
-        self.send_timelines(now, id, streams);
+        self.send_timelines(env, now, id, streams);
     }
 
-    fn is_in_baseline(&self, now: Time, stream: &StreamId, inbound: &Inbound) -> bool {
-        let ended = inbound.over || self.has_ended(stream);
+    fn is_in_baseline(&self, env: &Env<'_>, now: Time, stream: &StreamId, inbound: &Inbound) -> bool {
+        let ended = inbound.over || self.has_ended(env.cx, env.membership, stream);
         !ended || inbound.advanced_since(Moment::at(now).minus(ENDED_STREAM_LIFETIME_CROWDED))
     }
 
     /// Sends a neighbor that was out of reach the streams since its join that digests may omit.
-    pub(crate) fn send_missed_timelines(&mut self, now: Time, id: LinkId) {
-        let Some(link) = self.links.get(id) else { return };
+    pub(crate) fn send_missed_timelines(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let Some(link) = env.links.get(id) else { return };
         let Some(joined) = link.status.joined() else { return };
         let missed = |(stream, inbound): &(&StreamId, &Inbound)| {
-            let omitted = !inbound.proven || inbound.over || self.has_ended(stream);
-            let sent = link.status.is_joining() && self.is_in_baseline(now, stream, inbound);
-            let verifiable = self.certified.own().is_none() || self.members.get(stream.origin).is_some();
+            let omitted = !inbound.proven || inbound.over || self.has_ended(env.cx, env.membership, stream);
+            let sent = link.status.is_joining() && self.is_in_baseline(env, now, stream, inbound);
+            let verifiable = env.membership.certificates().own().is_none()
+                || env.membership.members().get(stream.origin).is_some();
             omitted && !sent && (verifiable || !inbound.proven) && inbound.advanced_since(joined)
         };
         let streams: Vec<StreamId> =
             self.streams.iter().filter(missed).map(|(stream, _)| stream.clone()).collect();
-        self.send_timelines(now, id, streams);
+        self.send_timelines(env, now, id, streams);
     }
 
     /// This node passed over messages. Neighbors that joined before them must learn that they exist.
-    pub(crate) fn relay_timeline(&mut self, now: Time, stream: &StreamId) {
+    pub(crate) fn relay_timeline(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         let Some(inbound) = self.streams.get(stream) else { return };
-        let concerned: Vec<LinkId> = self
+        let concerned: Vec<LinkId> = env
             .links
             .flooding()
             .filter(|link| !inbound.sources.has(link.id, inbound.stood()))
@@ -77,79 +78,79 @@ impl Node {
             .map(|link| link.id)
             .collect();
         for id in concerned {
-            self.send_timelines(now, id, [stream.clone()]);
+            self.send_timelines(env, now, id, [stream.clone()]);
         }
     }
 
     /// Whether the first pull of an ended stream waits for its timeline: the stream may be history.
-    pub(crate) fn awaits_timeline(&self, now: Time, stream: &StreamId) -> bool {
+    pub(crate) fn awaits_timeline(&self, env: &Env<'_>, now: Time, stream: &StreamId) -> bool {
         let unknown =
             |inbound: &&Inbound| !inbound.dated && !inbound.proven && inbound.stood() == Sequence::ZERO;
         let Some(inbound) = self.streams.get(stream).filter(unknown) else { return false };
-        let dates = |(id, _)| self.links.get(id).is_some_and(|link| link.status.joined().is_some());
+        let dates = |(id, _)| env.links.get(id).is_some_and(|link| link.status.joined().is_some());
         now.since(inbound.progress) < TIMELINE_WAIT
-            && self.has_ended(stream)
+            && self.has_ended(env.cx, env.membership, stream)
             && inbound.sources.iter().any(dates)
     }
 
     pub(crate) fn send_timelines(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         id: LinkId,
         streams: impl IntoIterator<Item = StreamId>,
     ) {
-        let known = streams.into_iter().filter(|stream| self.timeline_of(stream).is_some()).collect();
-        let limit = self.config.streams_max + self.config.channels_per_origin_max;
-        if let Some(link) = self.links.get(id).filter(|link| link.features.contains(Features::CUSTODY)) {
-            self.broadcast_peers.of_mut(link).timelines.extend(known, limit);
-            self.schedule_timelines(now, id);
+        let known = streams.into_iter().filter(|stream| self.timeline_of(env.cx, stream).is_some()).collect();
+        let limit = env.cx.config.streams_max + env.cx.config.channels_per_origin_max;
+        if let Some(link) = env.links.get(id).filter(|link| link.features.contains(Features::CUSTODY)) {
+            self.peers.of_mut(link).timelines.extend(known, limit);
+            self.schedule_timelines(env, now, id);
         }
     }
 
-    pub(crate) fn on_control_level(&mut self, now: Time, id: LinkId, level: Level) {
-        if let Some(link) = self.links.get(id) {
-            self.broadcast_peers.of_mut(link).timelines.set_congested(level != Level::Low);
-            self.schedule_timelines(now, id);
+    pub(crate) fn on_control_level(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, level: Level) {
+        if let Some(link) = env.links.get(id) {
+            self.peers.of_mut(link).timelines.set_congested(level != Level::Low);
+            self.schedule_timelines(env, now, id);
         }
     }
 
-    fn schedule_timelines(&mut self, at: Time, id: LinkId) {
-        let ready = self
+    fn schedule_timelines(&mut self, env: &mut Env<'_>, at: Time, id: LinkId) {
+        let ready = env
             .links
             .get(id)
-            .is_some_and(|link| link.carries_floods() && self.broadcast_peers.of(link).timelines.is_ready());
-        if ready && !self.timers.is_set(&Timer::Timelines(id)) {
-            self.timers.set(Timer::Timelines(id), at);
+            .is_some_and(|link| link.carries_floods() && self.peers.of(link).timelines.is_ready());
+        if ready && !env.cx.timers.is_set(&Timer::Timelines(id)) {
+            env.cx.timers.set(Timer::Timelines(id), at);
         }
     }
 
     /// Sends the next frame of a link's queue.
-    pub(crate) fn flush_timelines(&mut self, now: Time, id: LinkId) {
-        let link = self
+    pub(crate) fn flush_timelines(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let link = env
             .links
             .get(id)
-            .filter(|link| link.carries_floods() && self.broadcast_peers.of(link).timelines.is_ready());
-        let Some((streams, ends_baseline)) =
-            link.map(|link| self.broadcast_peers.of_mut(link).timelines.next_frame())
+            .filter(|link| link.carries_floods() && self.peers.of(link).timelines.is_ready());
+        let Some((streams, ends_baseline)) = link.map(|link| self.peers.of_mut(link).timelines.next_frame())
         else {
             return;
         };
         let export = |stream| {
-            let (contiguous, timeline) = self.timeline_of(&stream)?;
+            let (contiguous, timeline) = self.timeline_of(env.cx, &stream)?;
             Some(StreamTimeline {
                 position: Position { stream, contiguous },
                 checkpoints: timeline.export(now, contiguous),
             })
         };
         let streams = streams.into_iter().filter_map(export).collect();
-        self.send_extension(id, &Extension::Timelines { streams, ends_baseline });
-        self.schedule_timelines(now + FRAME_PAUSE, id);
+        env.links.send_extension(env.cx, id, &Extension::Timelines { streams, ends_baseline });
+        self.schedule_timelines(env, now + FRAME_PAUSE, id);
     }
 
     /// The position and timeline of a stream that has begun. Uncommitted own messages are left out:
     /// they are history to nobody.
-    fn timeline_of(&self, stream: &StreamId) -> Option<(Sequence, &Timeline)> {
-        let found = if self.is_own(stream) {
+    fn timeline_of(&self, cx: &Context, stream: &StreamId) -> Option<(Sequence, &Timeline)> {
+        let found = if cx.is_own(stream) {
             self.local.get(&stream.channel).map(|local| (local.committed, &local.timeline))
         } else {
             self.streams.get(stream).map(|inbound| (inbound.stood(), &inbound.timeline))
@@ -159,38 +160,40 @@ impl Node {
 
     pub(crate) fn on_timelines(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         from: LinkId,
         streams: &[StreamTimeline],
         ends_baseline: bool,
     ) {
         for timeline in streams {
-            self.take_timeline(now, from, timeline);
+            self.take_timeline(env, now, from, timeline);
         }
         if ends_baseline {
-            self.on_baseline_end(now, from);
+            self.on_baseline_end(env, now, from);
         }
     }
 
-    fn take_timeline(&mut self, now: Time, from: LinkId, told: &StreamTimeline) {
+    fn take_timeline(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, told: &StreamTimeline) {
         let Position { stream, contiguous } = &told.position;
-        let known = self.may_be_forgotten(stream) || self.streams.rests_beyond(stream, *contiguous);
-        if known || self.is_own(stream) || *contiguous == Sequence::ZERO {
+        let known = self.may_be_forgotten(env.cx, env.membership, stream)
+            || self.streams.rests_beyond(stream, *contiguous);
+        if known || env.cx.is_own(stream) || *contiguous == Sequence::ZERO {
             return;
         }
         let mut timeline = Timeline::default();
         timeline.merge(now, &told.checkpoints);
-        let history = timeline.before(self.reach.joined());
+        let history = timeline.before(self.absence.joined());
         // A restored publisher may have committed these below an epoch that is retired here.
         if history < *contiguous {
             self.streams.readmit(stream.origin, stream.epoch);
         }
         let joining = self.baseline != Baseline::Known;
-        let may_skip = joining || self.may_skip_late(now, &told.position, &timeline);
+        let may_skip = joining || self.may_skip_late(env, now, &told.position, &timeline);
         let inbound = match self.streams.follow(stream, Sequence::ZERO, Evidence::Said, now) {
             Ok(inbound) => inbound,
-            Err(Unfollowed::Full) if history < *contiguous => return self.refuse_stream(now, stream),
-            Err(Unfollowed::Full) => return self.overloaded("streams"),
+            Err(Unfollowed::Full) if history < *contiguous => return self.refuse_stream(env.cx, now, stream),
+            Err(Unfollowed::Full) => return env.cx.overloaded("streams"),
             Err(Unfollowed::Stale) => return,
         };
         inbound.dated = true;
@@ -203,21 +206,25 @@ impl Node {
             inbound.repair = None;
             inbound.sources.note(from, *contiguous);
             self.streams.held_bytes -= inbound.skip_to(history);
-            self.summed = None;
-            self.relay_timeline(now, stream);
-            self.advance(now, stream);
+            self.fingerprint = None;
+            self.relay_timeline(env, now, stream);
+            self.advance(env, now, stream);
         }
-        self.note_source(now, from, stream, (Sequence::ZERO.next(), *contiguous), true);
+        self.note_source(env, now, from, stream, (Sequence::ZERO.next(), *contiguous), true);
     }
 
     /// Whether a timeline that arrives after the baseline may still mark messages as history.
-    fn may_skip_late(&self, now: Time, position: &Position, timeline: &Timeline) -> bool {
+    fn may_skip_late(&self, env: &Env<'_>, now: Time, position: &Position, timeline: &Timeline) -> bool {
         let stream = &position.stream;
         let begun = self.streams.rests_beyond(stream, Sequence::ZERO)
             || self.streams.get(stream).is_some_and(|inbound| inbound.stood() > Sequence::ZERO);
         // Timelines are not signed: a neighbor must not hide the new stream of a familiar member.
-        let familiar = !self.has_ended(stream)
-            && self.members.since(stream.origin).is_some_and(|since| now.since(since) >= STREAMS_KNOWN_AFTER);
+        let familiar = !self.has_ended(env.cx, env.membership, stream)
+            && env
+                .membership
+                .members()
+                .since(stream.origin)
+                .is_some_and(|since| now.since(since) >= STREAMS_KNOWN_AFTER);
         let wanted = self
             .wanted_since
             .get(&stream.channel)
@@ -241,7 +248,7 @@ impl Node {
 
     /// Accounts for time that this node's clock did not count.
     pub(crate) fn age_timelines(&mut self, lasted: Duration) {
-        self.reach.age_by(lasted);
+        self.absence.age_by(lasted);
         self.streams.iter_mut().for_each(|(_, inbound)| inbound.timeline.age_by(lasted));
         self.local.values_mut().for_each(|local| local.timeline.age_by(lasted));
     }

@@ -19,16 +19,16 @@ use peerchannel_wire::{
     ChannelName, ControlFrame, Features, HistoryPart, Position, Route, Sequence, StreamId, StreamRange, Tree,
 };
 
-use crate::broadcast::BroadcastEvent;
 use crate::broadcast::stream::inbound::Inbound;
+use crate::broadcast::{Broadcast, BroadcastEvent, Env};
 use crate::context::Timer;
 use crate::input::LinkId;
-use crate::node::Node;
+use crate::store::Store;
 use crate::time::Time;
 
 /// Batches in a row for which there was no use, until the stream is done without (a guess: what
 /// it costs to say so is saved by the next two).
-const VAIN_MAX: u8 = 8;
+const UNSUBSCRIBED_MAX: u8 = 8;
 
 /// Neighbors that do without a stream are told this often how far it is (a guess).
 pub(crate) const POSITIONS_EVERY: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ impl Interest {
 
 /// What this node does without, or did, of one stream.
 #[derive(Debug, Default)]
-pub(crate) struct Sparing {
+pub(crate) struct Suppression {
     /// Neighbors that were told so, and tell positions only.
     by: Vec<LinkId>,
     /// Messages after the first of these and up to the second may never have come here.
@@ -71,31 +71,31 @@ pub(crate) struct Sparing {
 impl Inbound {
     /// Whether neighbors keep its messages to themselves.
     pub(crate) fn is_spared(&self) -> bool {
-        self.sparing.as_ref().is_some_and(|sparing| !sparing.by.is_empty())
+        self.suppression.as_ref().is_some_and(|suppression| !suppression.by.is_empty())
     }
 
     /// Whether there was no use for it for so long that it is done without.
-    pub(crate) const fn is_vain(&self) -> bool {
-        self.vain == VAIN_MAX
+    pub(crate) const fn is_unsubscribed(&self) -> bool {
+        self.unsubscribed == UNSUBSCRIBED_MAX
     }
 
     /// Nothing after this one was passed over.
     pub(crate) fn forget_passed_over(&mut self, position: Sequence) {
-        if let Some(sparing) = &mut self.sparing {
-            sparing.done = sparing.done.min(position);
-            let (after, through) = sparing.skipped;
-            sparing.skipped = (after.min(position), through.min(position));
+        if let Some(suppression) = &mut self.suppression {
+            suppression.done = suppression.done.min(position);
+            let (after, through) = suppression.skipped;
+            suppression.skipped = (after.min(position), through.min(position));
         }
     }
 
     /// Up to where the application is done with it.
     pub(crate) fn stood(&self) -> Sequence {
-        self.sparing.as_ref().map_or(self.contiguous, |sparing| sparing.done.max(self.contiguous))
+        self.suppression.as_ref().map_or(self.contiguous, |suppression| suppression.done.max(self.contiguous))
     }
 
     /// Whether a message may be missing because it was not wanted.
     pub(crate) fn was_spared(&self, sequence: Sequence) -> bool {
-        let skipped = self.sparing.as_ref().map(|sparing| sparing.skipped);
+        let skipped = self.suppression.as_ref().map(|suppression| suppression.skipped);
         skipped.is_some_and(|(after, through)| after < sequence && sequence <= through)
     }
 
@@ -104,7 +104,7 @@ impl Inbound {
         if through <= self.contiguous {
             return 0;
         }
-        let skipped = &mut self.sparing.get_or_insert_default().skipped;
+        let skipped = &mut self.suppression.get_or_insert_default().skipped;
         if skipped.0 == skipped.1 {
             skipped.0 = self.contiguous;
         }
@@ -114,82 +114,99 @@ impl Inbound {
 
     /// Goes back, to get messages that somebody else wants.
     fn go_back_to(&mut self, position: Sequence) {
-        let sparing = self.sparing.get_or_insert_default();
-        sparing.done = sparing.done.max(self.contiguous);
-        sparing.skipped.1 = position.max(sparing.skipped.0);
+        let suppression = self.suppression.get_or_insert_default();
+        suppression.done = suppression.done.max(self.contiguous);
+        suppression.skipped.1 = position.max(suppression.skipped.0);
         self.contiguous = position;
         self.whole_after = self.whole_after.min(position);
     }
 
     pub(crate) fn forget_sparing_link(&mut self, link: LinkId) {
-        if let Some(sparing) = &mut self.sparing {
-            sparing.by.retain(|by| *by != link);
+        if let Some(suppression) = &mut self.suppression {
+            suppression.by.retain(|by| *by != link);
         }
     }
 }
 
-impl Node {
+impl Broadcast {
     /// Implements `Node::set_interest`.
-    pub(crate) fn set_interest_inner(&mut self, now: Time, interest: Interest) {
+    pub(crate) fn set_interest(&mut self, env: &mut Env<'_>, now: Time, interest: Interest) {
         self.interest = interest;
         let wants = |stream: &StreamId, _: &Inbound| self.interest.includes(&stream.channel);
         let wanted = self.done_without(wants);
-        self.want_again(now, &wanted);
+        self.want_again(env, now, &wanted);
     }
 
     // ---- doing without -----------------------------------------------------
 
     /// Streams that were in vain lately, and for which this is true.
     fn done_without(&self, of: impl Fn(&StreamId, &Inbound) -> bool) -> Vec<StreamId> {
-        let vain = self.streams.iter().filter(|(_, inbound)| inbound.vain > 0);
-        vain.filter(|(stream, inbound)| of(stream, inbound)).map(|(stream, _)| stream.clone()).collect()
+        let unsubscribed = self.streams.iter().filter(|(_, inbound)| inbound.unsubscribed > 0);
+        unsubscribed
+            .filter(|(stream, inbound)| of(stream, inbound))
+            .map(|(stream, _)| stream.clone())
+            .collect()
     }
 
     /// A message of a stream that is in vain came: what is missing before it is not missed.
-    pub(crate) fn skip_vain(&mut self, stream: &StreamId, first: Sequence) {
-        if let Some(inbound) = self.streams.get_mut(stream).filter(|inbound| inbound.is_vain()) {
-            self.passed_over |= first.previous() > inbound.contiguous;
+    pub(crate) fn skip_unsubscribed(&mut self, stream: &StreamId, first: Sequence) {
+        if let Some(inbound) = self.streams.get_mut(stream).filter(|inbound| inbound.is_unsubscribed()) {
+            self.skipped |= first.previous() > inbound.contiguous;
             self.streams.held_bytes -= inbound.pass_over(first.previous());
         }
     }
 
     /// New messages of a stream came from these neighbors. `waits`: some other waits for them here.
-    pub(crate) fn judge_use(&mut self, now: Time, stream: &StreamId, sources: &[LinkId], waits: bool) {
-        let Some(vain) = self.streams.get(stream).map(|inbound| inbound.vain) else { return };
+    pub(crate) fn judge_use(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        stream: &StreamId,
+        sources: &[LinkId],
+        waits: bool,
+    ) {
+        let Some(unsubscribed) = self.streams.get(stream).map(|inbound| inbound.unsubscribed) else { return };
         // The origin counts on all its neighbors to have what it published.
-        let linked = || self.links.flooding().any(|link| link.peer == stream.origin);
+        let linked = || env.links.flooding().any(|link| link.peer == stream.origin);
         if waits || self.interest.includes(&stream.channel) || linked() {
-            if vain > 0 {
-                self.want_again(now, std::slice::from_ref(stream));
+            if unsubscribed > 0 {
+                self.want_again(env, now, std::slice::from_ref(stream));
             }
             return;
         }
         let Some(inbound) = self.streams.get_mut(stream) else { return };
-        inbound.vain = (vain + 1).min(VAIN_MAX);
-        if inbound.vain < VAIN_MAX {
+        inbound.unsubscribed = (unsubscribed + 1).min(UNSUBSCRIBED_MAX);
+        if inbound.unsubscribed < UNSUBSCRIBED_MAX {
             return;
         }
-        let by = &mut inbound.sparing.get_or_insert_default().by;
+        let by = &mut inbound.suppression.get_or_insert_default().by;
         let mut told = Vec::new();
-        for link in sources.iter().filter_map(|id| self.links.get(*id)) {
+        for link in sources.iter().filter_map(|id| env.links.get(*id)) {
             if link.features.contains(Features::INTEREST) && !by.contains(&link.id) {
                 by.push(link.id);
                 told.push(link.id);
             }
         }
         for link in told {
-            self.control(link, ControlFrame::Unwanted(vec![stream.clone()]));
+            env.cx.send_control(link, ControlFrame::Unwanted(vec![stream.clone()]));
         }
     }
 
     /// A neighbor that keeps a stream's messages says how far it is.
     pub(crate) fn is_spared_by(&self, stream: &StreamId, link: LinkId) -> bool {
-        let sparing = self.streams.get(stream).and_then(|inbound| inbound.sparing.as_ref());
-        sparing.is_some_and(|sparing| sparing.by.contains(&link))
+        let suppression = self.streams.get(stream).and_then(|inbound| inbound.suppression.as_ref());
+        suppression.is_some_and(|suppression| suppression.by.contains(&link))
     }
 
     /// Moves on to where such a neighbor is.
-    pub(crate) fn pass_over(&mut self, now: Time, from: LinkId, stream: &StreamId, through: Sequence) {
+    pub(crate) fn pass_over(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        stream: &StreamId,
+        through: Sequence,
+    ) {
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         inbound.sources.note(from, through);
         if through <= inbound.contiguous {
@@ -200,8 +217,8 @@ impl Node {
         inbound.checkpoint(now);
         let route = inbound.route;
         self.streams.held_bytes -= dropped;
-        self.summed = None;
-        self.passed_over = true;
+        self.fingerprint = None;
+        self.skipped = true;
         // New neighbors are told of trees that are in use.
         let branch = route.tree(stream.origin).and_then(|tree| self.trees.get_mut(&tree));
         let parent = branch.and_then(|branch| {
@@ -209,99 +226,105 @@ impl Node {
             branch.parent
         });
         if route == Route::OwnTree && parent.is_some_and(|parent| parent != from) {
-            self.leave_former_parent(now, from, stream);
+            self.leave_former_parent(env, now, from, stream);
         }
-        self.broadcast_events.push_back(BroadcastEvent::PositionMoved(stream.clone()));
+        self.events.push_back(BroadcastEvent::PositionMoved(stream.clone()));
     }
 
     /// One that sent everything would have been cut from the tree at the first copy.
-    fn leave_former_parent(&mut self, now: Time, from: LinkId, stream: &StreamId) {
+    fn leave_former_parent(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, stream: &StreamId) {
         if let Some(inbound) = self.streams.get_mut(stream) {
             inbound.forget_sparing_link(from);
         }
-        self.control(from, ControlFrame::Wanted(vec![stream.clone()]));
-        self.cut_after_copy(now, from, stream.origin, Route::OwnTree);
+        env.cx.send_control(from, ControlFrame::Wanted(vec![stream.clone()]));
+        self.cut_after_copy(env, now, from, stream.origin, Route::OwnTree);
     }
 
     // ---- wanting again -----------------------------------------------------
 
     /// There is a use for these streams: neighbors send their messages again, and what is due is
     /// pulled.
-    fn want_again(&mut self, now: Time, streams: &[StreamId]) {
+    fn want_again(&mut self, env: &mut Env<'_>, now: Time, streams: &[StreamId]) {
         let mut told: BTreeMap<LinkId, Vec<StreamId>> = BTreeMap::new();
         for stream in streams {
             let Some(inbound) = self.streams.get_mut(stream) else { continue };
-            inbound.vain = 0;
-            for link in inbound.sparing.as_mut().map(|s| std::mem::take(&mut s.by)).unwrap_or_default() {
+            inbound.unsubscribed = 0;
+            for link in inbound.suppression.as_mut().map(|s| std::mem::take(&mut s.by)).unwrap_or_default() {
                 told.entry(link).or_default().push(stream.clone());
             }
         }
         for (link, streams) in told {
             for chunk in streams.chunks(POSITIONS_MAX) {
-                self.control(link, ControlFrame::Wanted(chunk.to_vec()));
+                env.cx.send_control(link, ControlFrame::Wanted(chunk.to_vec()));
             }
         }
         for stream in streams {
-            self.look_for_missing(now, stream);
+            self.look_for_missing(env, now, stream);
         }
     }
 
     /// A neighbor takes these trees from here.
-    pub(crate) fn want_trees(&mut self, now: Time, trees: &[Tree]) {
+    pub(crate) fn want_trees(&mut self, env: &mut Env<'_>, now: Time, trees: &[Tree]) {
         let along = |stream: &StreamId, inbound: &Inbound| {
             inbound.route.tree(stream.origin).is_some_and(|tree| trees.contains(&tree))
         };
-        self.want_again(now, &self.done_without(along));
+        self.want_again(env, now, &self.done_without(along));
     }
 
     /// A new neighbor counts on this node for its own messages; an older one for all.
-    pub(crate) fn want_for_neighbor(&mut self, now: Time, id: LinkId) {
-        let Some(peer) = self.links.get(id).map(|link| link.peer) else { return };
-        let all = !self.speaks(id, Features::TREES);
-        self.want_again(now, &self.done_without(|stream, _| all || stream.origin == peer));
+    pub(crate) fn want_for_neighbor(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let Some(peer) = env.links.get(id).map(|link| link.peer) else { return };
+        let all = !env.links.supports(id, Features::TREES);
+        self.want_again(env, now, &self.done_without(|stream, _| all || stream.origin == peer));
     }
 
     /// A neighbor asks for a message that was kept from here: it is fetched, and all after it.
-    pub(crate) fn fetch_for_another(&mut self, now: Time, stream: &StreamId, first: Sequence) {
+    pub(crate) fn fetch_for_another(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        stream: &StreamId,
+        first: Sequence,
+    ) {
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         inbound.go_back_to(first.previous());
-        self.summed = None;
-        self.want_again(now, std::slice::from_ref(stream));
-        self.timers.set_by(Timer::Repair(stream.clone()), now);
+        self.fingerprint = None;
+        self.want_again(env, now, std::slice::from_ref(stream));
+        env.cx.timers.set_by(Timer::Repair(stream.clone()), now);
     }
 
     // ---- neighbors that do without -----------------------------------------
 
-    pub(crate) fn on_unwanted(&mut self, from: LinkId, streams: Vec<StreamId>) {
-        if !self.speaks(from, Features::INTEREST) {
-            return self.report_violation(from, "an unwanted stream on a link without the feature");
+    pub(crate) fn on_unwanted(&mut self, env: &mut Env<'_>, from: LinkId, streams: Vec<StreamId>) {
+        if !env.links.supports(from, Features::INTEREST) {
+            return env.cx.report_violation(from, "an unwanted stream on a link without the feature");
         }
-        let Some(link) = self.links.get(from) else { return };
-        self.broadcast_peers.of_mut(link).unwanted.extend(streams);
-        let excess = self.broadcast_peers.of(link).unwanted.len().saturating_sub(UNWANTED_MAX);
+        let Some(link) = env.links.get(from) else { return };
+        self.peers.of_mut(link).unwanted.extend(streams);
+        let excess = self.peers.of(link).unwanted.len().saturating_sub(UNWANTED_MAX);
         for _ in 0..excess {
-            self.broadcast_peers.of_mut(link).unwanted.pop_last();
+            self.peers.of_mut(link).unwanted.pop_last();
         }
         if excess > 0 {
-            self.overloaded("streams a neighbor does without");
+            env.cx.overloaded("streams a neighbor does without");
         }
     }
 
-    pub(crate) fn on_wanted(&mut self, from: LinkId, streams: &[StreamId]) {
-        if !self.speaks(from, Features::INTEREST) {
-            return self.report_violation(from, "a wanted stream on a link without the feature");
+    pub(crate) fn on_wanted(&mut self, env: &mut Env<'_>, from: LinkId, streams: &[StreamId]) {
+        if !env.links.supports(from, Features::INTEREST) {
+            return env.cx.report_violation(from, "a wanted stream on a link without the feature");
         }
-        if let Some(link) = self.links.get(from) {
+        if let Some(link) = env.links.get(from) {
             for stream in streams {
-                self.broadcast_peers.of_mut(link).unwanted.remove(stream);
+                self.peers.of_mut(link).unwanted.remove(stream);
             }
         }
         // What was kept from it since it was last told is due now.
-        self.send_announce(from);
+        self.send_announce(env, from);
     }
 
     pub(crate) fn forget_unwanted(&mut self) {
-        for neighbor in self.broadcast_peers.values_mut() {
+        for neighbor in self.peers.values_mut() {
             neighbor.unwanted.retain(|stream| self.streams.get(stream).is_some());
         }
     }
@@ -311,10 +334,11 @@ impl Node {
     /// What this node retains of a channel, without what is surely not the newest of its stream.
     pub(crate) fn retained_history(
         &self,
+        store: &Store,
         channel: &ChannelName,
         part: HistoryPart,
     ) -> (Vec<StreamRange>, Vec<Position>) {
-        let (mut ranges, ends) = self.retention.history(channel, part);
+        let (mut ranges, ends) = store.history(channel, part);
         if matches!(part, HistoryPart::Last(_)) {
             let later = |range: &StreamRange| {
                 let inbound = self.streams.get(range.stream());

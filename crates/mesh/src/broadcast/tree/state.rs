@@ -58,7 +58,7 @@ const HOLES_MAX: u8 = 16;
 
 /// What a probe means to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Word {
+pub(crate) enum ProbeOutcome {
     /// A new round, or a better root: to be followed and passed on.
     News,
     /// A further copy, by another neighbor.
@@ -71,7 +71,7 @@ pub(crate) enum Word {
 
 /// A node's links in one tree.
 #[derive(Debug)]
-pub(crate) struct Branch {
+pub(crate) struct TreeState {
     /// Where it begins, once known.
     pub(crate) root: Option<NodeId>,
     /// The root's last probe; 0: there was none.
@@ -110,7 +110,7 @@ pub(crate) struct Branch {
     latest: VecDeque<(Time, StreamRange)>,
 }
 
-impl Branch {
+impl TreeState {
     fn new(now: Time) -> Self {
         Self {
             root: None,
@@ -135,17 +135,17 @@ impl Branch {
     }
 
     /// What a probe means. `gone`: the root that is known here takes part no more.
-    pub(crate) fn judge(&self, probe: &TreeProbe, now: Time, gone: bool) -> Word {
+    pub(crate) fn judge(&self, probe: &TreeProbe, now: Time, gone: bool) -> ProbeOutcome {
         let Some(root) = self.root.filter(|_| self.round > 0 && !gone && !self.is_overdue(now)) else {
-            return Word::News;
+            return ProbeOutcome::News;
         };
         if probe.root != root {
-            return if rank(&probe.root) < rank(&root) { Word::News } else { Word::Worse };
+            return if rank(&probe.root) < rank(&root) { ProbeOutcome::News } else { ProbeOutcome::Worse };
         }
         match probe.round.cmp(&self.round) {
-            std::cmp::Ordering::Greater => Word::News,
-            std::cmp::Ordering::Equal => Word::Copy,
-            std::cmp::Ordering::Less => Word::Old,
+            std::cmp::Ordering::Greater => ProbeOutcome::News,
+            std::cmp::Ordering::Equal => ProbeOutcome::Copy,
+            std::cmp::Ordering::Less => ProbeOutcome::Old,
         }
     }
 
@@ -320,23 +320,23 @@ fn rank(root: &NodeId) -> &[u8; 32] {
 /// All trees a node knows.
 #[derive(Debug, Default)]
 pub(crate) struct Trees {
-    table: BTreeMap<Tree, Branch>,
+    table: BTreeMap<Tree, TreeState>,
 }
 
 impl Trees {
-    pub(crate) fn get(&self, tree: &Tree) -> Option<&Branch> {
+    pub(crate) fn get(&self, tree: &Tree) -> Option<&TreeState> {
         self.table.get(tree)
     }
 
-    pub(crate) fn get_mut(&mut self, tree: &Tree) -> Option<&mut Branch> {
+    pub(crate) fn get_mut(&mut self, tree: &Tree) -> Option<&mut TreeState> {
         self.table.get_mut(tree)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Tree, &Branch)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Tree, &TreeState)> {
         self.table.iter()
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&Tree, &mut Branch)> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&Tree, &mut TreeState)> {
         self.table.iter_mut()
     }
 
@@ -345,7 +345,7 @@ impl Trees {
     }
 
     /// The node's place in a tree, made if it has none.
-    pub(crate) fn entry(&mut self, tree: Tree, now: Time) -> &mut Branch {
+    pub(crate) fn entry(&mut self, tree: Tree, now: Time) -> &mut TreeState {
         if self.table.len() >= TREES_MAX && !self.table.contains_key(&tree) {
             let own = self.table.iter().filter(|(tree, _)| matches!(tree, Tree::Own(_)));
             // Whoever speaks of trees that do not exist pushes out no other.
@@ -354,7 +354,7 @@ impl Trees {
                 self.table.remove(&silent);
             }
         }
-        self.table.entry(tree).or_insert_with(|| Branch::new(now))
+        self.table.entry(tree).or_insert_with(|| TreeState::new(now))
     }
 
     /// Forgets trees that nobody used for so long.
@@ -393,12 +393,12 @@ mod tests {
     /// Whoever becomes the root of a tree is not bound by what the one before it claimed.
     #[test]
     fn no_claim_of_a_round_outlives_its_root() {
-        let mut branch = Branch::new(at(0));
+        let mut branch = TreeState::new(at(0));
         let probe = |root, round| TreeProbe { tree: Tree::Shared(1), root, round, distance_us: 1, limb: 1 };
         branch.follow(&probe(id(5), u64::MAX), LinkId(1), (2, 1), at(0));
-        assert_eq!(branch.judge(&probe(id(5), 7), at(1), false), Word::Old);
-        assert_eq!(branch.judge(&probe(id(4), 7), at(1), false), Word::News, "of a better root");
-        assert_eq!(branch.judge(&probe(id(6), 7), at(1), true), Word::News, "its root is gone");
+        assert_eq!(branch.judge(&probe(id(5), 7), at(1), false), ProbeOutcome::Old);
+        assert_eq!(branch.judge(&probe(id(4), 7), at(1), false), ProbeOutcome::News, "of a better root");
+        assert_eq!(branch.judge(&probe(id(6), 7), at(1), true), ProbeOutcome::News, "its root is gone");
         branch.begin(id(9), 7, at(2));
         assert_eq!(branch.round, 7);
         branch.begin(id(9), 7, at(3));

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use peerchannel_wire::NodeId;
 
+use crate::direct::direct_env;
 use crate::input::Candidate;
 use crate::node::Node;
 use crate::output::DirectError;
@@ -15,7 +16,7 @@ impl Node {
     /// # Errors
     /// [`DirectError`]; nothing was sent then.
     pub fn send_direct(&mut self, now: Time, to: NodeId, payload: Bytes) -> Result<u64, DirectError> {
-        let result = self.send_direct_inner(now, to, payload);
+        let result = self.direct.send_direct(direct_env!(self), now, to, payload);
         self.dispatch(now);
         result
     }
@@ -27,7 +28,7 @@ impl Node {
     /// # Errors
     /// [`DirectError`]: nobody can.
     pub fn approach(&mut self, now: Time, member: NodeId) -> Result<Option<u64>, DirectError> {
-        let result = self.approach_inner(now, member);
+        let result = self.direct.approach(direct_env!(self), now, member);
         self.dispatch(now);
         result
     }
@@ -38,7 +39,7 @@ impl Node {
     /// # Errors
     /// [`DirectError`]: nobody needs to be asked.
     pub fn way_for_stream(&mut self, now: Time, member: NodeId) -> Result<Candidate, DirectError> {
-        let result = self.way_for_stream_inner(now, member);
+        let result = self.direct.way_for_stream(direct_env!(self), now, member);
         self.dispatch(now);
         result
     }

@@ -13,20 +13,20 @@ impl Node {
     /// Whether the node takes a break.
     #[must_use]
     pub fn is_suspended(&self) -> bool {
-        self.is_suspended_inner()
+        self.cx.is_suspended()
     }
 
     /// Makes this a mesh with certificates: from here on this node's record has this one, and
     /// records of others are judged by [`Output::VerifyMember`]. Call it right after
     /// [`new`](Self::new), and again with a renewed certificate.
     pub fn set_certificate(&mut self, now: Time, certificate: Arc<MemberCertificate>) {
-        self.set_certificate_inner(now, certificate);
+        self.membership.set_certificate(&mut self.cx, now, certificate);
         self.dispatch(now);
     }
 
     /// Shows another name from now on. Changes within a tenth of a second are one.
     pub fn set_name(&mut self, now: Time, name: MemberName) {
-        self.set_name_inner(now, name);
+        self.membership.set_name(&mut self.cx, now, name);
         self.dispatch(now);
     }
 
@@ -37,7 +37,7 @@ impl Node {
     /// # Errors
     /// [`MetadataTooLong`], and nothing changes.
     pub fn set_metadata(&mut self, now: Time, metadata: Bytes) -> Result<(), MetadataTooLong> {
-        let result = self.set_metadata_inner(now, metadata);
+        let result = self.membership.set_metadata(&mut self.cx, now, metadata);
         self.dispatch(now);
         result
     }
@@ -46,6 +46,6 @@ impl Node {
     /// table is complete, else estimated from the sample, within 15 % in nineteen of twenty cases.
     #[must_use]
     pub fn size_estimate(&self) -> usize {
-        self.size_estimate_inner()
+        self.membership.size_estimate(&self.cx)
     }
 }

@@ -12,14 +12,14 @@ impl Node {
     /// beyond is dropped in the same call that brought it up.
     #[must_use]
     pub fn neighbors_max_now(&self) -> usize {
-        self.neighbors_max_now_inner()
+        self.overlay.neighbors_max_now(&self.cx, &self.membership)
     }
 
     /// The same with the links on top that were made to mend a split: up to four, each for half a
     /// minute.
     #[must_use]
     pub fn neighbors_at_most(&self) -> usize {
-        self.neighbors_at_most_inner()
+        self.overlay.neighbors_at_most(&self.cx, &self.links, &self.membership)
     }
 
     /// The two far neighbors this node has had for longest, with the addresses they can be
@@ -27,25 +27,25 @@ impl Node {
     /// lead back into the same mesh, whatever resolvers say.
     #[must_use]
     pub fn anchors(&self) -> Vec<Candidate> {
-        self.anchors_inner()
+        self.overlay.anchors(&self.links, &self.membership)
     }
 
     /// Gives back what [`anchors`](Self::anchors) told in an earlier run. A node without
     /// neighbors tries them first.
     pub fn add_anchors(&mut self, now: Time, anchors: Vec<Candidate>) {
-        self.add_anchors_inner(now, anchors);
+        self.overlay.add_anchors(&mut self.cx, now, anchors);
         self.dispatch(now);
     }
 
     /// Whether the resolvers let members tell each other of third ones. One that does not shapes the
     /// mesh itself, and [`Config::referrals`](crate::Config::referrals) is off whatever it says.
     pub fn allow_referrals(&mut self, allowed: bool) {
-        self.allow_referrals_inner(allowed);
+        self.overlay.allow_referrals(&self.cx, allowed);
     }
 
     /// Whether the first answer of the resolvers may lack nodes that the second one names, as on a LAN.
     /// A node that joins then asks again soon, before it takes others that join for the whole mesh.
     pub const fn resolve_in_parts(&mut self, in_parts: bool) {
-        self.resolve_in_parts_inner(in_parts);
+        self.overlay.resolve_in_parts(in_parts);
     }
 }

@@ -11,24 +11,24 @@ use crate::time::Time;
 impl Node {
     /// Who is banned, and for how long yet.
     pub fn bans(&self, now: Time) -> impl Iterator<Item = (NodeId, Duration)> {
-        self.bans_inner(now)
+        self.policy.remaining_bans(now)
     }
 
     /// Replaces the propagation filter; `None` passes everything. Messages judged before
     /// keep their verdict.
     pub fn set_filter(&mut self, filter: Option<Box<dyn Filter>>) {
-        self.set_filter_inner(filter);
+        self.policy.set_filter(filter);
     }
 
     /// Replaces the propagation filter of one channel, which has its say beside that of the mesh:
     /// a message goes where both let it. `None` leaves it to that one.
     pub fn set_channel_filter(&mut self, channel: ChannelName, filter: Option<Box<dyn Filter>>) {
-        self.set_channel_filter_inner(channel, filter);
+        self.policy.set_channel_filter(channel, filter);
     }
 
     /// Tells all members that a grant admits nobody any more.
     pub fn revoke(&mut self, now: Time, revocation: Revocation) {
-        self.revoke_inner(now, revocation);
+        self.policy.revoke(&mut self.cx, &self.links, now, revocation);
         self.dispatch(now);
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use peerchannel_wire::{ChannelName, Sequence};
 
 use crate::node::Node;
-use crate::publish::{Priority, Role, TooManyCounts};
+use crate::publish::{Priority, Role, TooManyCounts, publish_env};
 use crate::publish_error::{PublishError, Published};
 use crate::time::Time;
 
@@ -15,7 +15,7 @@ impl Node {
     /// the core knows of the queues that became high by that; without, it takes 10 ms. Tells whether
     /// there are new orders.
     pub fn send_waiting(&mut self, now: Time) -> bool {
-        let sent = self.send_waiting_inner(now);
+        let sent = self.publish.send_waiting(publish_env!(self), now);
         self.dispatch(now);
         sent
     }
@@ -23,13 +23,13 @@ impl Node {
     /// Sets whether other members may rely on this node to keep their messages. The default is
     /// [`Role::Custodian`]. Has no effect once the node is leaving.
     pub fn set_role(&mut self, now: Time, role: Role) {
-        self.set_role_inner(now, role);
+        self.publish.set_role(publish_env!(self), now, role);
         self.dispatch(now);
     }
 
     /// Makes this node a custodian of one channel, whatever its role.
     pub fn add_custody_channel(&mut self, channel: ChannelName) {
-        self.add_custody_channel_inner(channel);
+        self.publish.add_custody_channel(&self.cx, channel);
     }
 
     /// Counts the members that have a reliable message of this node. [`Event::Reached`] with the
@@ -47,7 +47,7 @@ impl Node {
         sequence: Sequence,
         within: Duration,
     ) -> Result<u64, TooManyCounts> {
-        let result = self.count_members_with_inner(now, channel, sequence, within);
+        let result = self.publish.count_members_with(publish_env!(self), now, channel, sequence, within);
         self.dispatch(now);
         self.check_invariants();
         result
@@ -66,7 +66,7 @@ impl Node {
         channel: &ChannelName,
         payload: Bytes,
     ) -> Result<Published, PublishError> {
-        let published = self.publish_inner(now, channel, payload);
+        let published = self.publish.publish(publish_env!(self), now, channel, payload);
         self.dispatch(now);
         published
     }
@@ -84,7 +84,7 @@ impl Node {
         key: Bytes,
         payload: Bytes,
     ) -> Result<Published, PublishError> {
-        let published = self.publish_keyed_inner(now, channel, key, payload);
+        let published = self.publish.publish_keyed(publish_env!(self), now, channel, key, payload);
         self.dispatch(now);
         published
     }
@@ -102,7 +102,7 @@ impl Node {
         payload: Bytes,
         hops: u32,
     ) -> Result<Published, PublishError> {
-        let published = self.publish_local_inner(now, channel, payload, hops);
+        let published = self.publish.publish_local(publish_env!(self), now, channel, payload, hops);
         self.dispatch(now);
         published
     }
@@ -120,7 +120,8 @@ impl Node {
         payload: Bytes,
         lifetime: Duration,
     ) -> Result<Published, PublishError> {
-        let published = self.publish_volatile_inner(now, channel, key, payload, lifetime);
+        let published =
+            self.publish.publish_volatile(publish_env!(self), now, channel, key, payload, lifetime);
         self.dispatch(now);
         published
     }
@@ -129,11 +130,11 @@ impl Node {
     /// next one on. Where it publishes in as many channels as it may, nothing happens: it could not
     /// publish in another anyway.
     pub fn set_priority(&mut self, channel: &ChannelName, priority: Priority) {
-        self.set_priority_inner(channel, priority);
+        self.publish.set_priority(&self.cx, channel, priority);
     }
 
     /// How the messages of a channel stand to those of this node's other channels.
     pub fn priority(&self, channel: &ChannelName) -> Priority {
-        self.priority_inner(channel)
+        self.publish.priority(channel)
     }
 }

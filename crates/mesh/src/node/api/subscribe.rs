@@ -2,8 +2,8 @@
 
 use peerchannel_wire::{ChannelName, Sequence, StreamId, StreamRange};
 
-use crate::broadcast::Interest;
-use crate::history::History;
+use crate::broadcast::{Interest, broadcast_env};
+use crate::history::{History, history_env};
 use crate::node::Node;
 use crate::output::PastItem;
 use crate::time::Time;
@@ -12,7 +12,7 @@ impl Node {
     /// Sets the last message of a stream that the application has taken; `None` once it has caught up.
     /// The publisher waits for that position as long as it advances at `min_rate`.
     pub fn set_consumed(&mut self, now: Time, stream: &StreamId, through: Option<Sequence>) {
-        self.set_consumed_inner(stream, through);
+        self.broadcast.set_consumed(stream, through);
         self.dispatch(now);
     }
 
@@ -20,7 +20,7 @@ impl Node {
     /// batch, or a gap up to the next retained one. Empty while an own message is not signed yet.
     #[must_use]
     pub fn replay(&self, range: &StreamRange) -> Vec<PastItem> {
-        self.replay_inner(range)
+        self.broadcast.replay(&self.cx, &self.store, range)
     }
 
     /// Tells the channels whose messages the application takes; before, it is everything.
@@ -29,7 +29,7 @@ impl Node {
     /// depends on this node for them, its neighbors keep them. A channel that is added begins with
     /// what comes from now on, and perhaps with messages of the last second.
     pub fn set_interest(&mut self, now: Time, interest: Interest) {
-        self.set_interest_inner(now, interest);
+        self.broadcast.set_interest(broadcast_env!(self), now, interest);
         self.dispatch(now);
         self.check_invariants();
     }
@@ -44,7 +44,7 @@ impl Node {
     /// `bytes_max`: of more, the oldest messages are left out; after a cursor and of the latest values, a
     /// gap tells of them. Each message counts 256 bytes beyond its own.
     pub fn history(&mut self, now: Time, channel: &ChannelName, wanted: History, bytes_max: usize) -> u64 {
-        let token = self.history_inner(now, channel, wanted, bytes_max);
+        let token = self.history.request(history_env!(self), now, channel, wanted, bytes_max);
         self.dispatch(now);
         token
     }

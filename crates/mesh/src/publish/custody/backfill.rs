@@ -9,7 +9,7 @@ use std::time::Duration;
 use peerchannel_wire::{Sequence, StreamId, StreamRange};
 
 use crate::input::LinkId;
-use crate::store::Retention;
+use crate::store::Store;
 use crate::time::Time;
 
 /// The nonce of these history pulls. Those of subscriptions count up from zero.
@@ -39,7 +39,7 @@ pub(crate) struct Backfills(BTreeMap<StreamId, Backfill>);
 
 impl Backfills {
     /// Up to which message a range has been in retention without a hole.
-    pub(super) fn through(&self, range: &StreamRange, retention: &Retention) -> Sequence {
+    pub(super) fn through(&self, range: &StreamRange, retention: &Store) -> Sequence {
         let known = self.0.get(range.stream()).filter(|fill| fill.first <= range.first());
         let known = known.map_or(Sequence::ZERO, |fill| fill.through).max(range.first().previous());
         retained_through(retention, range.stream(), known)
@@ -91,7 +91,7 @@ impl Backfills {
     }
 
     /// More of a stream is in retention.
-    pub(crate) fn advance(&mut self, now: Time, stream: &StreamId, retention: &Retention) {
+    pub(crate) fn advance(&mut self, now: Time, stream: &StreamId, retention: &Store) {
         let Some(fill) = self.0.get_mut(stream) else { return };
         let through = retained_through(retention, stream, fill.through);
         if through > fill.through {
@@ -104,7 +104,7 @@ impl Backfills {
     }
 }
 
-fn retained_through(retention: &Retention, stream: &StreamId, after: Sequence) -> Sequence {
+fn retained_through(retention: &Store, stream: &StreamId, after: Sequence) -> Sequence {
     let next = |after: &Sequence| retention.find(stream, after.next()).map(|retained| retained.batch.last());
     std::iter::successors(Some(after), next).take(STEP_MAX).last().unwrap_or(after)
 }

@@ -11,13 +11,13 @@ use peerchannel_wire::{
 use super::backfill::{BACKFILL_NONCE, Backfills};
 use super::role::Role;
 use super::search::{Requester, Retry};
-use crate::broadcast::COMPARED_AFTER_END;
-use crate::context::{Leaving, Timer};
+use crate::broadcast::{COMPARED_AFTER_END, broadcast_env};
+use crate::context::{Context, Leaving, Timer};
 use crate::input::LinkId;
 use crate::links::Link;
-use crate::node::Node;
 use crate::output::Event;
-use crate::publish::PublishEvent;
+use crate::publish::{Env, PublishEvent, Publisher};
+use crate::store::Store;
 use crate::time::Time;
 
 /// Transient nodes that a request may cross: more than the diameter of a mesh of 10,000.
@@ -26,118 +26,121 @@ const HOPS_MAX: u32 = 8;
 /// Streams asked about in one attempt: at most 100 KiB, under half of a control lane's queue.
 const STREAMS_PER_ATTEMPT: usize = 512;
 
-impl Node {
+impl Publisher {
     /// Implements `Node::set_role`.
-    pub(crate) fn set_role_inner(&mut self, now: Time, role: Role) {
-        if self.leaving == Leaving::No {
+    pub(crate) fn set_role(&mut self, env: &mut Env<'_>, now: Time, role: Role) {
+        if env.cx.leaving == Leaving::No {
             self.custody.role.set(role);
-            self.update_custody(now);
+            self.update_custody(env, now);
         }
     }
 
     /// Implements `Node::add_custody_channel`.
-    pub(crate) fn add_custody_channel_inner(&mut self, channel: ChannelName) {
-        if self.leaving == Leaving::No {
+    pub(crate) fn add_custody_channel(&mut self, cx: &Context, channel: ChannelName) {
+        if cx.leaving == Leaving::No {
             self.custody.role.add_channel(channel);
         }
     }
 
     /// The node is leaving: it takes no more messages into custody and hands off those it has.
-    pub(crate) fn begin_handoff(&mut self, now: Time) {
+    pub(crate) fn begin_handoff(&mut self, env: &mut Env<'_>, now: Time) {
         self.custody.role.resign();
         self.custody.retry = None;
         if !self.custody.is_custodian() {
-            self.announce_status(now);
+            self.announce_status(env, now);
         }
-        self.update_custody(now);
+        self.update_custody(env, now);
     }
 
     /// Re-evaluates the role, and asks for a custodian if one is needed and an attempt is due.
-    pub(crate) fn update_custody(&mut self, now: Time) {
-        if self.is_closing() {
+    pub(crate) fn update_custody(&mut self, env: &mut Env<'_>, now: Time) {
+        if env.cx.is_closing() {
             return;
         }
         let was_custodian = self.custody.is_custodian();
-        let (linked, committed) = (self.links.has_neighbors(), self.publishing.all_committed());
-        if let Some(at) = self.custody.role.update(now, self.started, linked, committed) {
-            self.timers.set_by(Timer::Custody, at);
+        let (linked, committed) = (env.links.has_neighbors(), self.publishing.all_committed());
+        if let Some(at) = self.custody.role.update(now, env.cx.started, linked, committed) {
+            env.cx.timers.set_by(Timer::Custody, at);
         }
         if self.custody.is_custodian() != was_custodian {
-            self.announce_status(now);
+            self.announce_status(env, now);
         }
-        let stranded = !committed && linked && !self.links.flooding().any(|link| link.status.is_custodian());
-        if stranded || self.unplaced().next().is_some() {
-            self.search_custodian(now);
+        let stranded = !committed && linked && !env.links.flooding().any(|link| link.status.is_custodian());
+        if stranded || self.unplaced(env.cx, env.store).next().is_some() {
+            self.search_custodian(env, now);
         } else {
             self.custody.retry = None;
         }
     }
 
-    fn announce_status(&mut self, now: Time) {
+    fn announce_status(&mut self, env: &mut Env<'_>, now: Time) {
         let custodian = self.custody.is_custodian();
-        self.set_custodian(now, custodian);
-        for id in self.links.flooding_ids() {
-            self.send_status(now, id);
+        env.broadcast.set_custodian(now, custodian);
+        for id in env.links.flooding_ids() {
+            self.send_status(env, now, id);
             if custodian {
                 // Earlier acknowledgements committed nothing.
-                self.send_acks(id);
+                self.send_acks(env, id);
             }
         }
     }
 
-    pub(crate) fn send_status(&mut self, now: Time, id: LinkId) {
-        let mut status = self.reach.status(now);
+    pub(crate) fn send_status(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let mut status = env.broadcast.absence().status(now);
         status.custodian = self.custody.is_custodian();
-        status.leaving = self.leaving != Leaving::No;
-        self.send_extension(id, &Extension::Status(status));
+        status.leaving = env.cx.leaving != Leaving::No;
+        env.links.send_extension(env.cx, id, &Extension::Status(status));
     }
 
     /// A neighbor came, went or changed its role.
-    pub(crate) fn custodians_changed(&mut self, now: Time) {
+    pub(crate) fn custodians_changed(&mut self, cx: &mut Context, now: Time) {
         if let Some(retry) = &mut self.custody.retry {
             retry.hurry(now);
         }
-        if !self.is_closing() {
-            self.timers.set_by(Timer::Custody, now);
+        if !cx.is_closing() {
+            cx.timers.set_by(Timer::Custody, now);
         }
     }
 
     /// Acknowledges messages to their publisher, and takes custody if that commits them.
-    pub(crate) fn send_ack(&mut self, to: LinkId, positions: Vec<Position>) {
+    pub(crate) fn send_ack(&mut self, env: &mut Env<'_>, to: LinkId, positions: Vec<Position>) {
         // A publisher without the feature takes every acknowledgement for a commit.
-        if self.custody.is_custodian() || !self.speaks(to, Features::CUSTODY) {
+        if self.custody.is_custodian() || !env.links.supports(to, Features::CUSTODY) {
             positions.iter().for_each(|position| self.custody.take(position));
         }
-        self.control(to, ControlFrame::Ack(positions));
+        env.cx.send_control(to, ControlFrame::Ack(positions));
     }
 
     /// The retained messages for which this leaving node has not found another custodian yet.
-    pub(crate) fn unplaced(&self) -> impl Iterator<Item = StreamRange> {
-        let held = self.custody.held.iter().take_while(|_| self.leaving != Leaving::No);
+    pub(crate) fn unplaced(&self, cx: &Context, store: &Store) -> impl Iterator<Item = StreamRange> {
+        let held = self.custody.held.iter().take_while(|_| cx.leaving != Leaving::No);
         held.filter_map(|(stream, last)| {
-            let first = self.retention.next_after(stream, Sequence::ZERO)?;
+            let first = store.next_after(stream, Sequence::ZERO)?;
             StreamRange::new(stream.clone(), first, *last)
         })
     }
 
-    fn search_custodian(&mut self, now: Time) {
-        let rtt = self.links.flooding().map(|link| link.rtt).min().unwrap_or_default();
+    fn search_custodian(&mut self, env: &mut Env<'_>, now: Time) {
+        let rtt = env.links.flooding().map(|link| link.rtt).min().unwrap_or_default();
         let retry = self.custody.retry.get_or_insert(Retry::new(now));
         let attempt = retry.attempt(now, rtt);
-        self.timers.set_by(Timer::Custody, retry.due());
+        env.cx.timers.set_by(Timer::Custody, retry.due());
         let Some(elapsed) = attempt else { return };
         if retry.discover(now) {
-            self.publish_events.push_back(PublishEvent::CustodianWanted);
+            self.events.push_back(PublishEvent::CustodianWanted);
         }
-        let ranges: Vec<StreamRange> =
-            self.uncommitted().chain(self.unplaced()).take(STREAMS_PER_ATTEMPT).collect();
+        let ranges: Vec<StreamRange> = self
+            .uncommitted(env.cx)
+            .chain(self.unplaced(env.cx, env.store))
+            .take(STREAMS_PER_ATTEMPT)
+            .collect();
         // Messages are copied only if the first attempt found nobody who has them.
-        let transfer = self.leaving != Leaving::No && elapsed > Duration::ZERO;
+        let transfer = env.cx.leaving != Leaving::No && elapsed > Duration::ZERO;
         for ranges in ranges.chunks(EXTENSION_STREAMS_MAX) {
-            let nonce = self.chance.number();
+            let nonce = env.cx.rng.number();
             self.custody.routes.insert(nonce, Requester::Local);
             let request = CustodyRequest { nonce, ranges: ranges.to_vec(), hops_left: HOPS_MAX, transfer };
-            for position in self.ask_neighbors(now, request, None) {
+            for position in self.ask_neighbors(env, now, request, None) {
                 self.custody.release(&position);
             }
         }
@@ -145,33 +148,38 @@ impl Node {
 
     /// Sends a request to all neighbors but one. Those without the feature are asked for their positions
     /// instead, in time for the next attempt; returns what they are known to have by now.
-    fn ask_neighbors(&mut self, now: Time, request: CustodyRequest, except: Option<LinkId>) -> Vec<Position> {
+    fn ask_neighbors(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        request: CustodyRequest,
+        except: Option<LinkId>,
+    ) -> Vec<Position> {
         let is_legacy = |link: &&Link| !link.features.contains(Features::CUSTODY);
         let placed = |range: &&StreamRange| {
-            self.links.flooding().filter(is_legacy).any(|link| self.has_shown(now, link, range))
+            env.links.flooding().filter(is_legacy).any(|link| self.has_shown(env, now, link, range))
         };
         let end = |range: &StreamRange| Position { stream: range.stream().clone(), contiguous: range.last() };
         let placed: Vec<Position> = request.ranges.iter().filter(placed).map(end).collect();
         let probe = placed.len() < request.ranges.len();
         let frame = Extension::CustodyRequest(request);
-        for id in self.links.flooding_ids().into_iter().filter(|id| Some(*id) != except) {
-            if self.speaks(id, Features::CUSTODY) {
-                self.send_extension(id, &frame);
-            } else if probe
-                && self.links.get(id).is_some_and(|link| self.publish_peers.of_mut(link).admit_probe(now))
+        for id in env.links.flooding_ids().into_iter().filter(|id| Some(*id) != except) {
+            if env.links.supports(id, Features::CUSTODY) {
+                env.links.send_extension(env.cx, id, &frame);
+            } else if probe && env.links.get(id).is_some_and(|link| self.peers.of_mut(link).admit_probe(now))
             {
-                self.ask_positions(id);
+                env.broadcast.ask_positions(env.cx, id);
             }
         }
         placed
     }
 
     /// Whether a neighbor without the feature has these messages, as far as its frames show.
-    fn has_shown(&self, now: Time, link: &Link, range: &StreamRange) -> bool {
-        if self.is_own(range.stream()) {
-            return self.acked_by(link.id, &range.stream().channel) >= range.last();
+    fn has_shown(&self, env: &Env<'_>, now: Time, link: &Link, range: &StreamRange) -> bool {
+        if env.cx.is_own(range.stream()) {
+            return env.broadcast.acked_by(link.id, &range.stream().channel) >= range.last();
         }
-        self.streams.get(range.stream()).is_some_and(|inbound| {
+        env.broadcast.streams().get(range.stream()).is_some_and(|inbound| {
             // Digests no longer list such a stream, but were compared for as long as they did.
             let compared =
                 link.since <= inbound.progress && now.since(inbound.progress) >= COMPARED_AFTER_END;
@@ -179,16 +187,25 @@ impl Node {
         })
     }
 
-    pub(crate) fn on_custody_request(&mut self, now: Time, from: LinkId, request: CustodyRequest) {
-        if !self.links.get(from).is_some_and(|link| self.publish_peers.of_mut(link).admit_request(now)) {
-            return self.overloaded("custody requests of a neighbor");
+    pub(crate) fn on_custody_request(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        request: CustodyRequest,
+    ) {
+        if !env.links.get(from).is_some_and(|link| self.peers.of_mut(link).admit_request(now)) {
+            return env.cx.overloaded("custody requests of a neighbor");
         }
         let nonce = request.nonce;
         let mut positions = Vec::new();
         for range in &request.ranges {
             if self.custody.role.keeps(&range.stream().channel) {
-                let through =
-                    if request.transfer { self.take_over(now, from, range) } else { self.received(range) };
+                let through = if request.transfer {
+                    self.take_over(env, now, from, range)
+                } else {
+                    self.received(env, range)
+                };
                 positions.extend(
                     (through >= range.first())
                         .then(|| Position { stream: range.stream().clone(), contiguous: through }),
@@ -203,82 +220,104 @@ impl Node {
             let onward =
                 CustodyRequest { nonce, ranges, hops_left: hops_left.min(HOPS_MAX) - 1, transfer: false };
             if !onward.ranges.is_empty() {
-                positions.extend(self.ask_neighbors(now, onward, Some(from)));
+                positions.extend(self.ask_neighbors(env, now, onward, Some(from)));
             }
         }
         if !positions.is_empty() {
-            self.send_extension(from, &Extension::CustodyReply { nonce, positions });
+            env.links.send_extension(env.cx, from, &Extension::CustodyReply { nonce, positions });
         }
     }
 
     /// Up to which message of a range this node has received every one.
-    fn received(&self, range: &StreamRange) -> Sequence {
-        let (position, whole_after) = self.stands_at(range.stream());
+    fn received(&self, env: &Env<'_>, range: &StreamRange) -> Sequence {
+        let (position, whole_after) = env.broadcast.stands_at(env.cx, range.stream());
         // What it skipped counts only if it was fetched into retention.
         let fetched = if whole_after < range.first() {
             whole_after
         } else {
-            self.custody.backfills.through(range, &self.retention)
+            self.custody.backfills.through(range, env.store)
         };
         range.last().min(if fetched >= whole_after { position } else { fetched })
     }
 
     /// Pulls messages from a leaving neighbor, also those that predate this node's join. Returns up to
     /// which of them the neighbor is not needed any more.
-    fn take_over(&mut self, now: Time, from: LinkId, range: &StreamRange) -> Sequence {
-        let (stream, received) = (range.stream(), self.received(range));
-        if received == range.last() || !self.knows_baseline() || self.may_be_forgotten(stream) {
+    fn take_over(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, range: &StreamRange) -> Sequence {
+        let (stream, received) = (range.stream(), self.received(env, range));
+        if received == range.last()
+            || !env.broadcast.knows_baseline()
+            || env.broadcast.may_be_forgotten(env.cx, env.membership, stream)
+        {
             return received;
         }
-        self.note_source(now, from, stream, (range.first(), range.last()), true);
-        let skipped =
-            StreamRange::new(stream.clone(), range.first(), self.stands_at(stream).1.min(range.last()));
+        env.broadcast.note_source(
+            broadcast_env!(env),
+            now,
+            from,
+            stream,
+            (range.first(), range.last()),
+            true,
+        );
+        let skipped = StreamRange::new(
+            stream.clone(),
+            range.first(),
+            env.broadcast.stands_at(env.cx, stream).1.min(range.last()),
+        );
         let pull = skipped.and_then(|skipped| self.custody.backfills.want(now, from, &skipped, received));
-        self.pull_backfill(from, Vec::from_iter(pull));
+        self.pull_backfill(env, from, Vec::from_iter(pull));
         received
     }
 
-    pub(crate) fn on_backfill_answer(&mut self, from: LinkId, later: &[StreamRange]) {
+    pub(crate) fn on_backfill_answer(&mut self, env: &mut Env<'_>, from: LinkId, later: &[StreamRange]) {
         let rest =
             later.iter().filter(|rest| self.custody.backfills.continues(from, rest)).cloned().collect();
-        self.pull_backfill(from, rest);
+        self.pull_backfill(env, from, rest);
     }
 
-    fn pull_backfill(&mut self, from: LinkId, ranges: Vec<StreamRange>) {
-        if !ranges.is_empty() && self.speaks(from, Features::HISTORY) {
-            self.control(from, ControlFrame::HistoryPull(HistoryPull { nonce: BACKFILL_NONCE, ranges }));
+    fn pull_backfill(&mut self, env: &mut Env<'_>, from: LinkId, ranges: Vec<StreamRange>) {
+        if !ranges.is_empty() && env.links.supports(from, Features::HISTORY) {
+            env.cx
+                .send_control(from, ControlFrame::HistoryPull(HistoryPull { nonce: BACKFILL_NONCE, ranges }));
         }
     }
 
-    pub(crate) fn on_custody_reply(&mut self, now: Time, nonce: u64, positions: Vec<Position>) {
+    pub(crate) fn on_custody_reply(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        nonce: u64,
+        positions: Vec<Position>,
+    ) {
         match self.custody.routes.route(nonce) {
             Some(Requester::Local) => {
                 let mut progress = false;
                 for position in &positions {
-                    progress |= self.leaving != Leaving::No && self.custody.release(position);
-                    progress |= self.is_own(&position.stream)
-                        && self.commit(now, &position.stream.channel, position.contiguous);
+                    progress |= env.cx.leaving != Leaving::No && self.custody.release(position);
+                    progress |= env.cx.is_own(&position.stream)
+                        && self.commit(env, now, &position.stream.channel, position.contiguous);
                 }
                 if progress && let Some(retry) = &mut self.custody.retry {
                     retry.progress(now);
                 }
-                self.after_acknowledgement(now);
+                self.after_acknowledgement(env, now);
             }
-            Some(Requester::Neighbor(id)) if self.links.get(id).is_some_and(Link::is_up) => {
-                self.send_extension(id, &Extension::CustodyReply { nonce, positions });
+            Some(Requester::Neighbor(id)) if env.links.get(id).is_some_and(Link::is_up) => {
+                env.links.send_extension(env.cx, id, &Extension::CustodyReply { nonce, positions });
             }
             _ => {}
         }
     }
 
     /// Drops custody of streams that are no longer followed.
-    pub(crate) fn forget_custody(&mut self) {
-        self.custody.retain(|stream| stream.origin == self.me.node || self.streams.get(stream).is_some());
+    pub(crate) fn forget_custody(&mut self, env: &Env<'_>) {
+        self.custody.retain(|stream| {
+            stream.origin == env.cx.me.node || env.broadcast.streams().get(stream).is_some()
+        });
     }
 
     /// Fetched messages of a stream are in retention.
-    pub(crate) fn on_backfilled(&mut self, now: Time, stream: &StreamId) {
-        self.custody.backfills.advance(now, stream, &self.retention);
+    pub(crate) fn on_backfilled(&mut self, store: &Store, now: Time, stream: &StreamId) {
+        self.custody.backfills.advance(now, stream, store);
     }
 
     pub(crate) const fn backfills(&self) -> &Backfills {
@@ -286,7 +325,7 @@ impl Node {
     }
 
     /// Names what no custodian took. That is final at the goodbye, however long links take to close.
-    pub(crate) fn report_left_behind(&mut self) {
+    pub(crate) fn report_left_behind(&mut self, env: &mut Env<'_>) {
         let events: Vec<Event> = self
             .publishing
             .channels
@@ -297,10 +336,10 @@ impl Node {
                 first: outgoing.committed.next(),
                 last: outgoing.accepted,
             })
-            .chain(self.unplaced().map(Event::HandoffFailed))
+            .chain(self.unplaced(env.cx, env.store).map(Event::HandoffFailed))
             .collect();
         for event in events {
-            self.tell(event);
+            env.cx.emit(event);
         }
     }
 }

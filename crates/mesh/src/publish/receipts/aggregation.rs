@@ -135,13 +135,13 @@ pub(crate) struct Before {
 
 /// All calls a node knows of.
 #[derive(Debug, Default)]
-pub(crate) struct Calls {
+pub(crate) struct AckAggregation {
     // The oldest first; at most `CALLS_MAX`, and so the ended ones.
     open: Vec<Call>,
     ended: VecDeque<Ended>,
 }
 
-impl Calls {
+impl AckAggregation {
     pub(crate) fn len(&self) -> usize {
         self.open.len()
     }
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn members_behind_a_lost_link_stay_counted_and_are_waited_for_no_more() {
-        let mut calls = Calls::default();
+        let mut calls = AckAggregation::default();
         calls.begin(call(7, 1, &[2, 3]));
         assert_eq!(calls.note(LinkId(2), 7, seq(10), (5, false), at(1)), Some((at(0), seq(10))));
         assert_eq!(calls.note(LinkId(9), 7, seq(10), (5, true), at(1)), None, "it was not asked");
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn who_asks_the_most_makes_room() {
-        let mut calls = Calls::default();
+        let mut calls = AckAggregation::default();
         calls.begin(call(0, 1, &[]));
         for nonce in 1..CALLS_MAX as u64 {
             assert_eq!(calls.crowding(), None);

@@ -7,11 +7,12 @@ use peerchannel_wire::{ChannelName, Features, RollCall, Route, Sequence, StreamR
 use thiserror::Error;
 
 use super::aggregation::Call;
-use crate::context::Timer;
+use crate::broadcast::broadcast_env;
+use crate::context::{Context, Timer};
 use crate::links::Link;
-use crate::node::Node;
 use crate::output::Event;
 use crate::publish::outgoing::Outgoing;
+use crate::publish::{Env, Publisher};
 use crate::time::Time;
 
 /// An own stream is asked about so often while a window is published: what arrived makes room a
@@ -42,7 +43,7 @@ pub struct TooManyCounts(pub usize);
 
 /// A question of the application: how many have a message?
 #[derive(Debug)]
-struct Count {
+struct DeliveryQuery {
     token: u64,
     channel: ChannelName,
     sequence: Sequence,
@@ -67,7 +68,7 @@ struct Count {
     pause: Duration,
 }
 
-impl Count {
+impl DeliveryQuery {
     fn note(&mut self, have: usize) {
         self.have = self.have.max(have);
         self.confirmed = self.confirmed.max(have);
@@ -76,12 +77,12 @@ impl Count {
 
 /// All of them.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct DeliveryQueries {
     next: u64,
-    waiting: Vec<Count>,
+    waiting: Vec<DeliveryQuery>,
 }
 
-impl Counts {
+impl DeliveryQueries {
     /// The messages of a channel above `committed` are numbered from 1 in a new epoch. Questions
     /// about earlier ones end with what is known.
     pub(crate) fn renumber(&mut self, now: Time, channel: &ChannelName, committed: Sequence) {
@@ -95,25 +96,26 @@ impl Counts {
     }
 }
 
-impl Node {
+impl Publisher {
     // ---- how many have a message -------------------------------------------
 
     /// Implements `Node::count_members_with`.
-    pub(crate) fn count_members_with_inner(
+    pub(crate) fn count_members_with(
         &mut self,
+        env: &mut Env<'_>,
         now: Time,
         channel: &ChannelName,
         sequence: Sequence,
         within: Duration,
     ) -> Result<u64, TooManyCounts> {
-        if self.counts.waiting.len() >= COUNTS_MAX {
+        if self.queries.waiting.len() >= COUNTS_MAX {
             return Err(TooManyCounts(COUNTS_MAX));
         }
-        let token = self.counts.next;
-        self.counts.next += 1;
+        let token = self.queries.next;
+        self.queries.next += 1;
         // One that the filter kept here reaches nobody.
         let until = if sequence == Sequence::ZERO { now } else { now + within };
-        self.counts.waiting.push(Count {
+        self.queries.waiting.push(DeliveryQuery {
             token,
             channel: channel.clone(),
             sequence,
@@ -129,33 +131,33 @@ impl Node {
             again: now,
             pause: PAUSE,
         });
-        self.tend_counts(now);
+        self.tend_counts(env, now);
 
         Ok(token)
     }
 
     /// Answers what can be answered, and asks for the rest.
-    pub(crate) fn tend_counts(&mut self, now: Time) {
-        if self.counts.waiting.is_empty() {
+    pub(crate) fn tend_counts(&mut self, env: &mut Env<'_>, now: Time) {
+        if self.queries.waiting.is_empty() {
             return;
         }
-        self.answer_counts(now);
+        self.answer_counts(env, now);
         while self.counts_under_way() < CALLS_AT_ONCE {
             let Some(channel) = self.next_to_count(now) else { break };
-            self.call_to_count(now, &channel);
+            self.call_to_count(env, now, &channel);
         }
-        let next = self.counts.waiting.iter().map(|count| count.until).min();
+        let next = self.queries.waiting.iter().map(|count| count.until).min();
         if let Some(next) = next {
-            self.timers.set_by(Timer::Calls, next.min(now + PAUSE));
+            env.cx.timers.set_by(Timer::Calls, next.min(now + PAUSE));
         }
     }
 
     /// Ends the questions whose answer is known, or whose time is over.
-    fn answer_counts(&mut self, now: Time) {
-        let informed = self.snapshot_told && self.links.has_neighbors();
-        let complete = self.members.is_complete();
-        let others = self.size_estimate_inner().saturating_sub(1);
-        let mut waiting = std::mem::take(&mut self.counts.waiting);
+    fn answer_counts(&mut self, env: &mut Env<'_>, now: Time) {
+        let informed = env.membership.is_synced() && env.links.has_neighbors();
+        let complete = env.membership.members().is_complete();
+        let others = env.membership.size_estimate(env.cx).saturating_sub(1);
+        let mut waiting = std::mem::take(&mut self.queries.waiting);
         waiting.retain_mut(|count| {
             if count.members.is_some_and(|before| before != others) && complete {
                 // A member that left or joined must not stand in for one that lacks the message.
@@ -168,7 +170,7 @@ impl Node {
             let of = if informed { *count.of.insert(count.of.unwrap_or(others).min(others)) } else { others };
             let over = now >= count.until;
             if let Some(call) = count.call.and_then(|nonce| self.roll_calls.get(nonce)) {
-                count.note(self.members_with(call));
+                count.note(self.members_with(env, call));
             }
             // Of more members than are known their number is an estimate: one full round is all.
             let everybody = count.confirmed >= of.max(1) && (count.answered || !count.churned);
@@ -189,20 +191,20 @@ impl Node {
                 } else {
                     have
                 };
-                self.tell(Event::Reached { token: count.token, members, of: of.max(members) });
+                env.cx.emit(Event::Reached { token: count.token, members, of: of.max(members) });
             }
             !over && !done
         });
-        self.counts.waiting = waiting;
+        self.queries.waiting = waiting;
     }
 
     /// A channel in which something is to be counted now.
     fn next_to_count(&self, now: Time) -> Option<ChannelName> {
-        let due = self.counts.waiting.iter().filter(|count| self.is_due(now, count));
+        let due = self.queries.waiting.iter().filter(|count| self.is_due(now, count));
         due.map(|count| count.channel.clone()).next()
     }
 
-    fn is_due(&self, now: Time, count: &Count) -> bool {
+    fn is_due(&self, now: Time, count: &DeliveryQuery) -> bool {
         let flooded = self.publishing.channels.get(&count.channel).map(|outgoing| outgoing.flooded);
         count.again <= now && flooded.is_some_and(|last| count.sequence <= last)
     }
@@ -212,9 +214,9 @@ impl Node {
     }
 
     /// One call for all questions about a channel.
-    fn call_to_count(&mut self, now: Time, channel: &ChannelName) {
-        let nonce = self.chance.number();
-        let mut waiting = std::mem::take(&mut self.counts.waiting);
+    fn call_to_count(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
+        let nonce = env.cx.rng.number();
+        let mut waiting = std::mem::take(&mut self.queries.waiting);
         let about = waiting.iter_mut().filter(|count| count.channel == *channel && self.is_due(now, count));
         let mut range: Option<(Sequence, Sequence)> = None;
         let mut again = false;
@@ -226,12 +228,12 @@ impl Node {
             count.call = Some(nonce);
             count.again = now + PAUSE_MAX;
         }
-        self.counts.waiting = waiting;
-        let route = if again { Route::AllLinks } else { self.own_route(now) };
+        self.queries.waiting = waiting;
+        let route = if again { Route::AllLinks } else { env.broadcast.own_route(broadcast_env!(env), now) };
         if let Some((first, last)) = range
-            && let Some(messages) = StreamRange::new(self.own_stream(channel), first, last)
+            && let Some(messages) = StreamRange::new(env.cx.own_stream(channel), first, last)
         {
-            self.call_roll(now, RollCall { nonce, messages, route, count: true });
+            self.call_roll(env, now, RollCall { nonce, messages, route, count: true });
         }
     }
 
@@ -239,8 +241,8 @@ impl Node {
 
     /// Asks how far the members are, once another part of the window was published; and at once
     /// if somebody waits to publish more.
-    pub(crate) fn ask_how_far(&mut self, now: Time) {
-        let window = self.config.publish_window_bytes;
+    pub(crate) fn ask_how_far(&mut self, env: &mut Env<'_>, now: Time) {
+        let window = env.cx.config.publish_window_bytes;
         let part = (window / PARTS).max(PART_MIN).min(window / 4) as u64;
         let turned_away = self.publishing.turned_away;
         let due = |(_, outgoing): &(&ChannelName, &Outgoing)| {
@@ -251,9 +253,9 @@ impl Node {
         let due: Vec<(ChannelName, Sequence)> =
             due.map(|(channel, outgoing)| (channel.clone(), outgoing.flooded)).collect();
         for (channel, last) in due {
-            let (nonce, route) = (self.chance.number(), self.own_route(now));
-            if let Some(messages) = StreamRange::new(self.own_stream(&channel), last, last) {
-                self.call_roll(now, RollCall { nonce, messages, route, count: false });
+            let (nonce, route) = (env.cx.rng.number(), env.broadcast.own_route(broadcast_env!(env), now));
+            if let Some(messages) = StreamRange::new(env.cx.own_stream(&channel), last, last) {
+                self.call_roll(env, now, RollCall { nonce, messages, route, count: false });
             }
         }
     }
@@ -261,18 +263,18 @@ impl Node {
     /// Bytes that members may lack which keep up. Twice what neighbors may, as theirs are on the
     /// way for longer; and half of this node's share of three quarters of what is retained, as those
     /// who published before it had larger ones. At least two of the largest messages.
-    pub(crate) fn far_window(&self) -> u64 {
-        let share = self.config.retention_bytes / 8 * 3 / self.publishing.sharers.count();
-        (self.config.publish_window_bytes * 2).min(share).max(self.config.max_message * 2) as u64
+    pub(crate) fn far_window(&self, cx: &Context) -> u64 {
+        let share = cx.config.retention_bytes / 8 * 3 / self.publishing.active_publishers.count();
+        (cx.config.publish_window_bytes * 2).min(share).max(cx.config.max_message * 2) as u64
     }
 
     /// Whether so much of what was sent has arrived that more may be published.
-    pub(crate) fn is_reached(&self) -> bool {
-        let window = self.far_window();
+    pub(crate) fn is_reached(&self, cx: &Context) -> bool {
+        let window = self.far_window(cx);
         self.publishing.unreached_bytes() <= window - window / 8
     }
 
-    fn call_roll(&mut self, now: Time, call: RollCall) {
+    fn call_roll(&mut self, env: &mut Env<'_>, now: Time, call: RollCall) {
         let Some(outgoing) = self.publishing.channels.get_mut(&call.messages.stream().channel) else {
             return;
         };
@@ -281,34 +283,34 @@ impl Node {
             bytes = outgoing.spread.flooded;
             outgoing.spread.called = bytes;
         }
-        self.stats.roll_calls += 1;
-        self.begin_call(now, None, call, bytes);
+        env.cx.stats.roll_calls += 1;
+        self.begin_call(env, now, None, call, bytes);
     }
 
     /// An own call has come to its end.
-    pub(crate) fn on_roll(&mut self, now: Time, call: &Call) {
+    pub(crate) fn on_roll(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
         let channel = &call.messages.stream().channel;
         if let Some(outgoing) = self.publishing.channels.get_mut(channel) {
             outgoing.spread.reached = outgoing.spread.reached.max(call.bytes);
         }
-        let have = self.members_with(call);
-        for count in self.counts.waiting.iter_mut().filter(|count| count.call == Some(call.nonce)) {
+        let have = self.members_with(env, call);
+        for count in self.queries.waiting.iter_mut().filter(|count| count.call == Some(call.nonce)) {
             count.note(have);
             count.answered = true;
             count.again = count.again.min(now + count.pause);
             count.pause = (count.pause * 2).min(PAUSE_MAX);
         }
-        self.tend_counts(now);
-        self.tell_ready();
+        self.tend_counts(env, now);
+        self.tell_ready(env);
     }
 
     /// How many have the messages of an own call, as far as is known. Neighbors of earlier
     /// releases are not asked: they acknowledge.
-    fn members_with(&self, call: &Call) -> usize {
+    fn members_with(&self, env: &Env<'_>, call: &Call) -> usize {
         let channel = &call.messages.stream().channel;
         let older = |link: &&Link| !link.features.contains(Features::RECEIPTS);
-        let acked = |link: &&Link| self.acked_by(link.id, channel) >= call.messages.last();
-        let acknowledged = self.links.flooding().filter(older).filter(acked).count();
+        let acked = |link: &&Link| env.broadcast.acked_by(link.id, channel) >= call.messages.last();
+        let acknowledged = env.links.flooding().filter(older).filter(acked).count();
         usize::try_from(call.behind(|_| true)).unwrap_or(usize::MAX).saturating_add(acknowledged)
     }
 }

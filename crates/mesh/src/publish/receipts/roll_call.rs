@@ -11,10 +11,11 @@ use std::time::Duration;
 use peerchannel_wire::{ControlFrame, Features, Receipt, RollCall, Sequence, StreamId, StreamRange};
 
 use super::aggregation::{Asked, Before, Call, Pace};
-use crate::broadcast::Inbound;
+use crate::broadcast::{Broadcast, Inbound};
 use crate::context::Timer;
 use crate::input::LinkId;
-use crate::node::Node;
+use crate::publish::{Env, Publisher};
+use crate::store::Store;
 use crate::time::Time;
 
 /// How often progress is told and paces are looked at, while a call is open.
@@ -39,131 +40,140 @@ const ALLOWED: usize = 1024;
 /// See [`ALLOWED`].
 const ALLOWED_IN: Duration = Duration::from_secs(1);
 
-impl Node {
+impl Publisher {
     // ---- being asked -------------------------------------------------------
 
-    pub(crate) fn on_roll_call(&mut self, now: Time, from: LinkId, call: RollCall) {
-        let Some(link) = self.links.get(from) else { return };
+    pub(crate) fn on_roll_call(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, call: RollCall) {
+        let Some(link) = env.links.get(from) else { return };
         if !link.features.contains(Features::RECEIPTS) {
-            return self.report_violation(from, "a roll call on a link without the feature");
+            return env.cx.report_violation(from, "a roll call on a link without the feature");
         }
-        let allowed = self.publish_peers.of_mut(link).calls.take(now, ALLOWED, ALLOWED_IN);
+        let allowed = self.peers.of_mut(link).calls.take(now, ALLOWED, ALLOWED_IN);
         if !allowed {
-            self.overloaded("roll calls of a neighbor");
+            env.cx.overloaded("roll calls of a neighbor");
         }
         let stream = call.messages.stream();
-        if !allowed || stream.origin == self.me.node || self.roll_calls.knows(call.nonce) {
+        if !allowed || stream.origin == env.cx.me.node || self.roll_calls.knows(call.nonce) {
             // Whoever asked first counts this node.
-            let (position, nonce) = (self.comes_to(Some(from), &call.messages), call.nonce);
+            let (position, nonce) = (self.comes_to(env, Some(from), &call.messages), call.nonce);
             let receipt = Receipt { nonce, position, members: 0, complete: true };
-            return self.control(from, ControlFrame::Receipt(receipt));
+            return env.cx.send_control(from, ControlFrame::Receipt(receipt));
         }
-        self.begin_call(now, Some(from), call, 0);
+        self.begin_call(env, now, Some(from), call, 0);
     }
 
     /// Asks all whom the call goes on to.
-    pub(crate) fn begin_call(&mut self, now: Time, asker: Option<LinkId>, call: RollCall, bytes: u64) {
+    pub(crate) fn begin_call(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        asker: Option<LinkId>,
+        call: RollCall,
+        bytes: u64,
+    ) {
         if let Some(crowding) = self.roll_calls.crowding() {
-            self.overloaded("roll calls");
-            self.end_call(now, crowding);
+            env.cx.overloaded("roll calls");
+            self.end_call(env, now, crowding);
         }
-        let here = self.comes_to(asker, &call.messages);
-        let to = self.onward(now, asker, call.messages.stream().origin, call.route);
+        let here = self.comes_to(env, asker, &call.messages);
+        let to =
+            env.broadcast.onward(env.cx, env.links, now, asker, call.messages.stream().origin, call.route);
         for link in &to {
-            self.control(*link, ControlFrame::RollCall(call.clone()));
+            env.cx.send_control(*link, ControlFrame::RollCall(call.clone()));
         }
         let RollCall { nonce, messages, count, .. } = call;
         let asked = to.into_iter().map(|link| Asked::new(link, now, here)).collect();
-        let (had, told) = (self.stands_at(messages.stream()).0, (Sequence::ZERO, 0));
+        let (had, told) = (env.broadcast.stands_at(env.cx, messages.stream()).0, (Sequence::ZERO, 0));
         self.roll_calls.begin(Call { nonce, asker, messages, had, count, since: now, asked, bytes, told });
-        self.timers.set_by(Timer::Calls, now + TICK);
-        self.end_if_done(now, nonce);
+        env.cx.timers.set_by(Timer::Calls, now + TICK);
+        self.end_if_done(env, now, nonce);
     }
 
     /// Up to where this node is done with a stream that is asked about. If it does without it, the
     /// neighbor that keeps it knows best whether it is there.
-    fn comes_to(&self, asker: Option<LinkId>, messages: &StreamRange) -> Sequence {
-        let position = self.stands_at(messages.stream()).0;
-        let kept = asker.is_some_and(|asker| self.is_spared_by(messages.stream(), asker));
+    fn comes_to(&self, env: &Env<'_>, asker: Option<LinkId>, messages: &StreamRange) -> Sequence {
+        let position = env.broadcast.stands_at(env.cx, messages.stream()).0;
+        let kept = asker.is_some_and(|asker| env.broadcast.is_spared_by(messages.stream(), asker));
         if kept { position.max(messages.last()) } else { position }
     }
 
     /// The position that answers a call. One that paces the publisher waits for the application too.
-    fn position_for(&self, call: &Call) -> Sequence {
-        let position = self.comes_to(call.asker, &call.messages);
-        let consumed = self.streams.get(call.messages.stream()).and_then(|inbound| inbound.consumed);
+    fn position_for(&self, env: &Env<'_>, call: &Call) -> Sequence {
+        let position = self.comes_to(env, call.asker, &call.messages);
+        let consumed =
+            env.broadcast.streams().get(call.messages.stream()).and_then(|inbound| inbound.consumed);
         consumed.filter(|_| !call.count).map_or(position, |consumed| consumed.min(position))
     }
 
-    fn does_without(&self, stream: &StreamId) -> bool {
-        self.streams.get(stream).is_some_and(Inbound::is_spared)
+    fn does_without(&self, broadcast: &Broadcast, stream: &StreamId) -> bool {
+        broadcast.streams().get(stream).is_some_and(Inbound::is_spared)
     }
 
     // ---- answering ---------------------------------------------------------
 
     /// A stream came further here: calls may have waited for that.
-    pub(crate) fn answer_calls(&mut self, now: Time, stream: &StreamId) {
+    pub(crate) fn answer_calls(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         if self.roll_calls.is_empty() {
             return;
         }
         let about = self.roll_calls.iter().filter(|call| call.messages.stream() == stream);
         let nonces: Vec<u64> = about.map(|call| call.nonce).collect();
         for nonce in nonces {
-            self.end_if_done(now, nonce);
+            self.end_if_done(env, now, nonce);
         }
     }
 
-    pub(crate) fn on_receipt(&mut self, now: Time, from: LinkId, receipt: Receipt) {
+    pub(crate) fn on_receipt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, receipt: Receipt) {
         let Receipt { nonce, position, members, complete } = receipt;
-        if !self.speaks(from, Features::RECEIPTS) {
-            return self.report_violation(from, "a receipt on a link without the feature");
+        if !env.links.supports(from, Features::RECEIPTS) {
+            return env.cx.report_violation(from, "a receipt on a link without the feature");
         }
         let Some((since, last)) = self.roll_calls.note(from, nonce, position, (members, complete), now)
         else {
             return;
         };
         if position >= last
-            && now.since(since) < self.config.slow_after
-            && let Some(link) = self.links.get(from)
+            && now.since(since) < env.cx.config.slow_after
+            && let Some(link) = env.links.get(from)
         {
-            self.publish_peers.of_mut(link).keeps_up = true;
+            self.peers.of_mut(link).keeps_up = true;
         }
-        self.end_if_done(now, nonce);
+        self.end_if_done(env, now, nonce);
     }
 
     /// Ends a call once this node, and all behind it that keep up, have come so far.
-    fn end_if_done(&mut self, now: Time, nonce: u64) {
+    fn end_if_done(&mut self, env: &mut Env<'_>, now: Time, nonce: u64) {
         let Some(call) = self.roll_calls.get(nonce) else { return };
         let patient = call.count && now.since(call.since) < GRACE;
-        let waits =
-            |id| patient || self.links.get(id).is_some_and(|link| self.publish_peers.of(link).keeps_up);
-        let here = self.position_for(call) >= call.messages.last();
+        let waits = |id| patient || env.links.get(id).is_some_and(|link| self.peers.of(link).keeps_up);
+        let here = self.position_for(env, call) >= call.messages.last();
         if here && !call.owing().any(waits) || now.since(call.since) >= LIFETIME {
-            self.end_call(now, nonce);
+            self.end_call(env, now, nonce);
         }
     }
 
-    fn end_call(&mut self, now: Time, nonce: u64) {
+    fn end_call(&mut self, env: &mut Env<'_>, now: Time, nonce: u64) {
         let Some(call) = self.roll_calls.end(nonce) else { return };
         match call.asker {
             Some(asker) => {
-                let (position, members) = self.count(&call);
+                let (position, members) = self.count(env, &call);
                 let receipt = Receipt { nonce, position, members, complete: true };
-                self.control(asker, ControlFrame::Receipt(receipt));
+                env.cx.send_control(asker, ControlFrame::Receipt(receipt));
             }
-            None => self.on_roll(now, &call),
+            None => self.on_roll(env, now, &call),
         }
     }
 
     /// Where this node is, and how many have the messages: itself, unless it published them, and
     /// those behind it.
-    fn count(&self, call: &Call) -> (Sequence, u32) {
+    fn count(&self, env: &Env<'_>, call: &Call) -> (Sequence, u32) {
         let (stream, last) = (call.messages.stream(), call.messages.last());
-        let (position, whole_after) = (self.position_for(call), self.stands_at(stream).1);
+        let (position, whole_after) =
+            (self.position_for(env, call), env.broadcast.stands_at(env.cx, stream).1);
         let here = last <= position;
-        let whole = whole_after < call.messages.first() || self.does_without(stream);
+        let whole = whole_after < call.messages.first() || self.does_without(env.broadcast, stream);
         // Those that do without have what this node keeps for them, and nothing before.
-        let waits = |id| !here && self.is_unwanted_by(id, stream);
+        let waits = |id| !here && env.broadcast.is_unwanted_by(id, stream);
         let has_all = here && whole && call.asker.is_some();
         (position, call.behind(|link| !waits(link)).saturating_add(u32::from(has_all)))
     }
@@ -171,44 +181,47 @@ impl Node {
     // ---- time --------------------------------------------------------------
 
     /// Looks after everything that is open.
-    pub(crate) fn tend_calls(&mut self, now: Time) {
-        self.judge_paces(now);
+    pub(crate) fn tend_calls(&mut self, env: &mut Env<'_>, now: Time) {
+        self.judge_paces(env, now);
         let nonces: Vec<u64> = self.roll_calls.iter().map(|call| call.nonce).collect();
         for nonce in nonces {
-            self.end_if_done(now, nonce);
+            self.end_if_done(env, now, nonce);
         }
-        self.tell_progress();
-        self.tend_counts(now);
+        self.tell_progress(env);
+        self.tend_counts(env, now);
         if !self.roll_calls.is_empty() {
-            self.timers.set_by(Timer::Calls, now + TICK);
+            env.cx.timers.set_by(Timer::Calls, now + TICK);
         }
     }
 
     /// A neighbor that lacks what this node had 10 s ago, and took less than the least rate since,
     /// is left behind: origins wait for it no more.
-    fn judge_paces(&mut self, now: Time) {
+    fn judge_paces(&mut self, env: &mut Env<'_>, now: Time) {
         let mut calls = std::mem::take(&mut self.roll_calls);
-        let within = |span: Duration| self.config.min_rate as u128 * span.as_millis() / 1000;
-        let (least, little) = (within(self.config.slow_after), within(LATE) / 4);
-        let before = calls.before(now, self.config.slow_after);
+        let within = |span: Duration| env.cx.config.min_rate as u128 * span.as_millis() / 1000;
+        let (least, little) = (within(env.cx.config.slow_after), within(LATE) / 4);
+        let before = calls.before(now, env.cx.config.slow_after);
         // This node was asleep: what they answered is still to be read.
-        let asleep = now < self.withheld_until;
+        let asleep = now < env.cx.withheld_until;
         for call in calls.iter_mut() {
             let stream = call.messages.stream().clone();
-            let here = self.stands_at(&stream).0;
+            let here = env.broadcast.stands_at(env.cx, &stream).0;
             let before = before.get(&stream);
             for asked in &mut call.asked {
-                let next = self.retention.find(&stream, asked.position().next());
-                let next =
-                    self.config.time_at_least_rate(next.map_or(0, |retained| retained.batch.encoded().len()));
-                let took =
-                    |after, through, least| through > after && self.come_to(&stream, after, through, least);
+                let next = env.store.find(&stream, asked.position().next());
+                let next = env
+                    .cx
+                    .config
+                    .time_at_least_rate(next.map_or(0, |retained| retained.batch.encoded().len()));
+                let took = |after, through, least| {
+                    through > after && self.come_to(env.store, &stream, after, through, least)
+                };
                 let comes_late =
                     |before: &Before| asked.position() < before.had && !before.asked.contains(&asked.link);
                 let stalls = !asleep
                     && before.is_some_and(comes_late)
                     && asked.taken_in(now, LATE + next).is_some_and(|(from, to)| !took(from, to, little));
-                let pace = asked.pace(now, next.max(self.config.slow_after), here);
+                let pace = asked.pace(now, next.max(env.cx.config.slow_after), here);
                 let is_behind = match pace {
                     Pace::Behind(after, through) if asleep || took(after, through, least) => {
                         asked.restart(now, here);
@@ -217,9 +230,9 @@ impl Node {
                     Pace::Behind(..) => true,
                     Pace::Fine => stalls,
                 };
-                if let Some(link) = self.links.get(asked.link).filter(|_| is_behind) {
-                    self.stats.left_behind += u64::from(self.publish_peers.of(link).keeps_up);
-                    self.publish_peers.of_mut(link).keeps_up = false;
+                if let Some(link) = env.links.get(asked.link).filter(|_| is_behind) {
+                    env.cx.stats.left_behind += u64::from(self.peers.of(link).keeps_up);
+                    self.peers.of_mut(link).keeps_up = false;
                 }
             }
         }
@@ -228,15 +241,22 @@ impl Node {
 
     /// Whether the messages after one up to another come to so many bytes. Those that are not
     /// retained any more were as large as the others.
-    fn come_to(&self, stream: &StreamId, after: Sequence, through: Sequence, least: u128) -> bool {
+    fn come_to(
+        &self,
+        store: &Store,
+        stream: &StreamId,
+        after: Sequence,
+        through: Sequence,
+        least: u128,
+    ) -> bool {
         let (mut bytes, mut found, mut next) = (0, 0, after.next());
         while next <= through && bytes < least {
-            if let Some(retained) = self.retention.find(stream, next) {
+            if let Some(retained) = store.find(stream, next) {
                 bytes += retained.batch.encoded().len() as u128;
                 found += retained.batch.count() as u128;
                 next = retained.batch.last().next();
             } else {
-                let Some(first) = self.retention.next_after(stream, next) else { break };
+                let Some(first) = store.next_after(stream, next) else { break };
                 next = first;
             }
         }
@@ -245,30 +265,30 @@ impl Node {
     }
 
     /// Tells askers what is new. Where this node is, it says once for each stream.
-    fn tell_progress(&mut self) {
+    fn tell_progress(&mut self, env: &mut Env<'_>) {
         let mut calls = std::mem::take(&mut self.roll_calls);
         let mut said: BTreeSet<(LinkId, StreamId)> = BTreeSet::new();
         for call in calls.iter_mut() {
             let Some(asker) = call.asker else { continue };
-            let (position, members) = self.count(call);
+            let (position, members) = self.count(env, call);
             let first = said.insert((asker, call.messages.stream().clone()));
             if members > call.told.1 || (first && position > call.told.0) {
                 call.told = (position, members);
                 let receipt = Receipt { nonce: call.nonce, position, members, complete: false };
-                self.control(asker, ControlFrame::Receipt(receipt));
+                env.cx.send_control(asker, ControlFrame::Receipt(receipt));
             }
         }
         self.roll_calls = calls;
     }
 
     /// A link carries nothing more.
-    pub(crate) fn lose_calls(&mut self, now: Time, id: LinkId) {
+    pub(crate) fn lose_calls(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         for nonce in self.roll_calls.lose(id) {
             self.roll_calls.end(nonce);
         }
         let nonces: Vec<u64> = self.roll_calls.iter().map(|call| call.nonce).collect();
         for nonce in nonces {
-            self.end_if_done(now, nonce);
+            self.end_if_done(env, now, nonce);
         }
     }
 }
