@@ -1,4 +1,12 @@
-//! Hop-limited and volatile messages: outside the reliable sequence, never repaired.
+//! Best-effort messages: hop-limited and volatile ones, outside the reliable sequence.
+//!
+//! Owns the caches of recently seen messages and of the latest volatile value per key. Both kinds are
+//! flooded over all links with duplicate suppression, limited by hop count (as in WCF Peer Channel) or by
+//! lifetime. They are never stored or repaired.
+//!
+//! # Invariants
+//! - A message is delivered at most once while it is in the cache, and both caches are bounded.
+//! - Of one key, a volatile value never follows a later one.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +22,7 @@ use crate::membership::{Certification, Membership};
 use crate::output::{Delivery, DeliveryLane, Output};
 use crate::policy::{FilterView, Origination, Policy};
 
-/// The state of this component.
+/// The best-effort messages that this node has seen.
 #[derive(Debug, Default)]
 pub(crate) struct BestEffort {
     seen: SeenMessages,
@@ -32,7 +40,7 @@ pub(crate) struct Env<'a> {
 /// Borrows an [`Env`] from the fields of a value that has them all.
 macro_rules! best_effort_env {
     ($owner:expr) => {
-        &mut $crate::best_effort::Env {
+        $crate::best_effort::Env {
             cx: &mut $owner.cx,
             links: &$owner.links,
             membership: &$owner.membership,
@@ -365,7 +373,7 @@ struct Verification {
 }
 
 /// What this component reports to `node`, which routes it to other components.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BestEffortEvent {
     /// A neighbor forwarded a message of a publisher whose certificate is not known.
     UnknownPublisher { link: LinkId, origin: NodeId },

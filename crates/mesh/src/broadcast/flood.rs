@@ -313,7 +313,7 @@ impl Broadcast {
         cx.emit(Event::Gap { stream: stream.clone(), first: sequence, last: sequence, reason });
     }
 
-    pub(crate) fn acknowledge(&mut self, now: Time, stream: &StreamId) {
+    pub(super) fn acknowledge(&mut self, now: Time, stream: &StreamId) {
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         inbound.progress = now;
         // What only transient nodes hold is history to nobody.
@@ -325,7 +325,7 @@ impl Broadcast {
 
     /// Pushes a batch to all neighbors that wait for it here, but not to those who have it. Tells
     /// whether there are any.
-    pub(crate) fn forward(&mut self, env: &mut Env<'_>, now: Time, flood: &Flood, have: &[LinkId]) -> bool {
+    pub(super) fn forward(&mut self, env: &mut Env<'_>, now: Time, flood: &Flood, have: &[LinkId]) -> bool {
         let (first, last) = (flood.batch.first(), flood.batch.last());
         let Some(messages) = StreamRange::new(flood.stream.clone(), first, last) else { return false };
         let (mut edges, mut others) = self.ways_on(env, now, messages, flood.route, have);
@@ -347,7 +347,7 @@ impl Broadcast {
 
     /// The neighbors to which messages of a route go on from here, and the others, without those who
     /// have them.
-    pub(crate) fn ways_on(
+    pub(super) fn ways_on(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -373,7 +373,7 @@ impl Broadcast {
     }
 
     /// Whether messages of a tree are pushed to a neighbor.
-    pub(crate) fn is_edge(
+    fn is_edge(
         &self,
         cx: &Context,
         links: &Links,
@@ -438,7 +438,7 @@ impl Broadcast {
     }
 
     /// Tells a neighbor of messages that it is not sent.
-    pub(crate) fn tell_of(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, ranges: &[StreamRange]) {
+    pub(super) fn tell_of(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, ranges: &[StreamRange]) {
         let Some(link) = env.links.get(id).filter(|_| !ranges.is_empty()) else { return };
         for range in ranges {
             self.peers.of_mut(link).note_unsent(range.stream(), range.first(), range.last());
@@ -530,7 +530,7 @@ impl Broadcast {
         self.count_copies(env, now, from, flood.batch.count());
     }
 
-    pub(crate) fn count_copies(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, count: usize) {
+    pub(super) fn count_copies(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, count: usize) {
         let count = count as u64;
         env.cx.stats.duplicates += count;
         let Some(link) = env.links.get(from) else { return };

@@ -16,11 +16,11 @@ use crate::time::Time;
 #[derive(Debug, Default)]
 pub(crate) struct LocalStream {
     /// The last message that was retained and sent.
-    pub(crate) sent: Sequence,
+    pub(super) sent: Sequence,
     /// The last message that a custodian has.
-    pub(crate) committed: Sequence,
+    pub(super) committed: Sequence,
     /// When messages were committed.
-    pub(crate) timeline: Timeline,
+    pub(super) timeline: Timeline,
 }
 
 /// An origin that published so many messages within [`ACTIVE_WINDOW`] gets a tree of its own
@@ -42,7 +42,7 @@ pub(crate) struct Activity {
 }
 
 impl Activity {
-    pub(crate) fn note(&mut self, now: Time) {
+    pub(super) fn note(&mut self, now: Time) {
         if !self.is_high(now) && now.since(self.since) > ACTIVE_WINDOW {
             self.since = now;
             self.messages = 0;
@@ -52,7 +52,7 @@ impl Activity {
     }
 
     /// Whether a tree of its own is worth growing.
-    pub(crate) fn is_high(&self, now: Time) -> bool {
+    pub(super) fn is_high(&self, now: Time) -> bool {
         self.messages >= ACTIVE_MESSAGES && now.since(self.last) < SILENT
     }
 }
@@ -122,5 +122,26 @@ impl Broadcast {
         }
         let inbound = self.streams.get(stream);
         inbound.map_or_else(Default::default, |inbound| (inbound.contiguous, inbound.whole_after))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_is_active_from_its_eighth_message_until_it_falls_silent() {
+        let at = |secs| Time::ZERO + Duration::from_secs(secs);
+        let mut activity = Activity::default();
+        for second in 0..7 {
+            activity.note(at(100 + 20 * second));
+            assert!(!activity.is_high(at(100 + 20 * second)), "slower than eight in a minute");
+        }
+        for _ in 0..8 {
+            activity.note(at(300));
+        }
+        assert!(activity.is_high(at(419)) && !activity.is_high(at(420)));
+        activity.note(at(500));
+        assert!(!activity.is_high(at(500)), "it begins anew");
     }
 }

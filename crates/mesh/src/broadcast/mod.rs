@@ -1,4 +1,14 @@
-//! The `broadcast` files.
+//! Reliable, ordered dissemination of messages.
+//!
+//! Owns the position and hold-back buffer of every stream, the broadcast trees, repairs and chunked
+//! transfers. Batches are pushed along trees and announced on other links (Plumtree, Leitão et al., SRDS
+//! 2007). Digests find what both missed (range-based set reconciliation, Meyer 2023). `flood` is the path
+//! of one message from top to bottom. See docs/protocol.md section 4.
+//!
+//! # Invariants
+//! - Messages of a stream are delivered in sequence and at most once. A lost range is one `Event::Gap`.
+//! - Nothing is delivered before the baseline is known, or forwarded before its signature is verified.
+//! - Streams, held-back bytes, trees and each neighbor's queues are bounded.
 
 mod chunked;
 mod flood;
@@ -39,7 +49,7 @@ use crate::policy::Policy;
 use crate::store::Store;
 use crate::time::Time;
 
-/// The state of this component.
+/// The streams that this node follows, and the routes of their messages.
 #[derive(Debug)]
 pub(crate) struct Broadcast {
     /// The streams of other publishers.
@@ -85,7 +95,7 @@ pub(crate) struct Env<'a> {
 /// Borrows an [`Env`] from the fields of a value that has them all.
 macro_rules! broadcast_env {
     ($owner:expr) => {
-        &mut $crate::broadcast::Env {
+        $crate::broadcast::Env {
             cx: &mut $owner.cx,
             links: &$owner.links,
             store: &mut $owner.store,
@@ -187,3 +197,6 @@ pub(crate) enum BroadcastEvent {
     /// A chunked message is complete that was pulled as history.
     HistoryBatch { link: LinkId, flood: Flood },
 }
+
+#[cfg(test)]
+mod tests;

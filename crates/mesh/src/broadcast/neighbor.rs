@@ -13,48 +13,48 @@ use crate::time::Time;
 
 /// Most ranges a neighbor's pulls may leave waiting. A pull beyond drops the oldest: the
 /// neighbor asks again.
-pub(crate) const SERVING_MAX: usize = 256;
+pub(super) const SERVING_MAX: usize = 256;
 
 /// Most streams with something to announce on a link; beyond, the digest tells.
-pub(crate) const ANNOUNCE_MAX: usize = 256;
+pub(super) const ANNOUNCE_MAX: usize = 256;
 
 /// Queues, positions and rate limits of one neighbor.
 #[derive(Debug, Default)]
 pub(crate) struct Neighbor {
     /// Since when it is asked for a message only to see whether it sends any (`wary`).
-    pub(crate) tried_out: Option<Time>,
+    pub(super) tried_out: Option<Time>,
     /// Copies that it was asked for in this way and that did not come yet.
-    pub(crate) copies_due: u8,
-    pub(crate) digest_interval: Duration,
+    pub(super) copies_due: u8,
+    pub(super) digest_interval: Duration,
     /// It joined knowing as little as we: it is owed a baseline, with our own streams as they
     /// stood when the link came up.
-    pub(crate) owed_baseline: Option<Vec<Position>>,
+    pub(super) owed_baseline: Option<Vec<Position>>,
     /// It sent a baseline as a transient node, whose timelines lag behind.
-    pub(crate) provisional_baseline: bool,
-    pub(crate) timelines: TimelineQueue,
+    pub(super) provisional_baseline: bool,
+    pub(super) timelines: TimelineQueue,
     /// Ranges accepted while the level was not low, to be announced.
-    pub(crate) announce: BTreeMap<StreamId, (Sequence, Sequence)>,
+    pub(super) announce: BTreeMap<StreamId, (Sequence, Sequence)>,
     /// Ranges the neighbor pulled and that are still to be served.
-    pub(crate) serving: VecDeque<StreamRange>,
+    pub(super) serving: VecDeque<StreamRange>,
     /// Streams the neighbor does without: it is told their positions.
-    pub(crate) unwanted: BTreeSet<StreamId>,
+    pub(super) unwanted: BTreeSet<StreamId>,
     /// Own streams: what the neighbor acknowledged.
-    pub(crate) acked: BTreeMap<ChannelName, Sequence>,
+    pub(super) acked: BTreeMap<ChannelName, Sequence>,
     /// Tree probes it may still send.
-    pub(crate) probes: TokenBucket,
+    pub(super) probes: TokenBucket,
     /// The same of trees that carry nothing.
-    pub(crate) silent_probes: TokenBucket,
+    pub(super) silent_probes: TokenBucket,
     /// Streams whose positions the neighbor may still have compared.
-    pub(crate) compared: TokenBucket,
+    pub(super) compared: TokenBucket,
     /// Trees in which it may still ask for messages.
-    pub(crate) grafts: TokenBucket,
+    pub(super) grafts: TokenBucket,
     /// When it was last sent a chunk.
-    pub(crate) chunk_sent: Time,
+    pub(super) chunk_sent: Time,
 }
 
 impl Neighbor {
     /// Notes that the neighbor should hear of a range it was not sent.
-    pub(crate) fn note_unsent(&mut self, stream: &StreamId, first: Sequence, last: Sequence) {
+    pub(super) fn note_unsent(&mut self, stream: &StreamId, first: Sequence, last: Sequence) {
         if let Some(range) = self.announce.get_mut(stream) {
             if first <= range.1.next() && range.0 <= last.next() {
                 *range = (range.0.min(first), range.1.max(last));

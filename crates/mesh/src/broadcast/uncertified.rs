@@ -79,7 +79,7 @@ impl Uncertified {
 
 impl Broadcast {
     /// Whether messages of this publisher are not accepted, or not yet. Asks for an unknown one's record.
-    pub(crate) fn is_unheard(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
+    pub(super) fn is_unheard(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
         let certification = env.membership.certification(env.cx, origin);
         if certification == Certification::Unknown {
             self.events.push_back(BroadcastEvent::UnknownPublisher { link, origin });
@@ -88,7 +88,7 @@ impl Broadcast {
     }
 
     /// Keeps a batch whose origin has shown no certificate yet.
-    pub(crate) fn keep_unheard(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
+    pub(super) fn keep_unheard(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
         if env.membership.certificates().has_expelled(flood.stream.origin) {
             return;
         }
@@ -114,7 +114,7 @@ impl Broadcast {
         self.uncertified.take_waiting(origin);
     }
 
-    pub(crate) fn expire_uncertified(&mut self, now: Time) {
+    pub(super) fn expire_uncertified(&mut self, now: Time) {
         self.uncertified.forget_late(now);
     }
 }

@@ -12,7 +12,7 @@ use crate::input::{JobId, LinkId};
 
 /// Most verifications in flight. What arrives beyond is dropped and repaired: a neighbor
 /// cannot make this node queue more work than it does in about 0.2 s.
-pub(crate) const VERIFY_JOBS_MAX: usize = 4096;
+const VERIFY_JOBS_MAX: usize = 4096;
 
 /// What to do with the answer.
 #[derive(Debug)]

@@ -1,4 +1,13 @@
-//! The `context` files.
+//! The services that every component uses, passed to each call as `cx`.
+//!
+//! Owns the configuration, the local identity, the lifecycle phase, local health, the random number
+//! generator, timers, pending signature jobs and dials, counters and the output queue. It makes no
+//! protocol decision. This folder also holds the containers that several components share.
+//!
+//! # Invariants
+//! - All randomness comes from one seeded generator, and all time from the `now` argument.
+//! - Timers that expire together fire in the declaration order of `Timer`.
+//! - Outputs reach the driver in the order in which they were pushed.
 
 mod dials;
 mod health;
@@ -153,4 +162,20 @@ impl Context {
 pub(crate) struct Violation {
     pub(crate) link: LinkId,
     pub(crate) what: &'static str,
+}
+
+#[cfg(test)]
+impl Context {
+    /// The context of node 0 at time zero, with the default configuration.
+    pub(crate) fn for_tests() -> Self {
+        let me = Me {
+            mesh: peerchannel_wire::MeshId::from_bytes([9; 32]),
+            node: peerchannel_wire::NodeId::from_bytes([0; 32]),
+            epoch: peerchannel_wire::Epoch::new(1).unwrap(),
+            name: peerchannel_wire::MemberName::default(),
+            addresses: Vec::new(),
+            wall_ms: 0,
+        };
+        Self::new(Arc::default(), me, Rng::fork([1; 32], 0), Time::ZERO)
+    }
 }

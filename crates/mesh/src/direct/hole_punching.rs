@@ -143,7 +143,7 @@ const fn introduces(link: &Link) -> bool {
 impl Direct {
     /// Has a member let this node in, or dial it, if somebody can tell it to. Says whether that may be
     /// expected.
-    pub(crate) fn ask_for_introduction(&mut self, env: &mut Env<'_>, now: Time, to: NodeId) -> bool {
+    pub(super) fn ask_for_introduction(&mut self, env: &mut Env<'_>, now: Time, to: NodeId) -> bool {
         if self.introductions.awaits(to, now) {
             return true;
         }

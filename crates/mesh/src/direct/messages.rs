@@ -290,7 +290,7 @@ impl Direct {
     }
 
     /// Links that carry direct messages only.
-    pub(crate) fn dial_for_direct(&mut self, env: &mut Env<'_>, node: NodeId, candidate: Candidate) {
+    pub(super) fn dial_for_direct(&mut self, env: &mut Env<'_>, node: NodeId, candidate: Candidate) {
         debug_assert!(
             env.links.iter().all(|l| l.peer != node || l.purpose == LinkPurpose::Direct || !l.is_up())
         );
@@ -304,7 +304,7 @@ impl Direct {
     }
 
     /// Whether something waits for a link to a member.
-    pub(crate) fn wants(&self, node: NodeId) -> bool {
+    pub(super) fn wants(&self, node: NodeId) -> bool {
         self.pending.values().any(|pending| pending.to == node && pending.sent.is_none())
     }
 }

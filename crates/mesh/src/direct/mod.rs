@@ -1,4 +1,12 @@
-//! The `direct` files.
+//! Messages and streams to a single member.
+//!
+//! Owns unacknowledged direct messages and open introductions. A message uses an existing link, or one that
+//! is dialed for it. If the member is behind NAT, neighbors introduce the two for UDP hole punching (Ford et
+//! al., USENIX 2005). See docs/protocol.md section 5.11.
+//!
+//! # Invariants
+//! - Every accepted message ends in exactly one `Event::DirectDone`.
+//! - Pending messages and introductions are bounded, and so is the rate of dials that others can cause.
 
 mod hole_punching;
 mod messages;
@@ -13,7 +21,7 @@ use crate::membership::Membership;
 use crate::overlay::Overlay;
 use crate::policy::Policy;
 
-/// The state of this component.
+/// Direct messages in flight, and introductions.
 #[derive(Debug, Default)]
 pub(crate) struct Direct {
     next_token: u64,
@@ -36,7 +44,7 @@ pub(crate) struct Env<'a> {
 /// Borrows an [`Env`] from the fields of a value that has them all.
 macro_rules! direct_env {
     ($owner:expr) => {
-        &mut $crate::direct::Env {
+        $crate::direct::Env {
             cx: &mut $owner.cx,
             links: &$owner.links,
             membership: &$owner.membership,
@@ -53,3 +61,6 @@ impl Direct {
         self.introduction_limits.check(links);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,4 +1,13 @@
-//! The `epochs` files.
+//! Detection of restored and cloned identities, and the move to a higher epoch.
+//!
+//! Owns this process's claim to its identity and the routing of epoch notices. Epochs act as fencing
+//! tokens: of two joins of one identity, members accept only the higher. `recovery` has the state diagram.
+//! See docs/protocol.md section 3.12.
+//!
+//! # Invariants
+//! - An unsigned notice can raise the epoch only a bounded number of times, and to a bounded value.
+//! - A process overtakes a join that is listed as alive at most once, so clones cannot outbid each other.
+//! - No batch is signed while the node moves to the next epoch.
 
 mod notices;
 mod recovery;
@@ -15,7 +24,7 @@ use crate::links::{Links, PerLink};
 use crate::membership::Membership;
 use crate::store::Store;
 
-/// The state of this component.
+/// This node's claim to its identity, and the notices that it forwards.
 #[derive(Debug)]
 pub(crate) struct Epochs {
     recovery: Recovery,
@@ -37,7 +46,7 @@ pub(crate) struct Env<'a> {
 /// Borrows an [`Env`] from the fields of a value that has them all.
 macro_rules! epochs_env {
     ($owner:expr) => {
-        &mut $crate::epochs::Env {
+        $crate::epochs::Env {
             cx: &mut $owner.cx,
             links: &$owner.links,
             store: &$owner.store,
@@ -73,7 +82,7 @@ impl Epochs {
 }
 
 /// What this component reports to `node`, which routes it to other components.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EpochsEvent {
     /// This node will move above another join of its identity once its messages are acknowledged.
     Overtaking,
@@ -82,3 +91,6 @@ pub(crate) enum EpochsEvent {
     /// It still does, although some neighbors have accepted this node.
     StillDisplaced,
 }
+
+#[cfg(test)]
+mod tests;

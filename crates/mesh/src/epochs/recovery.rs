@@ -22,7 +22,7 @@ pub(crate) const REDIAL_DISPLACED: Duration = Duration::from_secs(3);
 
 /// The highest epoch that is believed without a signature: the year 10889. A lie leaves 31/32 of
 /// all epochs unused.
-pub(crate) const UNSIGNED_EPOCH_MAX: u64 = 1 << 48;
+pub(super) const UNSIGNED_EPOCH_MAX: u64 = 1 << 48;
 
 /// Rejoins on unsigned notices per [`UNSIGNED_WINDOW`]. Members may remember different epochs.
 const UNSIGNED_BURST: usize = 4;
@@ -95,13 +95,13 @@ impl Recovery {
     }
 
     /// A peer accepted this node.
-    pub(crate) fn note_link(&mut self, now: Time, peer: NodeId, link: LinkId) {
+    pub(super) fn note_link(&mut self, now: Time, peer: NodeId, link: LinkId) {
         self.first_link.get_or_insert((now, peer, link));
     }
 
     /// A peer lists another join as alive. If it accepted this node on an earlier link, the other
     /// process started later and keeps the identity.
-    pub(crate) fn note_listed(&mut self, peer: NodeId, link: LinkId) {
+    pub(super) fn note_listed(&mut self, peer: NodeId, link: LinkId) {
         self.may_take_over &= self.first_link.is_none_or(|(_, first, id)| first != peer || id == link);
     }
 
@@ -147,7 +147,7 @@ impl Recovery {
 
 impl Epochs {
     /// Acts on a notice about this identity, once the signature of its record is verified.
-    pub(crate) fn verify_notice(&mut self, env: &mut Env<'_>, now: Time, notice: EpochNotice) {
+    pub(super) fn verify_notice(&mut self, env: &mut Env<'_>, now: Time, notice: EpochNotice) {
         let Some(record) = notice.record() else { return self.on_other_join(env, now, &notice) };
         let own = record.instance() == Some(self.recovery.instance) && notice.epoch() <= env.cx.me.epoch;
         if own || !env.cx.jobs.has_room(record.encoded_len()) {

@@ -17,52 +17,52 @@ pub(crate) struct Coverage {
 
 impl Coverage {
     /// A member that stays answered, though it may have just joined.
-    pub(crate) const fn note_staying_answer(&mut self) {
+    pub(super) const fn note_staying_answer(&mut self) {
         self.staying_answered = true;
     }
 
-    pub(crate) const fn has_staying_answer(&self) -> bool {
+    pub(super) const fn has_staying_answer(&self) -> bool {
         self.staying_answered
     }
 
     /// A custodian answered that was in the mesh before.
-    pub(crate) const fn note_custodian_answer(&mut self) {
+    pub(super) const fn note_custodian_answer(&mut self) {
         self.custodian_answered = true;
     }
 
     /// The link to a custodian closed before it answered.
-    pub(crate) const fn note_custodian_lost(&mut self) {
+    pub(super) const fn note_custodian_lost(&mut self) {
         self.custodian_lost = true;
     }
 
     /// A list omits its oldest entries.
-    pub(crate) fn note_truncated_list(&mut self, of: Option<LinkId>) {
+    pub(super) fn note_truncated_list(&mut self, of: Option<LinkId>) {
         self.truncated.insert(of);
     }
 
     /// A listed stream was read to its end already, so the older entries of a list were too.
-    pub(crate) fn note_read_stream(&mut self, of: Option<LinkId>) {
+    pub(super) fn note_read_stream(&mut self, of: Option<LinkId>) {
         self.truncated.remove(&of);
     }
 
-    pub(crate) fn forget_link(&mut self, link: LinkId) {
+    pub(super) fn forget_link(&mut self, link: LinkId) {
         self.overflowed |= self.truncated.remove(&Some(link));
     }
 
     /// This node had no room for something that was listed.
-    pub(crate) const fn note_overflow(&mut self) {
+    pub(super) const fn note_overflow(&mut self) {
         self.overflowed = true;
     }
 
-    pub(crate) const fn has_custodian_answer(&self) -> bool {
+    pub(super) const fn has_custodian_answer(&self) -> bool {
         self.custodian_answered
     }
 
-    pub(crate) const fn lost_all_custodians(&self) -> bool {
+    pub(super) const fn lost_all_custodians(&self) -> bool {
         self.custodian_lost && !self.custodian_answered
     }
 
-    pub(crate) fn is_truncated(&self) -> bool {
+    pub(super) fn is_truncated(&self) -> bool {
         self.overflowed || !self.truncated.is_empty()
     }
 }

@@ -63,12 +63,12 @@ pub(crate) enum Listing {
 /// Ranges pulled from a neighbor.
 #[derive(Debug)]
 pub(crate) struct Pulling {
-    pub(crate) link: LinkId,
-    pub(crate) until: Time,
+    pub(super) link: LinkId,
+    pub(super) until: Time,
     /// It said what it does not send.
-    pub(crate) answered: bool,
+    pub(super) answered: bool,
     /// Something of it came.
-    pub(crate) brought: bool,
+    pub(super) brought: bool,
     awaited: Vec<(Key, Span)>,
 }
 
@@ -83,7 +83,7 @@ impl Pulling {
     }
 
     /// Whether all that was pulled came or was refused.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(super) fn is_over(&self) -> bool {
         self.answered && self.awaited.is_empty()
     }
 }
@@ -91,16 +91,16 @@ impl Pulling {
 /// A history that is being gathered.
 #[derive(Debug)]
 pub(crate) struct Fetch {
-    pub(crate) channel: ChannelName,
-    pub(crate) wanted: Wanted,
+    pub(super) channel: ChannelName,
+    pub(super) wanted: Wanted,
     /// When it began: the baseline was known then. What its time is by the wall clock.
-    pub(crate) began: Option<(Time, u64)>,
+    pub(super) began: Option<(Time, u64)>,
     /// Where streams stood then: what lies behind is delivered as it comes.
     cut: BTreeMap<Key, Sequence>,
     parts: BTreeMap<Key, Part>,
     bytes: usize,
     /// Bytes of the batches that neighbors sent.
-    pub(crate) pulled_bytes: usize,
+    pub(super) pulled_bytes: usize,
     /// Beyond, the oldest are let go.
     bytes_max: usize,
     /// Everything published up to then was let go, in ms since 1970.
@@ -108,26 +108,26 @@ pub(crate) struct Fetch {
     /// How many single messages are wanted.
     values: u64,
     /// Neighbors that were asked what they retain, and until when their answers are waited for.
-    pub(crate) asked: BTreeMap<LinkId, Time>,
-    pub(crate) listing: Listing,
+    pub(super) asked: BTreeMap<LinkId, Time>,
+    pub(super) listing: Listing,
     /// Somebody named as many messages as are wanted.
-    pub(crate) enough: bool,
+    pub(super) enough: bool,
     unnamed_wanted: bool,
-    pub(crate) coverage: Coverage,
+    pub(super) coverage: Coverage,
     /// Whose messages are not for the subscription: this node's, where they would not come
     /// as they are published either.
     silent: Option<NodeId>,
-    pub(crate) pulling: Option<Pulling>,
+    pub(super) pulling: Option<Pulling>,
     /// Neighbors that are not asked again, and how often others sent nothing.
     idle: BTreeMap<LinkId, u32>,
-    pub(crate) rests_until: Time,
+    pub(super) rests_until: Time,
 }
 
 /// A neighbor that answers so often in a row without sending anything is not asked again.
 const IDLE_MAX: u32 = 10;
 
 impl Fetch {
-    pub(crate) fn new(
+    pub(super) fn new(
         channel: ChannelName,
         wanted: Wanted,
         own: (Key, Sequence),
@@ -158,12 +158,12 @@ impl Fetch {
         }
     }
 
-    pub(crate) fn stream(&self, key: Key) -> StreamId {
+    pub(super) fn stream(&self, key: Key) -> StreamId {
         StreamId { origin: key.0, epoch: key.1, channel: self.channel.clone() }
     }
 
     /// Begins where the streams of the channel stand now.
-    pub(crate) fn begin(&mut self, now: Time, wall_ms: u64, stand: impl Iterator<Item = (Key, Sequence)>) {
+    pub(super) fn begin(&mut self, now: Time, wall_ms: u64, stand: impl Iterator<Item = (Key, Sequence)>) {
         self.began = Some((now, wall_ms));
         for (key, position) in stand {
             self.cut.entry(key).or_insert(position);
@@ -177,23 +177,23 @@ impl Fetch {
         }
     }
 
-    pub(crate) const fn is_latest(&self) -> bool {
+    pub(super) const fn is_latest(&self) -> bool {
         matches!(self.wanted, Wanted::Latest)
     }
 
     /// Whether nothing may be missing without a gap. Such a history rather takes longer than do without a
     /// neighbor; the others are as good when they begin a little later.
-    pub(crate) const fn is_exhaustive(&self) -> bool {
+    pub(super) const fn is_exhaustive(&self) -> bool {
         matches!(self.wanted, Wanted::From(_) | Wanted::Latest)
     }
 
     /// Whether it cannot know yet what it lacks, as nobody of those who were asked has answered.
-    pub(crate) fn needs_a_list(&self) -> bool {
+    pub(super) fn needs_a_list(&self) -> bool {
         self.is_exhaustive() && self.listing == Listing::Asked
     }
 
     /// Whether all answers came from nodes that keep nothing for others, and listed nothing.
-    pub(crate) fn is_answered_by_transients_only(&self) -> bool {
+    pub(super) fn is_answered_by_transients_only(&self) -> bool {
         self.listing == Listing::Answered
             && !self.enough
             && !self.coverage.has_staying_answer()
@@ -201,7 +201,7 @@ impl Fetch {
     }
 
     /// Whether the silence of neighbors may have cost messages that no gap names.
-    pub(crate) fn is_unanswered(&self, others_exist: bool) -> bool {
+    pub(super) fn is_unanswered(&self, others_exist: bool) -> bool {
         let unheard = self.listing == Listing::Asked || (self.listing == Listing::Unasked && others_exist);
         let unlisted = (unheard || !self.asked.is_empty() || self.coverage.lost_all_custodians())
             && (!self.enough || self.is_latest());
@@ -211,7 +211,7 @@ impl Fetch {
     }
 
     /// Since when it is about, by wall clocks.
-    pub(crate) const fn since_ms(&self) -> Option<u64> {
+    pub(super) const fn since_ms(&self) -> Option<u64> {
         match &self.wanted {
             Wanted::Last(_) | Wanted::Latest => None,
             Wanted::Since(ms) => Some(*ms),
@@ -220,7 +220,7 @@ impl Fetch {
     }
 
     /// Somebody retains these, this node itself or a neighbor.
-    pub(crate) fn take_list(&mut self, neighbor: Option<LinkId>, ranges: &[StreamRange], ends: &[Position]) {
+    pub(super) fn take_list(&mut self, neighbor: Option<LinkId>, ranges: &[StreamRange], ends: &[Position]) {
         let mut listed = 0_u64;
         let mut values: BTreeMap<Key, Vec<Span>> = BTreeMap::new();
         for range in ranges {
@@ -309,7 +309,7 @@ impl Fetch {
 
     /// Asks, once, for the end of streams of which no neighbor named anything: each may have done
     /// without them, and gets them from another. Tells whether there are any.
-    pub(crate) fn want_unnamed(&mut self) -> bool {
+    pub(super) fn want_unnamed(&mut self) -> bool {
         let Wanted::Last(count) = self.wanted else { return false };
         if self.enough || std::mem::replace(&mut self.unnamed_wanted, true) {
             return false;
@@ -326,7 +326,7 @@ impl Fetch {
     }
 
     /// Every range that is not here.
-    pub(crate) fn missing(&self) -> Vec<(Key, Span)> {
+    pub(super) fn missing(&self) -> Vec<(Key, Span)> {
         let of = |(key, part): (&Key, &Part)| {
             part.missing().into_iter().map(|span| (*key, span)).collect::<Vec<_>>()
         };
@@ -334,7 +334,7 @@ impl Fetch {
     }
 
     /// An authentic batch.
-    pub(crate) fn insert(&mut self, key: Key, batch: &Arc<Batch>, hops: u32) {
+    pub(super) fn insert(&mut self, key: Key, batch: &Arc<Batch>, hops: u32) {
         let with_body = batch.messages().filter(|(_, body)| matches!(body, Body::Payload(_)));
         let bodies = united(with_body.map(|(sequence, _)| (sequence, sequence)).collect());
         if let Some(pulling) = &mut self.pulling {
@@ -396,7 +396,7 @@ impl Fetch {
     // ---- pulling -----------------------------------------------------------
 
     /// What to pull from a neighbor; nothing if it has refused all that is missing.
-    pub(crate) fn pull(&mut self, link: LinkId, until: Time) -> Vec<StreamRange> {
+    pub(super) fn pull(&mut self, link: LinkId, until: Time) -> Vec<StreamRange> {
         if self.idle.get(&link).is_some_and(|times| *times >= IDLE_MAX) {
             return Vec::new();
         }
@@ -414,7 +414,7 @@ impl Fetch {
     }
 
     /// Whether a neighbor was asked for something of this range.
-    pub(crate) fn awaits(&self, link: LinkId, key: Key, first: Sequence, last: Sequence) -> bool {
+    pub(super) fn awaits(&self, link: LinkId, key: Key, first: Sequence, last: Sequence) -> bool {
         let pulled = self.pulling.as_ref().filter(|pulling| pulling.link == link);
         pulled.is_some_and(|pulling| {
             pulling.awaited.iter().any(|(other, span)| *other == key && span.0 <= last && first <= span.1)
@@ -422,7 +422,7 @@ impl Fetch {
     }
 
     /// The neighbor that is asked does not send these: for a reason, or not yet.
-    pub(crate) fn refuse(&mut self, ranges: &[StreamRange], reason: Option<GapReason>) {
+    pub(super) fn refuse(&mut self, ranges: &[StreamRange], reason: Option<GapReason>) {
         let Some(pulling) = &mut self.pulling else { return };
         for range in ranges {
             let (key, span) = ((range.stream().origin, range.stream().epoch), (range.first(), range.last()));
@@ -434,7 +434,7 @@ impl Fetch {
     }
 
     /// The neighbor that is asked sent nothing.
-    pub(crate) fn count_idle(&mut self, weight: u32) {
+    pub(super) fn count_idle(&mut self, weight: u32) {
         if let Some(pulling) = self.pulling.take() {
             let times = self.idle.entry(pulling.link).or_default();
             *times = times.saturating_add(weight);
@@ -442,12 +442,12 @@ impl Fetch {
     }
 
     /// Gives those who were busy or silent another turn, where nothing may be missing. Whether there are any.
-    pub(crate) fn forgive_idle(&mut self) -> bool {
+    pub(super) fn forgive_idle(&mut self) -> bool {
         self.is_exhaustive() && !std::mem::take(&mut self.idle).is_empty()
     }
 
     /// A neighbor is one no longer.
-    pub(crate) fn forget_link(&mut self, link: LinkId) {
+    pub(super) fn forget_link(&mut self, link: LinkId) {
         self.asked.remove(&link);
         self.coverage.forget_link(link);
         self.idle.remove(&link);
@@ -458,7 +458,7 @@ impl Fetch {
     // ---- the end -----------------------------------------------------------
 
     /// Leaves out a stream whose messages are delivered as they come, from the first on.
-    pub(crate) fn leave_out(&mut self, comes_live: impl Fn(&StreamId) -> bool) {
+    pub(super) fn leave_out(&mut self, comes_live: impl Fn(&StreamId) -> bool) {
         let keys: Vec<Key> = self.parts.keys().filter(|key| !self.cut.contains_key(key)).copied().collect();
         for key in keys {
             if comes_live(&self.stream(key)) {
@@ -470,7 +470,7 @@ impl Fetch {
 
     /// What the subscription begins with, in order, and where it stands before that. Messages
     /// that are not for this node are skipped.
-    pub(crate) fn assemble(
+    pub(super) fn assemble(
         mut self,
         mut is_for: impl FnMut(Key, &Bytes, &Bytes, u32) -> bool,
     ) -> (Vec<(Key, Unit)>, Cursor) {

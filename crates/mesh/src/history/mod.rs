@@ -1,4 +1,13 @@
-//! The `history` files.
+//! History for subscriptions that begin late, and the same service for neighbors.
+//!
+//! Owns the open history requests. Each takes a cut at the current stream positions, asks neighbors what
+//! they retain, pulls what is missing locally, and merges the streams by publish time. `gather` has the
+//! diagram. See docs/protocol.md section 4.11.
+//!
+//! # Invariants
+//! - History and live delivery meet at the cut, without a hole or a duplicate.
+//! - Every request ends in exactly one `Output::History`, within its byte limit.
+//! - Serving keeps no state per request.
 
 mod coverage;
 mod fetch;
@@ -22,7 +31,7 @@ use crate::policy::Policy;
 use crate::publish::Publisher;
 use crate::store::Store;
 
-/// The state of this component.
+/// The history requests of the application.
 #[derive(Debug, Default)]
 pub(crate) struct Histories {
     /// The next request token.
@@ -50,7 +59,7 @@ pub(crate) struct Env<'a> {
 /// Borrows an [`Env`] from the fields of a value that has them all.
 macro_rules! history_env {
     ($owner:expr) => {
-        &mut $crate::history::Env {
+        $crate::history::Env {
             cx: &mut $owner.cx,
             links: &$owner.links,
             store: &mut $owner.store,
@@ -80,3 +89,6 @@ pub(crate) enum HistoryEvent {
     /// Pulled messages of a stream are in retention.
     Retained(StreamId),
 }
+
+#[cfg(test)]
+mod tests;

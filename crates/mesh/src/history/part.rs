@@ -20,36 +20,36 @@ const MESSAGE_OVERHEAD: usize = 256;
 /// A batch that is here.
 #[derive(Debug)]
 pub(crate) struct Got {
-    pub(crate) batch: Arc<Batch>,
-    pub(crate) hops: u32,
+    pub(super) batch: Arc<Batch>,
+    pub(super) hops: u32,
     /// Which of its messages have their bodies.
-    pub(crate) bodies: Vec<Span>,
+    pub(super) bodies: Vec<Span>,
     /// Bytes that it takes of what a history may take.
-    pub(crate) cost: usize,
+    pub(super) cost: usize,
 }
 
 /// What is wanted of one stream.
 #[derive(Debug, Default)]
 pub(crate) struct Part {
-    pub(crate) first: Sequence,
-    pub(crate) last: Sequence,
+    pub(super) first: Sequence,
+    pub(super) last: Sequence,
     /// Of the latest values: which messages these are. Nothing between them is wanted.
-    pub(crate) values: Option<Vec<Span>>,
+    pub(super) values: Option<Vec<Span>>,
     /// Those of them that were let go for want of room.
-    pub(crate) values_let_go: Vec<Span>,
+    pub(super) values_let_go: Vec<Span>,
     /// Those of them that each neighbor listed, and has not refused since.
-    pub(crate) offered: BTreeMap<LinkId, Vec<Span>>,
+    pub(super) offered: BTreeMap<LinkId, Vec<Span>>,
     /// The union of what lost links had offered: a subset of the wanted values, however many links were lost.
-    pub(crate) orphaned: Vec<Span>,
+    pub(super) orphaned: Vec<Span>,
     /// Where it began before the oldest were let go for want of room.
-    pub(crate) began: Sequence,
+    pub(super) began: Sequence,
     // By first sequence.
-    pub(crate) got: BTreeMap<Sequence, Got>,
-    pub(crate) refused: Vec<(LinkId, Span, GapReason)>,
+    pub(super) got: BTreeMap<Sequence, Got>,
+    pub(super) refused: Vec<(LinkId, Span, GapReason)>,
 }
 
 impl Part {
-    pub(crate) fn missing(&self) -> Vec<Span> {
+    pub(super) fn missing(&self) -> Vec<Span> {
         let here: Vec<Span> = self.got.values().flat_map(|got| got.bodies.iter().copied()).collect();
         match &self.values {
             // Each alone: only a range of one message is looked for among values, which outlive their batches.
@@ -60,7 +60,7 @@ impl Part {
     }
 
     /// What a batch takes of a history: its bytes, and more for each of these messages that is wanted.
-    pub(crate) fn cost_of(&self, batch: &Batch, bodies: &[Span]) -> usize {
+    pub(super) fn cost_of(&self, batch: &Batch, bodies: &[Span]) -> usize {
         let wanted = |(first, last): &Span| {
             (self.last.min(*last).get() + 1).saturating_sub(self.first.max(*first).get()) as usize
         };
@@ -68,7 +68,7 @@ impl Part {
     }
 
     /// What a neighbor may still have.
-    pub(crate) fn missing_for(&self, link: LinkId) -> Vec<Span> {
+    pub(super) fn missing_for(&self, link: LinkId) -> Vec<Span> {
         if self.values.is_some() {
             return self.missing_of(self.offered.get(&link).map_or(&[], Vec::as_slice));
         }
@@ -83,7 +83,7 @@ impl Part {
     }
 
     /// Merges the offers of a lost link. They become gaps unless another neighbor sends them.
-    pub(crate) fn forget_link(&mut self, link: LinkId) {
+    pub(super) fn forget_link(&mut self, link: LinkId) {
         if let Some(mut offered) = self.offered.remove(&link) {
             offered.append(&mut self.orphaned);
             self.orphaned = united(offered);
@@ -91,7 +91,7 @@ impl Part {
     }
 
     /// A neighbor does not send these.
-    pub(crate) fn refuse(&mut self, link: LinkId, span: Span, reason: GapReason) {
+    pub(super) fn refuse(&mut self, link: LinkId, span: Span, reason: GapReason) {
         if let Some(offered) = self.offered.get_mut(&link) {
             *offered = without(offered, &[span]);
             return;
@@ -103,7 +103,7 @@ impl Part {
     }
 
     /// Wants nothing up to the last message that was published before this time, in ms since 1970.
-    pub(crate) fn begin_at(&mut self, since_ms: u64) {
+    pub(super) fn begin_at(&mut self, since_ms: u64) {
         if let Some(old) = self.got.values().take_while(|got| got.batch.published_ms() < since_ms).last() {
             self.first = self.first.max(old.batch.last().next());
             self.began = self.first;
@@ -111,12 +111,12 @@ impl Part {
     }
 
     /// Whether messages are missing that no neighbor sent or refused.
-    pub(crate) fn has_timed_out(&self) -> bool {
+    pub(super) fn has_timed_out(&self) -> bool {
         self.missing().iter().any(|(first, _)| self.reason(*first) == GapReason::TimedOut)
     }
 
     /// Why a message of a range that starts here is not there.
-    pub(crate) fn reason(&self, first: Sequence) -> GapReason {
+    pub(super) fn reason(&self, first: Sequence) -> GapReason {
         let said = |wanted: GapReason| {
             let about = |(_, (from, to), why): &(LinkId, Span, GapReason)| {
                 *why == wanted && *from <= first && first <= *to
@@ -139,11 +139,11 @@ pub(crate) enum Unit {
 }
 
 impl Unit {
-    pub(crate) const fn is_hearsay(&self) -> bool {
+    pub(super) const fn is_hearsay(&self) -> bool {
         matches!(self, Self::Gap { hearsay: true, .. })
     }
 
-    pub(crate) const fn first(&self) -> Sequence {
+    pub(super) const fn first(&self) -> Sequence {
         match self {
             Self::Message { sequence, .. } => *sequence,
             Self::Gap { first, .. } => *first,
@@ -151,7 +151,7 @@ impl Unit {
     }
 }
 
-pub(crate) fn count(spans: &[Span]) -> u64 {
+pub(super) fn count(spans: &[Span]) -> u64 {
     spans.iter().map(|(first, last)| last.get() - first.get() + 1).sum()
 }
 
@@ -162,7 +162,7 @@ fn singly(spans: &[Span]) -> Vec<Span> {
 
 /// The latest values that came of a stream, in order, each with its publish time; before them, those
 /// that did not. One that all refuse who listed it is no gap: its key has another value by now.
-pub(crate) fn values(part: &Part) -> Vec<(u64, Unit)> {
+pub(super) fn values(part: &Part) -> Vec<(u64, Unit)> {
     let wanted = part.values.iter().flatten().flat_map(|(first, last)| first.get()..=last.get());
     let value = |number| {
         let sequence = Sequence::new(number)?;
@@ -184,7 +184,7 @@ pub(crate) fn values(part: &Part) -> Vec<(u64, Unit)> {
 
 /// Messages and gaps of a stream in order, each with its publish time. `stood`: it is known how far the
 /// stream goes, and not just listed by a neighbor.
-pub(crate) fn units(part: &Part, stood: bool) -> Vec<(u64, Unit)> {
+pub(super) fn units(part: &Part, stood: bool) -> Vec<(u64, Unit)> {
     let mut units = Vec::new();
     let mut next = part.first;
     let first_published = part.got.values().next().map_or(u64::MAX, |got| got.batch.published_ms());

@@ -6,7 +6,7 @@ use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
 use peerchannel_wire::{Cursor, Epoch, NodeId, Sequence};
 
 /// How far wall clocks of members may differ without harm to cursors (a guess, as for baselines).
-pub(crate) const CLOCKS_DIFFER_MS: u64 = 60_000;
+pub(super) const CLOCKS_DIFFER_MS: u64 = 60_000;
 
 /// How far a subscription to one channel was read.
 ///

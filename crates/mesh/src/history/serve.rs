@@ -63,7 +63,7 @@ impl Histories {
 
     /// What is retained of a channel. For a cursor, also the streams that advanced since and of which
     /// nothing is retained: pulling them ends in a gap.
-    pub(crate) fn list_history(
+    pub(super) fn list_history(
         &self,
         env: &Env<'_>,
         now: Time,
@@ -125,7 +125,7 @@ impl Histories {
                 let reads = env.broadcast.interest().includes(&stream.channel);
                 let skipped = |inbound: &Inbound| inbound.was_spared(first);
                 if !reads && env.broadcast.streams().get(&stream).is_some_and(skipped) {
-                    env.broadcast.fetch_for_another(broadcast_env!(env), now, &stream, first);
+                    env.broadcast.fetch_for_another(&mut broadcast_env!(env), now, &stream, first);
                     return answer.later.extend(named(first, last));
                 }
                 let end = env.store.next_after(&stream, first).map_or(last, Sequence::previous).min(last);
@@ -175,7 +175,7 @@ impl Histories {
                 let flood = Flood { stream: stream.clone(), hops, route: Route::History, batch };
                 env.cx.push_output(Output::Data { link: to, frame: DataFrame::Flood(flood) });
             } else if !env.broadcast.send_large_history(
-                broadcast_env!(env),
+                &mut broadcast_env!(env),
                 now,
                 to,
                 &(stream.clone(), first),

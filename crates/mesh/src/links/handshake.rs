@@ -42,7 +42,7 @@ const FRESH: Duration = Duration::from_secs(5);
 const TEST_MIN: Duration = Duration::from_millis(50);
 
 /// A link made for direct messages closes when unused for this long.
-pub(crate) const DIRECT_IDLE: Duration = Duration::from_secs(30);
+const DIRECT_IDLE: Duration = Duration::from_secs(30);
 
 impl Links {
     /// Adds a link whose handshake is still to come. `dial` is the dial that opened it, if any.

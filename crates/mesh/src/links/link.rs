@@ -82,10 +82,10 @@ pub(crate) struct Link {
     /// The same of the bulk lane.
     pub(crate) bulk: Level,
     /// We told the neighbor that we announce instead of pushing.
-    pub(crate) told_congested: bool,
+    pub(super) told_congested: bool,
     /// It is over, and only stands for its peer until the link that replaces it is up.
     pub(crate) replaced: bool,
-    pub(crate) lanes_finished: u8,
+    pub(super) lanes_finished: u8,
     /// The round-trip time: the connection's until the first ping was answered, then the
     /// least of the recent ones.
     pub(crate) rtt: Duration,
@@ -102,9 +102,9 @@ pub(crate) struct Link {
     pub(crate) verdict: Option<NeighborLoss>,
     pub(crate) status: NeighborStatus,
     /// The nonce and time of a test that was not answered yet.
-    pub(crate) ping: Option<(u64, Time)>,
+    pub(super) ping: Option<(u64, Time)>,
     /// The same of a ping that measures the link.
-    pub(crate) measuring: Option<(u64, Time)>,
+    pub(super) measuring: Option<(u64, Time)>,
     /// When it was last measured.
     pub(crate) measured: Time,
     /// What pings took.

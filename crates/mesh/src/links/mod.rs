@@ -1,4 +1,14 @@
-//! The `links` files.
+//! The link table: one state machine per admitted control stream.
+//!
+//! Owns each link's state, negotiated features, queue levels and round-trip time, and this node's network
+//! coordinate (Vivaldi; Dabek et al., SIGCOMM 2004). `link` has the state diagram. Whether a link is wanted
+//! is for `overlay` to say, and `node` tells the other components when one comes or goes.
+//!
+//! # Invariants
+//! - Only this folder can obtain a `&mut Link`. Other components keep their state in a `PerLink`.
+//! - At most one link per peer carries messages, and there are at most `LINKS_MAX` links.
+//! - Every link that is not up has a deadline.
+//! - Iteration is in the order of link ids.
 
 mod closing;
 mod handshake;
@@ -138,3 +148,6 @@ impl Links {
         debug_assert!(neighbors <= present, "neighbors that the application does not know");
     }
 }
+
+#[cfg(test)]
+mod tests;

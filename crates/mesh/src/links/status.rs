@@ -48,7 +48,7 @@ impl NeighborStatus {
     }
 
     /// Whether the neighbor has forgotten messages from the time the two were apart. True once at most.
-    pub(crate) fn forgot_while_apart(&mut self, now: Time, status: PeerStatus) -> bool {
+    pub(super) fn forgot_while_apart(&mut self, now: Time, status: PeerStatus) -> bool {
         let forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
         self.apart_since.take().is_some_and(|since| forgotten >= Some(since))
     }

@@ -36,7 +36,7 @@ const GRAVITY_US: f64 = 150_000.0;
 const HEIGHT_MIN_US: f64 = 10.0;
 
 /// Above this error a place is too vague to predict anything (a guess).
-pub(crate) const TRUSTED_ERROR: u32 = 500;
+const TRUSTED_ERROR: u32 = 500;
 
 /// This node's place, moved by each measurement.
 #[derive(Debug)]

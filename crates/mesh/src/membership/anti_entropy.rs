@@ -61,7 +61,7 @@ const ANSWER_SPREAD_MAX: Duration = Duration::from_secs(5);
 const ANSWER_SPREAD: Duration = Duration::from_millis(2);
 
 /// A node that was told nothing to compare with takes its table as complete after this.
-pub(crate) const SNAPSHOT_LIMIT: Duration = Duration::from_secs(5);
+const SNAPSHOT_LIMIT: Duration = Duration::from_secs(5);
 
 /// How long a newcomer waits for the table of its first neighbor before it asks others.
 const SNAPSHOT_TURN: Duration = Duration::from_secs(2);
@@ -125,7 +125,7 @@ impl Membership {
     }
 
     /// Marks of members that changed: whoever lacks one pulls its record.
-    pub(crate) fn send_hints(&mut self, cx: &mut Context, id: LinkId, marks: &[MemberMark]) {
+    pub(super) fn send_hints(&mut self, cx: &mut Context, id: LinkId, marks: &[MemberMark]) {
         for marks in marks.chunks(HINTS_MAX) {
             let content = MemberContent::Marks { marks: marks.to_vec(), reply: false };
             let level = self.members.level();
@@ -263,7 +263,7 @@ impl Membership {
 
     /// The level in the middle of those that neighbors claim; of two, the lower. Of those whose
     /// table is not full it may be left open how far they should go.
-    pub(crate) fn claimed_level(&self, links: &Links, full_only: bool) -> Option<u32> {
+    pub(super) fn claimed_level(&self, links: &Links, full_only: bool) -> Option<u32> {
         let claims = links.flooding().filter_map(|link| self.peers.of(link).claims);
         let mut levels: Vec<u32> =
             claims.map(|(level, full)| if full || !full_only { level } else { 0 }).collect();
@@ -420,7 +420,7 @@ impl Membership {
     }
 
     /// Somebody says that a member failed whom this node knows as alive: the member is asked.
-    pub(crate) fn doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, mark: MemberMark) {
+    pub(super) fn doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, mark: MemberMark) {
         if mark.node == env.cx.me.node {
             return self.answer_doubt(env.cx, now, &mark);
         }
@@ -433,7 +433,7 @@ impl Membership {
     }
 
     /// This node itself wants to hear from a member. Tells whether there is anybody to pass it on.
-    pub(crate) fn doubt_openly(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
+    pub(super) fn doubt_openly(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
         let others: Vec<LinkId> = env.links.flooding().filter(|l| l.compares()).map(|l| l.id).collect();
         for id in &others {
             self.queue_doubt(env, now, *id, mark);
@@ -504,7 +504,7 @@ impl Membership {
         self.refute_within(cx, now, within);
     }
 
-    pub(crate) fn answer_spread(&self) -> Duration {
+    pub(super) fn answer_spread(&self) -> Duration {
         let members = u32::try_from(self.members.alive()).unwrap_or(u32::MAX);
         (ANSWER_SPREAD * members.min(10_000)).min(ANSWER_SPREAD_MAX)
     }

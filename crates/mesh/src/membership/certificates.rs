@@ -83,7 +83,7 @@ impl Membership {
     }
 
     /// Orders that a record is verified.
-    pub(crate) fn verify_member(&mut self, cx: &mut Context, from: LinkId, member: Member) {
+    pub(super) fn verify_member(&mut self, cx: &mut Context, from: LinkId, member: Member) {
         let record = member.record.clone();
         let job = cx.jobs.add(Job::VerifyMember { from, member });
         cx.push_output(if self.certificates.own.is_some() {
@@ -125,7 +125,7 @@ impl Membership {
     }
 
     /// A record is genuine, and its certificate is accepted.
-    pub(crate) fn note_certified(&mut self, node: NodeId) {
+    pub(super) fn note_certified(&mut self, node: NodeId) {
         if self.certificates.expelled.remove(&node) {
             self.certificates.expelled_in_turn.retain(|expelled| *expelled != node);
         }

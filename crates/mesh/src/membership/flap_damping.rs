@@ -26,7 +26,7 @@ pub(crate) type JustFailed = BTreeMap<NodeId, Epoch>;
 
 impl Membership {
     /// Whether the application is told of a change now. Asking counts as telling.
-    pub(crate) fn is_to_tell(
+    pub(super) fn is_to_tell(
         &mut self,
         cx: &mut Context,
         now: Time,

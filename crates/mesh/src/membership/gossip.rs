@@ -46,7 +46,7 @@ pub(crate) struct GossipQueue {
     /// For how long what is owed gathers.
     pause: Duration,
     /// When the last is sent, tables are compared once more.
-    pub(crate) compare_after: bool,
+    pub(super) compare_after: bool,
 }
 
 impl GossipQueue {
@@ -127,7 +127,7 @@ impl Membership {
     }
 
     /// Sends a neighbor the records of these, in time.
-    pub(crate) fn queue_records(
+    pub(super) fn queue_records(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -138,7 +138,7 @@ impl Membership {
     }
 
     /// Tells a neighbor that somebody says these failed.
-    pub(crate) fn queue_doubt(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, mark: MemberMark) {
+    pub(super) fn queue_doubt(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, mark: MemberMark) {
         self.queue_gossip(env, now, id, |queue| {
             queue.doubts.insert(mark.node, mark);
         });
@@ -161,7 +161,7 @@ impl Membership {
     }
 
     /// What gathered before the link was up may go now.
-    pub(crate) fn start_gossip(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    pub(super) fn start_gossip(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         self.queue_gossip(env, now, id, |_| ());
     }
 

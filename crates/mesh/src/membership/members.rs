@@ -30,7 +30,7 @@ pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// A member that suspended and was not heard of again has failed after this: nobody misses it
 /// sooner, as it has no links. A guess: a machine that is put away over night comes back.
-pub(crate) const SUSPENDED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+const SUSPENDED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Most levels: a share of one in 10^11 is below any mesh.
 const LEVELS_MAX: u32 = 192;
@@ -40,7 +40,7 @@ const LEVELS_MAX: u32 = 192;
 const FACTS_BURST: u32 = 5;
 
 /// How long one such turn takes.
-pub(crate) const FACTS_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const FACTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// For this long it is remembered that a doubt was passed on: above every pause between two.
 const LATELY: Duration = Duration::from_secs(60);
@@ -132,7 +132,7 @@ pub(crate) struct Members {
     pub(crate) sum: MemberSum,
     /// When the first of those that are gone and counted became so; they are compared for a
     /// while only.
-    pub(crate) grave: Option<Time>,
+    pub(super) grave: Option<Time>,
     /// The bound before finer levels were taken, and until when what they added counts as known.
     widened: Option<(u64, Time)>,
     max: usize,
@@ -191,14 +191,14 @@ impl Members {
     }
 
     /// The same at another level, for the coarser of two.
-    pub(crate) fn is_inside_at(&self, node: NodeId, level: u32) -> bool {
+    pub(super) fn is_inside_at(&self, node: NodeId, level: u32) -> bool {
         let place =
             || self.table.get(node).map_or_else(|| MemberMark::place(&self.mesh, &node), |row| row.place);
         level == 0 || place() < if level == self.level { self.bound } else { share(level) }
     }
 
     /// Notes that a finer level was taken than that of a bound.
-    pub(crate) fn note_widened(&mut self, from: u64, now: Time) {
+    pub(super) fn note_widened(&mut self, from: u64, now: Time) {
         let before = self.widened.filter(|(_, until)| now < *until);
         let from = before.map_or(from, |(before, _)| before.min(from));
         self.widened = Some((from, now + WIDENED_FOR));
@@ -206,7 +206,7 @@ impl Members {
 
     /// Whether a member that was not known is probably one that a finer level added, rather than
     /// one that just joined.
-    pub(crate) fn is_added(&self, node: NodeId, now: Time) -> bool {
+    pub(super) fn is_added(&self, node: NodeId, now: Time) -> bool {
         let place = || MemberMark::place(&self.mesh, &node);
         self.widened.is_some_and(|(from, until)| now < until && place() >= from)
     }
@@ -244,7 +244,7 @@ impl Members {
     }
 
     /// Takes in a statement whose record is verified. `linked` says that it is a neighbor.
-    pub(crate) fn apply(&mut self, member: Member, linked: bool, now: Time) -> Change {
+    pub(super) fn apply(&mut self, member: Member, linked: bool, now: Time) -> Change {
         let node = member.record.facts().node;
         let present = is_present(&member);
         let Some(row) = self.table.get_mut(node) else {
@@ -300,7 +300,7 @@ impl Members {
     }
 
     /// Notes whether a node is a neighbor. One that was kept only for that is forgotten.
-    pub(crate) fn set_linked(&mut self, node: NodeId, linked: bool) {
+    pub(super) fn set_linked(&mut self, node: NodeId, linked: bool) {
         let Some(row) = self.table.get_mut(node) else { return };
         row.linked = linked;
         if !linked && self.level > 0 && row.place >= self.bound {
@@ -310,7 +310,7 @@ impl Members {
 
     /// Whether a doubt about a member, as it is known now, has not been passed on for `pause`; a
     /// tenth of it does if that was about an older state. Asking notes that it is.
-    pub(crate) fn may_doubt(&mut self, node: NodeId, pause: Duration, now: Time) -> bool {
+    pub(super) fn may_doubt(&mut self, node: NodeId, pause: Duration, now: Time) -> bool {
         let Some(known) = self.table.get(node).map(|row| MemberMark::of(&row.member)) else { return false };
         let state = (known.epoch, known.incarnation);
         let Some(lately) = self.lately(node) else { return false };
@@ -324,7 +324,7 @@ impl Members {
     }
 
     /// Whether a change of a member's facts may be passed on now. Asking counts as one.
-    pub(crate) fn may_pass_facts(&mut self, node: NodeId, now: Time) -> bool {
+    pub(super) fn may_pass_facts(&mut self, node: NodeId, now: Time) -> bool {
         let window = FACTS_INTERVAL * FACTS_BURST;
         self.lately(node).is_some_and(|lately| lately.changes.take(now, FACTS_BURST as usize, window))
     }
@@ -335,14 +335,14 @@ impl Members {
     }
 
     /// Takes the next coarser level.
-    pub(crate) fn raise_level(&mut self) {
+    pub(super) fn raise_level(&mut self) {
         if self.level < LEVELS_MAX {
             self.set_level(self.level + 1);
         }
     }
 
     /// The share of a mesh that grew beyond this node's sight.
-    pub(crate) fn set_level(&mut self, level: u32) {
+    pub(super) fn set_level(&mut self, level: u32) {
         let level = level.min(LEVELS_MAX);
         (self.level, self.bound) = (level, share(level));
         let bound = self.bound;
@@ -364,7 +364,7 @@ impl Members {
     }
 
     /// Takes the next finer level if there is room for what it adds. Tells whether it did.
-    pub(crate) fn lower_level(&mut self) -> bool {
+    pub(super) fn lower_level(&mut self) -> bool {
         let before = self.level;
         if self.has_room() {
             self.set_level(self.level - 1);
@@ -414,7 +414,7 @@ impl Members {
     }
 
     /// Members that suspended so long ago that they are not expected back.
-    pub(crate) fn overdue(&self, now: Time) -> Vec<Member> {
+    pub(super) fn overdue(&self, now: Time) -> Vec<Member> {
         let rows = self.table.iter().filter(|row| row.is_alive() && !is_present(&row.member));
         let overdue = rows.filter(|row| now.since(row.since) >= SUSPENDED_LIFETIME);
         overdue.map(|row| row.member.clone()).collect()
@@ -450,16 +450,16 @@ pub(crate) fn is_present(member: &Member) -> bool {
 }
 
 /// The bound of a level: (7/8)^level of all places.
-pub(crate) fn share(level: u32) -> u64 {
+pub(super) fn share(level: u32) -> u64 {
     (0..level.min(LEVELS_MAX)).fold(u64::MAX, |bound, _| bound - bound / 8)
 }
 
-pub(crate) fn rank(member: &Member) -> (Epoch, u32, u8) {
+pub(super) fn rank(member: &Member) -> (Epoch, u32, u8) {
     let facts = member.record.facts();
     (facts.epoch, facts.incarnation, rank_of_status(member.status))
 }
 
-pub(crate) fn rank_of(mark: &MemberMark) -> (Epoch, u32, u8) {
+pub(super) fn rank_of(mark: &MemberMark) -> (Epoch, u32, u8) {
     (mark.epoch, mark.incarnation, rank_of_status(mark.status))
 }
 

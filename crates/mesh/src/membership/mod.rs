@@ -1,4 +1,15 @@
-//! The `membership` files.
+//! Group membership and failure detection.
+//!
+//! Owns the member table, this node's signed record, the certificates of members, the gossip queues and
+//! the suspects. Changes spread by gossip, and range-based anti-entropy repairs what gossip missed (Demers
+//! et al., PODC 1987). A lost link starts a suspicion that indirect probes or the member itself can refute
+//! (SWIM, Das et al., DSN 2002; Lifeguard, Dadgar et al., 2018). See docs/protocol.md sections 3.10 and 5.
+//!
+//! # Invariants
+//! - Every record in the table has a verified signature.
+//! - Statements are ordered by epoch, incarnation and status. Only a member raises its own incarnation.
+//! - Above `Config::members_max` the table is a uniform sample, plus the neighbors.
+//! - A neighbor is never a suspect.
 
 mod anti_entropy;
 mod certificates;
@@ -38,7 +49,7 @@ use crate::input::LinkId;
 use crate::links::{LINKS_MAX, Links, PerLink};
 use crate::time::Time;
 
-/// The state of this component.
+/// What this node knows of the members of its mesh.
 #[derive(Debug)]
 pub(crate) struct Membership {
     members: Members,
@@ -73,7 +84,7 @@ pub(crate) struct Env<'a> {
 /// Borrows an [`Env`] from the fields of a value that has them all.
 macro_rules! membership_env {
     ($owner:expr) => {
-        &mut $crate::membership::Env { cx: &mut $owner.cx, links: &$owner.links }
+        $crate::membership::Env { cx: &mut $owner.cx, links: &$owner.links }
     };
 }
 pub(crate) use membership_env;
@@ -174,3 +185,6 @@ pub(crate) enum MembershipEvent {
     /// A neighbor sent a record of this node's own identity.
     OwnRecordSeen { link: LinkId, member: Member },
 }
+
+#[cfg(test)]
+mod tests;

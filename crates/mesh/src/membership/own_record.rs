@@ -86,7 +86,7 @@ impl Membership {
         Ok(())
     }
 
-    pub(crate) fn own_facts(&self, cx: &Context) -> MemberFacts {
+    fn own_facts(&self, cx: &Context) -> MemberFacts {
         MemberFacts {
             addresses: cx.me.addresses.clone(),
             metadata: self.metadata.clone(),
@@ -126,7 +126,7 @@ impl Membership {
 
     /// Someone believes that this node is gone, or knows an older state of it. A higher
     /// incarnation than its own is not from it, and proves nothing.
-    pub(crate) fn refute(
+    pub(super) fn refute(
         &mut self,
         cx: &mut Context,
         now: Time,
@@ -141,7 +141,7 @@ impl Membership {
     }
 
     /// Has a new incarnation told within a time, or as soon as others would pass it on.
-    pub(crate) fn refute_within(&mut self, cx: &mut Context, now: Time, within: Duration) {
+    pub(super) fn refute_within(&mut self, cx: &mut Context, now: Time, within: Duration) {
         cx.stats.refutations += 1;
         if self.refuting.incarnation != Some(self.incarnation) {
             let able = self.refuting.bucket.take(now, REFUTATIONS_BURST, REFUTATIONS_WINDOW);

@@ -12,23 +12,23 @@ use crate::time::Time;
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
     /// When tables are to be compared next.
-    pub(crate) compare_at: Time,
+    pub(super) compare_at: Time,
     /// The last comparison found no difference.
-    pub(crate) agreed: bool,
+    pub(super) agreed: bool,
     /// The last one found one: tables are compared soon again, however quiet the link is.
-    pub(crate) differs: bool,
+    pub(super) differs: bool,
     /// The neighbor was told so once.
-    pub(crate) agreement_told: bool,
+    pub(super) agreement_told: bool,
     /// The level of the sample that the neighbor keeps, and whether it is well filled, as it says.
-    pub(crate) claims: Option<(u32, bool)>,
+    pub(super) claims: Option<(u32, bool)>,
     /// The neighbor was joining when the link came up: it knew as little as any newcomer.
-    pub(crate) newcomer: bool,
+    pub(super) newcomer: bool,
     /// Limits its reports that members are gone.
-    pub(crate) ends: TokenBucket,
+    pub(super) ends: TokenBucket,
     /// Limits its doubts about members.
-    pub(crate) questioned: TokenBucket,
+    pub(super) questioned: TokenBucket,
     /// Limits its probes of suspects.
-    pub(crate) asks: TokenBucket,
+    pub(super) asks: TokenBucket,
 }
 
 impl Membership {

@@ -136,7 +136,7 @@ impl Membership {
         }
     }
 
-    pub(crate) fn apply(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>, member: &Member) {
+    pub(super) fn apply(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>, member: &Member) {
         let record = member.record.clone();
         let facts = record.facts();
         let node = facts.node;
@@ -299,7 +299,7 @@ impl Membership {
     }
 
     /// Checks a gossiped record against what its sender may not know.
-    pub(crate) fn check_member_epoch(
+    fn check_member_epoch(
         &mut self,
         env: &mut Env<'_>,
         now: Time,

@@ -21,7 +21,7 @@ pub(crate) type Range = (Option<NodeId>, Option<NodeId>);
 
 impl Members {
     /// A row is new or changed: its mark is compared from now on.
-    pub(crate) fn count_in(&mut self, node: NodeId) {
+    pub(super) fn count_in(&mut self, node: NodeId) {
         let Some(row) = self.table.get_mut(node) else { return };
         if self.level > 0 && row.place >= self.bound {
             return;
@@ -35,7 +35,7 @@ impl Members {
 
     /// The level is another: all is counted anew, those that are gone for long included until
     /// the next comparison.
-    pub(crate) fn sum_anew(&mut self) {
+    pub(super) fn sum_anew(&mut self) {
         (self.sum, self.grave) = (MemberSum::default(), None);
         let (level, bound) = (self.level, self.bound);
         for row in self.table.iter_mut() {
@@ -89,7 +89,7 @@ impl Members {
     }
 
     /// What is compared of one member.
-    pub(crate) fn compared_mark(&self, node: NodeId, level: u32, now: Time) -> Option<MemberMark> {
+    pub(super) fn compared_mark(&self, node: NodeId, level: u32, now: Time) -> Option<MemberMark> {
         let row = self.table.get(node)?;
         let bound = if level == self.level { self.bound } else { share(level) };
         is_compared(row, level, bound, now).then(|| MemberMark::of(&row.member))

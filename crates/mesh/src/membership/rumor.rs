@@ -24,7 +24,7 @@ use crate::input::LinkId;
 use crate::time::Time;
 
 /// How many neighbors get the record: with three, 94 % of a large mesh receive it.
-pub(crate) const EAGER: usize = 3;
+pub(super) const EAGER: usize = 3;
 
 /// Changes that may go to all neighbors at once: a small mesh forms, somebody joins.
 const CALM_MAX: usize = 16;
@@ -38,7 +38,7 @@ const CALM_WINDOW: Duration = Duration::from_millis(3200);
 const HINT_AFTER: Duration = Duration::from_millis(500);
 
 /// Marks are sent this often, so that several share a frame.
-pub(crate) const HINT_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const HINT_PAUSE: Duration = Duration::from_millis(250);
 
 /// Most rumors at once: a second of 4096 changes. Beyond, the oldest is left to the comparison.
 const RUMORS_MAX: usize = 4096;
@@ -74,7 +74,7 @@ pub(crate) struct Rumors {
     asked: BTreeMap<NodeId, Time>,
     calm: TokenBucket,
     /// When a whole table was asked for, by a node that knows none yet.
-    pub(crate) snapshot_asked: Option<Time>,
+    pub(super) snapshot_asked: Option<Time>,
     // Whom its first neighbors named and it does not know yet. Bounded by `SNAPSHOT_WANTS_MAX`.
     snapshot_wants: BTreeSet<NodeId>,
 }
@@ -82,29 +82,29 @@ pub(crate) struct Rumors {
 impl Rumors {
     /// A neighbor listed all members that it knows, and of these a newcomer lacks some. Tells whether
     /// it lacks none.
-    pub(crate) fn lacks_of_snapshot(&mut self, wanted: &[NodeId]) -> bool {
+    pub(super) fn lacks_of_snapshot(&mut self, wanted: &[NodeId]) -> bool {
         let room = SNAPSHOT_WANTS_MAX.saturating_sub(self.snapshot_wants.len());
         self.snapshot_wants.extend(wanted.iter().copied().take(room));
         self.snapshot_wants.is_empty()
     }
 
     /// Nobody is waited for any more.
-    pub(crate) fn forget_snapshot(&mut self) {
+    pub(super) fn forget_snapshot(&mut self) {
         self.snapshot_wants.clear();
     }
 
     /// A member is known now. Tells whether it was the last one that a newcomer lacked.
-    pub(crate) fn completes_snapshot(&mut self, node: NodeId) -> bool {
+    pub(super) fn completes_snapshot(&mut self, node: NodeId) -> bool {
         self.snapshot_wants.remove(&node) && self.snapshot_wants.is_empty()
     }
 
     /// Whether few members changed lately. Asking counts as a change.
-    pub(crate) fn is_calm(&mut self, now: Time) -> bool {
+    pub(super) fn is_calm(&mut self, now: Time) -> bool {
         self.calm.take(now, CALM_MAX, CALM_WINDOW)
     }
 
     /// A member changed, and these know or are told.
-    pub(crate) fn add(&mut self, node: NodeId, now: Time, knowing: Vec<LinkId>) {
+    pub(super) fn add(&mut self, node: NodeId, now: Time, knowing: Vec<LinkId>) {
         if self.queue.len() >= RUMORS_MAX {
             self.pop();
         }
@@ -113,12 +113,12 @@ impl Rumors {
     }
 
     /// The change was told to all: nothing is left to tell.
-    pub(crate) fn forget(&mut self, node: NodeId) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         self.latest.remove(&node);
     }
 
     /// The neighbor told it itself.
-    pub(crate) fn note_known(&mut self, node: NodeId, link: LinkId) {
+    pub(super) fn note_known(&mut self, node: NodeId, link: LinkId) {
         let Some(rumor) = self.latest.get(&node).and_then(|number| self.index(*number)) else { return };
         if let Some(rumor) = self.queue.get_mut(rumor)
             && !rumor.knowing.contains(&link)
@@ -128,7 +128,7 @@ impl Rumors {
     }
 
     /// Whom to tell of which members now. Of each link, whether this node opened it.
-    pub(crate) fn due(&mut self, now: Time, links: &[(LinkId, bool)]) -> BTreeMap<LinkId, Vec<NodeId>> {
+    pub(super) fn due(&mut self, now: Time, links: &[(LinkId, bool)]) -> BTreeMap<LinkId, Vec<NodeId>> {
         let mut hints: BTreeMap<LinkId, Vec<NodeId>> = BTreeMap::new();
         let mut tell = |latest: &BTreeMap<NodeId, u64>, number: u64, rumor: &Rumor, ours: bool| {
             if latest.get(&rumor.node) == Some(&number) {
@@ -154,7 +154,7 @@ impl Rumors {
     }
 
     /// When something is due next.
-    pub(crate) fn next(&self) -> Option<Time> {
+    pub(super) fn next(&self) -> Option<Time> {
         let half = self.index(self.half_told.max(self.first)).and_then(|index| self.queue.get(index));
         let half = half.map(|rumor| rumor.at + HINT_AFTER);
         let whole = self.queue.front().map(|rumor| rumor.at + HINT_AFTER * 2);
@@ -162,7 +162,7 @@ impl Rumors {
     }
 
     /// Whether to pull a record, of which a neighbor showed the mark. Asking notes that it is.
-    pub(crate) fn may_ask(&mut self, node: NodeId, now: Time) -> bool {
+    pub(super) fn may_ask(&mut self, node: NodeId, now: Time) -> bool {
         if self.asked.get(&node).is_some_and(|at| now.since(*at) < ASK_AGAIN) {
             return false;
         }
@@ -176,7 +176,7 @@ impl Rumors {
     }
 
     /// The record came.
-    pub(crate) fn note_heard(&mut self, node: NodeId) {
+    pub(super) fn note_heard(&mut self, node: NodeId) {
         self.asked.remove(&node);
     }
 

@@ -196,16 +196,16 @@ impl Suspects {
     }
 
     /// Suspects now.
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.table.len()
     }
 
-    pub(crate) fn is_none_of(&self, node: NodeId) -> bool {
+    pub(super) fn is_none_of(&self, node: NodeId) -> bool {
         !self.table.contains_key(&node)
     }
 
     /// Whether a question is remembered.
-    pub(crate) fn asks(&self, nonce: u64, node: NodeId) -> bool {
+    pub(super) fn asks(&self, nonce: u64, node: NodeId) -> bool {
         self.questions.contains_key(&(nonce, node))
     }
 
@@ -216,7 +216,7 @@ impl Suspects {
     }
 
     /// Stops a debug build if an invariant does not hold.
-    pub(crate) fn check(&self) {
+    pub(super) fn check(&self) {
         let others = self.questions.values().filter(|question| question.first.is_some()).count();
         debug_assert!(others <= QUESTIONS_MAX, "{others} questions of others");
         debug_assert!(others == self.shares.values().sum(), "the shares are not as counted");
@@ -224,7 +224,7 @@ impl Suspects {
         debug_assert!(askers.unwrap_or(0) <= ASKERS_MAX, "{askers:?} ask one question");
     }
 
-    pub(crate) fn clear(&mut self, node: NodeId) -> bool {
+    pub(super) fn clear(&mut self, node: NodeId) -> bool {
         self.table.remove(&node).is_some()
     }
 
@@ -269,7 +269,7 @@ impl Membership {
     }
 
     /// A doubt about a member was passed on: if it does not answer, it is asked about.
-    pub(crate) fn suspect_unless_answered(
+    pub(super) fn suspect_unless_answered(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -452,7 +452,7 @@ impl Membership {
     }
 
     /// A link to a node came up: whoever asked about it lately is told.
-    pub(crate) fn answer_questions(&mut self, env: &mut Env<'_>, node: NodeId) {
+    pub(super) fn answer_questions(&mut self, env: &mut Env<'_>, node: NodeId) {
         let of_node = self.suspects.questions.iter_mut().filter(|(key, _)| key.1 == node);
         let waiting: Vec<(u64, Vec<LinkId>)> =
             of_node.map(|(key, question)| (key.0, std::mem::take(&mut question.askers))).collect();
@@ -477,10 +477,10 @@ impl Membership {
         match asked {
             _ if enough => {}
             Asked::First => {
-                _ = self.set_suspect(env.cx, node, Stage::Vouched, now + VOUCHED_AGAIN, Asked::Again)
+                _ = self.set_suspect(env.cx, node, Stage::Vouched, now + VOUCHED_AGAIN, Asked::Again);
             }
             Asked::Again => {
-                _ = self.set_suspect(env.cx, node, Stage::Vouched, now + VOUCHED_LAST, Asked::Last)
+                _ = self.set_suspect(env.cx, node, Stage::Vouched, now + VOUCHED_LAST, Asked::Last);
             }
             Asked::Last => {
                 self.suspects.clear(node);
@@ -501,7 +501,7 @@ impl Membership {
     }
 
     /// A member said something itself: it is no suspect.
-    pub(crate) fn clear_suspicion(&mut self, env: &mut Env<'_>, node: NodeId) {
+    pub(super) fn clear_suspicion(&mut self, env: &mut Env<'_>, node: NodeId) {
         if self.suspects.clear(node) {
             env.cx.stats.suspects_refuted += 1;
             env.cx.timers.cancel(&Timer::Suspect(node));
@@ -514,7 +514,7 @@ impl Membership {
 
     /// Others are kept at another level from now on. A suspect outside of the sample was kept for the link
     /// it had, and nobody is to be told of it.
-    pub(crate) fn level_changed(&mut self, env: &mut Env<'_>) {
+    pub(super) fn level_changed(&mut self, env: &mut Env<'_>) {
         let suspects = self.suspects.table.keys().copied();
         let outside: Vec<NodeId> = suspects.filter(|node| !self.members.is_inside(*node)).collect();
         for node in outside {

@@ -21,7 +21,7 @@ impl Node {
         self.end_links(now, node, None, DisconnectReason::Banned);
         self.overlay.forget_candidate(node);
         self.direct.fail_waiting_directs(&mut self.cx, node);
-        self.overlay.member_places_changed(overlay_env!(self), now);
+        self.overlay.member_places_changed(&mut overlay_env!(self), now);
         self.dispatch(now);
         Ok(())
     }
@@ -35,7 +35,7 @@ impl Node {
         was
     }
 
-    pub(crate) fn end_bans(&mut self, now: Time) {
+    pub(super) fn end_bans(&mut self, now: Time) {
         for node in self.policy.bans().expired(now) {
             self.policy.remove_ban(&mut self.cx, node);
             self.welcome_back(now, node);
@@ -46,20 +46,20 @@ impl Node {
     fn welcome_back(&mut self, now: Time, node: NodeId) {
         let address = self.membership.members().get(node).and_then(|member| member.record.address());
         if let Some(address) = address {
-            self.overlay.hear_of_member(overlay_env!(self), now, &address);
+            self.overlay.hear_of_member(&mut overlay_env!(self), now, &address);
         }
-        self.overlay.member_places_changed(overlay_env!(self), now);
+        self.overlay.member_places_changed(&mut overlay_env!(self), now);
     }
 
     /// Ends everything with a node whose certificate is no longer accepted. `epoch` limits this to the
     /// links of one join.
-    pub(crate) fn expel(&mut self, now: Time, node: NodeId, epoch: Option<Epoch>) {
+    pub(super) fn expel(&mut self, now: Time, node: NodeId, epoch: Option<Epoch>) {
         self.broadcast.discard_uncertified(node);
         self.end_links(now, node, epoch, DisconnectReason::Expelled);
-        self.membership.expel(membership_env!(self), node);
+        self.membership.expel(&mut membership_env!(self), node);
         self.overlay.forget_candidate(node);
         self.overlay.forget_past(node);
         self.direct.fail_waiting_directs(&mut self.cx, node);
-        self.overlay.member_places_changed(overlay_env!(self), now);
+        self.overlay.member_places_changed(&mut overlay_env!(self), now);
     }
 }

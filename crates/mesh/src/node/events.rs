@@ -18,7 +18,7 @@ impl Node {
     /// Routes all pending events, including those that routing causes. Lower components go first.
     ///
     /// It runs after each input, timer and API call and never inside one, so no component is re-entered.
-    pub(crate) fn dispatch(&mut self, now: Time) {
+    pub(super) fn dispatch(&mut self, now: Time) {
         loop {
             if let Some(Violation { link, what }) = self.cx.poll_violation() {
                 self.violation(now, link, what);
@@ -45,29 +45,29 @@ impl Node {
     fn on_membership_event(&mut self, now: Time, event: MembershipEvent) {
         match event {
             MembershipEvent::Changed(member) => {
-                self.overlay.on_member_changed(overlay_env!(self), now, &member);
-                self.direct.fail_directs_to_absent(direct_env!(self), member.record.facts().node);
+                self.overlay.on_member_changed(&mut overlay_env!(self), now, &member);
+                self.direct.fail_directs_to_absent(&mut direct_env!(self), member.record.facts().node);
             }
             MembershipEvent::Failed { node, alive } => {
                 self.broadcast.note_publisher_failed(now, node);
-                self.overlay.note_member_failed(overlay_env!(self), now, alive);
+                self.overlay.note_member_failed(&mut overlay_env!(self), now, alive);
             }
-            MembershipEvent::Synced => self.overlay.leave_half_the_dials(overlay_env!(self), now),
+            MembershipEvent::Synced => self.overlay.leave_half_the_dials(&mut overlay_env!(self), now),
             MembershipEvent::SuspectVouched => self.overlay.maintain_soon(&mut self.cx, now),
             MembershipEvent::Certified(node) => {
-                self.broadcast.release_uncertified(broadcast_env!(self), now, node)
+                self.broadcast.release_uncertified(&mut broadcast_env!(self), now, node);
             }
             MembershipEvent::EpochSeen { link, node, epoch, joined } => {
                 self.broadcast.readmit(node, epoch);
                 if joined {
-                    self.epochs.report_remembered_epoch(epochs_env!(self), now, link, node, epoch);
+                    self.epochs.report_remembered_epoch(&mut epochs_env!(self), now, link, node, epoch);
                 }
             }
             MembershipEvent::InstanceConflict { link, known } => {
-                self.epochs.on_instance_conflict(epochs_env!(self), now, link, &known)
+                self.epochs.on_instance_conflict(&mut epochs_env!(self), now, link, &known);
             }
             MembershipEvent::OwnRecordSeen { link, member } => {
-                self.epochs.on_own_statement(epochs_env!(self), now, link, &member)
+                self.epochs.on_own_statement(&mut epochs_env!(self), now, link, &member);
             }
         }
     }
@@ -75,36 +75,44 @@ impl Node {
     fn on_overlay_event(&mut self, now: Time, event: OverlayEvent) {
         match event {
             OverlayEvent::Disconnect(link) => self.drop_link(now, link, DisconnectReason::NotUsefulNeighbor),
-            OverlayEvent::Unreachable(node) => self.membership.check_on(membership_env!(self), now, node),
+            OverlayEvent::Unreachable(node) => {
+                self.membership.check_on(&mut membership_env!(self), now, node);
+            }
         }
     }
 
     fn on_broadcast_event(&mut self, now: Time, event: BroadcastEvent) {
         match event {
-            BroadcastEvent::Advanced(stream) => self.publish.on_advanced(publish_env!(self), now, &stream),
+            BroadcastEvent::Advanced(stream) => {
+                self.publish.on_advanced(&mut publish_env!(self), now, &stream);
+            }
             BroadcastEvent::PositionMoved(stream) => {
-                self.publish.answer_calls(publish_env!(self), now, &stream)
+                self.publish.answer_calls(&mut publish_env!(self), now, &stream);
             }
             BroadcastEvent::Acknowledged { link, positions } => {
-                self.publish.on_ack(publish_env!(self), now, link, &positions)
+                self.publish.on_ack(&mut publish_env!(self), now, link, &positions);
             }
             BroadcastEvent::DigestSent(link) => self.links.measure(&mut self.cx, now, link),
             BroadcastEvent::BaselineWanted => {
-                self.overlay.set_awaits_baseline(self.broadcast.looks_for_baseline())
+                self.overlay.set_awaits_baseline(self.broadcast.looks_for_baseline());
             }
             BroadcastEvent::BaselineComplete => {
                 if self.broadcast.fix_baseline(&mut self.cx) {
                     self.overlay.set_awaits_baseline(false);
                     // Histories take their cut before anything is delivered.
-                    self.history.begin_histories(history_env!(self), now);
-                    self.broadcast.release_held(broadcast_env!(self), now);
+                    self.history.begin_histories(&mut history_env!(self), now);
+                    self.broadcast.release_held(&mut broadcast_env!(self), now);
                 }
             }
-            BroadcastEvent::StaleStream { link, stream } => {
-                self.epochs.report_remembered_epoch(epochs_env!(self), now, link, stream.origin, stream.epoch)
-            }
+            BroadcastEvent::StaleStream { link, stream } => self.epochs.report_remembered_epoch(
+                &mut epochs_env!(self),
+                now,
+                link,
+                stream.origin,
+                stream.epoch,
+            ),
             BroadcastEvent::UnknownPublisher { link, origin } => {
-                self.membership.request_record(membership_env!(self), now, link, origin)
+                self.membership.request_record(&mut membership_env!(self), now, link, origin);
             }
             BroadcastEvent::Unresponsive { link, peer } => {
                 self.drop_link(now, link, DisconnectReason::NotUsefulNeighbor);
@@ -112,7 +120,7 @@ impl Node {
             }
             BroadcastEvent::HistoryChunk(stream) => self.history.history_comes(now, &stream),
             BroadcastEvent::HistoryBatch { link, flood } => {
-                self.history.on_history_flood(history_env!(self), now, link, flood)
+                self.history.on_history_flood(&mut history_env!(self), now, link, flood);
             }
         }
     }
@@ -133,14 +141,14 @@ impl Node {
     fn on_best_effort_event(&mut self, now: Time, event: BestEffortEvent) {
         match event {
             BestEffortEvent::UnknownPublisher { link, origin } => {
-                self.membership.request_record(membership_env!(self), now, link, origin)
+                self.membership.request_record(&mut membership_env!(self), now, link, origin);
             }
         }
     }
 
     fn on_publish_event(&mut self, now: Time, event: PublishEvent) {
         match event {
-            PublishEvent::CustodianWanted => self.overlay.discover_custodians(overlay_env!(self), now),
+            PublishEvent::CustodianWanted => self.overlay.discover_custodians(&mut overlay_env!(self), now),
             PublishEvent::HandoffProgress => self.goodbye_when_all_said(now),
         }
     }

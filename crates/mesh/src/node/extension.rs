@@ -12,10 +12,10 @@ use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
-    pub(crate) fn on_extension(&mut self, now: Time, from: LinkId, payload: Bytes) {
+    pub(super) fn on_extension(&mut self, now: Time, from: LinkId, payload: Bytes) {
         let extension = match Extension::decode(payload) {
             Ok(Some(Extension::EpochNotice(notice))) => {
-                return self.epochs.on_epoch_notice(epochs_env!(self), now, from, notice);
+                return self.epochs.on_epoch_notice(&mut epochs_env!(self), now, from, notice);
             }
             Ok(Some(extension)) => extension,
             Ok(None) => return,
@@ -31,19 +31,21 @@ impl Node {
         match extension {
             Extension::Status(status) => self.on_peer_status(now, from, status),
             Extension::Timelines { streams, ends_baseline } => {
-                self.broadcast.on_timelines(broadcast_env!(self), now, from, &streams, ends_baseline);
+                self.broadcast.on_timelines(&mut broadcast_env!(self), now, from, &streams, ends_baseline);
             }
             Extension::TimelineRequest(stream) => {
-                self.broadcast.send_timelines(broadcast_env!(self), now, from, [stream])
+                self.broadcast.send_timelines(&mut broadcast_env!(self), now, from, [stream]);
             }
             Extension::CustodyRequest(request) => {
-                self.publish.on_custody_request(publish_env!(self), now, from, request)
+                self.publish.on_custody_request(&mut publish_env!(self), now, from, request);
             }
             Extension::CustodyReply { nonce, positions } => {
-                self.publish.on_custody_reply(publish_env!(self), now, nonce, positions)
+                self.publish.on_custody_reply(&mut publish_env!(self), now, nonce, positions);
             }
             Extension::HistoryTruncated(token) => self.history.on_history_truncated(from, token),
-            Extension::PartitionLoss(age) => self.broadcast.report_absence(broadcast_env!(self), now, age),
+            Extension::PartitionLoss(age) => {
+                self.broadcast.report_absence(&mut broadcast_env!(self), now, age);
+            }
             _ => {}
         }
     }
@@ -54,13 +56,13 @@ impl Node {
             self.broadcast.note_custodian_met();
         }
         if change.missed {
-            self.broadcast.send_missed_timelines(broadcast_env!(self), now, from);
+            self.broadcast.send_missed_timelines(&mut broadcast_env!(self), now, from);
         }
         if change.promoted {
-            self.history.ask_for_history(history_env!(self), now, from);
+            self.history.ask_for_history(&mut history_env!(self), now, from);
         }
         if let Some(age) = change.forgotten {
-            self.broadcast.report_absence(broadcast_env!(self), now, age);
+            self.broadcast.report_absence(&mut broadcast_env!(self), now, age);
         }
         self.publish.custodians_changed(&mut self.cx, now);
     }

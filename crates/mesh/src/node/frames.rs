@@ -19,7 +19,7 @@ use crate::publish::{BACKFILL_NONCE, publish_env};
 use crate::time::Time;
 
 impl Node {
-    pub(crate) fn on_control(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
+    pub(super) fn on_control(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
         self.links.note_heard(now, id);
         let Some(link) = self.links.get(id) else { return };
         match (&link.state, frame) {
@@ -45,92 +45,115 @@ impl Node {
         }
         match frame {
             ControlFrame::Disconnect(disconnect) => self.on_disconnect(now, id, &disconnect),
-            ControlFrame::Ping(nonce) => { let balance = self.overlay.balance(overlay_env!(self)); self.links.on_ping(&mut self.cx, now, id, nonce, balance); }
+            ControlFrame::Ping(nonce) => {
+                let balance = self.overlay.balance(&overlay_env!(self));
+                self.links.on_ping(&mut self.cx, now, id, nonce, balance);
+            }
             ControlFrame::Pong(pong) => {
                 if self.links.on_measured(&mut self.cx, now, id, &pong) {
-                    self.overlay.prune_answered(overlay_env!(self), now, id);
+                    self.overlay.prune_answered(&mut overlay_env!(self), now, id);
                 }
                 if self.links.note_pong(now, id, pong.nonce) {
                     self.older_answers(now, id);
                 }
             }
             ControlFrame::Probe { node, nonce, spread } => {
-                self.membership.on_probe(membership_env!(self), now, id, node, nonce, spread)
+                self.membership.on_probe(&mut membership_env!(self), now, id, node, nonce, spread);
             }
             ControlFrame::ProbeResult { nonce, answers } => {
-                self.membership.on_probe_result(membership_env!(self), now, nonce, answers)
+                self.membership.on_probe_result(&mut membership_env!(self), now, nonce, answers);
             }
             ControlFrame::Baseline { positions, last } => {
-                self.broadcast.on_baseline(&mut self.cx, now, id, &positions, last)
+                self.broadcast.on_baseline(&mut self.cx, now, id, &positions, last);
             }
-            ControlFrame::Digest(ranges) => self.broadcast.on_digest(broadcast_env!(self), now, id, ranges),
+            ControlFrame::Digest(ranges) => {
+                self.broadcast.on_digest(&mut broadcast_env!(self), now, id, ranges);
+            }
             ControlFrame::Announce(ranges) => {
-                self.broadcast.on_announce(broadcast_env!(self), now, id, &ranges)
+                self.broadcast.on_announce(&mut broadcast_env!(self), now, id, &ranges);
             }
-            ControlFrame::Pull(ranges) => self.broadcast.on_pull(broadcast_env!(self), now, id, ranges),
+            ControlFrame::Pull(ranges) => self.broadcast.on_pull(&mut broadcast_env!(self), now, id, ranges),
             ControlFrame::Gone(ranges) => {
-                self.broadcast.on_refused_range(broadcast_env!(self), now, id, &ranges, GapReason::Gone)
+                self.broadcast.on_refused_range(&mut broadcast_env!(self), now, id, &ranges, GapReason::Gone);
             }
             ControlFrame::NotFromMe(ranges) => {
-                self.broadcast.on_refused_range(broadcast_env!(self), now, id, &ranges, GapReason::Filtered);
+                self.broadcast.on_refused_range(
+                    &mut broadcast_env!(self),
+                    now,
+                    id,
+                    &ranges,
+                    GapReason::Filtered,
+                );
             }
-            ControlFrame::Ack(positions) => self.publish.on_ack(publish_env!(self), now, id, &positions),
+            ControlFrame::Ack(positions) => self.publish.on_ack(&mut publish_env!(self), now, id, &positions),
             ControlFrame::Congestion { congested } => {
-                self.broadcast.on_congestion(broadcast_env!(self), now, id, congested)
+                self.broadcast.on_congestion(&mut broadcast_env!(self), now, id, congested);
             }
             ControlFrame::TreeProbes(probes) => {
-                self.broadcast.on_tree_probes(broadcast_env!(self), now, id, probes)
+                self.broadcast.on_tree_probes(&mut broadcast_env!(self), now, id, probes);
             }
-            ControlFrame::Graft(trees) => self.broadcast.on_graft(broadcast_env!(self), now, id, &trees),
-            ControlFrame::Cut(trees) => self.broadcast.on_cut(broadcast_env!(self), now, id, &trees),
-            ControlFrame::HistoryAsk(ask) => self.history.on_history_ask(history_env!(self), now, id, &ask),
+            ControlFrame::Graft(trees) => self.broadcast.on_graft(&mut broadcast_env!(self), now, id, &trees),
+            ControlFrame::Cut(trees) => self.broadcast.on_cut(&mut broadcast_env!(self), now, id, &trees),
+            ControlFrame::HistoryAsk(ask) => {
+                self.history.on_history_ask(&mut history_env!(self), now, id, &ask);
+            }
             ControlFrame::HistoryList(list) => {
-                self.history.on_history_list(history_env!(self), now, id, &list)
+                self.history.on_history_list(&mut history_env!(self), now, id, &list);
             }
             ControlFrame::HistoryPull(pull) => {
-                self.history.on_history_pull(history_env!(self), now, id, &pull)
+                self.history.on_history_pull(&mut history_env!(self), now, id, &pull);
             }
             ControlFrame::HistoryAnswer(answer) if answer.nonce == BACKFILL_NONCE => {
-                self.publish.on_backfill_answer(publish_env!(self), id, &answer.later);
+                self.publish.on_backfill_answer(&mut publish_env!(self), id, &answer.later);
             }
             ControlFrame::HistoryAnswer(answer) => {
-                self.history.on_history_answer(history_env!(self), now, id, &answer)
+                self.history.on_history_answer(&mut history_env!(self), now, id, &answer);
             }
-            ControlFrame::RollCall(call) => self.publish.on_roll_call(publish_env!(self), now, id, call),
-            ControlFrame::Receipt(receipt) => self.publish.on_receipt(publish_env!(self), now, id, receipt),
+            ControlFrame::RollCall(call) => self.publish.on_roll_call(&mut publish_env!(self), now, id, call),
+            ControlFrame::Receipt(receipt) => {
+                self.publish.on_receipt(&mut publish_env!(self), now, id, receipt);
+            }
             ControlFrame::ChunkPull(pull) => {
-                self.broadcast.on_chunk_pull(broadcast_env!(self), now, id, pull)
+                self.broadcast.on_chunk_pull(&mut broadcast_env!(self), now, id, pull);
             }
             ControlFrame::ChunksLater(later) => {
-                self.broadcast.on_chunks_later(broadcast_env!(self), now, id, later)
+                self.broadcast.on_chunks_later(&mut broadcast_env!(self), now, id, later);
             }
-            ControlFrame::Unwanted(streams) => self.broadcast.on_unwanted(broadcast_env!(self), id, streams),
-            ControlFrame::Wanted(streams) => self.broadcast.on_wanted(broadcast_env!(self), id, &streams),
+            ControlFrame::Unwanted(streams) => {
+                self.broadcast.on_unwanted(&mut broadcast_env!(self), id, streams);
+            }
+            ControlFrame::Wanted(streams) => {
+                self.broadcast.on_wanted(&mut broadcast_env!(self), id, &streams);
+            }
             ControlFrame::Revocations(revocations) => {
-                self.policy.on_revocations(&mut self.cx, &self.links, now, id, &revocations)
+                self.policy.on_revocations(&mut self.cx, &self.links, now, id, &revocations);
             }
             ControlFrame::Introduce(question) => {
-                self.direct.on_introduce(direct_env!(self), now, id, question)
+                self.direct.on_introduce(&mut direct_env!(self), now, id, question);
             }
-            ControlFrame::Introduced(answer) => self.direct.on_introduced(direct_env!(self), now, id, answer),
+            ControlFrame::Introduced(answer) => {
+                self.direct.on_introduced(&mut direct_env!(self), now, id, answer);
+            }
             ControlFrame::Members(members) => {
-                self.membership.on_members(membership_env!(self), now, id, members)
+                self.membership.on_members(&mut membership_env!(self), now, id, members);
             }
             ControlFrame::MemberDigest(digest) => {
-                self.membership.on_member_digest(membership_env!(self), now, id, digest)
+                self.membership.on_member_digest(&mut membership_env!(self), now, id, digest);
             }
             ControlFrame::MemberPull(nodes) => {
-                self.membership.on_member_pull(membership_env!(self), now, id, nodes)
+                self.membership.on_member_pull(&mut membership_env!(self), now, id, nodes);
             }
             ControlFrame::MemberDoubt(marks) => {
-                self.membership.on_member_doubt(membership_env!(self), now, id, marks)
+                self.membership.on_member_doubt(&mut membership_env!(self), now, id, marks);
             }
             ControlFrame::Direct { nonce: Extension::NONCE, payload } => self.on_extension(now, id, payload),
             ControlFrame::Direct { nonce, payload } => {
-                self.direct.on_direct(direct_env!(self), now, id, nonce, payload)
+                self.direct.on_direct(&mut direct_env!(self), now, id, nonce, payload);
             }
             ControlFrame::DirectAck { nonce } => self.direct.on_direct_ack(&mut self.cx, id, nonce),
-            ControlFrame::Shuffle(shuffle) => self.overlay.on_shuffle(overlay_env!(self), now, id, &shuffle),
+            ControlFrame::Shuffle(shuffle) => {
+                self.overlay.on_shuffle(&mut overlay_env!(self), now, id, &shuffle);
+            }
             // Its opener left the mesh while our Welcome was on the way.
             ControlFrame::Refuse(refuse)
                 if refuse.reason == RefuseReason::LeavingMesh && !self.opened(id) =>
@@ -150,12 +173,12 @@ impl Node {
 
     /// A frame that a link for direct messages does not carry. Earlier releases pass a report on
     /// to the member it is about by whatever link they have; messages they never send there.
-    pub(crate) fn on_frame_of_neighbors(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
+    fn on_frame_of_neighbors(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
         match frame {
             ControlFrame::Members(mut members) => {
                 members.retain(|member| member.record.facts().node == self.cx.me.node);
                 self.cx.stats.direct_ignored += u64::from(members.is_empty());
-                self.membership.on_members(membership_env!(self), now, id, members);
+                self.membership.on_members(&mut membership_env!(self), now, id, members);
             }
             ControlFrame::Probe { .. }
             | ControlFrame::ProbeResult { .. }
@@ -170,7 +193,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_data(&mut self, now: Time, id: LinkId, frame: DataFrame) {
+    pub(super) fn on_data(&mut self, now: Time, id: LinkId, frame: DataFrame) {
         let Some(link) = self.links.get(id) else { return };
         match link.state {
             LinkState::Up | LinkState::Draining(_) => {}
@@ -184,12 +207,12 @@ impl Node {
         }
         match frame {
             DataFrame::Flood(flood) if flood.route == Route::History => {
-                self.history.on_history_flood(history_env!(self), now, id, flood)
+                self.history.on_history_flood(&mut history_env!(self), now, id, flood);
             }
-            DataFrame::Flood(flood) => self.broadcast.on_flood(broadcast_env!(self), now, id, flood),
-            DataFrame::Local(local) => self.best_effort.on_local(best_effort_env!(self), id, local),
+            DataFrame::Flood(flood) => self.broadcast.on_flood(&mut broadcast_env!(self), now, id, flood),
+            DataFrame::Local(local) => self.best_effort.on_local(&mut best_effort_env!(self), id, local),
             DataFrame::Volatile(volatile) => {
-                self.best_effort.on_volatile(best_effort_env!(self), id, volatile)
+                self.best_effort.on_volatile(&mut best_effort_env!(self), id, volatile);
             }
             DataFrame::Large(_) if !link.features.contains(Features::LARGE_MESSAGES) => {
                 self.violation(now, id, "a large message on a link without the feature");
@@ -200,14 +223,14 @@ impl Node {
                     id,
                     &(large.stream.clone(), large.manifest.sequence()),
                 );
-                self.broadcast.on_large_history(broadcast_env!(self), now, id, large, awaited);
+                self.broadcast.on_large_history(&mut broadcast_env!(self), now, id, large, awaited);
             }
-            DataFrame::Large(large) => self.broadcast.on_large(broadcast_env!(self), now, id, large),
-            DataFrame::Chunk(chunk) => self.broadcast.on_chunk(broadcast_env!(self), now, id, chunk),
+            DataFrame::Large(large) => self.broadcast.on_large(&mut broadcast_env!(self), now, id, large),
+            DataFrame::Chunk(chunk) => self.broadcast.on_chunk(&mut broadcast_env!(self), now, id, chunk),
         }
     }
 
-    pub(crate) fn on_queue(&mut self, now: Time, id: LinkId, lane: Lane, level: Level) {
+    pub(super) fn on_queue(&mut self, now: Time, id: LinkId, lane: Lane, level: Level) {
         if level == Level::Full {
             self.cx.stats.queue_full += 1;
         }
@@ -216,9 +239,9 @@ impl Node {
             Lane::Control if level == Level::Full => {
                 self.drop_link(now, id, DisconnectReason::NodeTooSlow);
             }
-            Lane::Control => self.broadcast.on_control_level(broadcast_env!(self), now, id, level),
+            Lane::Control => self.broadcast.on_control_level(&mut broadcast_env!(self), now, id, level),
             Lane::Data if self.links.set_data_level(&mut self.cx, now, id, level) => {
-                self.on_drained(now, id, lane)
+                self.on_drained(now, id, lane);
             }
             Lane::Bulk if self.links.set_bulk_level(id, level) => self.on_drained(now, id, lane),
             Lane::Data | Lane::Bulk => {}
@@ -227,21 +250,21 @@ impl Node {
 
     /// A lane takes messages again.
     fn on_drained(&mut self, now: Time, id: LinkId, lane: Lane) {
-        self.broadcast.send_announce(broadcast_env!(self), id);
-        self.broadcast.serve(broadcast_env!(self), now, id);
+        self.broadcast.send_announce(&mut broadcast_env!(self), id);
+        self.broadcast.serve(&mut broadcast_env!(self), now, id);
         if lane == Lane::Bulk {
-            self.broadcast.serve_chunks(broadcast_env!(self), now, id);
+            self.broadcast.serve_chunks(&mut broadcast_env!(self), now, id);
         }
         // What a full queue refused was never announced.
-        self.broadcast.send_digest(broadcast_env!(self), now, id);
-        self.publish.send_waiting(publish_env!(self), now);
-        self.publish.tell_ready(publish_env!(self));
+        self.broadcast.send_digest(&mut broadcast_env!(self), now, id);
+        self.publish.send_waiting(&mut publish_env!(self), now);
+        self.publish.tell_ready(&mut publish_env!(self));
     }
 }
 
 /// Whether a link for direct messages carries it (docs/protocol.md section 3.1). Frames of the
 /// handshake are judged by the state of the link.
-pub(crate) const fn is_direct(frame: &ControlFrame) -> bool {
+const fn is_direct(frame: &ControlFrame) -> bool {
     matches!(
         frame,
         ControlFrame::Direct { .. }

@@ -25,10 +25,10 @@ use crate::time::Time;
 const DIRECT_LINKS_MAX: usize = 32;
 
 impl Node {
-    pub(crate) fn on_link_opened(&mut self, now: Time, opened: &LinkOpened) {
+    pub(super) fn on_link_opened(&mut self, now: Time, opened: &LinkOpened) {
         let dial = opened.dial.and_then(|id| self.cx.dials.remove(&id));
         if dial.as_ref().is_some_and(|dial| dial.purpose == DialPurpose::Liveness)
-            && !self.overlay.lacks(overlay_env!(self), opened.peer)
+            && !self.overlay.lacks(&overlay_env!(self), opened.peer)
         {
             // The liveness probe has its answer.
             return self.cx.push_output(Output::Close { link: opened.link, cause: CloseCause::Done });
@@ -47,7 +47,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_dial_failed(
+    pub(super) fn on_dial_failed(
         &mut self,
         now: Time,
         id: DialId,
@@ -55,11 +55,11 @@ impl Node {
         failure: DialFailure,
     ) {
         let Some(dial) = self.cx.dials.remove(&id) else { return };
-        self.overlay.note_dial_failed(overlay_env!(self), now, id, &dial, &failure);
+        self.overlay.note_dial_failed(&mut overlay_env!(self), now, id, &dial, &failure);
         match (dial.purpose, dial.node, &failure) {
             (DialPurpose::Liveness | DialPurpose::Heal, ..) => return,
             (DialPurpose::Direct, Some(node), DialFailure::Unreachable(_) | DialFailure::WrongNode(_)) => {
-                self.direct.no_way_to(direct_env!(self), now, node)
+                self.direct.no_way_to(&mut direct_env!(self), now, node);
             }
             // A node that refused would refuse again.
             (DialPurpose::Direct, Some(node), _) => self.direct.fail_waiting_directs(&mut self.cx, node),
@@ -77,9 +77,9 @@ impl Node {
     }
 
     /// Our record is signed: handshakes that waited for it go on, or a suspension does.
-    pub(crate) fn on_record_signed(&mut self, now: Time, record: MemberRecord) {
+    pub(super) fn on_record_signed(&mut self, now: Time, record: MemberRecord) {
         let suspended = record.facts().suspended;
-        if !self.membership.adopt_record(membership_env!(self), now, record) {
+        if !self.membership.adopt_record(&mut membership_env!(self), now, record) {
             return;
         }
         if suspended {
@@ -93,10 +93,10 @@ impl Node {
     }
 
     /// Sends Connect on a link we opened, once our own record is signed.
-    pub(crate) fn send_connect(&mut self, now: Time, id: LinkId) {
+    fn send_connect(&mut self, now: Time, id: LinkId) {
         let urgent = self.links.flooding().next().is_none();
         let coordinate = self.links.place_for(id);
-        let lacking = self.overlay.is_lacking(overlay_env!(self), now);
+        let lacking = self.overlay.is_lacking(&overlay_env!(self), now);
         let (Some(member), Some(link)) = (self.membership.record().cloned(), self.links.get(id)) else {
             return;
         };
@@ -116,7 +116,7 @@ impl Node {
         self.cx.send_control(id, ControlFrame::Connect(connect));
     }
 
-    pub(crate) fn on_connect(&mut self, now: Time, id: LinkId, connect: Connect) {
+    pub(super) fn on_connect(&mut self, now: Time, id: LinkId, connect: Connect) {
         let Some(link) = self.links.get(id) else { return };
         let peer = link.peer;
         if connect.member.facts().node != peer || connect.member.facts().epoch != connect.epoch {
@@ -134,7 +134,7 @@ impl Node {
             return self.welcome(now, id, &connect);
         }
         self.broadcast.readmit(peer, connect.epoch);
-        if self.epochs.reject_stale_join(epochs_env!(self), now, id, &connect.member, connect.joining) {
+        if self.epochs.reject_stale_join(&mut epochs_env!(self), now, id, &connect.member, connect.joining) {
             return self.refuse(now, id, RefuseReason::StaleEpoch);
         }
         match self.compare_with_duplicate(now, id, None) {
@@ -142,7 +142,7 @@ impl Node {
             DuplicateVerdict::KeepOld => self.refuse(now, id, RefuseReason::DuplicateNeighbor),
             DuplicateVerdict::Test(old) => self.links.test_older(&mut self.cx, now, id, old, connect),
             DuplicateVerdict::KeepNew { drop } => {
-                let room = self.overlay.admit(overlay_env!(self), now, id, &connect, drop);
+                let room = self.overlay.admit(&mut overlay_env!(self), now, id, &connect, drop);
                 if let Room::Refused(reason) = room {
                     return self.refuse(now, id, reason);
                 }
@@ -160,7 +160,7 @@ impl Node {
 
     /// The older link of a test did not answer in time: the newer one takes its place, unless
     /// a third has come up meanwhile that stays.
-    pub(crate) fn older_is_silent(&mut self, now: Time, id: LinkId, old: LinkId, connect: &Connect) {
+    pub(super) fn older_is_silent(&mut self, now: Time, id: LinkId, old: LinkId, connect: &Connect) {
         let drop = match self.compare_with_duplicate(now, id, Some(old)) {
             DuplicateVerdict::KeepNew { drop } => {
                 self.welcome(now, id, connect);
@@ -182,14 +182,14 @@ impl Node {
     }
 
     /// The older link of a test answered: it stays.
-    pub(crate) fn older_answers(&mut self, now: Time, old: LinkId) {
+    pub(super) fn older_answers(&mut self, now: Time, old: LinkId) {
         for id in self.links.waiting_for(old) {
             self.refuse(now, id, RefuseReason::DuplicateNeighbor);
         }
     }
 
-    pub(crate) fn welcome(&mut self, now: Time, id: LinkId, connect: &Connect) {
-        let referrals = self.overlay.referrals(overlay_env!(self), now, id);
+    fn welcome(&mut self, now: Time, id: LinkId, connect: &Connect) {
+        let referrals = self.overlay.referrals(&mut overlay_env!(self), now, id);
         let (Some(member), Some(link)) = (self.membership.record().cloned(), self.links.get(id)) else {
             return;
         };
@@ -208,7 +208,7 @@ impl Node {
         self.accepted(now, id, connect.member.clone(), connect.joining);
     }
 
-    pub(crate) fn on_welcome(&mut self, now: Time, id: LinkId, welcome: Welcome) {
+    pub(super) fn on_welcome(&mut self, now: Time, id: LinkId, welcome: Welcome) {
         let Some(link) = self.links.get(id) else { return };
         let facts = welcome.member.facts();
         if facts.node != link.peer || facts.epoch != welcome.epoch || welcome.link_number != link.number {
@@ -222,12 +222,12 @@ impl Node {
             return self.drop_link(now, id, DisconnectReason::LeavingMesh);
         }
         self.broadcast.readmit(facts.node, welcome.epoch);
-        if self.epochs.reject_stale_join(epochs_env!(self), now, id, &welcome.member, welcome.joining) {
+        if self.epochs.reject_stale_join(&mut epochs_env!(self), now, id, &welcome.member, welcome.joining) {
             self.overlay.pause_candidate(facts.node, now + REDIAL_DISPLACED);
             return self.drop_link(now, id, DisconnectReason::DuplicateNeighbor);
         }
 
-        self.overlay.learn_referrals(overlay_env!(self), now, &welcome.referrals);
+        self.overlay.learn_referrals(&mut overlay_env!(self), now, &welcome.referrals);
         let older: Vec<LinkId> = self
             .links
             .flooding()
@@ -253,15 +253,15 @@ impl Node {
 
     /// Both ends have accepted each other.
     fn accepted(&mut self, now: Time, id: LinkId, member: MemberRecord, joining: bool) {
-        self.epochs.announce_replacement(epochs_env!(self), now, id, &member);
-        let apart = self.broadcast.was_apart(broadcast_env!(self), now, id, member.facts().node, joining);
+        self.epochs.announce_replacement(&mut epochs_env!(self), now, id, &member);
+        let apart = self.broadcast.was_apart(&broadcast_env!(self), now, id, member.facts().node, joining);
         let status =
             self.broadcast.status_on_arrival(&self.membership, now, member.facts().node, joining, apart);
         self.membership.note_newcomer(&self.links, id, joining);
-        self.membership.on_member_statement(membership_env!(self), now, id, member, MemberStatus::Alive);
+        self.membership.on_member_statement(&mut membership_env!(self), now, id, member, MemberStatus::Alive);
         self.link_up(now, id, status);
         if apart && self.links.get(id).is_some_and(Link::carries_floods) {
-            self.broadcast.tell_ended(broadcast_env!(self), now, id);
+            self.broadcast.tell_ended(&mut broadcast_env!(self), now, id);
         }
     }
 
@@ -271,9 +271,9 @@ impl Node {
         let (online, known, joining) =
             (self.links.has_neighbors(), self.links.has_neighbor(peer), status.is_joining());
         self.links.set_up(&mut self.cx, now, id, status);
-        self.membership.on_member_linked(membership_env!(self), peer);
+        self.membership.on_member_linked(&mut membership_env!(self), peer);
         if purpose == LinkPurpose::Direct {
-            return self.direct.send_waiting_directs(direct_env!(self), now, peer, id);
+            return self.direct.send_waiting_directs(&mut direct_env!(self), now, peer, id);
         }
         if !online {
             self.cx.emit(Event::Online);
@@ -282,31 +282,31 @@ impl Node {
             self.cx.emit(Event::NeighborUp { node: peer, address });
         }
         self.publish.start_pacing(&self.links, now, id);
-        self.publish.send_status(publish_env!(self), now, id);
+        self.publish.send_status(&mut publish_env!(self), now, id);
         self.broadcast.note_online(now);
         self.publish.custodians_changed(&mut self.cx, now);
         if joining {
-            self.broadcast.tell_or_owe_baseline(broadcast_env!(self), now, id);
+            self.broadcast.tell_or_owe_baseline(&mut broadcast_env!(self), now, id);
         }
-        self.membership.start_members(membership_env!(self), now, id);
-        self.broadcast.tell_trees(broadcast_env!(self), now, id);
-        self.broadcast.want_for_neighbor(broadcast_env!(self), now, id);
+        self.membership.start_members(&mut membership_env!(self), now, id);
+        self.broadcast.tell_trees(&mut broadcast_env!(self), now, id);
+        self.broadcast.want_for_neighbor(&mut broadcast_env!(self), now, id);
         self.policy.introduce_revocations(&mut self.cx, &self.links, id);
-        self.publish.send_acks(publish_env!(self), id);
-        self.publish.send_unconfirmed(publish_env!(self), now, id);
-        self.direct.send_waiting_directs(direct_env!(self), now, peer, id);
-        self.broadcast.send_digest(broadcast_env!(self), now, id);
-        self.history.ask_for_history(history_env!(self), now, id);
-        self.membership.resume_suspicions(membership_env!(self), now, id);
+        self.publish.send_acks(&mut publish_env!(self), id);
+        self.publish.send_unconfirmed(&mut publish_env!(self), now, id);
+        self.direct.send_waiting_directs(&mut direct_env!(self), now, peer, id);
+        self.broadcast.send_digest(&mut broadcast_env!(self), now, id);
+        self.history.ask_for_history(&mut history_env!(self), now, id);
+        self.membership.resume_suspicions(&mut membership_env!(self), now, id);
         self.sweep_replaced(now, peer);
-        self.overlay.note_new_neighbor(overlay_env!(self), now, id);
+        self.overlay.note_new_neighbor(&mut overlay_env!(self), now, id);
         self.overlay.maintain_soon(&mut self.cx, now);
         self.goodbye_has_link(now);
         self.finish_suspending(now);
     }
 
-    pub(crate) fn on_refuse(&mut self, now: Time, id: LinkId, refuse: &Refuse) {
-        self.overlay.learn_referrals(overlay_env!(self), now, &refuse.referrals);
+    pub(super) fn on_refuse(&mut self, now: Time, id: LinkId, refuse: &Refuse) {
+        self.overlay.learn_referrals(&mut overlay_env!(self), now, &refuse.referrals);
         let Some(link) = self.links.get(id) else { return };
         let (peer, address, purpose) = (link.peer, link.address, link.purpose);
         // Who has enough links and refuses one that has enough does as it should: nobody needs to
@@ -319,10 +319,10 @@ impl Node {
         }
         let pause =
             if self.epochs.recovery().is_displaced() { REDIAL_DISPLACED } else { PAUSE_AFTER_GOODBYE };
-        self.overlay.note_refused(overlay_env!(self), now, peer, refuse.reason, pause);
+        self.overlay.note_refused(&overlay_env!(self), now, peer, refuse.reason, pause);
         self.cx.push_output(Output::Close { link: id, cause: CloseCause::Done });
         self.on_link_closed(now, id, NeighborLoss::Dropped(DisconnectReason::NotUsefulNeighbor));
-        self.direct.refused_by(direct_env!(self), peer, purpose);
+        self.direct.refused_by(&mut direct_env!(self), peer, purpose);
     }
 
     fn compare_with_duplicate(&self, now: Time, id: LinkId, except: Option<LinkId>) -> DuplicateVerdict {
@@ -334,5 +334,65 @@ impl Node {
             except,
             member.map(|member| member.record.facts().epoch),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use peerchannel_wire::{
+        ControlFrame, Epoch, Features, LinkNumber, MemberName, MeshId, NodeId, Signature,
+    };
+
+    use super::*;
+    use crate::config::Config;
+    use crate::input::{Input, LinkId, LinkOpened};
+    use crate::me::Me;
+    use crate::membership::membership_env;
+
+    fn node_with_one_member() -> Node {
+        let me = Me {
+            mesh: MeshId::from_bytes([9; 32]),
+            node: NodeId::from_bytes([0; 32]),
+            epoch: Epoch::new(1).unwrap(),
+            name: MemberName::default(),
+            addresses: vec![],
+            wall_ms: 0,
+        };
+        let mut node = Node::new(Config::default(), me, [1; 32], Time::ZERO).unwrap();
+        while let Some(output) = node.poll_output() {
+            if let Output::Sign { job, .. } = output {
+                node.handle(Time::ZERO, Input::Signed { job, signature: Signature::from_bytes([0; 64]) });
+            }
+        }
+        node.membership.add_member(&mut membership_env!(node), 1);
+        while node.poll_output().is_some() {}
+        node
+    }
+
+    #[test]
+    fn who_answers_an_audit_becomes_a_neighbor_of_a_node_that_has_too_few() {
+        let mut node = node_with_one_member();
+        node.overlay.probe_liveness(&mut overlay_env!(node), Time::ZERO);
+        let dialed = std::iter::from_fn(|| node.poll_output()).find_map(|output| match output {
+            Output::Dial { dial, candidate } => Some((dial, candidate)),
+            _ => None,
+        });
+        let (dial, candidate) = dialed.unwrap();
+        let opened = LinkOpened {
+            link: LinkId(1),
+            peer: candidate.node.unwrap(),
+            dial: Some(dial),
+            address: candidate.addresses[0],
+            number: LinkNumber(1),
+            rtt: Duration::from_millis(1),
+            features: Features::SUPPORTED,
+        };
+        node.handle(Time::ZERO, Input::LinkOpened(opened));
+        let outputs: Vec<Output> = std::iter::from_fn(|| node.poll_output()).collect();
+        let connects = |o: &Output| matches!(o, Output::Control { frame: ControlFrame::Connect(_), .. });
+        assert!(outputs.iter().any(connects), "{outputs:?}");
+        assert!(!outputs.iter().any(|o| matches!(o, Output::Close { .. } | Output::Dial { .. })));
     }
 }

@@ -16,7 +16,7 @@ const RARELY: u32 = 64;
 
 impl Node {
     /// Stops a debug build in which something does not hold.
-    pub(crate) fn check_invariants(&mut self) {
+    pub(super) fn check_invariants(&mut self) {
         if !cfg!(debug_assertions) {
             return;
         }
@@ -25,9 +25,9 @@ impl Node {
         self.cx.jobs.check();
         check_bound("bytes retained", self.store.bytes(), self.cx.config.retention_bytes);
         self.links.check(&self.cx);
-        self.membership.check(membership_env!(self), depth);
+        self.membership.check(&membership_env!(self), depth);
         self.overlay.check(&self.links, depth);
-        self.broadcast.check(broadcast_env!(self), depth);
+        self.broadcast.check(&broadcast_env!(self), depth);
         self.publish.check(&self.links, depth);
         if depth == Depth::Full {
             self.policy.check(&self.links);

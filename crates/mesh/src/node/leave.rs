@@ -43,7 +43,7 @@ impl Node {
             self.say_goodbye(now);
         } else {
             self.cx.timers.set(Timer::Leave, now + timeout);
-            self.publish.begin_handoff(publish_env!(self), now);
+            self.publish.begin_handoff(&mut publish_env!(self), now);
             self.goodbye_when_all_said(now);
         }
         self.dispatch(now);
@@ -67,22 +67,22 @@ impl Node {
     }
 
     /// Goes on leaving once nothing keeps it any more.
-    pub(crate) fn goodbye_when_all_said(&mut self, now: Time) {
+    pub(super) fn goodbye_when_all_said(&mut self, now: Time) {
         if matches!(self.cx.leaving, Leaving::Committing(_)) && self.all_said() {
             self.say_goodbye(now);
         }
     }
 
     /// A neighbor is there to hear the goodbye of a node that was suspended.
-    pub(crate) fn goodbye_has_link(&mut self, now: Time) {
+    pub(super) fn goodbye_has_link(&mut self, now: Time) {
         if std::mem::take(&mut self.goodbye_wants_link) {
             self.goodbye_when_all_said(now);
         }
     }
 
-    pub(crate) fn say_goodbye(&mut self, now: Time) {
+    fn say_goodbye(&mut self, now: Time) {
         self.cx.leaving = Leaving::Closing;
-        self.publish.report_left_behind(publish_env!(self));
+        self.publish.report_left_behind(&mut publish_env!(self));
         self.cx.timers.set(Timer::Leave, now + self.cx.config.leave_timeout);
         // Who was asked to be a neighbor may have accepted already, and would take this node for dead:
         // its Welcome is answered with the goodbye.
@@ -110,7 +110,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_leave_deadline(&mut self, now: Time) {
+    pub(super) fn on_leave_deadline(&mut self, now: Time) {
         match self.cx.leaving {
             Leaving::Committing(_) => self.say_goodbye(now),
             Leaving::Closing => {
@@ -124,7 +124,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn left(&mut self) {
+    pub(super) fn left(&mut self) {
         if std::mem::replace(&mut self.cx.leaving, Leaving::Done) == Leaving::Done {
             return;
         }

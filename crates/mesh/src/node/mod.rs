@@ -1,8 +1,13 @@
-//! One node in one mesh: the state machine's face, and where each input is sent.
+//! The state machine of one node in one mesh: the components, and the routing between them.
 //!
-//! This file only dispatches. What an input *means* is in the file of its noun: `connect`
-//! (links), `maintain`, `kinds`, `swap`, `prune` (whom to link to), `shuffle` (whom to know),
-//! `flood` (the way of a message), `grow` (its trees), `repair`, `reconcile`, `publish`, ...
+//! `Node` holds one value of each component and no protocol tables of its own. It passes each input, frame
+//! and timer to its owner, together with the lower components that the owner needs. A component reaches a
+//! higher one only through an event, which `events` routes after the call has returned. Sequences that
+//! involve many components (link setup and teardown, leaving, suspending) are spelled out here.
+//!
+//! # Invariants
+//! - No component is called while another call into it is in progress.
+//! - All event queues are empty when a public method returns.
 
 mod api;
 mod bans;
@@ -10,6 +15,7 @@ mod events;
 mod extension;
 mod frames;
 mod handshake;
+mod inputs;
 mod invariants;
 mod leave;
 mod rejoin;
@@ -24,21 +30,20 @@ use std::sync::Arc;
 
 use self::timers::FORGET_INTERVAL;
 pub use self::view::NeighborView;
-use crate::best_effort::{BestEffort, best_effort_env};
-use crate::broadcast::{Broadcast, broadcast_env};
+use crate::best_effort::BestEffort;
+use crate::broadcast::Broadcast;
 use crate::config::{Config, ConfigError};
-use crate::context::{Context, Job, Rng, Timer};
+use crate::context::{Context, Rng, Timer};
 use crate::direct::Direct;
-use crate::epochs::{Epochs, epochs_env};
-use crate::history::{Histories, history_env};
-use crate::input::Input;
-use crate::links::{Level, Links};
+use crate::epochs::Epochs;
+use crate::history::Histories;
+use crate::links::Links;
 use crate::me::Me;
-use crate::membership::{Membership, instance_of, membership_env};
-use crate::output::{NeighborLoss, Output};
-use crate::overlay::{Overlay, overlay_env};
+use crate::membership::{Membership, instance_of};
+use crate::output::Output;
+use crate::overlay::Overlay;
 use crate::policy::Policy;
-use crate::publish::{Publisher, publish_env};
+use crate::publish::Publisher;
 use crate::store::Store;
 use crate::time::Time;
 
@@ -104,94 +109,6 @@ impl Node {
         node.overlay.start_healing(&mut node.cx, now);
         node.cx.timers.set(Timer::Forget, now + FORGET_INTERVAL);
         Ok(node)
-    }
-
-    /// Takes in one fact. Afterwards drain [`poll_output`](Self::poll_output).
-    pub fn handle(&mut self, now: Time, input: Input) {
-        self.mind_lateness(now);
-        match input {
-            Input::LinkOpened(opened) => self.on_link_opened(now, &opened),
-            Input::DialFailed { dial, address, failure } => self.on_dial_failed(now, dial, address, failure),
-            Input::Control { link, frame } => self.on_control(now, link, frame),
-            Input::Data { link, frame } => self.on_data(now, link, frame),
-            Input::LaneFinished { link } => self.on_lane_finished(now, link),
-            Input::QueueHigh { link, lane } => self.on_queue(now, link, lane, Level::High),
-            Input::QueueFull { link, lane } => self.on_queue(now, link, lane, Level::Full),
-            Input::QueueDrained { link, lane } => self.on_queue(now, link, lane, Level::Low),
-            Input::LinkClosed { link, loss } => self.on_link_closed(now, link, NeighborLoss::Lost(loss)),
-            Input::Signed { job, signature } => match self.cx.jobs.take(job) {
-                Some(Job::SignBatch(channel)) => {
-                    self.publish.on_batch_signed(publish_env!(self), now, &channel, Some(signature))
-                }
-                Some(Job::SignLocal { message, hops }) => {
-                    self.best_effort.send_local(
-                        &mut self.cx,
-                        &self.links,
-                        message.sign(Some(signature)),
-                        hops,
-                    );
-                    self.goodbye_when_all_said(now);
-                }
-                Some(Job::SignVolatile { message, remaining_ms }) => {
-                    self.best_effort.send_volatile(
-                        &mut self.cx,
-                        &self.links,
-                        message.sign(Some(signature)),
-                        remaining_ms,
-                    );
-                    self.goodbye_when_all_said(now);
-                }
-                Some(Job::SignMember(member)) => self.on_record_signed(now, member.sign(signature)),
-                _ => {}
-            },
-            Input::Verified { job, valid } => match self.cx.jobs.take(job) {
-                Some(Job::VerifyBatch(flood)) => {
-                    self.broadcast.on_batch_verified(broadcast_env!(self), now, flood, valid)
-                }
-                Some(Job::VerifyHistory { from, flood }) => {
-                    self.history.on_history_verified(history_env!(self), now, from, &flood, valid);
-                }
-                Some(Job::VerifyLarge { from, key, .. }) => {
-                    self.broadcast.on_large_verified(broadcast_env!(self), now, from, &key, valid)
-                }
-                Some(Job::VerifyLocal { from, local }) => {
-                    self.best_effort.on_local_verified(best_effort_env!(self), from, local, valid)
-                }
-                Some(Job::VerifyVolatile { from, volatile }) => {
-                    self.best_effort.on_volatile_verified(best_effort_env!(self), from, volatile, valid);
-                }
-                Some(Job::VerifyNotice(notice)) if valid => {
-                    self.epochs.on_other_join(epochs_env!(self), now, &notice)
-                }
-                Some(Job::VerifyMember { from, member }) => {
-                    self.membership.on_member_verified(membership_env!(self), now, from, member, valid)
-                }
-                _ => {}
-            },
-            Input::Unwelcome { job } => {
-                if let Some(Job::VerifyMember { member, .. }) = self.cx.jobs.take(job)
-                    && self.membership.is_unwelcome_join(&member)
-                {
-                    let facts = member.record.facts();
-                    self.expel(now, facts.node, Some(facts.epoch));
-                }
-            }
-            Input::Expelled { node } => self.expel(now, node, None),
-            Input::Moved { link, address } => self.links.on_moved(link, address),
-            Input::PasswordOutdated { node } => self.on_password_outdated(now, node),
-            Input::Resolved(candidates) => {
-                self.overlay.on_resolved(overlay_env!(self), now, candidates);
-                self.maintain(now);
-            }
-            Input::AddressesChanged(addresses) => self.membership.set_addresses(&mut self.cx, now, addresses),
-            Input::Resumed { paused } => self.on_resumed(now, paused),
-            Input::NetworkChanged => self.on_network_changed(now),
-            // What a burst needed once is not kept for ever.
-            Input::Timeout => self.cx.outputs.shrink_to_fit(),
-        }
-        self.dispatch(now);
-        self.run_timers(now);
-        self.check_invariants();
     }
 
     /// The earliest deadline: call [`handle`](Self::handle) with `Input::Timeout` then. Poll

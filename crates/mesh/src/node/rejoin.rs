@@ -25,7 +25,7 @@ impl Node {
         }
         self.epochs.hold_for_epoch();
         self.reopen_links(now);
-        self.publish.renumber(publish_env!(self), now);
+        self.publish.renumber(&mut publish_env!(self), now);
         self.cx.me.epoch = epoch;
         self.membership.restart_record(&mut self.cx, now, certificate);
         self.release_messages(now);
@@ -34,21 +34,21 @@ impl Node {
         true
     }
 
-    pub(crate) fn on_rejoin_deadline(&mut self, now: Time) {
-        if !self.epochs.drain_epoch(epochs_env!(self), now, self.publish.has_uncommitted_sent()) {
+    pub(super) fn on_rejoin_deadline(&mut self, now: Time) {
+        if !self.epochs.drain_epoch(&mut epochs_env!(self), now, self.publish.has_uncommitted_sent()) {
             self.release_messages(now);
         }
     }
 
     fn release_messages(&mut self, now: Time) {
         self.epochs.end_rejoin(&mut self.cx);
-        self.publish.sign_all(publish_env!(self), now);
+        self.publish.sign_all(&mut publish_env!(self), now);
     }
 
     /// Ends all links, and makes their peers eligible for the next dials.
-    pub(crate) fn reopen_links(&mut self, now: Time) {
+    pub(super) fn reopen_links(&mut self, now: Time) {
         for id in self.links.flooding_ids() {
-            self.overlay.keep_as_candidate(overlay_env!(self), now, id);
+            self.overlay.keep_as_candidate(&mut overlay_env!(self), now, id);
         }
         let open = self
             .links

@@ -52,7 +52,7 @@ impl Node {
     }
 
     /// The record that says so is signed and owed to the neighbors: goodbye.
-    pub(crate) fn finish_suspending(&mut self, now: Time) {
+    pub(super) fn finish_suspending(&mut self, now: Time) {
         let signed = self.membership.record().is_some_and(|record| record.facts().suspended);
         if !signed || self.cx.suspension != Suspension::Pausing || self.is_half_back() {
             return;
@@ -68,7 +68,7 @@ impl Node {
             if up {
                 // A link that came up since it was signed is not owed it, and others would wait
                 // behind what else they are owed.
-                self.membership.flush_own_record(membership_env!(self), now, id);
+                self.membership.flush_own_record(&mut membership_env!(self), now, id);
                 let reason = if features.contains(Features::MEMBERSHIP) {
                     DisconnectReason::Suspended
                 } else {

@@ -15,28 +15,28 @@ use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
-    pub(crate) fn refuse(&mut self, now: Time, id: LinkId, reason: RefuseReason) {
-        let referrals = self.overlay.referrals(overlay_env!(self), now, id);
+    pub(super) fn refuse(&mut self, now: Time, id: LinkId, reason: RefuseReason) {
+        let referrals = self.overlay.referrals(&mut overlay_env!(self), now, id);
         self.farewell(now, id, Farewell::Refuse(Refuse { reason, referrals }));
     }
 
     /// Ends a link that is up, in good order.
-    pub(crate) fn drop_link(&mut self, now: Time, id: LinkId, reason: DisconnectReason) {
+    pub(super) fn drop_link(&mut self, now: Time, id: LinkId, reason: DisconnectReason) {
         let Some(&Link { peer, .. }) = self.links.get(id) else { return };
         self.links.note_loss(id, NeighborLoss::Dropped(reason));
         if reason != DisconnectReason::DuplicateNeighbor {
-            self.overlay.keep_as_candidate(overlay_env!(self), now, id);
+            self.overlay.keep_as_candidate(&mut overlay_env!(self), now, id);
             // Who takes a break comes back to its neighbors at once.
             if !self.cx.is_suspended() {
-                self.overlay.pause_after(overlay_env!(self), now, peer, reason);
+                self.overlay.pause_after(&overlay_env!(self), now, peer, reason);
             }
         }
-        let referrals = self.overlay.referrals(overlay_env!(self), now, id);
+        let referrals = self.overlay.referrals(&mut overlay_env!(self), now, id);
         self.farewell(now, id, Farewell::Disconnect(Disconnect { reason, referrals }));
     }
 
     /// Ends every link with a node, whatever its state; `epoch` limits it to links of one join.
-    pub(crate) fn end_links(
+    pub(super) fn end_links(
         &mut self,
         now: Time,
         node: NodeId,
@@ -66,7 +66,7 @@ impl Node {
     }
 
     /// Closes a link whose peer broke the protocol.
-    pub(crate) fn violation(&mut self, now: Time, id: LinkId, what: &'static str) {
+    pub(super) fn violation(&mut self, now: Time, id: LinkId, what: &'static str) {
         self.cx.stats.violations += 1;
         let Some(link) = self.links.get(id) else { return };
         let (node, up) = (link.peer, link.is_up());
@@ -86,44 +86,44 @@ impl Node {
     }
 
     /// A neighbor does not have the mesh's new password.
-    pub(crate) fn on_password_outdated(&mut self, now: Time, node: NodeId) {
+    pub(super) fn on_password_outdated(&mut self, now: Time, node: NodeId) {
         self.end_links(now, node, None, DisconnectReason::OldPassword);
         // Once nobody has a link to it any more, it is no member.
-        self.membership.suspect(membership_env!(self), now, node);
+        self.membership.suspect(&mut membership_env!(self), now, node);
     }
 
-    pub(crate) fn on_disconnect(&mut self, now: Time, id: LinkId, disconnect: &Disconnect) {
-        self.overlay.learn_referrals(overlay_env!(self), now, &disconnect.referrals);
+    pub(super) fn on_disconnect(&mut self, now: Time, id: LinkId, disconnect: &Disconnect) {
+        self.overlay.learn_referrals(&mut overlay_env!(self), now, &disconnect.referrals);
         let Some(&Link { peer, .. }) = self.links.get(id) else { return };
         let pending = self.links.begin_draining(&mut self.cx, now, id, disconnect.reason);
         if matches!(disconnect.reason, DisconnectReason::LeavingMesh | DisconnectReason::Suspended) {
             self.overlay.forget_candidate(peer);
         } else {
-            self.overlay.keep_as_candidate(overlay_env!(self), now, id);
+            self.overlay.keep_as_candidate(&mut overlay_env!(self), now, id);
         }
-        self.overlay.pause_after(overlay_env!(self), now, peer, disconnect.reason);
-        self.broadcast.lose_edges(broadcast_env!(self), now, id);
-        self.publish.lose_calls(publish_env!(self), now, id);
-        self.broadcast.forget_uploads(broadcast_env!(self), now, id);
+        self.overlay.pause_after(&overlay_env!(self), now, peer, disconnect.reason);
+        self.broadcast.lose_edges(&mut broadcast_env!(self), now, id);
+        self.publish.lose_calls(&mut publish_env!(self), now, id);
+        self.broadcast.forget_uploads(&mut broadcast_env!(self), now, id);
         if !pending {
             self.end_draining(now, id);
         }
     }
 
-    pub(crate) fn on_lane_finished(&mut self, now: Time, id: LinkId) {
+    pub(super) fn on_lane_finished(&mut self, now: Time, id: LinkId) {
         if self.links.note_lane_finished(id) {
             self.end_draining(now, id);
         }
     }
 
-    pub(crate) fn end_draining(&mut self, now: Time, id: LinkId) {
+    fn end_draining(&mut self, now: Time, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         let loss = link.verdict.clone().unwrap_or(NeighborLoss::Lost(LinkLoss::ClosedLocally));
         self.cx.push_output(Output::Close { link: id, cause: CloseCause::Done });
         self.on_link_closed(now, id, loss);
     }
 
-    pub(crate) fn on_link_deadline(&mut self, now: Time, id: LinkId) {
+    pub(super) fn on_link_deadline(&mut self, now: Time, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         match &link.state {
             LinkState::Up if link.purpose == LinkPurpose::Direct => {
@@ -142,27 +142,27 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_link_closed(&mut self, now: Time, id: LinkId, loss: NeighborLoss) {
+    pub(super) fn on_link_closed(&mut self, now: Time, id: LinkId, loss: NeighborLoss) {
         let Some(closed) = self.links.close(&mut self.cx, now, id, loss) else { return };
         if closed.was_present {
             if matches!(closed.loss, NeighborLoss::Lost(_)) {
-                self.overlay.keep_as_candidate(overlay_env!(self), now, id);
+                self.overlay.keep_as_candidate(&mut overlay_env!(self), now, id);
             }
             self.after_link_down(now, id);
         }
         self.overlay.dial_came_to_nothing(&mut self.cx, now, closed.unanswered, Some(id));
-        self.history.forget_link(history_env!(self), now, id);
+        self.history.forget_link(&mut history_env!(self), now, id);
         self.links.discard(&mut self.cx, id);
         self.policy.forget_link(id);
         self.broadcast.forget_link(id);
         self.epochs.forget_link(id);
         self.publish.forget_link(id);
         self.direct.forget_link(&mut self.cx, id);
-        self.membership.on_member_unlinked(membership_env!(self), now, id, &closed);
-        self.overlay.note_closed(overlay_env!(self), now, id, &closed);
+        self.membership.on_member_unlinked(&mut membership_env!(self), now, id, &closed);
+        self.overlay.note_closed(&mut overlay_env!(self), now, id, &closed);
         if closed.loss == NeighborLoss::Disconnected(DisconnectReason::LeavingMesh)
             && let Some(epoch) = closed.epoch
-            && self.membership.on_member_left(membership_env!(self), now, closed.peer, epoch)
+            && self.membership.on_member_left(&mut membership_env!(self), now, closed.peer, epoch)
         {
             self.overlay.forget_past(closed.peer);
         }
@@ -174,14 +174,14 @@ impl Node {
     }
 
     /// Ends duplicates whose replacement is up, or will never be.
-    pub(crate) fn sweep_replaced(&mut self, now: Time, peer: NodeId) {
+    pub(super) fn sweep_replaced(&mut self, now: Time, peer: NodeId) {
         if let Some(id) = self.links.replaced_link(peer) {
             self.on_link_closed(now, id, NeighborLoss::Disconnected(DisconnectReason::DuplicateNeighbor));
         }
     }
 
     /// Tells what the loss of a neighbor changes; the link itself may live on for its farewell.
-    pub(crate) fn after_link_down(&mut self, now: Time, id: LinkId) {
+    fn after_link_down(&mut self, now: Time, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         let peer = link.peer;
         let loss = link.verdict.clone().unwrap_or(NeighborLoss::Lost(LinkLoss::ClosedLocally));
@@ -194,10 +194,10 @@ impl Node {
             self.policy.lift_backoffs(now);
             self.overlay.on_isolated(&mut self.cx, now);
         }
-        self.broadcast.lose_edges(broadcast_env!(self), now, id);
-        self.publish.lose_calls(publish_env!(self), now, id);
-        self.broadcast.lose_chunks(broadcast_env!(self), now, id);
-        self.publish.recompute_confirmed(publish_env!(self));
+        self.broadcast.lose_edges(&mut broadcast_env!(self), now, id);
+        self.publish.lose_calls(&mut publish_env!(self), now, id);
+        self.broadcast.lose_chunks(&mut broadcast_env!(self), now, id);
+        self.publish.recompute_confirmed(&mut publish_env!(self));
         self.publish.custodians_changed(&mut self.cx, now);
         self.overlay.maintain_soon(&mut self.cx, now);
     }

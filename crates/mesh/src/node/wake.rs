@@ -29,7 +29,7 @@ const WITHHELD_AFTER: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Watches itself: called with every input.
-    pub(crate) fn mind_lateness(&mut self, now: Time) {
+    pub(super) fn mind_lateness(&mut self, now: Time) {
         let Some(due) = self.cx.timers.next() else { return };
         let late = now.since(due);
         if late <= LATE {
@@ -51,7 +51,7 @@ impl Node {
     }
 
     /// The driver says that the node did not run for a while.
-    pub(crate) fn on_resumed(&mut self, now: Time, paused: Duration) {
+    pub(super) fn on_resumed(&mut self, now: Time, paused: Duration) {
         self.broadcast.note_resumed(now, paused);
         if self.cx.health.late(now, paused) {
             self.cx.stats.health_raised += 1;
@@ -61,7 +61,7 @@ impl Node {
     }
 
     /// The driver says that addresses or routes changed.
-    pub(crate) fn on_network_changed(&mut self, now: Time) {
+    pub(super) fn on_network_changed(&mut self, now: Time) {
         self.confirm_links(now);
         self.refresh(now);
     }
@@ -95,12 +95,12 @@ impl Node {
         for id in self.links.flooding_ids() {
             self.links.confirm_link(&mut self.cx, id);
             // What was said of this node meanwhile shows here.
-            self.membership.compare_members(membership_env!(self), now, id);
+            self.membership.compare_members(&mut membership_env!(self), now, id);
         }
         self.cx.timers.set(Timer::Confirm, now + wait);
     }
 
-    pub(crate) fn on_confirm_deadline(&mut self, now: Time) {
+    pub(super) fn on_confirm_deadline(&mut self, now: Time) {
         let silent: Vec<LinkId> =
             self.links.flooding().filter(|link| link.confirming.is_some()).map(|link| link.id).collect();
         for id in silent {

@@ -22,18 +22,18 @@ const ARRIVAL: Duration = Duration::from_secs(6);
 
 /// In a small mesh two nodes without a link hear of each other at the same time, and both want one.
 /// The one with the larger id leaves it to the other to dial, for as long as a dial is counted on.
-pub(crate) const GIVE_WAY: Duration = HEDGE;
+pub(super) const GIVE_WAY: Duration = HEDGE;
 
 impl Overlay {
     /// Until when this node does with few links: for a while after its join, once it has any, and
     /// unless it knows all the members of a small mesh.
-    pub(crate) fn arrives_until(&self, env: &Env<'_>) -> Option<Time> {
+    pub(super) fn arrives_until(&self, env: &Env<'_>) -> Option<Time> {
         let knows_few = env.membership.is_synced() && env.membership.is_small(env.cx);
         (self.is_linked(env.links) && !knows_few).then(|| env.cx.started + ARRIVAL)
     }
 
     /// Links to make at once by a node that has just joined.
-    pub(crate) fn links_at_first(&self, cx: &Context) -> usize {
+    pub(super) fn links_at_first(&self, cx: &Context) -> usize {
         let low = cx.config.neighbors_low;
         low.saturating_sub(1).max(2).min(low)
     }
@@ -53,7 +53,7 @@ impl Overlay {
 
     /// Whether a member that this node has just heard of will dial it, and need not be dialed. Not while
     /// all neighbors join themselves: that one may know what was published before, and not know this node.
-    pub(crate) fn leaves_dialing_to(&self, env: &Env<'_>, other: NodeId) -> bool {
+    pub(super) fn leaves_dialing_to(&self, env: &Env<'_>, other: NodeId) -> bool {
         env.membership.is_small(env.cx)
             && self.is_linked(env.links)
             && !self.neighborhood.awaits_baseline

@@ -27,46 +27,46 @@ pub(crate) enum Source {
 #[derive(Debug)]
 pub(crate) struct Entry {
     /// The last good one first, as long as it is named.
-    pub(crate) addresses: Vec<SocketAddr>,
+    pub(super) addresses: Vec<SocketAddr>,
     /// Where it last answered.
-    pub(crate) good: Option<SocketAddr>,
+    pub(super) good: Option<SocketAddr>,
     /// Who answered at a place.
-    pub(crate) found: Option<NodeId>,
+    pub(super) found: Option<NodeId>,
     /// It was linked once.
-    pub(crate) worked: bool,
+    pub(super) worked: bool,
     /// Another member says that it can be dialed.
-    pub(crate) vouched: bool,
-    pub(crate) failures: u32,
-    pub(crate) not_before: Time,
+    pub(super) vouched: bool,
+    pub(super) failures: u32,
+    pub(super) not_before: Time,
     /// Until when it is left alone although it would answer: one of the two had too many links.
     /// A node that has too few dials it all the same.
-    pub(crate) spared_until: Time,
+    pub(super) spared_until: Time,
     /// Since when it is being dialed.
-    pub(crate) dialing: Option<(DialId, Time)>,
-    pub(crate) source: Source,
+    pub(super) dialing: Option<(DialId, Time)>,
+    pub(super) source: Source,
     /// When it was last known to be there.
-    pub(crate) seen: Time,
+    pub(super) seen: Time,
     /// How long ago that was when it was heard.
-    pub(crate) seen_age: Duration,
-    pub(crate) coordinate: Option<Coordinate>,
+    pub(super) seen_age: Duration,
+    pub(super) coordinate: Option<Coordinate>,
     /// What a trial of it measured: better than any prediction.
-    pub(crate) measured: Option<Duration>,
+    pub(super) measured: Option<Duration>,
 }
 
 impl Entry {
     /// How long ago it was last known to be there.
-    pub(crate) fn age(&self, now: Time) -> Duration {
+    pub(super) fn age(&self, now: Time) -> Duration {
         now.since(self.seen) + self.seen_age
     }
 
     /// Whether it may be dialed now; `needy`: by a node that has too few links.
-    pub(crate) fn is_ready(&self, now: Time, needy: bool) -> bool {
+    pub(super) fn is_ready(&self, now: Time, needy: bool) -> bool {
         self.dialing.is_none() && self.ready_at(needy) <= now
     }
 
     /// Takes what a resolver says now, but keeps the address that worked: first if it is still
     /// named, else last.
-    pub(crate) fn replace_addresses(&mut self, addresses: Vec<SocketAddr>) {
+    pub(super) fn replace_addresses(&mut self, addresses: Vec<SocketAddr>) {
         self.addresses = addresses;
         let Some(good) = self.good else { return };
         if let Some(index) = self.addresses.iter().position(|address| *address == good) {
@@ -77,7 +77,7 @@ impl Entry {
         }
     }
 
-    pub(crate) fn ready_at(&self, needy: bool) -> Time {
+    pub(super) fn ready_at(&self, needy: bool) -> Time {
         if needy { self.not_before } else { self.not_before.max(self.spared_until) }
     }
 }

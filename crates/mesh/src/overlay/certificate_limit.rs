@@ -26,13 +26,13 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from
 
 /// Resolvers are asked this soon where nobody is known beside a crowd: a question costs others more than
 /// a dial.
-pub(crate) const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 
 /// When somebody is dialed next beside a crowd.
 #[derive(Debug)]
 pub(crate) struct Beside {
-    pub(crate) at: Time,
-    pub(crate) pause: Duration,
+    pub(super) at: Time,
+    pub(super) pause: Duration,
     /// Neighbors beside the crowd at the last dial.
     others: usize,
 }
@@ -46,7 +46,7 @@ impl Default for Beside {
 impl Beside {
     /// Whether it is time for the next dial. With one more neighbor of the kind that is wanted the pauses
     /// begin anew: there may be more like it.
-    pub(crate) fn is_due(&mut self, now: Time, others: usize, rng: &mut Rng) -> bool {
+    pub(super) fn is_due(&mut self, now: Time, others: usize, rng: &mut Rng) -> bool {
         if others > self.others {
             *self = Self { others, ..Self::default() };
         }
@@ -68,7 +68,7 @@ impl Overlay {
     }
 
     /// The holder of most neighbors, if they are more than half of those that this node wants.
-    pub(crate) fn crowd(&self, env: &Env<'_>) -> Option<MemberName> {
+    pub(super) fn crowd(&self, env: &Env<'_>) -> Option<MemberName> {
         if env.membership.certificates().own().is_none() || !env.membership.is_large(env.cx) {
             return None;
         }
@@ -84,12 +84,12 @@ impl Overlay {
     }
 
     /// Whether a neighbor is of the crowd, if there is one.
-    pub(crate) fn is_of(&self, env: &Env<'_>, crowd: Option<&MemberName>, link: &Link) -> bool {
+    pub(super) fn is_of(&self, env: &Env<'_>, crowd: Option<&MemberName>, link: &Link) -> bool {
         crowd.is_some() && self.foreign_holder(env, link.peer) == crowd
     }
 
     /// The newest neighbor of a crowd, which makes room for somebody with this name.
-    pub(crate) fn gives_way(
+    pub(super) fn gives_way(
         &self,
         env: &Env<'_>,
         now: Time,
@@ -110,7 +110,7 @@ impl Overlay {
 
     /// Whether it is time to dial somebody beside the crowd. Who cannot be dialed is a reason to look
     /// less often: where most members are such, the others are everybody's neighbors.
-    pub(crate) fn wants_beside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> bool {
+    pub(super) fn wants_beside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         let Some(crowd) = self.crowd(env) else {
             self.neighborhood.beside = Beside::default();
             return false;
@@ -131,7 +131,7 @@ impl Overlay {
     }
 
     /// Whom to dial before all others, where there is a crowd: a member that is not of it.
-    pub(crate) fn choose_beside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
+    pub(super) fn choose_beside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         let crowd = self.crowd(env)?;
         let count = self.vouched_by_others(env, now, &crowd).count();
         let index = env.cx.rng.below(count);

@@ -23,7 +23,7 @@ const PAUSE_ASKED_MAX: Duration = Duration::from_secs(300);
 
 /// In a large mesh, where there are others, a node that was dropped because there were too many
 /// neighbors is not dialed again before this.
-pub(crate) const PAUSE_AFTER_PRUNE: Duration = Duration::from_secs(60);
+const PAUSE_AFTER_PRUNE: Duration = Duration::from_secs(60);
 
 /// A node that was dropped, or that left, is not dialed again before this.
 pub(crate) const PAUSE_AFTER_GOODBYE: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ pub(crate) const PAUSE_AFTER_GOODBYE: Duration = Duration::from_secs(10);
 const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(1);
 
 /// A member on a break is not dialed before this, by a node that has nobody else to tell it of its return.
-pub(crate) const PAUSE_OF_BREAK: Duration = Duration::from_secs(20);
+const PAUSE_OF_BREAK: Duration = Duration::from_secs(20);
 
 impl Overlay {
     /// A connection was admitted. `dial` is the dial that opened it, if any.

@@ -39,40 +39,40 @@ const ANCHORS: usize = 2;
 /// What a node remembers to choose its neighbors by.
 #[derive(Debug)]
 pub(crate) struct Neighborhood {
-    pub(crate) sampler: Sampler,
+    pub(super) sampler: Sampler,
     /// Somebody's dial brought a link in this join: nodes that cannot be dialed need this one.
-    pub(crate) dialable: bool,
+    pub(super) dialable: bool,
     /// When one of the links between the low limit and the target is dialed.
-    pub(crate) top_up: Option<Time>,
+    pub(super) top_up: Option<Time>,
     /// Those dialed since one of them became a neighbor.
-    pub(crate) vain_top_ups: u32,
+    pub(super) vain_top_ups: u32,
     /// Since when this node has fewer links than its low limit.
-    pub(crate) below_low: Option<Time>,
+    pub(super) below_low: Option<Time>,
     /// It has had for so long that those it dials are told.
-    pub(crate) lacking: bool,
-    pub(crate) swap: Swap,
-    pub(crate) swap_pause: Duration,
-    pub(crate) trials: TokenBucket,
+    pub(super) lacking: bool,
+    pub(super) swap: Swap,
+    pub(super) swap_pause: Duration,
+    pub(super) trials: TokenBucket,
     /// Whom one holder of a certificate does not vouch for is looked for apart.
-    pub(crate) beside: Beside,
+    pub(super) beside: Beside,
     /// So are neighbors that help, where others keep messages back.
-    pub(crate) helpers: Beside,
+    pub(super) helpers: Beside,
     /// Nodes that delivering neighbors named, the oldest first.
-    pub(crate) named: VecDeque<NodeAddress>,
+    pub(super) named: VecDeque<NodeAddress>,
     /// All neighbors so far are joining too, so none has sent a baseline.
-    pub(crate) awaits_baseline: bool,
+    pub(super) awaits_baseline: bool,
     /// The dial that is to replace a far link.
-    pub(crate) rotation: Option<DialId>,
+    pub(super) rotation: Option<DialId>,
     /// When a neighbor last made room for a node that had none.
-    pub(crate) evicted: Option<Time>,
+    pub(super) evicted: Option<Time>,
     /// Who came to mend a split.
-    pub(crate) healers: Healers,
+    pub(super) healers: Healers,
     /// The link that is dropped if its peer still can do without it.
-    pub(crate) pruning: Option<LinkId>,
+    pub(super) pruning: Option<LinkId>,
 }
 
 impl Neighborhood {
-    pub(crate) fn new(sampler: Sampler) -> Self {
+    pub(super) fn new(sampler: Sampler) -> Self {
         Self {
             sampler,
             dialable: false,
@@ -132,30 +132,30 @@ impl Overlay {
     }
 
     /// Links of the target that are far.
-    pub(crate) fn far_share(&self, cx: &Context) -> usize {
+    fn far_share(&self, cx: &Context) -> usize {
         cx.config.neighbors_target / 2
     }
 
     /// Far links that this node must have chosen itself.
-    pub(crate) fn own_far_min(&self, cx: &Context) -> usize {
+    pub(super) fn own_far_min(&self, cx: &Context) -> usize {
         (cx.config.neighbors_target / 4).max(1).min(self.far_share(cx))
     }
 
-    pub(crate) fn far_links(&self, links: &Links) -> usize {
+    fn far_links(&self, links: &Links) -> usize {
         links.flooding().filter(|link| link.kind == LinkKind::Far).count()
     }
 
-    pub(crate) fn own_far_links(&self, links: &Links) -> usize {
+    pub(super) fn own_far_links(&self, links: &Links) -> usize {
         links.flooding().filter(|link| self.is_own_far(link)).count()
     }
 
     /// Whether a link is far, and of this node's own choice.
-    pub(crate) fn is_own_far(&self, link: &Link) -> bool {
+    pub(super) fn is_own_far(&self, link: &Link) -> bool {
         link.kind == LinkKind::Far && link.opened_by_us()
     }
 
     /// Far links of its own choice that this node lacks, dials under way not counted.
-    pub(crate) fn own_far_missing(&self, env: &Env<'_>) -> usize {
+    pub(super) fn own_far_missing(&self, env: &Env<'_>) -> usize {
         if env.membership.is_large(env.cx) {
             self.own_far_min(env.cx).saturating_sub(self.own_far_links(env.links))
         } else {
@@ -167,7 +167,7 @@ impl Overlay {
     /// opened, while this node has more far links than it wants links at all. The opener misses
     /// its far link and dials another, so fewer would not do: a quarter of the target less is what
     /// chance brings to one node in three.
-    pub(crate) fn is_replaceable(&self, env: &Env<'_>, link: &Link) -> bool {
+    pub(super) fn is_replaceable(&self, env: &Env<'_>, link: &Link) -> bool {
         match link.kind {
             LinkKind::Near => true,
             LinkKind::Trial => false,
@@ -178,7 +178,7 @@ impl Overlay {
     }
 
     /// What the next dial is for.
-    pub(crate) fn kind_wanted(&self, env: &Env<'_>, now: Time) -> LinkKind {
+    pub(super) fn kind_wanted(&self, env: &Env<'_>, now: Time) -> LinkKind {
         if !env.membership.is_large(env.cx) {
             return LinkKind::Near;
         }
@@ -197,7 +197,7 @@ impl Overlay {
     }
 
     /// Whom to dial for a link of a kind, if there is anyone to try now.
-    pub(crate) fn choose(&mut self, env: &mut Env<'_>, now: Time, kind: LinkKind) -> Option<CandidateKey> {
+    pub(super) fn choose(&mut self, env: &mut Env<'_>, now: Time, kind: LinkKind) -> Option<CandidateKey> {
         if let Some(key) = self.choose_beside_crowd(env, now) {
             return Some(key);
         }
@@ -213,7 +213,7 @@ impl Overlay {
             LinkKind::Near | LinkKind::Trial if env.membership.is_large(env.cx) => {
                 let rests = |node| linked && env.membership.members().takes_break(node);
                 let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || rests(node);
-                let nearest = self.passive.nearest(now, &env.links.vivaldi(), skip);
+                let nearest = self.passive.nearest(now, env.links.vivaldi(), skip);
                 nearest.map(|(key, _)| key)
             }
             LinkKind::Near | LinkKind::Trial => None,
@@ -227,7 +227,7 @@ impl Overlay {
     }
 
     /// Whether a member takes a break: of its return others tell, but who is alone has to look itself.
-    pub(crate) fn leaves_alone(&self, env: &Env<'_>, node: NodeId) -> bool {
+    pub(super) fn leaves_alone(&self, env: &Env<'_>, node: NodeId) -> bool {
         env.membership.members().takes_break(node) && env.links.flooding().next().is_some()
     }
 
@@ -275,7 +275,7 @@ impl Overlay {
     }
 
     /// Where a neighbor can be dialed: where this node dialed it, and where it says.
-    pub(crate) fn address_of(&self, membership: &Membership, link: &Link) -> Option<NodeAddress> {
+    pub(super) fn address_of(&self, membership: &Membership, link: &Link) -> Option<NodeAddress> {
         let said =
             membership.members().get(link.peer).map(|member| member.record.facts().addresses.as_slice());
         let dialed = link.opened_by_us().then_some(link.address);

@@ -82,7 +82,7 @@ impl Overlay {
     }
 
     /// Many are gone at once: those that nobody here had a link to are missed by nobody.
-    pub(crate) fn probe_liveness_soon(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(super) fn probe_liveness_soon(&mut self, env: &mut Env<'_>, now: Time) {
         let (interval, haste) = self.audit_interval(env, now);
         // Others may fail in the next seconds: whether there is haste is seen then.
         let at = now + env.cx.rng.within(interval * haste / HASTE);
@@ -117,7 +117,7 @@ impl Overlay {
     }
 
     /// A member did not answer where it said it would.
-    pub(crate) fn on_probe_failed(&mut self, cx: &mut Context, node: NodeId, failure: &DialFailure) {
+    pub(super) fn on_probe_failed(&mut self, cx: &mut Context, node: NodeId, failure: &DialFailure) {
         match failure {
             // Somebody else lives there, or nobody: the member may have moved.
             DialFailure::Unreachable(_) | DialFailure::WrongNode(_) => {

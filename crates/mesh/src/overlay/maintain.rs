@@ -54,7 +54,7 @@ const LACKING: Duration = Duration::from_secs(5);
 const ALONE_FOR_LONG: Duration = Duration::from_secs(5);
 
 /// Most dials at once.
-pub(crate) const DIALS_MAX: usize = 16;
+pub(super) const DIALS_MAX: usize = 16;
 
 impl Overlay {
     pub(crate) fn start_maintaining(&mut self, cx: &mut Context, now: Time) {
@@ -65,7 +65,7 @@ impl Overlay {
     }
 
     /// Starts over with short pauses.
-    pub(crate) fn resolve_soon(&mut self, cx: &mut Context, now: Time) {
+    pub(super) fn resolve_soon(&mut self, cx: &mut Context, now: Time) {
         self.resolve_pause = RESOLVE_FIRST;
         // An answer that is under way sets the next time, soon.
         if !self.resolving {
@@ -303,7 +303,7 @@ impl Overlay {
 
     /// Whether the resolvers are to be asked once more before this node believes that nobody else is
     /// there.
-    pub(crate) const fn has_half_an_answer(&self) -> bool {
+    const fn has_half_an_answer(&self) -> bool {
         self.resolves_in_parts && self.answers < 2
     }
 

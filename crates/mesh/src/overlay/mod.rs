@@ -1,4 +1,14 @@
-//! The `overlay` files.
+//! The choice of neighbors: whom to dial, whom to accept and whom to drop.
+//!
+//! Owns the passive view, the peer sampler, the reservoir of past members and the resolver schedule. The
+//! views and shuffles are HyParView's (Leitão et al., DSN 2007). Far links come from a min-wise sampler
+//! (Brahms, PODC 2008), and near links improve by trial (X-BOT, SRDS 2009). It also dials the liveness
+//! probes and the probes that heal partitions. See docs/protocol.md section 3.
+//!
+//! # Invariants
+//! - A neighbor or a banned node is never dialed, and a node that is leaving or suspended dials nobody.
+//! - In a large mesh, some far links are this node's own choice, so inbound links cannot eclipse it.
+//! - The passive view and the reservoir have fixed limits.
 
 mod bootstrap;
 mod candidate;
@@ -35,7 +45,7 @@ use crate::links::{Links, PerLink};
 use crate::membership::Membership;
 use crate::policy::Policy;
 
-/// The state of this component.
+/// The candidates for new links, and the progress of neighbor maintenance.
 #[derive(Debug)]
 pub(crate) struct Overlay {
     neighborhood: Neighborhood,
@@ -63,7 +73,7 @@ pub(crate) struct Env<'a> {
 /// Borrows an [`Env`] from the fields of a value that has them all.
 macro_rules! overlay_env {
     ($owner:expr) => {
-        &mut $crate::overlay::Env {
+        $crate::overlay::Env {
             cx: &mut $owner.cx,
             links: &mut $owner.links,
             membership: &$owner.membership,
@@ -107,10 +117,13 @@ impl Overlay {
 }
 
 /// What this component reports to `node`, which routes it to other components.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OverlayEvent {
     /// A neighbor was pruned or replaced, and its link is to be ended.
     Disconnect(LinkId),
     /// A liveness probe could not reach a member.
     Unreachable(NodeId),
 }
+
+#[cfg(test)]
+mod tests;

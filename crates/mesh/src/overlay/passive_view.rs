@@ -48,7 +48,7 @@ const SHUNNED_FOR: Duration = Duration::from_secs(600);
 const SHUNNED_MAX: usize = 128;
 
 /// A dial that has not been answered for this long is not counted on: another is made beside it.
-pub(crate) const HEDGE: Duration = Duration::from_secs(2);
+pub(super) const HEDGE: Duration = Duration::from_secs(2);
 
 /// Candidates not heard of for this long are not told to others.
 const TOLD_AGE_MAX: Duration = Duration::from_secs(600);
@@ -69,7 +69,7 @@ pub(crate) struct PassiveView {
 
 impl PassiveView {
     /// Room for `heard_max` by hearsay and `named_max` that resolvers or earlier runs named.
-    pub(crate) fn new(heard_max: usize, named_max: usize) -> Self {
+    pub(super) fn new(heard_max: usize, named_max: usize) -> Self {
         Self {
             table: BTreeMap::new(),
             heard: 0,
@@ -81,7 +81,7 @@ impl PassiveView {
         }
     }
 
-    pub(crate) fn add(&mut self, candidate: Candidate, source: Source, now: Time, rng: &mut Rng) {
+    pub(super) fn add(&mut self, candidate: Candidate, source: Source, now: Time, rng: &mut Rng) {
         let Some(place) = candidate.addresses.first() else { return };
         let key = candidate.node.map_or(CandidateKey::Place(*place), CandidateKey::Node);
         if source == Source::Referral && !self.by_referral && !self.table.contains_key(&key) {
@@ -148,7 +148,7 @@ impl PassiveView {
 
     /// A shuffle told of it: so it can be dialed, is there, and somewhere.
     /// It was last known to be there so long ago.
-    pub(crate) fn vouch(&mut self, node: NodeId, coordinate: Option<Coordinate>, age: Duration, now: Time) {
+    pub(super) fn vouch(&mut self, node: NodeId, coordinate: Option<Coordinate>, age: Duration, now: Time) {
         if let Some(entry) = self.table.get_mut(&CandidateKey::Node(node)) {
             // Hearsay alone says nothing of when somebody saw it.
             let known = entry.vouched || entry.worked;
@@ -161,7 +161,7 @@ impl PassiveView {
     }
 
     /// It was a neighbor, which dialed this node or was dialed.
-    pub(crate) fn was_neighbor(
+    pub(super) fn was_neighbor(
         &mut self,
         node: NodeId,
         dialed: bool,
@@ -176,7 +176,7 @@ impl PassiveView {
     }
 
     /// Stops a debug build if an invariant does not hold.
-    pub(crate) fn check(&self) {
+    pub(super) fn check(&self) {
         let heard = self.table.values().filter(|entry| entry.source == Source::Referral).count();
         let named = self.table.len() - heard;
         debug_assert!(heard == self.heard, "{heard} by hearsay, not {}", self.heard);
@@ -186,17 +186,17 @@ impl PassiveView {
     }
 
     /// Whether one more by hearsay would push another out.
-    pub(crate) fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         !self.by_referral || self.heard >= self.heard_max
     }
 
-    pub(crate) const fn takes_referrals(&self) -> bool {
+    pub(super) const fn takes_referrals(&self) -> bool {
         self.by_referral
     }
 
     /// Whether nodes are taken in that only members told of. If not, those that were are dropped,
     /// but for dials under way.
-    pub(crate) fn allow_referrals(&mut self, take: bool) {
+    pub(super) fn allow_referrals(&mut self, take: bool) {
         self.by_referral = take;
         if !take {
             self.table.retain(|_, entry| entry.source > Source::Referral || entry.dialing.is_some());
@@ -236,13 +236,13 @@ impl PassiveView {
     }
 
     /// Its addresses changed, or it joined anew: what failed before means nothing.
-    pub(crate) fn forgive(&mut self, node: NodeId) {
+    pub(super) fn forgive(&mut self, node: NodeId) {
         self.shunned.remove(&node);
     }
 
     /// Whom to try now, at most `count` in random order, anchors first. `skip` says whom there
     /// is no need to try.
-    pub(crate) fn eligible(
+    pub(super) fn eligible(
         &self,
         count: usize,
         now: Time,
@@ -265,7 +265,7 @@ impl PassiveView {
 
     /// Whom to try while there is no neighbor: whoever waits for that for longest, if anybody does for so
     /// long. A resolver that names others again and again keeps nobody away.
-    pub(crate) fn longest_waiting(
+    pub(super) fn longest_waiting(
         &self,
         now: Time,
         rng: &mut Rng,
@@ -282,7 +282,7 @@ impl PassiveView {
     }
 
     /// The ready candidate with the shortest expected round-trip time, and that time.
-    pub(crate) fn nearest(
+    pub(super) fn nearest(
         &self,
         now: Time,
         place: &Vivaldi,
@@ -299,21 +299,21 @@ impl PassiveView {
     }
 
     /// Whether a node may be dialed now, as far as this table knows.
-    pub(crate) fn may_dial(&self, node: NodeId, now: Time) -> bool {
+    pub(super) fn may_dial(&self, node: NodeId, now: Time) -> bool {
         let shunned = self.shunned.get(&node).is_some_and(|until| *until > now);
         !shunned
             && self.table.get(&CandidateKey::Node(node)).is_none_or(|entry| entry.is_ready(now, self.needy))
     }
 
     /// Whether a node is known to answer dials, and did not fail to since.
-    pub(crate) fn answers(&self, node: NodeId) -> bool {
+    pub(super) fn answers(&self, node: NodeId) -> bool {
         let answers = |entry: &Entry| (entry.worked || entry.vouched) && entry.failures == 0;
         self.table.get(&CandidateKey::Node(node)).is_some_and(answers)
     }
 
     /// A few to tell others of, with their ages: only such as can be dialed, as far as is known.
     /// `skip` says of whom there is no need to tell.
-    pub(crate) fn to_tell(
+    pub(super) fn to_tell(
         &self,
         count: usize,
         now: Time,
@@ -337,22 +337,22 @@ impl PassiveView {
     }
 
     /// Those whose id is known.
-    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+    pub(super) fn nodes(&self) -> Vec<NodeId> {
         self.table.values().filter_map(|entry| entry.found).collect()
     }
 
     /// Where one may be dialed.
-    pub(crate) fn places_of(&self, key: &CandidateKey) -> &[SocketAddr] {
+    pub(super) fn places_of(&self, key: &CandidateKey) -> &[SocketAddr] {
         self.table.get(key).map_or(&[], |entry| &entry.addresses)
     }
 
     /// Whether only members told of a node.
-    pub(crate) fn is_hearsay(&self, node: NodeId) -> bool {
+    pub(super) fn is_hearsay(&self, node: NodeId) -> bool {
         self.table.get(&CandidateKey::Node(node)).is_some_and(|entry| entry.source == Source::Referral)
     }
 
     /// When the next one may be tried.
-    pub(crate) fn next_try(&self, skip: impl Fn(NodeId) -> bool) -> Option<Time> {
+    pub(super) fn next_try(&self, skip: impl Fn(NodeId) -> bool) -> Option<Time> {
         self.table
             .values()
             .filter(|entry| entry.dialing.is_none() && !entry.found.is_some_and(&skip))
@@ -360,7 +360,7 @@ impl PassiveView {
             .min()
     }
 
-    pub(crate) fn dial(&mut self, key: CandidateKey, dial: DialId, now: Time) -> Option<Candidate> {
+    pub(super) fn dial(&mut self, key: CandidateKey, dial: DialId, now: Time) -> Option<Candidate> {
         let entry = self.table.get_mut(&key)?;
         entry.dialing = Some((dial, now));
         // Others have their turn first, also if the link comes up and is lost at once.
@@ -369,23 +369,23 @@ impl PassiveView {
         Some(Candidate { node, addresses: entry.addresses.clone() })
     }
 
-    pub(crate) fn dialing(&self) -> usize {
+    pub(super) fn dialing(&self) -> usize {
         self.table.values().filter(|entry| entry.dialing.is_some()).count()
     }
 
     /// Dials that may still be expected to bring a link soon.
-    pub(crate) fn promising(&self, now: Time) -> usize {
+    pub(super) fn promising(&self, now: Time) -> usize {
         let young = |entry: &&Entry| entry.dialing.is_some_and(|(_, since)| now.since(since) < HEDGE);
         self.table.values().filter(young).count()
     }
 
     /// When the next dial stops being promising.
-    pub(crate) fn next_hedge(&self, now: Time) -> Option<Time> {
+    pub(super) fn next_hedge(&self, now: Time) -> Option<Time> {
         let dialing = self.table.values().filter_map(|entry| entry.dialing);
         dialing.map(|(_, since)| since + HEDGE).filter(|at| *at > now).min()
     }
 
-    pub(crate) fn succeeded(&mut self, key: CandidateKey, peer: NodeId, address: SocketAddr, now: Time) {
+    pub(super) fn succeeded(&mut self, key: CandidateKey, peer: NodeId, address: SocketAddr, now: Time) {
         if let Some(entry) = self.table.get_mut(&key) {
             entry.dialing = None;
             entry.failures = 0;
@@ -401,14 +401,14 @@ impl PassiveView {
 
     /// Somebody has a link from a place that was named without saying whose it is: there is no need to
     /// dial it as long as it has.
-    pub(crate) fn found_at(&mut self, address: SocketAddr, peer: NodeId) {
+    pub(super) fn found_at(&mut self, address: SocketAddr, peer: NodeId) {
         if let Some(entry) = self.table.get_mut(&CandidateKey::Place(address)) {
             entry.found.get_or_insert(peer);
         }
     }
 
     /// What a trial link to a node measured.
-    pub(crate) fn note_measured(&mut self, node: NodeId, rtt: Duration) {
+    pub(super) fn note_measured(&mut self, node: NodeId, rtt: Duration) {
         for entry in self.table.values_mut().filter(|entry| entry.found == Some(node)) {
             entry.measured = Some(rtt);
         }
@@ -417,7 +417,7 @@ impl PassiveView {
     /// Notes a failure. `pause` is the least time until the next dial, which the usual backoff may
     /// exceed: whoever refuses does not set how often it is dialed. Says whether the node was given
     /// up.
-    pub(crate) fn failed(
+    pub(super) fn failed(
         &mut self,
         key: CandidateKey,
         pause: Option<Duration>,
@@ -458,7 +458,7 @@ impl PassiveView {
         self.shunned.insert(node, now + SHUNNED_FOR);
     }
 
-    pub(crate) fn failed_for_long(&mut self, key: CandidateKey, now: Time, rng: &mut Rng) {
+    pub(super) fn failed_for_long(&mut self, key: CandidateKey, now: Time, rng: &mut Rng) {
         self.failed(key, Some(BACKOFF_LASTING), false, now, rng);
     }
 
@@ -469,7 +469,7 @@ impl PassiveView {
     }
 
     /// Without neighbors, nobody waits longer than the isolated backoff, and nobody is shunned.
-    pub(crate) fn hurry(&mut self, now: Time) {
+    pub(super) fn hurry(&mut self, now: Time) {
         self.shunned.clear();
         let max = self.isolated_max();
         for entry in self.table.values_mut() {
@@ -478,36 +478,36 @@ impl PassiveView {
     }
 
     /// Makes every candidate that has answered before eligible at once.
-    pub(crate) fn retry_reachable(&mut self, now: Time) {
+    pub(super) fn retry_reachable(&mut self, now: Time) {
         for entry in self.table.values_mut().filter(|entry| entry.failures == 0) {
             entry.not_before = entry.not_before.min(now);
         }
     }
 
     /// A node that said goodbye is not to be dialed; one that was dropped not at once.
-    pub(crate) fn pause(&mut self, node: NodeId, until: Time) {
+    pub(super) fn pause(&mut self, node: NodeId, until: Time) {
         for entry in self.table.values_mut().filter(|entry| entry.found == Some(node)) {
             entry.not_before = entry.not_before.max(until);
         }
     }
 
     /// A node that one of the two dropped for having too many links, or that refused as busy.
-    pub(crate) fn spare(&mut self, node: NodeId, until: Time) {
+    pub(super) fn spare(&mut self, node: NodeId, until: Time) {
         for entry in self.table.values_mut().filter(|entry| entry.found == Some(node)) {
             entry.spared_until = entry.spared_until.max(until);
         }
     }
 
     /// Says whether the node has fewer links than it may have.
-    pub(crate) fn set_needy(&mut self, needy: bool) {
+    pub(super) fn set_needy(&mut self, needy: bool) {
         self.needy = needy;
     }
 
-    pub(crate) fn remove(&mut self, node: NodeId) {
+    pub(super) fn remove(&mut self, node: NodeId) {
         self.drop_entry(CandidateKey::Node(node));
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.table.len()
     }
 }

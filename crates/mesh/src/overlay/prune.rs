@@ -70,7 +70,7 @@ impl Overlay {
     }
 
     /// When the next of the links above the limit has had its time.
-    pub(crate) fn next_shed(&self, env: &Env<'_>, now: Time) -> Option<Time> {
+    pub(super) fn next_shed(&self, env: &Env<'_>, now: Time) -> Option<Time> {
         if env.links.flooding().count() <= self.neighbors_max_now(env.cx, env.membership) {
             return None;
         }
@@ -79,7 +79,7 @@ impl Overlay {
     }
 
     /// Starts pruning if there are more links than wanted.
-    pub(crate) fn prune_soon(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(super) fn prune_soon(&mut self, env: &mut Env<'_>, now: Time) {
         let surplus = self.lasting_links(env.links, now).saturating_sub(self.wanted(env));
         if surplus > 0 && env.membership.is_large(env.cx) && !env.cx.timers.is_set(&Timer::Prune) {
             let pause = if self.is_burdened(env, now) { PRUNE_PAUSE_ABOVE_HIGH } else { PRUNE_PAUSE };

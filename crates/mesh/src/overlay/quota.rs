@@ -77,7 +77,7 @@ pub(crate) enum Room {
 #[derive(Debug, Default)]
 pub(crate) struct OverlayPeer {
     /// Limits its shuffles.
-    pub(crate) shuffles: TokenBucket,
+    pub(super) shuffles: TokenBucket,
     urgency: Urgency,
 }
 
@@ -203,7 +203,7 @@ impl Overlay {
     /// Whether a Connect that says it comes from another part of a split mesh is taken in, above
     /// the limit if need be. Anyone can say so: such a link goes before all others when its time
     /// is over, and a member has few of them.
-    pub(crate) fn lets_heal(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, others: usize) -> bool {
+    fn lets_heal(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, others: usize) -> bool {
         let max = self.neighbors_max_now(env.cx, env.membership) + HEALING_MAX;
         let Some(link) = env.links.get(id) else { return false };
         if env.membership.members().is_alive(link.peer) {

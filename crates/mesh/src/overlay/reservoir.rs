@@ -23,7 +23,7 @@ use crate::time::Time;
 
 /// Members remembered: of two halves that lived together each remembers a hundred of the
 /// other. About 10 KB beside their records, which the member table has too while it is complete.
-pub(crate) const RESERVOIR_MAX: usize = 256;
+pub(super) const RESERVOIR_MAX: usize = 256;
 
 /// Most addresses that are dialed of each.
 const ADDRESSES_MAX: usize = 4;
@@ -80,7 +80,7 @@ pub(crate) struct Reservoir {
 }
 
 impl Reservoir {
-    pub(crate) fn new(rng: &mut Rng) -> Self {
+    pub(super) fn new(rng: &mut Rng) -> Self {
         Self {
             table: BTreeMap::new(),
             secret: rng.number(),
@@ -90,7 +90,7 @@ impl Reservoir {
         }
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.table.len()
     }
 
@@ -107,7 +107,7 @@ impl Reservoir {
     }
 
     /// A member that was seen alive, and says where it can be dialed.
-    pub(crate) fn remember(&mut self, record: &MemberRecord, now: Time) {
+    pub(super) fn remember(&mut self, record: &MemberRecord, now: Time) {
         let key = self.key(record.facts().node);
         let full = self.table.len() >= RESERVOIR_MAX;
         if let Some(past) = self.table.get_mut(&key) {
@@ -125,13 +125,13 @@ impl Reservoir {
     }
 
     /// It said itself that it leaves: there is nobody to find.
-    pub(crate) fn forget(&mut self, node: NodeId) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         let key = self.key(node);
         self.table.remove(&key);
     }
 
     /// `hurry`: the mesh may be split, or it is this node that is away. Then a failure says little.
-    pub(crate) fn failed(&mut self, node: NodeId, hurry: bool, now: Time, rng: &mut Rng) {
+    pub(super) fn failed(&mut self, node: NodeId, hurry: bool, now: Time, rng: &mut Rng) {
         let key = self.key(node);
         let Some(past) = self.table.get_mut(&key) else { return };
         past.dialing = false;
@@ -145,20 +145,20 @@ impl Reservoir {
         }
     }
 
-    pub(crate) fn answered(&mut self, node: NodeId, now: Time) {
+    pub(super) fn answered(&mut self, node: NodeId, now: Time) {
         let key = self.key(node);
         if let Some(past) = self.table.get_mut(&key) {
             (past.dialing, past.failures, past.not_before) = (false, 0, now + BACKOFF_FIRST);
         }
     }
 
-    pub(crate) fn suspects_split(&self, now: Time) -> bool {
+    pub(super) fn suspects_split(&self, now: Time) -> bool {
         now < self.suspected_until
     }
 
     /// A link was lost without a goodbye while this many others stayed. Tells whether a split
     /// is suspected for it.
-    pub(crate) fn lost_link(&mut self, now: Time, left: usize) -> bool {
+    pub(super) fn lost_link(&mut self, now: Time, left: usize) -> bool {
         self.losses.retain(|at| now.since(*at) < LOSSES_WITHIN);
         if self.losses.len() < LOSSES_MAX {
             self.losses.push_back(now);
@@ -169,7 +169,7 @@ impl Reservoir {
     }
 
     /// A member failed while this many others are alive. Tells whether a split is suspected.
-    pub(crate) fn lost_member(&mut self, now: Time, left: usize) -> bool {
+    fn lost_member(&mut self, now: Time, left: usize) -> bool {
         if now.since(self.failures.0) >= FAILURES_WITHIN {
             self.failures = (now, 0);
         }
@@ -253,20 +253,20 @@ impl Overlay {
 
     /// Whether members of the past are dialed in haste: a split is suspected, or there is no
     /// neighbor while somebody is remembered.
-    pub(crate) fn seeks_past(&self, links: &Links, now: Time) -> bool {
+    pub(super) fn seeks_past(&self, links: &Links, now: Time) -> bool {
         let alone = links.flooding().next().is_none() && self.reservoir.len() > 0;
         alone || self.reservoir.suspects_split(now)
     }
 
     /// The last neighbor is gone.
-    pub(crate) fn seek_past(&mut self, cx: &mut Context, now: Time) {
+    pub(super) fn seek_past(&mut self, cx: &mut Context, now: Time) {
         self.reservoir.hurry(now);
         let at = now + cx.rng.jitter(PROBE_INTERVAL_SPLIT);
         cx.timers.set_by(Timer::Reservoir, at);
     }
 
     /// Links or members went all at once: the mesh may have fallen apart.
-    pub(crate) fn on_partition_suspected(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(super) fn on_partition_suspected(&mut self, env: &mut Env<'_>, now: Time) {
         env.cx.stats.splits_suspected += 1;
         let at = now + env.cx.rng.jitter(PROBE_INTERVAL_SPLIT);
         env.cx.timers.set_by(Timer::Reservoir, at);

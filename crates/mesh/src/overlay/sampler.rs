@@ -29,14 +29,14 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
-    pub(crate) fn new(rng: &mut Rng) -> Self {
+    pub(super) fn new(rng: &mut Rng) -> Self {
         let words = [0; 4].map(|_: u64| rng.number());
         let slots = (0..SLOTS).map(|_| Slot { key: rng.number(), best: None }).collect();
         Self { words, slots }
     }
 
     /// A node was named.
-    pub(crate) fn feed(&mut self, address: &NodeAddress) {
+    pub(super) fn feed(&mut self, address: &NodeAddress) {
         let digest = self.digest(address.node());
         for slot in &mut self.slots {
             let hash = mix(digest ^ slot.key);
@@ -53,7 +53,7 @@ impl Sampler {
     }
 
     /// A node is gone, or does not answer: the slots that kept it begin anew.
-    pub(crate) fn forget(&mut self, node: NodeId) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         for slot in &mut self.slots {
             if slot.best.as_ref().is_some_and(|(_, kept)| kept.node() == node) {
                 slot.best = None;
@@ -62,7 +62,7 @@ impl Sampler {
     }
 
     /// The sample; a node may be in it more than once.
-    pub(crate) fn sample(&self) -> impl Iterator<Item = &NodeAddress> {
+    pub(super) fn sample(&self) -> impl Iterator<Item = &NodeAddress> {
         self.slots.iter().filter_map(|slot| slot.best.as_ref().map(|(_, address)| address))
     }
 

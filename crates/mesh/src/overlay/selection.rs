@@ -43,7 +43,7 @@ pub(crate) enum Rating {
 impl Overlay {
     /// A neighbor that helps names others: they are dialed before all others. What it only passes on is not
     /// its word.
-    pub(crate) fn learn_helpers(&mut self, env: &Env<'_>, now: Time, from: LinkId, shuffle: &Shuffle) {
+    pub(super) fn learn_helpers(&mut self, env: &Env<'_>, now: Time, from: LinkId, shuffle: &Shuffle) {
         if !env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             || !env.policy.delivers(env.links, from)
         {
@@ -71,14 +71,14 @@ impl Overlay {
     }
 
     /// Whether this node is choosy, and less than half of the neighbors it wants help.
-    pub(crate) fn lacks_helpers(&self, env: &Env<'_>, now: Time) -> bool {
+    pub(super) fn lacks_helpers(&self, env: &Env<'_>, now: Time) -> bool {
         env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && self.helpers(env) < env.cx.config.neighbors_target / 2
     }
 
     /// Whether somebody is to be dialed who may help: whom a neighbor that does named at once, and anybody
     /// else now and then.
-    pub(crate) fn wants_helper(&mut self, env: &mut Env<'_>, now: Time) -> bool {
+    pub(super) fn wants_helper(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         if !self.lacks_helpers(env, now) {
             self.neighborhood.helpers = Beside::default();
             return false;
@@ -97,7 +97,7 @@ impl Overlay {
     }
 
     /// Whom a neighbor that helps named, to be dialed before all others.
-    pub(crate) fn choose_helper(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
+    pub(super) fn choose_helper(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         if !self.lacks_helpers(env, now) {
             return None;
         }
@@ -131,7 +131,7 @@ impl Overlay {
     }
 
     /// A neighbor that makes room for somebody else: it never sent a message though it had the time.
-    pub(crate) fn useless_neighbor(
+    pub(super) fn useless_neighbor(
         &self,
         env: &Env<'_>,
         now: Time,
@@ -154,7 +154,7 @@ impl Overlay {
     }
 
     /// What a neighbor is worth when there are too many.
-    pub(crate) fn rating(&self, env: &Env<'_>, now: Time, link: &Link) -> Rating {
+    pub(super) fn rating(&self, env: &Env<'_>, now: Time, link: &Link) -> Rating {
         if !env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
             Rating::Open
         } else if env.policy.delivers(env.links, link.id) {

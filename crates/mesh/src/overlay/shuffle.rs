@@ -43,7 +43,7 @@ const TAKEN_BY_RELAYS: usize = 2;
 const SHUFFLES_MAX: usize = 16;
 const SHUFFLES_WINDOW: Duration = Duration::from_secs(8);
 impl Overlay {
-    pub(crate) fn start_shuffling(&mut self, cx: &mut Context, now: Time) {
+    pub(super) fn start_shuffling(&mut self, cx: &mut Context, now: Time) {
         let first = now + half_jitter(PAUSE_YOUNG, &mut cx.rng);
         cx.timers.set(Timer::Shuffle, first);
     }
@@ -184,12 +184,15 @@ mod tests {
     #[test]
     fn credit_runs_out_and_comes_back() {
         let mut now = Time::ZERO;
-        let mut credit = Credit::new(now);
-        let taken = (0..100).filter(|_| credit.take(now)).count();
-        assert_eq!(taken, CREDIT_MAX as usize);
-        now = now + CREDIT_PAUSE * 3;
-        assert_eq!((0..100).filter(|_| credit.take(now)).count(), 3);
-        now = now + CREDIT_PAUSE * 1000;
-        assert_eq!((0..100).filter(|_| credit.take(now)).count(), CREDIT_MAX as usize);
+        let mut credit = crate::context::TokenBucket::default();
+        let taken = (0..100).filter(|_| credit.take(now, SHUFFLES_MAX, SHUFFLES_WINDOW)).count();
+        assert_eq!(taken, SHUFFLES_MAX);
+        now = now + Duration::from_millis(1500);
+        assert_eq!((0..100).filter(|_| credit.take(now, SHUFFLES_MAX, SHUFFLES_WINDOW)).count(), 3);
+        now = now + SHUFFLES_WINDOW * 100;
+        assert_eq!(
+            (0..100).filter(|_| credit.take(now, SHUFFLES_MAX, SHUFFLES_WINDOW)).count(),
+            SHUFFLES_MAX
+        );
     }
 }

@@ -24,7 +24,7 @@ use crate::links::Link;
 use crate::time::Time;
 
 /// Pause between two attempts while they succeed (docs/protocol.md section 3.7).
-pub(crate) const PAUSE_FIRST: Duration = Duration::from_secs(10);
+pub(super) const PAUSE_FIRST: Duration = Duration::from_secs(10);
 
 /// Longest pause while no candidate promises anything: to look costs nothing but a wake.
 const PAUSE_IDLE_MAX: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ const TRIALS_AT_FIRST: usize = 4;
 const TRIALS_WINDOW: Duration = Duration::from_secs(2400);
 
 /// A link is not replaced before it lived this long: nothing swings to and fro.
-pub(crate) const LIVED: Duration = Duration::from_secs(30);
+pub(super) const LIVED: Duration = Duration::from_secs(30);
 
 /// Pings a new link is judged by.
 const PINGS: u32 = 3;
@@ -62,7 +62,7 @@ const ROTATION: Duration = Duration::from_secs(1200);
 
 /// Whether one round-trip time is so much shorter than another that a swap pays: by a fifth
 /// (X-BOT's hysteresis), and by a millisecond.
-pub(crate) fn gains(new: Duration, old: Duration) -> bool {
+pub(super) fn gains(new: Duration, old: Duration) -> bool {
     new * 10 <= old * 8 && old.saturating_sub(new) >= GAIN_MIN
 }
 
@@ -75,7 +75,7 @@ pub(crate) enum Swap {
 }
 
 impl Overlay {
-    pub(crate) fn start_swapping(&mut self, cx: &mut Context, now: Time) {
+    pub(super) fn start_swapping(&mut self, cx: &mut Context, now: Time) {
         let first = now + cx.rng.jitter(LIVED);
         cx.timers.set(Timer::Swap, first);
         let rotation = now + cx.rng.jitter(ROTATION);
@@ -101,7 +101,7 @@ impl Overlay {
             && linked >= self.wanted(env)
             && linked < self.neighbors_max_now(env.cx, env.membership);
         let skip = |node| env.links.reaches(node) || env.policy.avoids(node);
-        let nearest = self.passive.nearest(now, &env.links.vivaldi(), skip);
+        let nearest = self.passive.nearest(now, env.links.vivaldi(), skip);
         if able
             && let Some(slowest) = self.slowest(env, now, None).map(|link| link.rtt)
             && let Some((key, predicted)) = nearest
@@ -138,7 +138,7 @@ impl Overlay {
     }
 
     /// A link we dialed is up.
-    pub(crate) fn dialed_link_is_up(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, dial: DialId) {
+    pub(super) fn dialed_link_is_up(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, dial: DialId) {
         self.neighborhood.vain_top_ups = 0;
         if self.neighborhood.swap == Swap::Dialing(dial) {
             self.neighborhood.swap = Swap::Measuring { link: id, until: now + MEASURE_LIMIT };

@@ -56,7 +56,7 @@ impl PeerBackoff {
     }
 
     /// A node that is alone cannot choose. It does not forget why.
-    pub(crate) fn forgive_all(&mut self, now: Time) {
+    fn forgive_all(&mut self, now: Time) {
         for (node, (_, causes)) in std::mem::take(&mut self.now) {
             keep(&mut self.before, node, (now + FORGIVEN_AFTER, causes));
         }

@@ -44,7 +44,7 @@ impl Bans {
     }
 
     /// What a filter's verdict comes to: nothing of a banned node is delivered.
-    pub(crate) fn temper(&self, message: &FilterView<'_>, verdict: Verdict) -> Verdict {
+    pub(super) fn temper(&self, message: &FilterView<'_>, verdict: Verdict) -> Verdict {
         match verdict {
             _ if message.origination == Origination::Local || !self.has(message.origin) => verdict,
             Verdict::LocalAndRemote | Verdict::Remote => Verdict::Remote,

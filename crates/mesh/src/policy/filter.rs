@@ -99,11 +99,11 @@ pub(crate) struct Filters {
 }
 
 impl Filters {
-    pub(crate) fn set(&mut self, filter: Option<Box<dyn Filter>>) {
+    pub(super) fn set(&mut self, filter: Option<Box<dyn Filter>>) {
         self.mesh = filter;
     }
 
-    pub(crate) fn set_of_channel(&mut self, channel: ChannelName, filter: Option<Box<dyn Filter>>) {
+    fn set_of_channel(&mut self, channel: ChannelName, filter: Option<Box<dyn Filter>>) {
         match filter {
             Some(filter) => drop(self.channels.insert(channel, filter)),
             None => drop(self.channels.remove(&channel)),
@@ -111,13 +111,13 @@ impl Filters {
     }
 
     /// Whether a message of a channel is judged at all.
-    pub(crate) fn judge_channel(&self, channel: &ChannelName) -> bool {
+    fn judge_channel(&self, channel: &ChannelName) -> bool {
         self.mesh.is_some() || self.channels.contains_key(channel)
     }
 
     /// What both allow; whatever they say, nothing of a banned node is delivered. The channel's is not
     /// asked about what the mesh's lets go nowhere.
-    pub(crate) fn judge(&mut self, message: &FilterView<'_>, bans: &Bans) -> Verdict {
+    fn judge(&mut self, message: &FilterView<'_>, bans: &Bans) -> Verdict {
         let of_mesh = self.mesh.as_mut().map_or(Verdict::LocalAndRemote, |filter| filter.judge(message));
         let of_both = match self.channels.get_mut(message.channel) {
             Some(filter) if of_mesh != Verdict::None => of_mesh.and(filter.judge(message)),

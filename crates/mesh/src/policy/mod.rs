@@ -1,4 +1,13 @@
-//! The `policy` files.
+//! Local judgments about peers and their messages.
+//!
+//! Owns bans, the exponential backoff for peers that misbehaved, peer scores, propagation filters and
+//! revoked tickets. `broadcast` reports to the scores and `overlay` reads them, so neither depends on the
+//! other. Scoring by first deliveries and broken promises follows gossipsub 1.1 (Vyzovitis et al., 2020).
+//!
+//! # Invariants
+//! - Bans, backoff and scores are never sent to other nodes. Only ticket revocations are.
+//! - A banned node is never dialed, and its messages are forwarded but not delivered.
+//! - Every table has a fixed limit.
 
 mod backoff;
 mod bans;
@@ -19,7 +28,7 @@ use crate::input::LinkId;
 use crate::links::{Links, PerLink};
 use crate::time::Time;
 
-/// The state of this component.
+/// Whom this node trusts, and which messages it lets through.
 #[derive(Debug)]
 pub(crate) struct Policy {
     bans: Bans,
@@ -66,3 +75,6 @@ impl Policy {
         &self.scores
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -200,11 +200,11 @@ impl Policy {
         begins
     }
 
-    pub(crate) fn forget_score(&mut self, id: LinkId) {
+    pub(super) fn forget_score(&mut self, id: LinkId) {
         self.scores.peers.remove(id);
     }
 
-    pub(crate) fn check_scores(&self, links: &Links) {
+    pub(super) fn check_scores(&self, links: &Links) {
         self.scores.peers.check(links);
     }
 
@@ -246,5 +246,20 @@ impl Policy {
         links.get(id).is_some_and(|link| {
             self.scores.of(link).sent.is_some_and(lately) && self.scores.of(link).unanswered.is_none()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn four_open_questions_within_two_seconds_and_more_are_too_many() {
+        let at = |ms| Time::ZERO + Duration::from_millis(ms);
+        let mut unanswered = UnansweredPulls::default();
+        let verdicts = [0, 300, 600, 900, 1900, 2000].map(|ms| unanswered.add(at(ms)));
+        assert_eq!(verdicts, [false, false, false, false, false, true]);
+        let mut rare = UnansweredPulls::default();
+        assert_eq!([0, 60_000, 120_000, 180_000].map(|ms| rare.add(at(ms))), [false, false, false, true]);
     }
 }

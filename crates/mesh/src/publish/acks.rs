@@ -25,13 +25,13 @@ const PROBE_PAUSE: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(crate) struct Receiver {
     /// A neighbor that does not keep up no longer slows `publish` down.
-    pub(crate) slow: bool,
+    slow: bool,
     /// Of messages of any origin it took what came, or the least rate of it: origins wait for it.
-    pub(crate) keeps_up: bool,
+    pub(super) keeps_up: bool,
     /// When the neighbor last acknowledged something new, or had nothing to acknowledge.
-    pub(crate) progress: Time,
+    pub(super) progress: Time,
     /// Roll calls the neighbor may still pass on.
-    pub(crate) calls: TokenBucket,
+    pub(super) calls: TokenBucket,
     /// Limits its custody requests, or our probes if it lacks the feature.
     requests: TokenBucket,
 }
@@ -50,16 +50,16 @@ impl Default for Receiver {
 
 impl Receiver {
     /// Whether the publish window waits for this neighbor.
-    pub(crate) const fn is_waited_for(&self) -> bool {
+    pub(super) const fn is_waited_for(&self) -> bool {
         !self.slow && self.keeps_up
     }
 
-    pub(crate) fn admit_request(&mut self, now: Time) -> bool {
+    pub(super) fn admit_request(&mut self, now: Time) -> bool {
         self.requests.take(now, REQUESTS_PER_SECOND, Duration::from_secs(1))
     }
 
     /// Whether a neighbor without the feature, which sends no requests, may be asked for its positions.
-    pub(crate) fn admit_probe(&mut self, now: Time) -> bool {
+    pub(super) fn admit_probe(&mut self, now: Time) -> bool {
         self.requests.take(now, 1, PROBE_PAUSE)
     }
 }
@@ -108,7 +108,7 @@ impl Publisher {
     }
 
     /// Begins to look for neighbors that fall behind: each has its full time from here on.
-    pub(crate) fn watch_slow(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(super) fn watch_slow(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.timers.is_set(&Timer::Slow) {
             return;
         }
@@ -121,11 +121,11 @@ impl Publisher {
     /// Sends uncommitted own messages, as if the new neighbor had pulled them.
     pub(crate) fn send_unconfirmed(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let ranges = self.uncommitted(env.cx).collect();
-        env.broadcast.on_pull(broadcast_env!(env), now, id, ranges);
+        env.broadcast.on_pull(&mut broadcast_env!(env), now, id, ranges);
     }
 
     /// Own messages that were sent and that no custodian is known to have.
-    pub(crate) fn uncommitted(&self, cx: &Context) -> impl Iterator<Item = StreamRange> {
+    pub(super) fn uncommitted(&self, cx: &Context) -> impl Iterator<Item = StreamRange> {
         self.publishing.channels.iter().filter_map(|(channel, outgoing)| {
             StreamRange::new(cx.own_stream(channel), outgoing.committed.next(), outgoing.flooded)
         })
@@ -161,7 +161,7 @@ impl Publisher {
     }
 
     /// A custodian has own messages up to this one. Returns whether that is news.
-    pub(crate) fn commit(
+    pub(super) fn commit(
         &mut self,
         env: &mut Env<'_>,
         now: Time,

@@ -25,14 +25,14 @@ pub(crate) struct ActivePublishers {
 
 impl ActivePublishers {
     /// At least one.
-    pub(crate) const fn count(self) -> usize {
+    pub(super) const fn count(self) -> usize {
         self.others + 1
     }
 }
 
 impl Publisher {
     /// Looks who else publishes much, before something is published.
-    pub(crate) fn count_active_publishers(&mut self, env: &Env<'_>, now: Time) {
+    pub(super) fn count_active_publishers(&mut self, env: &Env<'_>, now: Time) {
         let counted = self.publishing.active_publishers.counted;
         if counted.is_some_and(|counted| now.since(counted) < COUNTED_AGAIN) {
             return;

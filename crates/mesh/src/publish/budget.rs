@@ -41,16 +41,16 @@ pub(crate) struct SendBudget {
 }
 
 impl SendBudget {
-    pub(crate) const fn note_signing(&mut self, bytes: usize) {
+    pub(super) const fn note_signing(&mut self, bytes: usize) {
         self.signing += bytes;
     }
 
-    pub(crate) const fn note_signed(&mut self, bytes: usize) {
+    pub(super) const fn note_signed(&mut self, bytes: usize) {
         self.signing = self.signing.saturating_sub(bytes);
     }
 
     /// Notes a batch that is about to be sent.
-    pub(crate) fn note_sent(&mut self, flood: &Flood) {
+    pub(super) fn note_sent(&mut self, flood: &Flood) {
         if !flood.is_bulk() {
             self.ordered += flood.batch.encoded().len();
         }
@@ -77,7 +77,7 @@ impl Publisher {
 
     /// Whether the next batch of a channel has to wait: for the driver, for the queues of links, or
     /// for other channels that do. It is sent in its turn then.
-    pub(crate) fn waits_in_line(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
+    pub(super) fn waits_in_line(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let Some(bytes) = self.small_batch(channel) else { return false };
         if self.publishing.budget.waiting.is_empty() && !self.must_wait(env, now, bytes) {
             return false;
@@ -90,7 +90,7 @@ impl Publisher {
     }
 
     /// Bytes of the next batch of a channel, if it takes the queue for small messages.
-    pub(crate) fn small_batch(&self, channel: &ChannelName) -> Option<usize> {
+    pub(super) fn small_batch(&self, channel: &ChannelName) -> Option<usize> {
         let outgoing = self.publishing.channels.get(channel)?;
         let small = outgoing.priority == Priority::Normal && outgoing.next_size()? <= INTERACTIVE_BODY_MAX;
         small.then(|| outgoing.gathered_bytes().min(BATCH_BYTES_MAX))

@@ -1,4 +1,14 @@
-//! The `publish` files.
+//! This node's own messages, from `publish` until a custodian has them.
+//!
+//! Owns sequence numbers, batching, the publish window, acknowledgements, roll calls and custody. Flow
+//! control is a sliding window over the acknowledgements of neighbors, and a second one over
+//! acknowledgements that are aggregated along the broadcast tree (as in RMTP; Paul et al., 1997). See
+//! docs/protocol.md sections 4.6 and 4.15.
+//!
+//! # Invariants
+//! - In each channel, `committed <= flooded <= accepted`.
+//! - Only a custodian commits a message. An uncommitted message stays in the window.
+//! - A publish that returns an error has accepted nothing.
 
 mod acks;
 mod active_publishers;
@@ -29,7 +39,7 @@ use crate::membership::Membership;
 use crate::policy::Policy;
 use crate::store::Store;
 
-/// The state of this component.
+/// Own streams and their acknowledgements.
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     publishing: Publishing,
@@ -55,7 +65,7 @@ pub(crate) struct Env<'a> {
 /// Borrows an [`Env`] from the fields of a value that has them all.
 macro_rules! publish_env {
     ($owner:expr) => {
-        &mut $crate::publish::Env {
+        $crate::publish::Env {
             cx: &mut $owner.cx,
             links: &$owner.links,
             store: &mut $owner.store,
@@ -84,10 +94,13 @@ impl Publisher {
 }
 
 /// What this component reports to `node`, which routes it to other components.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PublishEvent {
     /// No neighbor takes custody of messages, so other members have to be found.
     CustodianWanted,
     /// A leaving node may have nothing left to hand off.
     HandoffProgress,
 }
+
+#[cfg(test)]
+mod tests;

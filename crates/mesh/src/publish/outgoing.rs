@@ -35,11 +35,11 @@ const WORTH_SIGNING: usize = BATCH_BYTES_MAX;
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing {
     /// The last accepted message.
-    pub(crate) accepted: Sequence,
+    pub(super) accepted: Sequence,
     /// The last message whose batch is signed, retained and sent.
-    pub(crate) flooded: Sequence,
+    pub(super) flooded: Sequence,
     /// The last message that a custodian has.
-    pub(crate) committed: Sequence,
+    pub(super) committed: Sequence,
 
     /// The last message every neighbor that keeps up acknowledged.
     confirmed: Sequence,
@@ -50,18 +50,18 @@ pub(crate) struct Outgoing {
     turn: Time,
     signing: Option<UnsignedBatch>,
     /// What of it counts as being signed: nothing, if it takes another queue than small messages.
-    pub(crate) signing_bytes: usize,
+    pub(super) signing_bytes: usize,
     // (last sequence, bytes) of batches above `confirmed`.
     unconfirmed: VecDeque<(Sequence, usize)>,
     /// Payload bytes above `confirmed`, small messages counted as [`MESSAGE_COST_MIN`].
-    pub(crate) unconfirmed_bytes: usize,
+    pub(super) unconfirmed_bytes: usize,
     /// What all members make of it.
-    pub(crate) spread: Spread,
+    pub(super) spread: Spread,
     /// How its messages stand to those of other channels.
-    pub(crate) priority: Priority,
+    pub(super) priority: Priority,
     /// The last local and volatile message.
-    pub(crate) local: Sequence,
-    pub(crate) volatile: Sequence,
+    pub(super) local: Sequence,
+    pub(super) volatile: Sequence,
 }
 
 /// How far all members are with a stream, in bytes from its beginning; small messages count as in
@@ -69,16 +69,16 @@ pub(crate) struct Outgoing {
 #[derive(Debug, Default)]
 pub(crate) struct Spread {
     /// What was sent.
-    pub(crate) flooded: u64,
+    pub(super) flooded: u64,
     /// Up to where was asked.
-    pub(crate) called: u64,
+    pub(super) called: u64,
     /// Up to where all have it that keep up.
-    pub(crate) reached: u64,
+    pub(super) reached: u64,
 }
 
 impl Spread {
     /// Notes a batch that was sent.
-    pub(crate) fn note(&mut self, batch: &Batch) {
+    pub(super) fn note(&mut self, batch: &Batch) {
         let cost = |body: &Body| match body {
             Body::Payload(payload) => payload.len().max(MESSAGE_COST_MIN) as u64,
             Body::Withheld(_) => 0,
@@ -89,7 +89,7 @@ impl Spread {
 
 impl Outgoing {
     /// Numbers a message. An empty key is none.
-    pub(crate) fn accept(&mut self, key: Bytes, payload: Bytes) -> Sequence {
+    pub(super) fn accept(&mut self, key: Bytes, payload: Bytes) -> Sequence {
         self.accepted = self.accepted.next();
         let cost = payload.len().max(MESSAGE_COST_MIN);
         self.unconfirmed_bytes += cost;
@@ -100,7 +100,7 @@ impl Outgoing {
     }
 
     /// When the next batch may be signed, if it is worth waiting for more messages.
-    pub(crate) fn gather_until(&self, now: Time) -> Option<Time> {
+    pub(super) fn gather_until(&self, now: Time) -> Option<Time> {
         if self.committed == self.flooded || self.gathering.is_empty() {
             return None;
         }
@@ -109,18 +109,18 @@ impl Outgoing {
     }
 
     /// Bytes of the message that the next batch begins with, if none is being signed.
-    pub(crate) fn next_size(&self) -> Option<usize> {
+    pub(super) fn next_size(&self) -> Option<usize> {
         let first = self.gathering.front().filter(|_| self.signing.is_none());
         first.map(|(_, payload)| payload.len())
     }
 
     /// Bytes of all that waits to be in a batch.
-    pub(crate) const fn gathered_bytes(&self) -> usize {
+    pub(super) const fn gathered_bytes(&self) -> usize {
         self.gathered_bytes
     }
 
     /// The next batch to sign, if none is being signed and something is waiting.
-    pub(crate) fn next_batch(&mut self, now: Time, published_ms: u64) -> Option<&UnsignedBatch> {
+    pub(super) fn next_batch(&mut self, now: Time, published_ms: u64) -> Option<&UnsignedBatch> {
         if self.signing.is_some() || self.gathering.is_empty() {
             return None;
         }
@@ -159,13 +159,13 @@ impl Outgoing {
     }
 
     /// Bytes of the largest message above `confirmed`.
-    pub(crate) fn largest_unconfirmed(&self) -> usize {
+    pub(super) fn largest_unconfirmed(&self) -> usize {
         self.unconfirmed.iter().map(|(_, bytes)| *bytes).max().unwrap_or_default()
     }
 
     /// Starts the stream of a new epoch with the uncommitted messages, numbered from 1. `signed` are
     /// their batches; messages that retention has evicted keep a number, so receivers report a gap.
-    pub(crate) fn restart(&mut self, signed: Vec<Arc<Batch>>) {
+    pub(super) fn restart(&mut self, signed: Vec<Arc<Batch>>) {
         let old = std::mem::take(self);
         let mut messages = Vec::new();
         for batch in signed.into_iter().chain(old.signing.map(|batch| Arc::new(batch.sign(None)))) {
@@ -189,12 +189,12 @@ impl Outgoing {
     }
 
     /// The batch that was being signed.
-    pub(crate) fn take_signing(&mut self) -> Option<UnsignedBatch> {
+    pub(super) fn take_signing(&mut self) -> Option<UnsignedBatch> {
         self.signing.take()
     }
 
     /// Notes that every neighbor that keeps up has acknowledged up to `through`.
-    pub(crate) fn confirm(&mut self, through: Sequence) {
+    pub(super) fn confirm(&mut self, through: Sequence) {
         self.confirmed = self.confirmed.max(through.min(self.accepted));
         while let Some((last, bytes)) = self.unconfirmed.front() {
             if *last > self.confirmed {
@@ -209,24 +209,24 @@ impl Outgoing {
 /// All channels this node publishes in.
 #[derive(Debug, Default)]
 pub(crate) struct Publishing {
-    pub(crate) channels: BTreeMap<ChannelName, Outgoing>,
-    pub(crate) turned_away: TurnedAway,
+    pub(super) channels: BTreeMap<ChannelName, Outgoing>,
+    pub(super) turned_away: TurnedAway,
 
-    pub(crate) active_publishers: ActivePublishers,
-    pub(crate) budget: SendBudget,
+    pub(super) active_publishers: ActivePublishers,
+    pub(super) budget: SendBudget,
 }
 
 impl Publishing {
-    pub(crate) fn unconfirmed_bytes(&self) -> usize {
+    pub(super) fn unconfirmed_bytes(&self) -> usize {
         self.channels.values().map(|outgoing| outgoing.unconfirmed_bytes).sum()
     }
 
     /// Bytes that were sent and that some member lacks which keeps up, as far as is known.
-    pub(crate) fn unreached_bytes(&self) -> u64 {
+    pub(super) fn unreached_bytes(&self) -> u64 {
         self.channels.values().map(|outgoing| outgoing.spread.flooded - outgoing.spread.reached).sum()
     }
 
-    pub(crate) fn all_committed(&self) -> bool {
+    pub(super) fn all_committed(&self) -> bool {
         self.channels.values().all(|outgoing| outgoing.committed == outgoing.accepted)
     }
 }
@@ -296,22 +296,6 @@ mod tests {
             counts.push((batch.count(), batch.keys().count()));
         }
         assert_eq!(counts, [(30, 0), (16, 16), (14, 14)]);
-    }
-
-    #[test]
-    fn an_origin_is_active_from_its_eighth_message_until_it_falls_silent() {
-        let at = |secs| Time::ZERO + Duration::from_secs(secs);
-        let mut activity = Activity::default();
-        for second in 0..7 {
-            activity.note(at(100 + 20 * second));
-            assert!(!activity.is_high(at(100 + 20 * second)), "slower than eight in a minute");
-        }
-        for _ in 0..8 {
-            activity.note(at(300));
-        }
-        assert!(activity.is_high(at(419)) && !activity.is_high(at(420)));
-        activity.note(at(500));
-        assert!(!activity.is_high(at(500)), "it begins anew");
     }
 
     #[test]

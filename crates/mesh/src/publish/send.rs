@@ -17,7 +17,7 @@ use crate::time::Time;
 
 /// Largest payload of a volatile message: what surely fits a QUIC datagram of 1200 bytes with
 /// channel name, key and signature beside it.
-pub(crate) const VOLATILE_PAYLOAD_MAX: usize = 768;
+const VOLATILE_PAYLOAD_MAX: usize = 768;
 
 impl Publisher {
     /// Implements `Node::publish`.
@@ -225,7 +225,7 @@ impl Publisher {
 
     /// Whether the next batch of a channel is worth waiting for more messages. If so, it is signed
     /// in time.
-    pub(crate) fn coalesces(&mut self, cx: &mut Context, now: Time, channel: &ChannelName) -> bool {
+    pub(super) fn coalesces(&mut self, cx: &mut Context, now: Time, channel: &ChannelName) -> bool {
         let outgoing = self.publishing.channels.get(channel);
         let Some(until) = outgoing.and_then(|outgoing| outgoing.gather_until(now)) else { return false };
         cx.timers.set_by(Timer::Sign(channel.clone()), until);
@@ -233,7 +233,7 @@ impl Publisher {
     }
 
     /// Orders the signature of the next batch, whatever else waits.
-    pub(crate) fn sign_batch(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
+    pub(super) fn sign_batch(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
         if env.epochs.recovery().holds_messages() {
             return;
         }
@@ -267,7 +267,7 @@ impl Publisher {
         self.publishing.budget.note_signed(std::mem::take(&mut outgoing.signing_bytes));
         outgoing.flooded = batch.last();
         outgoing.spread.note(&batch);
-        let flood = env.broadcast.send_own(broadcast_env!(env), now, channel, batch);
+        let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch);
         self.publishing.budget.note_sent(&flood);
         self.watch_slow(env, now);
         self.ask_how_far(env, now);

@@ -44,7 +44,7 @@ impl TurnedAway {
         *smallest = Some(smallest.map_or(size, |smallest| smallest.min(size)));
     }
 
-    pub(crate) fn any(self) -> bool {
+    pub(super) fn any(self) -> bool {
         self.0.iter().any(Option::is_some)
     }
 }
@@ -64,7 +64,7 @@ impl Publisher {
     }
 
     /// Whether a message of this size may be published now; if not, [`Event::PublishReady`] follows.
-    pub(crate) fn check_window(
+    pub(super) fn check_window(
         &mut self,
         env: &mut Env<'_>,
         now: Time,

@@ -16,7 +16,7 @@ pub(crate) struct EvictedKeys {
 }
 
 impl EvictedKeys {
-    pub(crate) fn insert(&mut self, channel: &ChannelName, key: &[u8]) {
+    pub(super) fn insert(&mut self, channel: &ChannelName, key: &[u8]) {
         if self.keys.len() < REMEMBERED_MAX {
             self.keys.insert((channel.clone(), Bytes::copy_from_slice(key)));
         } else if self.overflowed.len() < REMEMBERED_MAX {
@@ -24,12 +24,12 @@ impl EvictedKeys {
         }
     }
 
-    pub(crate) fn remove(&mut self, channel: &ChannelName, key: &Bytes) {
+    pub(super) fn remove(&mut self, channel: &ChannelName, key: &Bytes) {
         self.keys.remove(&(channel.clone(), key.clone()));
     }
 
     /// Whether a channel may lack values.
-    pub(crate) fn affects(&self, channel: &ChannelName) -> bool {
+    pub(super) fn affects(&self, channel: &ChannelName) -> bool {
         let next = self.keys.range((channel.clone(), Bytes::new())..).next();
         next.is_some_and(|(other, _)| other == channel)
             || self.overflowed.contains(channel)

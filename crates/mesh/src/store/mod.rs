@@ -1,8 +1,12 @@
-//! Retention: verbatim batches kept to serve others, bounded by bytes.
+//! The message store: signed batches, kept verbatim to serve repairs and history.
 //!
-//! When full, the origin that holds the most gives up its oldest batch, by sequence and among
-//! its streams by when it came: a loud origin cannot push out the quiet ones (docs/protocol.md
-//! section 4, retention).
+//! Owns one ring of batches per stream and the latest value of each key. When the store is full, the
+//! publisher with the most bytes loses its oldest batch (longest queue drop; Suter et al., 1998), so a busy
+//! publisher cannot evict the quiet ones (docs/protocol.md section 4).
+//!
+//! # Invariants
+//! - Accounted memory never exceeds `Config::retention_bytes`.
+//! - A batch is stored as it was signed, and is shared with the links that send it.
 
 mod evicted;
 mod newest;

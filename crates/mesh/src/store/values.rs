@@ -63,7 +63,7 @@ pub(crate) struct Values {
 }
 
 impl Values {
-    pub(crate) fn new(limit: usize) -> Self {
+    pub(super) fn new(limit: usize) -> Self {
         Self {
             limit,
             bytes: 0,
@@ -75,12 +75,12 @@ impl Values {
         }
     }
 
-    pub(crate) const fn bytes(&self) -> usize {
+    pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Keeps those of a batch that are the latest of their keys.
-    pub(crate) fn keep(&mut self, stream: &StreamId, retained: &Retained) {
+    pub(super) fn keep(&mut self, stream: &StreamId, retained: &Retained) {
         let batch = &retained.batch;
         for (sequence, key) in batch.keys() {
             let old = self.channels.get(&stream.channel).and_then(|values| values.get(key));
@@ -115,7 +115,7 @@ impl Values {
     }
 
     /// Whether the channel may have values that [`list`](Self::list) omits.
-    pub(crate) fn is_truncated(&self, channel: &ChannelName) -> bool {
+    pub(super) fn is_truncated(&self, channel: &ChannelName) -> bool {
         self.evicted.affects(channel)
             || self.channels.get(channel).is_some_and(|values| values.len() > LISTED_MAX)
     }
@@ -144,7 +144,7 @@ impl Values {
     }
 
     /// Where the values of a channel are.
-    pub(crate) fn list(&self, channel: &ChannelName) -> Vec<StreamRange> {
+    pub(super) fn list(&self, channel: &ChannelName) -> Vec<StreamRange> {
         let mut values: Vec<&Value> =
             self.channels.get(channel).into_iter().flat_map(BTreeMap::values).collect();
         if values.len() > LISTED_MAX {
@@ -155,14 +155,14 @@ impl Values {
     }
 
     /// The highest epoch in which an origin set one of the values.
-    pub(crate) fn highest_epoch(&self, origin: NodeId) -> Option<Epoch> {
+    pub(super) fn highest_epoch(&self, origin: NodeId) -> Option<Epoch> {
         let streams =
             self.messages.range((lower_bound(origin)?, Sequence::ZERO)..).map(|((stream, _), _)| stream);
         streams.take_while(|stream| stream.origin == origin).last().map(|stream| stream.epoch)
     }
 
     /// The message, if it is a value.
-    pub(crate) fn get(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
+    pub(super) fn get(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
         let key = self.messages.get(&(stream.clone(), sequence))?;
         Some(&self.channels.get(&stream.channel)?.get(key)?.retained)
     }

@@ -1,4 +1,4 @@
-//! The `broadcast/chunked` files.
+//! Large messages, which travel as a signed manifest and chunks.
 
 pub(super) mod reassembly;
 pub(super) mod receive;

@@ -70,24 +70,24 @@ pub(crate) type Ask = (LinkId, ChunkSet);
 /// A large message on its way.
 #[derive(Debug)]
 pub(crate) struct Reassembly {
-    pub(crate) hops: u32,
-    pub(crate) route: Route,
+    pub(in crate::broadcast) hops: u32,
+    pub(in crate::broadcast) route: Route,
     assembly: Assembly,
     /// Its origin signed it. Nothing is passed on before that is known.
-    pub(crate) verified: bool,
+    pub(in crate::broadcast) verified: bool,
     sources: Vec<Source>,
     /// Neighbors that had the manifest from here: to them it is on its way.
-    pub(crate) told: Vec<LinkId>,
+    pub(in crate::broadcast) told: Vec<LinkId>,
     /// When the first chunk came.
     began: Option<Time>,
     /// When a chunk came that was missing; at first, when the manifest did.
-    pub(crate) progress: Time,
+    pub(in crate::broadcast) progress: Time,
     /// It is too large for this node, which takes no chunk of it.
-    pub(crate) refused: bool,
+    pub(in crate::broadcast) refused: bool,
 }
 
 impl Reassembly {
-    pub(crate) fn new(manifest: Announcement, now: Time) -> Self {
+    pub(in crate::broadcast) fn new(manifest: Announcement, now: Time) -> Self {
         let Announcement { hops, route, manifest } = manifest;
         let (sources, told) = (Vec::new(), Vec::new());
         let assembly = Assembly::new(manifest);
@@ -95,7 +95,7 @@ impl Reassembly {
         Self { hops, route, assembly, verified, sources, told, began, progress, refused }
     }
 
-    pub(crate) const fn manifest(&self) -> &std::sync::Arc<Manifest> {
+    pub(in crate::broadcast) const fn manifest(&self) -> &std::sync::Arc<Manifest> {
         self.assembly.manifest()
     }
 
@@ -104,64 +104,64 @@ impl Reassembly {
         if self.refused { 0 } else { self.manifest().size() }
     }
 
-    pub(crate) const fn missing(&self) -> &ChunkSet {
+    pub(in crate::broadcast) const fn missing(&self) -> &ChunkSet {
         self.assembly.missing()
     }
 
-    pub(crate) fn chunk(&self, index: usize) -> Option<Bytes> {
+    pub(in crate::broadcast) fn chunk(&self, index: usize) -> Option<Bytes> {
         self.assembly.chunk(index)
     }
 
     /// Whether it is to be delivered as it comes, not pulled as history.
-    pub(crate) fn is_live(&self) -> bool {
+    pub(in crate::broadcast) fn is_live(&self) -> bool {
         self.route != Route::History
     }
 
     /// Whether any of it is here.
-    pub(crate) const fn has_begun(&self) -> bool {
+    pub(super) const fn has_begun(&self) -> bool {
         self.began.is_some()
     }
 
     /// Whether it comes, or is about to.
-    pub(crate) fn is_coming(&self) -> bool {
+    pub(super) fn is_coming(&self) -> bool {
         self.has_begun() || self.sources.iter().any(|source| source.standing == Standing::Asked)
     }
 
-    pub(crate) fn has_source(&self, link: LinkId) -> bool {
+    pub(super) fn has_source(&self, link: LinkId) -> bool {
         self.sources.iter().any(|source| source.link == link)
     }
 
     /// Neighbors that have it or get it.
-    pub(crate) fn sources(&self) -> Vec<LinkId> {
+    pub(in crate::broadcast) fn sources(&self) -> Vec<LinkId> {
         self.sources.iter().map(|source| source.link).collect()
     }
 
     /// Nobody is known who has it.
-    pub(crate) fn is_nowhere(&self) -> bool {
+    pub(super) fn is_nowhere(&self) -> bool {
         self.sources.is_empty()
     }
 
     /// What is here, and its sources; those first that sent the last of it.
-    pub(crate) fn into_parts(mut self) -> (Assembly, Vec<LinkId>) {
+    pub(super) fn into_parts(mut self) -> (Assembly, Vec<LinkId>) {
         self.sources.sort_by_key(|source| std::cmp::Reverse(source.heard));
         let sources = self.sources();
         (self.assembly, sources)
     }
 
     /// Tells all that were asked that nothing more is wanted.
-    pub(crate) fn stops(&self) -> Vec<Ask> {
+    pub(super) fn stops(&self) -> Vec<Ask> {
         let idle = |source: &&Source| matches!(source.standing, Standing::Known | Standing::Silent);
         let asked = self.sources.iter().filter(|source| !idle(source));
         asked.map(|source| (source.link, ChunkSet::default())).collect()
     }
 
     /// Whether a neighbor that sent a wrong chunk is to blame for it: it sent the manifest, too.
-    pub(crate) fn blames(&self, link: LinkId) -> bool {
+    pub(super) fn blames(&self, link: LinkId) -> bool {
         self.sources.iter().any(|source| source.link == link && source.vouches)
     }
 
     /// A neighbor is said to have the message, or says so itself.
-    pub(crate) fn hear_of(&mut self, link: LinkId, whole: bool, now: Time) {
+    pub(super) fn hear_of(&mut self, link: LinkId, whole: bool, now: Time) {
         match self.sources.iter_mut().find(|source| source.link == link) {
             Some(source) => {
                 source.whole |= whole;
@@ -177,7 +177,7 @@ impl Reassembly {
     }
 
     /// A neighbor sent the same manifest, and says how its chunks come.
-    pub(crate) fn note(&mut self, link: LinkId, supply: Supply, now: Time) {
+    pub(in crate::broadcast) fn note(&mut self, link: LinkId, supply: Supply, now: Time) {
         self.hear_of(link, false, now);
         let all = || self.assembly.missing().clone();
         let (standing, share) = match supply {
@@ -194,7 +194,7 @@ impl Reassembly {
     }
 
     /// A neighbor serves others first.
-    pub(crate) fn postpone(&mut self, link: LinkId) {
+    pub(super) fn postpone(&mut self, link: LinkId) {
         let asked = |source: &&mut Source| source.link == link && source.standing == Standing::Asked;
         if let Some(source) = self.sources.iter_mut().find(asked) {
             source.standing = Standing::Waits;
@@ -202,12 +202,12 @@ impl Reassembly {
     }
 
     /// A neighbor does not have it, or is one no longer.
-    pub(crate) fn forget(&mut self, link: LinkId) {
+    pub(in crate::broadcast) fn forget(&mut self, link: LinkId) {
         self.sources.retain(|source| source.link != link);
     }
 
     /// Takes a chunk. Tells what it was, and who need not send it any more.
-    pub(crate) fn put(&mut self, from: LinkId, index: usize, data: &[u8], now: Time) -> (Put, Vec<Ask>) {
+    pub(super) fn put(&mut self, from: LinkId, index: usize, data: &[u8], now: Time) -> (Put, Vec<Ask>) {
         let put = self.assembly.put(index, data);
         if put != Put::New {
             return (put, Vec::new());
@@ -240,7 +240,7 @@ impl Reassembly {
     }
 
     /// Whom to ask for what now. `nearest`: the neighbors that can be asked, the nearest first.
-    pub(crate) fn next(&mut self, now: Time, nearest: &[LinkId]) -> Vec<Ask> {
+    pub(in crate::broadcast) fn next(&mut self, now: Time, nearest: &[LinkId]) -> Vec<Ask> {
         let asked = self.sources.iter().filter(|source| source.standing == Standing::Asked);
         let open = asked.fold(self.missing().clone(), |open, source| open.without(&source.share));
         let place = |link: LinkId| nearest.iter().position(|near| *near == link);
@@ -290,7 +290,7 @@ impl Reassembly {
 
     /// Those that sent nothing for so long are to stop, if there is anybody else to ask. When all
     /// were asked in vain, they are asked again.
-    pub(crate) fn give_up_silent(&mut self, now: Time, patience: impl Fn(LinkId) -> Duration) -> Vec<Ask> {
+    pub(super) fn give_up_silent(&mut self, now: Time, patience: impl Fn(LinkId) -> Duration) -> Vec<Ask> {
         let mut stops = Vec::new();
         for source in self.sources.iter_mut().filter(|source| source.standing == Standing::Asked) {
             if now.since(source.heard) >= patience(source.link) {
@@ -315,9 +315,9 @@ impl Reassembly {
 /// A large message as a neighbor told of it.
 #[derive(Debug)]
 pub(crate) struct Announcement {
-    pub(crate) hops: u32,
-    pub(crate) route: Route,
-    pub(crate) manifest: std::sync::Arc<Manifest>,
+    pub(in crate::broadcast) hops: u32,
+    pub(in crate::broadcast) route: Route,
+    pub(in crate::broadcast) manifest: std::sync::Arc<Manifest>,
 }
 
 /// All large messages that are on their way to this node.
@@ -329,47 +329,47 @@ pub(crate) struct Reassemblies {
 }
 
 impl Reassemblies {
-    pub(crate) const fn bytes(&self) -> usize {
+    pub(in crate::broadcast) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(in crate::broadcast) fn is_empty(&self) -> bool {
         self.table.is_empty()
     }
 
-    pub(crate) fn get(&self, key: &MessageId) -> Option<&Reassembly> {
+    pub(in crate::broadcast) fn get(&self, key: &MessageId) -> Option<&Reassembly> {
         self.table.get(key)
     }
 
-    pub(crate) fn get_mut(&mut self, key: &MessageId) -> Option<&mut Reassembly> {
+    pub(in crate::broadcast) fn get_mut(&mut self, key: &MessageId) -> Option<&mut Reassembly> {
         self.table.get_mut(key)
     }
 
     /// Those of a range of messages.
-    pub(crate) fn within(&self, range: &StreamRange) -> Vec<MessageId> {
+    pub(in crate::broadcast) fn within(&self, range: &StreamRange) -> Vec<MessageId> {
         let key = |sequence| (range.stream().clone(), sequence);
         self.table.range(key(range.first())..=key(range.last())).map(|(key, _)| key.clone()).collect()
     }
 
-    pub(crate) fn keys(&self) -> Vec<MessageId> {
+    pub(in crate::broadcast) fn keys(&self) -> Vec<MessageId> {
         self.table.keys().cloned().collect()
     }
 
-    pub(crate) fn insert(&mut self, key: MessageId, reassembly: Reassembly) {
+    pub(in crate::broadcast) fn insert(&mut self, key: MessageId, reassembly: Reassembly) {
         self.bytes += reassembly.cost();
         if let Some(old) = self.table.insert(key, reassembly) {
             self.bytes -= old.cost();
         }
     }
 
-    pub(crate) fn remove(&mut self, key: &MessageId) -> Option<Reassembly> {
+    pub(in crate::broadcast) fn remove(&mut self, key: &MessageId) -> Option<Reassembly> {
         let reassembly = self.table.remove(key)?;
         self.bytes -= reassembly.cost();
         Some(reassembly)
     }
 
     /// The message that stands still for longest, if it has to make room for one of this size.
-    pub(crate) fn in_the_way(&self, now: Time, size: usize, limit: usize) -> Option<MessageId> {
+    pub(super) fn in_the_way(&self, now: Time, size: usize, limit: usize) -> Option<MessageId> {
         let crowded = self.bytes + size > limit;
         let still = self.table.iter().filter(|(_, reassembly)| now.since(reassembly.progress) >= STALLED);
         still
@@ -383,8 +383,8 @@ impl Reassemblies {
 mod tests {
     use std::sync::Arc;
 
-    use peerchannel_wire::UnsignedBatch;
     use peerchannel_wire::limits::CHUNK_BYTES;
+    use peerchannel_wire::{Sequence, StreamId, UnsignedBatch};
 
     use super::*;
 

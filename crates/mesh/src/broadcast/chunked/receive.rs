@@ -198,7 +198,7 @@ impl Broadcast {
     // ---- passing on --------------------------------------------------------
 
     /// Whether chunks go on before all are here. A propagation filter wants to see the message.
-    pub(crate) fn passes_on(&self, policy: &Policy, key: &MessageId, reassembly: &Reassembly) -> bool {
+    pub(super) fn passes_on(&self, policy: &Policy, key: &MessageId, reassembly: &Reassembly) -> bool {
         reassembly.verified && reassembly.is_live() && !policy.filters_channel(&key.0.channel)
     }
 
@@ -330,7 +330,7 @@ impl Broadcast {
     }
 
     /// Asks neighbors for what nobody is asked for.
-    pub(crate) fn ask_for_chunks(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
+    fn ask_for_chunks(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
         let mut nearest: Vec<(Duration, LinkId)> =
             env.links.flooding().map(|link| (link.rtt, link.id)).collect();
         nearest.sort_unstable();
@@ -344,7 +344,7 @@ impl Broadcast {
     }
 
     /// A neighbor has shown that it has messages of a stream, or gets them.
-    pub(crate) fn note_large_source(
+    pub(in crate::broadcast) fn note_large_source(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -422,7 +422,7 @@ impl Broadcast {
     }
 
     /// The whole message came in one frame, from a neighbor that knows no chunks.
-    pub(crate) fn supersede(&mut self, cx: &mut Context, key: &MessageId) {
+    pub(in crate::broadcast) fn supersede(&mut self, cx: &mut Context, key: &MessageId) {
         if let Some(reassembly) = self.reassemblies.get(key).filter(|reassembly| reassembly.is_live()) {
             let stops = reassembly.stops();
             self.tell_asks(cx, key, stops);
@@ -431,7 +431,13 @@ impl Broadcast {
     }
 
     /// A neighbor does not retain a message any more.
-    pub(crate) fn refused_chunks(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, range: &StreamRange) {
+    pub(in crate::broadcast) fn refused_chunks(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        range: &StreamRange,
+    ) {
         if self.reassemblies.is_empty() {
             return;
         }

@@ -34,13 +34,13 @@ const SERVED_AT_ONCE: usize = 3;
 const TURN: Duration = Duration::from_secs(1);
 
 /// Most messages of which a neighbor is owed chunks. It asks again for what is left out.
-pub(crate) const UPLOADS_MAX: usize = 256;
+pub(in crate::broadcast) const UPLOADS_MAX: usize = 256;
 
 /// Bytes of chunks ordered in one go: the queue tells how full it is after each.
 const BURST: usize = 256 * 1024;
 
 /// How often is looked who is to be served next.
-pub(crate) const TICK: Duration = Duration::from_millis(100);
+pub(super) const TICK: Duration = Duration::from_millis(100);
 
 /// Whether a message goes in chunks from here, to some neighbors at a time.
 pub(crate) const fn takes_turns(size: usize) -> bool {
@@ -68,7 +68,7 @@ pub(crate) struct UploadQueue {
 
 impl UploadQueue {
     /// Most messages any neighbor is owed chunks of.
-    pub(crate) fn most(&self) -> usize {
+    pub(in crate::broadcast) fn most(&self) -> usize {
         self.by_link.values().map(VecDeque::len).max().unwrap_or_default()
     }
 
@@ -135,12 +135,12 @@ impl UploadQueue {
     }
 
     /// Whether a neighbor is owed chunks.
-    pub(crate) fn is_owed(&self, link: LinkId) -> bool {
+    pub(in crate::broadcast) fn is_owed(&self, link: LinkId) -> bool {
         self.by_link.contains_key(&link)
     }
 
     /// Whether one more neighbor would be served at once.
-    pub(crate) fn has_time(&self, key: &MessageId, now: Time) -> bool {
+    pub(super) fn has_time(&self, key: &MessageId, now: Time) -> bool {
         self.by_message.get(key).is_none_or(|dues| may_begin(dues, WHOLE_MAX + 1, now))
     }
 
@@ -166,7 +166,13 @@ fn may_begin(dues: &[Upload], size: usize, now: Time) -> bool {
 impl Broadcast {
     /// Tells a neighbor of a large message. Its chunks follow if the neighbor certainly takes such
     /// messages from here: nobody is sent a large body twice to find that out.
-    pub(crate) fn push_large(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, mut large: Large) {
+    pub(in crate::broadcast) fn push_large(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        id: LinkId,
+        mut large: Large,
+    ) {
         let key = (large.stream.clone(), large.manifest.sequence());
         let branch = large.route.tree(key.0.origin).and_then(|tree| self.trees.get(&tree));
         let edge = branch.is_some_and(|branch| branch.parent == Some(id) || branch.children.contains(&id));
@@ -237,7 +243,12 @@ impl Broadcast {
 
     /// A large message for a neighbor that asked for it, without its body; `None` if it is none, or
     /// if the neighbor takes it whole.
-    pub(crate) fn large_for(&self, env: &Env<'_>, to: LinkId, key: &MessageId) -> Option<Large> {
+    pub(in crate::broadcast) fn large_for(
+        &self,
+        env: &Env<'_>,
+        to: LinkId,
+        key: &MessageId,
+    ) -> Option<Large> {
         if !env.links.supports(to, Features::LARGE_MESSAGES) {
             return None;
         }
@@ -254,7 +265,7 @@ impl Broadcast {
     }
 
     /// That of a message of which this node has chunks it may pass on.
-    pub(crate) fn manifest_of(&self, env: &Env<'_>, key: &MessageId) -> Option<std::sync::Arc<Manifest>> {
+    fn manifest_of(&self, env: &Env<'_>, key: &MessageId) -> Option<std::sync::Arc<Manifest>> {
         if let Some(reassembly) = self.reassemblies.get(key) {
             return Some(reassembly.manifest().clone())
                 .filter(|_| self.passes_on(env.policy, key, reassembly));
@@ -263,7 +274,7 @@ impl Broadcast {
     }
 
     /// Chunks of a message that came just now go on at once.
-    pub(crate) fn pass_on_chunk(
+    pub(super) fn pass_on_chunk(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -379,7 +390,7 @@ impl Broadcast {
     }
 
     /// Looks after those who wait for their turn.
-    pub(crate) fn tend_uploads(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(super) fn tend_uploads(&mut self, env: &mut Env<'_>, now: Time) {
         let keys: Vec<MessageId> = self.uploads.by_message.keys().cloned().collect();
         for key in keys {
             let retained = self.manifest_of(env, &key).is_some();
@@ -406,7 +417,7 @@ impl Broadcast {
         cx.send_control(to, ControlFrame::Gone(range.into_iter().collect()));
     }
 
-    pub(crate) fn has_uploads(&self) -> bool {
+    pub(super) fn has_uploads(&self) -> bool {
         !self.uploads.by_message.is_empty()
     }
 

@@ -241,7 +241,7 @@ impl Broadcast {
     }
 
     /// Who pushes the messages of a stream to this node.
-    pub(crate) fn parent_of(&self, stream: &StreamId) -> Option<LinkId> {
+    pub(super) fn parent_of(&self, stream: &StreamId) -> Option<LinkId> {
         let tree = self.streams.get(stream)?.route.tree(stream.origin)?;
         self.trees.get(&tree)?.parent
     }

@@ -17,7 +17,7 @@ use crate::input::LinkId;
 use crate::time::Time;
 
 /// Another neighbor is tried when the parent has been behind for so long; then after twice as long.
-pub(crate) const TRY_AFTER: Duration = Duration::from_millis(250);
+pub(in crate::broadcast) const TRY_AFTER: Duration = Duration::from_millis(250);
 
 /// The longest pause between two trials, each of which costs a slow line a batch that comes twice.
 const TRY_AFTER_MAX: Duration = Duration::from_secs(8);
@@ -42,7 +42,7 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    pub(crate) const fn new(since: Time, try_at: Time) -> Self {
+    pub(in crate::broadcast) const fn new(since: Time, try_at: Time) -> Self {
         Self { since, pushed: 0, try_at, pause: TRY_AFTER, trial: None }
     }
 
@@ -56,7 +56,7 @@ impl Backlog {
 
     /// How long the next batch may take: as long as the parent took for so many bytes lately. None: not
     /// long, or nothing comes of the parent. `most`: what the largest one takes at the least rate.
-    pub(crate) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
+    pub(in crate::broadcast) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
         let since = now.since(self.since);
         if self.pushed == 0 {
             return (since < most).then_some(most);
@@ -66,7 +66,7 @@ impl Backlog {
         (time >= ANSWER_MIN / 2).then_some(time)
     }
 
-    pub(crate) const fn try_at(&self) -> Time {
+    pub(in crate::broadcast) const fn try_at(&self) -> Time {
         self.try_at
     }
 
@@ -100,7 +100,13 @@ impl Backlog {
 impl Broadcast {
     /// Who would push messages tells of them instead: it is asked for them at once, and sends them after
     /// what is in its queue.
-    pub(crate) fn note_unsent(&mut self, cx: &mut Context, now: Time, from: LinkId, range: &StreamRange) {
+    pub(in crate::broadcast) fn note_unsent(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        from: LinkId,
+        range: &StreamRange,
+    ) {
         let stream = range.stream();
         if self.parent_of(stream) != Some(from) {
             return;
@@ -124,7 +130,7 @@ impl Broadcast {
     }
 
     /// Asks another neighbor than the parent for one message, if it is time for that.
-    pub(crate) fn try_another(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+    pub(super) fn try_another(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         let parent = self.parent_of(stream);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let missing = inbound.contiguous.next();
@@ -150,7 +156,13 @@ impl Broadcast {
     }
 
     /// Something came of a stream whose parent has a long queue.
-    pub(crate) fn compare_with_parent(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: &Flood) {
+    pub(in crate::broadcast) fn compare_with_parent(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        flood: &Flood,
+    ) {
         let (stream, bytes) = (&flood.stream, flood.batch.encoded().len());
         let parent = self.parent_of(stream);
         let rtt = env.links.get(from).map_or(Duration::ZERO, |link| link.rtt);
@@ -171,7 +183,7 @@ impl Broadcast {
 
     /// The neighbor that was tried has no such message any more. If nothing comes of the parent either, how
     /// much else it lacks is worth knowing.
-    pub(crate) fn refused_trial(
+    pub(super) fn refused_trial(
         &mut self,
         cx: &mut Context,
         now: Time,

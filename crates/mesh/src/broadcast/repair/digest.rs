@@ -19,7 +19,7 @@ use crate::time::Time;
 /// Pause between two digests of a node while messages flow: one goes to each neighbor in turn
 /// (docs/protocol.md section 4). What a link lost is compared at once when the next is up, so
 /// the turn only finds what nobody noticed.
-pub(crate) const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
+const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Longest pause, in a quiet mesh.
 const DIGEST_INTERVAL_MAX: Duration = Duration::from_secs(30);
@@ -64,7 +64,7 @@ pub(crate) struct CachedFingerprint {
 
 impl Broadcast {
     /// A position changed: compare soon and often.
-    pub(crate) fn note_activity(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(in crate::broadcast) fn note_activity(&mut self, env: &mut Env<'_>, now: Time) {
         let was_quiet = now.since(self.active) > ACTIVE;
         self.active = now;
         env.policy.note_traffic(now);
@@ -84,7 +84,7 @@ impl Broadcast {
     }
 
     /// Compares with every neighbor now: something is missing that those asked do not have.
-    pub(crate) fn compare_with_all(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(super) fn compare_with_all(&mut self, env: &mut Env<'_>, now: Time) {
         for id in env.links.flooding_ids() {
             self.send_digest(env, now, id);
         }
@@ -227,7 +227,7 @@ impl Broadcast {
     }
 
     /// How far this node's own streams were sent, in order.
-    pub(crate) fn own_flooded(&self, cx: &Context) -> Positions {
+    pub(in crate::broadcast) fn own_flooded(&self, cx: &Context) -> Positions {
         let channels = self.local.iter();
         channels.map(|(channel, local)| (cx.own_stream(channel), local.sent)).collect()
     }
@@ -293,7 +293,7 @@ fn narrower(mine: Positions, from: Option<&StreamId>, until: Option<&StreamId>) 
         .collect()
 }
 
-pub(crate) fn listed(
+pub(super) fn listed(
     mine: Positions,
     from: Option<&StreamId>,
     until: Option<&StreamId>,
@@ -346,7 +346,7 @@ fn split(mine: Positions, parts: usize, from: Option<&StreamId>, until: Option<&
 }
 
 /// Frames of at most 256 positions each, so that every frame keeps its limit.
-pub(crate) fn by_weight(ranges: Vec<DigestRange>) -> Vec<Vec<DigestRange>> {
+pub(super) fn by_weight(ranges: Vec<DigestRange>) -> Vec<Vec<DigestRange>> {
     let mut frames: Vec<Vec<DigestRange>> = Vec::new();
     let mut weight = POSITIONS_MAX;
     for range in ranges {

@@ -1,4 +1,4 @@
-//! The `broadcast/repair` files.
+//! Loss detection and recovery: digests, pulls, and answers to pulls.
 
 pub(super) mod ask;
 pub(super) mod backlog;

@@ -19,23 +19,23 @@ use crate::output::{Event, GapReason};
 use crate::time::Time;
 
 /// Shortest wait for a missing message to come by itself: the flood usually brings it.
-pub(crate) const REPAIR_MIN: Duration = Duration::from_millis(20);
+pub(super) const REPAIR_MIN: Duration = Duration::from_millis(20);
 
 /// Longest such wait, however late messages have come of late.
-pub(crate) const REPAIR_MAX: Duration = Duration::from_secs(1);
+pub(super) const REPAIR_MAX: Duration = Duration::from_secs(1);
 
 /// Where neighbors keep messages back, few come by themselves.
 const FALLBACK_DELAY_MAX: Duration = Duration::from_millis(40);
 
 /// Shortest wait for an asked neighbor before another is asked.
-pub(crate) const ANSWER_MIN: Duration = Duration::from_millis(250);
+pub(in crate::broadcast) const ANSWER_MIN: Duration = Duration::from_millis(250);
 
 /// After every announcer refused: long enough for the others to answer a digest. Times the local
 /// health, as waits before other verdicts.
 const LAST_CHANCE: Duration = Duration::from_millis(2500);
 
 /// How often is looked whether a search can go on while no neighbor can be asked.
-pub(crate) const RETRY: Duration = Duration::from_secs(1);
+pub(super) const RETRY: Duration = Duration::from_secs(1);
 
 impl Broadcast {
     // ---- asking ------------------------------------------------------------
@@ -91,7 +91,7 @@ impl Broadcast {
     }
 
     /// Begins, continues or ends the search for missing messages of a stream.
-    pub(crate) fn look_for_missing(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+    pub(in crate::broadcast) fn look_for_missing(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         if self.baseline != Baseline::Known {
             return;
         }
@@ -165,7 +165,12 @@ impl Broadcast {
 
     /// Learns from what came while it was being pulled: by the neighbor that was asked, or by
     /// itself after all, so that asking was too soon.
-    pub(crate) fn learn_reorder_delay(&mut self, stream: &StreamId, batch: &Batch, sources: &[LinkId]) {
+    pub(in crate::broadcast) fn learn_reorder_delay(
+        &mut self,
+        stream: &StreamId,
+        batch: &Batch,
+        sources: &[LinkId],
+    ) {
         let Some(repair) = self.streams.get(stream).and_then(|inbound| inbound.repair.as_ref()) else {
             return;
         };
@@ -180,7 +185,7 @@ impl Broadcast {
     }
 
     /// All that are known to have the first missing message said no, or there is nobody.
-    pub(crate) fn nobody_serves(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+    pub(super) fn nobody_serves(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         // Where processes wait for processors, answers do too.
         let last_chance = LAST_CHANCE * env.cx.health.factor(now);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
@@ -212,7 +217,7 @@ impl Broadcast {
     }
 
     /// Reports the messages from the first missing one to `last` as lost, and goes on.
-    pub(crate) fn give_up(
+    pub(in crate::broadcast) fn give_up(
         &mut self,
         env: &mut Env<'_>,
         now: Time,

@@ -13,7 +13,13 @@ use crate::time::Time;
 
 impl Broadcast {
     /// A neighbor was asked for messages that it had announced, and did not answer in time.
-    pub(crate) fn on_unanswered_pull(&mut self, env: &mut Env<'_>, now: Time, by: LinkId, asked: Time) {
+    pub(in crate::broadcast) fn on_unanswered_pull(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        by: LinkId,
+        asked: Time,
+    ) {
         // In a small mesh publishers are neighbors, and there is nobody to take instead.
         if !env.membership.is_large(env.cx) {
             return;
@@ -43,24 +49,9 @@ impl Broadcast {
     }
 
     /// A neighbor is proven to withhold messages.
-    pub(crate) fn report_withholding(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(in crate::broadcast) fn report_withholding(&mut self, env: &mut Env<'_>, now: Time) {
         if env.policy.note_withheld(env.cx, env.links, env.membership, now) {
             self.compare_with_all(env, now);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn four_open_questions_within_two_seconds_and_more_are_too_many() {
-        let at = |ms| Time::ZERO + Duration::from_millis(ms);
-        let mut unanswered = UnansweredPulls::default();
-        let verdicts = [0, 300, 600, 900, 1900, 2000].map(|ms| unanswered.add(at(ms)));
-        assert_eq!(verdicts, [false, false, false, false, false, true]);
-        let mut rare = UnansweredPulls::default();
-        assert_eq!([0, 60_000, 120_000, 180_000].map(|ms| rare.add(at(ms))), [false, false, false, true]);
     }
 }

@@ -10,7 +10,7 @@ use crate::context::{Moment, TokenBucket};
 use crate::time::Time;
 
 /// Links are noticed to be dead this long after their last frame at most (the idle timeout, rounded up).
-pub(crate) const DETECTION: Duration = Duration::from_secs(10);
+pub(super) const DETECTION: Duration = Duration::from_secs(10);
 
 /// A member is declared failed within about this time of its last frame.
 const VERDICT: Duration = Duration::from_secs(15);
@@ -56,7 +56,7 @@ impl Absence {
     }
 
     /// Accounts for time that this node's clock did not count.
-    pub(crate) fn age_by(&mut self, time: Duration) {
+    pub(super) fn age_by(&mut self, time: Duration) {
         let failures = self.failures.iter_mut().map(|(_, at)| at).chain(&mut self.evicted_failure);
         for at in
             [&mut self.joined, &mut self.absent_since].into_iter().chain(&mut self.forgotten).chain(failures)
@@ -66,22 +66,22 @@ impl Absence {
     }
 
     /// The process did not run for a while. Its links survive a short pause only.
-    pub(crate) fn resumed(&mut self, now: Time, paused: Duration) {
+    fn resumed(&mut self, now: Time, paused: Duration) {
         self.pause = Some((Moment::at(now).minus(paused), now));
     }
 
-    pub(crate) fn went_offline(&mut self, now: Time) {
+    fn went_offline(&mut self, now: Time) {
         // A brief contact with transient nodes does not end an absence.
         let window = if std::mem::take(&mut self.met_custodian) { Duration::ZERO } else { DETECTION };
         let since = self.absence_within(now, window).unwrap_or(Moment::at(now).minus(DETECTION));
         (self.absent_since, self.back) = (since.max(self.joined), None);
     }
 
-    pub(crate) fn came_online(&mut self, now: Time) {
+    fn came_online(&mut self, now: Time) {
         self.back.get_or_insert(now);
     }
 
-    pub(crate) const fn note_custodian(&mut self) {
+    const fn note_custodian(&mut self) {
         self.met_custodian = true;
     }
 
@@ -90,7 +90,7 @@ impl Absence {
         self.forgotten = self.forgotten.max(newest);
     }
 
-    pub(crate) fn member_failed(&mut self, now: Time, node: NodeId) {
+    fn member_failed(&mut self, now: Time, node: NodeId) {
         self.failures.retain(|(other, _)| *other != node);
         if self.failures.len() == FAILURES_MAX {
             self.evicted_failure = self.failures.pop_front().map(|(_, at)| at);
@@ -99,12 +99,12 @@ impl Absence {
     }
 
     /// Since when a member that is not known to be alive may have been across a partition.
-    pub(crate) fn failed_since(&self, node: NodeId) -> Option<Moment> {
+    pub(in crate::broadcast) fn failed_since(&self, node: NodeId) -> Option<Moment> {
         self.failures.iter().find(|(other, _)| *other == node).map(|(_, at)| *at).or(self.evicted_failure)
     }
 
     /// Whether a long absence is not reported yet.
-    pub(crate) fn admit_report(&mut self, now: Time) -> bool {
+    pub(super) fn admit_report(&mut self, now: Time) -> bool {
         self.reports.take(now, 1, HEALING)
     }
 
@@ -115,7 +115,7 @@ impl Absence {
 
     /// Since when this node has had no neighbor, or only links that may have died in a pause. An absence
     /// counts for a while after it ended: the first neighbor may be too young to know what was missed.
-    pub(crate) fn absent_since(&self, now: Time) -> Option<Moment> {
+    pub(in crate::broadcast) fn absent_since(&self, now: Time) -> Option<Moment> {
         self.absence_within(now, HEALING)
     }
 

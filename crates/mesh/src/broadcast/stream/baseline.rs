@@ -74,7 +74,7 @@ impl Broadcast {
 
     /// A neighbor has sent all of its baseline. A transient neighbor dates messages late, so a
     /// custodian waits briefly for a better one.
-    pub(crate) fn on_baseline_end(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    pub(super) fn on_baseline_end(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id).filter(|_| self.baseline == Baseline::Unknown) else {
             return;
         };
@@ -188,7 +188,7 @@ impl Broadcast {
     ///
     /// Where tables of members are samples, a neighbor that knows that an origin is gone forgets
     /// its streams long before others stop comparing them.
-    pub(crate) fn take_as_history(
+    pub(in crate::broadcast) fn take_as_history(
         &mut self,
         env: &Env<'_>,
         stream: &StreamId,
@@ -232,7 +232,7 @@ impl Broadcast {
 
     /// The same of a stream of which nothing at all can be had any more: its origin joined
     /// before this node and takes no part, as far as is known.
-    pub(crate) fn is_forgotten_history(&self, env: &Env<'_>, stream: &StreamId) -> bool {
+    pub(in crate::broadcast) fn is_forgotten_history(&self, env: &Env<'_>, stream: &StreamId) -> bool {
         !env.membership.members().is_complete()
             && stream.epoch <= env.cx.me.epoch
             && !env.membership.members().is_alive(stream.origin)

@@ -12,10 +12,10 @@ use crate::time::Time;
 /// Streams of an epoch that is over are kept this long after their last message, for those who
 /// still miss some: they may have been apart (`reunion`). A guess: twice as long as a split that
 /// mends within seconds.
-pub(crate) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
+pub(in crate::broadcast) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// The same where there is little room for others.
-pub(crate) const ENDED_STREAM_LIFETIME_CROWDED: Duration = Duration::from_secs(120);
+pub(super) const ENDED_STREAM_LIFETIME_CROWDED: Duration = Duration::from_secs(120);
 
 /// Streams of a member that failed are kept this long: it may only have been cut off, and come
 /// back in the same epoch. Without its position what it publishes then could only be dropped,
@@ -74,7 +74,12 @@ impl Broadcast {
     }
 
     /// Whether nothing more is to be expected from a stream's origin in that epoch.
-    pub(crate) fn has_ended(&self, cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
+    pub(in crate::broadcast) fn has_ended(
+        &self,
+        cx: &Context,
+        membership: &Membership,
+        stream: &StreamId,
+    ) -> bool {
         if stream.origin == cx.me.node {
             return stream.epoch < cx.me.epoch;
         }

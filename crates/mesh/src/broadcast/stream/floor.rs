@@ -17,7 +17,7 @@ pub(crate) struct Floor {
 }
 
 impl Floor {
-    pub(crate) fn retire(&mut self, epoch: Epoch) {
+    pub(super) fn retire(&mut self, epoch: Epoch) {
         self.exempt.take_if(|exempt| *exempt == epoch);
         if let Err(place) = self.retired.binary_search(&epoch) {
             self.retired.insert(place, epoch);
@@ -28,7 +28,7 @@ impl Floor {
     }
 
     /// Accepts an epoch below the floor, if it is certain that it was never retired.
-    pub(crate) fn exempt(&mut self, epoch: Epoch) {
+    pub(super) fn exempt(&mut self, epoch: Epoch) {
         if self.retired.binary_search(&epoch).is_err_and(|place| place > 0 || self.retired.len() < EXACT_MAX)
             && self.bars(epoch)
         {
@@ -36,11 +36,11 @@ impl Floor {
         }
     }
 
-    pub(crate) fn bars(&self, epoch: Epoch) -> bool {
+    pub(super) fn bars(&self, epoch: Epoch) -> bool {
         Some(epoch) <= self.highest() && Some(epoch) != self.exempt
     }
 
-    pub(crate) fn highest(&self) -> Option<Epoch> {
+    pub(super) fn highest(&self) -> Option<Epoch> {
         self.retired.last().copied()
     }
 }

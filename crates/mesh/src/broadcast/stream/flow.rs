@@ -29,20 +29,25 @@ pub(crate) struct Flow {
     /// The last messages in a row of which the parent told instead of pushing them.
     unsent: Option<(Sequence, Sequence)>,
     /// What the parent makes of them.
-    pub(crate) backlog: Option<Box<Backlog>>,
+    pub(in crate::broadcast) backlog: Option<Box<Backlog>>,
     /// The last message known of when the wait for it began, and when that was.
     awaited: Option<(Sequence, Time)>,
 }
 
 impl Flow {
     /// New messages came.
-    pub(crate) fn note(&mut self, now: Time, batch: &Batch) {
+    pub(in crate::broadcast) fn note(&mut self, now: Time, batch: &Batch) {
         self.came = now;
         self.usual_bytes = (batch.payload_bytes() / batch.count().max(1)) as u64;
     }
 
     /// The parent tells of these instead of pushing them. Gives the first of those that are news.
-    pub(crate) fn note_unsent(&mut self, now: Time, first: Sequence, last: Sequence) -> Option<Sequence> {
+    pub(in crate::broadcast) fn note_unsent(
+        &mut self,
+        now: Time,
+        first: Sequence,
+        last: Sequence,
+    ) -> Option<Sequence> {
         self.backlog.get_or_insert_with(|| Box::new(Backlog::new(now, now + TRY_AFTER)));
         let before = self.unsent.filter(|before| before.0 <= first && first <= before.1.next());
         let news = self.unsent.is_none_or(|before| last > before.1);
@@ -55,7 +60,7 @@ impl Flow {
     }
 
     /// Everything up to `contiguous` is here, and there is more, up to `through`.
-    pub(crate) fn wait(&mut self, now: Time, contiguous: Sequence, through: Sequence) {
+    pub(in crate::broadcast) fn wait(&mut self, now: Time, contiguous: Sequence, through: Sequence) {
         // What nobody claims to have any more is not awaited.
         if self.awaited.is_none_or(|(last, _)| last <= contiguous || last > through) {
             self.awaited = (through > contiguous).then_some((through, now));
@@ -63,27 +68,31 @@ impl Flow {
     }
 
     /// Nothing is missing.
-    pub(crate) fn rest(&mut self) {
+    pub(in crate::broadcast) fn rest(&mut self) {
         (self.awaited, self.unsent, self.backlog) = (None, None, None);
     }
 
     /// Nothing more is on its way.
-    pub(crate) fn stop(&mut self) {
+    pub(in crate::broadcast) fn stop(&mut self) {
         (self.came, self.unsent, self.backlog) = (Time::ZERO, None, None);
     }
 
     /// How long the next batch may take, while the parent works slowly through a long queue.
-    pub(crate) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
+    pub(in crate::broadcast) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
         self.backlog.as_ref().and_then(|backlog| backlog.batch_time(now, most))
     }
 
     /// When to look after it: at a time, or when another neighbor than the parent is to be tried.
-    pub(crate) fn look_by(&self, time: Time) -> Time {
+    pub(in crate::broadcast) fn look_by(&self, time: Time) -> Time {
         self.backlog.as_ref().map_or(time, |backlog| backlog.try_at().min(time))
     }
 
     /// Nothing comes. Says whether that is the first sign of a long queue, and not of a loss.
-    pub(crate) fn expect_backlog(&mut self, now: Time, missing: &[(Sequence, Sequence)]) -> bool {
+    pub(in crate::broadcast) fn expect_backlog(
+        &mut self,
+        now: Time,
+        missing: &[(Sequence, Sequence)],
+    ) -> bool {
         let count = missing.iter().map(|(first, last)| last.get() - first.get() + 1).sum::<u64>();
         let new = self.backlog.is_none() && count >= QUEUED_MESSAGES;
         let since = self.awaited.filter(|_| new).map(|(_, since)| since);
@@ -95,24 +104,24 @@ impl Flow {
 
     /// When the next message is to be asked for at the latest, though others come before it.
     /// `health`: how much longer everything takes on this machine.
-    pub(crate) fn due(&self, health: u32) -> Option<Time> {
+    pub(in crate::broadcast) fn due(&self, health: u32) -> Option<Time> {
         self.awaited.map(|(_, since)| since + OVERDUE * health)
     }
 
     /// Since when more is awaited and nothing new came. Copies do not count: anybody can send those.
-    pub(crate) fn stands_since(&self) -> Time {
+    pub(in crate::broadcast) fn stands_since(&self) -> Time {
         self.awaited.map_or(self.came, |(_, since)| since.max(self.came))
     }
 
     /// Until when more is on its way if nothing comes before that. `late`: how late messages are here.
-    pub(crate) fn until(&self, late: Duration, health: u32) -> Time {
+    pub(in crate::broadcast) fn until(&self, late: Duration, health: u32) -> Time {
         let until = self.came + late;
         self.due(health).map_or(until, |due| due.min(until))
     }
 
     /// Takes out of what is missing up to `through` what is probably in a queue on its way here. `slowly`:
     /// that there is one is known.
-    pub(crate) fn spare_queue(
+    pub(in crate::broadcast) fn spare_queue(
         &self,
         missing: &mut Vec<(Sequence, Sequence)>,
         through: Sequence,

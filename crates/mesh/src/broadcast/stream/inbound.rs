@@ -18,20 +18,20 @@ use crate::time::Time;
 const BARRED_MAX: usize = 64;
 
 /// Most ranges asked for in one pull.
-pub(crate) const PULL_RANGES_MAX: usize = 32;
+const PULL_RANGES_MAX: usize = 32;
 
 /// A message that arrived, waiting for an earlier one.
 #[derive(Debug)]
 pub(crate) struct Held {
     /// Empty: it has none.
-    pub(crate) key: Bytes,
-    pub(crate) payload: Bytes,
-    pub(crate) hops: u32,
-    pub(crate) published_ms: u64,
+    pub(in crate::broadcast) key: Bytes,
+    pub(in crate::broadcast) payload: Bytes,
+    pub(in crate::broadcast) hops: u32,
+    pub(in crate::broadcast) published_ms: u64,
     /// What the filter said about delivering it here.
-    pub(crate) deliver: bool,
+    pub(in crate::broadcast) deliver: bool,
     /// Why this node did not take it: it stands for a gap of one message.
-    pub(crate) lost: Option<GapReason>,
+    pub(in crate::broadcast) lost: Option<GapReason>,
 }
 
 /// How many times as much as it leaves to others a stream may take of the hold-back.
@@ -42,7 +42,7 @@ const HELD_OVERHEAD: usize = 128;
 
 impl Held {
     /// Stands for a message that came and was not taken.
-    pub(crate) const fn lost(reason: GapReason) -> Self {
+    pub(in crate::broadcast) const fn lost(reason: GapReason) -> Self {
         Self {
             key: Bytes::new(),
             payload: Bytes::new(),
@@ -54,7 +54,7 @@ impl Held {
     }
 
     /// Bytes it takes of the hold-back.
-    pub(crate) fn cost(&self) -> usize {
+    pub(in crate::broadcast) fn cost(&self) -> usize {
         self.payload.len() + HELD_OVERHEAD
     }
 }
@@ -69,18 +69,18 @@ pub(crate) struct Repair {
     /// The neighbor asked last.
     pub(crate) asked: Option<LinkId>,
     /// When it was, or when it last sent some of it.
-    pub(crate) asked_at: Time,
+    pub(in crate::broadcast) asked_at: Time,
     /// The last message it was asked for.
-    pub(crate) asked_to: Sequence,
+    pub(in crate::broadcast) asked_to: Sequence,
     /// Neighbors asked in this round.
-    pub(crate) tried: BTreeSet<LinkId>,
+    pub(in crate::broadcast) tried: BTreeSet<LinkId>,
     /// Neighbors whose position said since then that it is not missing there. Of others that
     /// sent what comes after it, nobody knows.
-    pub(crate) shown: BTreeSet<LinkId>,
+    pub(in crate::broadcast) shown: BTreeSet<LinkId>,
     /// Neighbors that cannot serve it, why, and up to which sequence.
     pub(crate) refused: BTreeMap<LinkId, (GapReason, Sequence)>,
     /// Since when every announcer has refused.
-    pub(crate) refused_by_all: Option<Time>,
+    pub(in crate::broadcast) refused_by_all: Option<Time>,
     /// All neighbors were asked how far they are, since nobody served it who was known to go on.
     pub(crate) compared: bool,
 }
@@ -109,7 +109,7 @@ impl Repair {
     }
 
     /// Whether a neighbor was asked in this round, or serves since an earlier one.
-    pub(crate) fn has_asked(&self, link: LinkId) -> bool {
+    pub(super) fn has_asked(&self, link: LinkId) -> bool {
         self.asked == Some(link) || self.tried.contains(&link)
     }
 }
@@ -120,13 +120,13 @@ pub(crate) struct Inbound {
     /// Every message up to here was delivered, is history, or was reported as a gap.
     pub(crate) contiguous: Sequence,
     /// Every message after this one and up to `contiguous` did come.
-    pub(crate) whole_after: Sequence,
+    pub(in crate::broadcast) whole_after: Sequence,
     // Invariant: every key is above `contiguous`, once the baseline is known.
     held: BTreeMap<Sequence, Held>,
     // What they take of the hold-back.
     held_bytes: usize,
     /// First and last sequence of batches whose signature is being verified, and their senders.
-    pub(crate) verifying: BTreeMap<Sequence, (Sequence, Vec<LinkId>)>,
+    pub(in crate::broadcast) verifying: BTreeMap<Sequence, (Sequence, Vec<LinkId>)>,
     /// How far each neighbor can probably serve.
     pub(crate) sources: Sources,
     // Ranges a filter barred from propagating, ascending.
@@ -140,24 +140,24 @@ pub(crate) struct Inbound {
     /// The first message of it that came was from before this node joined.
     pub(crate) is_past: bool,
     /// What is on its way.
-    pub(crate) flow: Flow,
+    pub(in crate::broadcast) flow: Flow,
     /// The last message that ever came.
     pub(crate) seen: Sequence,
     /// Its origin ended that epoch itself, as far as is known. That is remembered here for longer than
     /// the origin is.
-    pub(crate) over: bool,
+    pub(in crate::broadcast) over: bool,
     /// Which way its last message went.
     pub(crate) route: Route,
     /// Up to here neighbors said to have it before any of it came, though no baseline had told
     /// of it: it may be from before this node joined.
     pub(crate) hearsay: Sequence,
     /// Batches in a row for which there was no use.
-    pub(crate) unsubscribed: u8,
+    pub(in crate::broadcast) unsubscribed: u8,
     /// What this node does without, or did.
-    pub(crate) suppression: Option<Box<Suppression>>,
+    pub(in crate::broadcast) suppression: Option<Box<Suppression>>,
     pub(crate) timeline: Timeline,
     /// A neighbor has sent its timeline.
-    pub(crate) dated: bool,
+    pub(in crate::broadcast) dated: bool,
     /// The last message that the application has taken, while it is behind.
     pub(crate) consumed: Option<Sequence>,
 }
@@ -191,17 +191,17 @@ impl Inbound {
     }
 
     /// Dates the messages received so far.
-    pub(crate) fn checkpoint(&mut self, now: Time) {
+    pub(in crate::broadcast) fn checkpoint(&mut self, now: Time) {
         self.timeline.record(Moment::at(now), self.stood());
     }
 
     /// Whether some of its messages may have been published at or after `moment`.
-    pub(crate) fn advanced_since(&self, moment: Moment) -> bool {
+    pub(super) fn advanced_since(&self, moment: Moment) -> bool {
         self.timeline.before(moment) < self.stood()
     }
 
     /// A neighbor says that it has the stream up to here.
-    pub(crate) fn note_told(&mut self, from: LinkId, through: Sequence) {
+    pub(in crate::broadcast) fn note_told(&mut self, from: LinkId, through: Sequence) {
         self.sources.note(from, through);
         if self.contiguous == Sequence::ZERO && !self.proven && self.verifying.is_empty() {
             self.hearsay = self.hearsay.max(through);
@@ -214,7 +214,7 @@ impl Inbound {
     }
 
     /// Whether every message of the range is.
-    pub(crate) fn has_all(&self, first: Sequence, last: Sequence) -> bool {
+    pub(in crate::broadcast) fn has_all(&self, first: Sequence, last: Sequence) -> bool {
         if last <= self.contiguous {
             return true;
         }
@@ -224,7 +224,7 @@ impl Inbound {
     }
 
     /// The signature of a batch was looked at. Gives who sent it.
-    pub(crate) fn verified(&mut self, first: Sequence) -> Option<Vec<LinkId>> {
+    pub(in crate::broadcast) fn verified(&mut self, first: Sequence) -> Option<Vec<LinkId>> {
         let (_, sources) = self.verifying.remove(&first)?;
         if self.verifying.is_empty() {
             // As with `held`.
@@ -233,7 +233,7 @@ impl Inbound {
         Some(sources)
     }
 
-    pub(crate) fn hold(&mut self, sequence: Sequence, held: Held) {
+    pub(in crate::broadcast) fn hold(&mut self, sequence: Sequence, held: Held) {
         self.held_bytes += held.cost();
         if let Some(former) = self.held.insert(sequence, held) {
             self.held_bytes -= former.cost();
@@ -243,13 +243,13 @@ impl Inbound {
     /// Whether one more message may wait, while all streams together have `room` left. A stream takes at
     /// most four times what it leaves to others: one that is stuck does not stop those that are not
     /// (dynamic thresholds: Choudhury and Hahne 1998).
-    pub(crate) const fn may_hold(&self, payload: usize, room: usize) -> bool {
+    pub(in crate::broadcast) const fn may_hold(&self, payload: usize, room: usize) -> bool {
         let bytes = payload + HELD_OVERHEAD;
         bytes <= room && (self.held_bytes == 0 || self.held_bytes + bytes <= SHARE * (room - bytes))
     }
 
     /// The next message in order, if it is here.
-    pub(crate) fn pop_next(&mut self) -> Option<(Sequence, Held)> {
+    pub(in crate::broadcast) fn pop_next(&mut self) -> Option<(Sequence, Held)> {
         let next = self.contiguous.next();
         let held = self.held.remove(&next)?;
         self.held_bytes -= held.cost();
@@ -262,7 +262,7 @@ impl Inbound {
     }
 
     /// Moves on past what is history or a gap. Returns the hold-back bytes it freed.
-    pub(crate) fn skip_to(&mut self, position: Sequence) -> usize {
+    pub(in crate::broadcast) fn skip_to(&mut self, position: Sequence) -> usize {
         if position <= self.contiguous {
             return 0;
         }
@@ -276,14 +276,14 @@ impl Inbound {
     }
 
     /// The furthest any neighbor can serve.
-    pub(crate) fn known_through(&self) -> Sequence {
+    pub(in crate::broadcast) fn known_through(&self) -> Sequence {
         let announced = self.sources.furthest();
         let held = self.held.last_key_value().map(|(s, _)| *s).unwrap_or_default();
         announced.max(held).max(self.contiguous)
     }
 
     /// The first missing message, if any neighbor has shown that it exists.
-    pub(crate) fn first_missing(&self) -> Option<Sequence> {
+    pub(in crate::broadcast) fn first_missing(&self) -> Option<Sequence> {
         (self.known_through() > self.contiguous).then(|| self.contiguous.next())
     }
 
@@ -312,12 +312,12 @@ impl Inbound {
 
     /// The last of the messages missing in a row from the next one on; none if the next one
     /// is being verified.
-    pub(crate) fn first_gap_end(&self) -> Option<Sequence> {
+    pub(in crate::broadcast) fn first_gap_end(&self) -> Option<Sequence> {
         let missing = self.missing(self.known_through());
         missing.first().filter(|(first, _)| *first == self.contiguous.next()).map(|(_, last)| *last)
     }
 
-    pub(crate) fn bar(&mut self, sequence: Sequence) {
+    pub(in crate::broadcast) fn bar(&mut self, sequence: Sequence) {
         match self.barred.last_mut() {
             Some((_, last)) if last.next() == sequence => *last = sequence,
             _ => {

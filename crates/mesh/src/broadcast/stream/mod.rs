@@ -1,4 +1,4 @@
-//! The `broadcast/stream` files.
+//! The state of each stream: its position, what waits, where it begins for this node and when it ends.
 
 pub(super) mod absence;
 pub(super) mod baseline;

@@ -36,7 +36,7 @@ impl RecentReports {
 }
 
 impl Broadcast {
-    pub(crate) fn report_incomplete(
+    pub(in crate::broadcast) fn report_incomplete(
         &mut self,
         cx: &mut Context,
         now: Time,
@@ -68,7 +68,7 @@ impl Broadcast {
     }
 
     /// Messages of a stream are dropped because the stream table has no room for it.
-    pub(crate) fn refuse_stream(&mut self, cx: &mut Context, now: Time, stream: &StreamId) {
+    pub(in crate::broadcast) fn refuse_stream(&mut self, cx: &mut Context, now: Time, stream: &StreamId) {
         cx.overloaded("streams");
         self.report_incomplete(cx, now, Some(&stream.channel), IncompleteReason::StreamLimit);
     }

@@ -13,7 +13,13 @@ use crate::time::Time;
 impl Inbound {
     /// Whether a message of that number and time shows that this node moved on by a wrong word.
     /// Nothing after it was ever here, so nothing comes twice.
-    pub(crate) fn is_disproved_by(&self, first: Sequence, published_ms: u64, now: Time, now_ms: u64) -> bool {
+    pub(in crate::broadcast) fn is_disproved_by(
+        &self,
+        first: Sequence,
+        published_ms: u64,
+        now: Time,
+        now_ms: u64,
+    ) -> bool {
         let unseen = self.seen < first && first <= self.contiguous;
         if !unseen || self.is_unsubscribed() {
             return false;
@@ -23,7 +29,7 @@ impl Inbound {
     }
 
     /// Goes back to before these messages, which neighbors sent. Of what others said nothing counts.
-    pub(crate) fn take_back(&mut self, (first, last): (Sequence, Sequence), from: &[LinkId]) {
+    pub(in crate::broadcast) fn take_back(&mut self, (first, last): (Sequence, Sequence), from: &[LinkId]) {
         let position = first.previous();
         (self.contiguous, self.whole_after) = (position, position);
         self.forget_passed_over(position);

@@ -52,7 +52,7 @@ impl Sources {
     }
 
     /// The furthest of all.
-    pub(crate) fn furthest(&self) -> Sequence {
+    pub(super) fn furthest(&self) -> Sequence {
         self.list.iter().map(|(_, through)| *through).max().unwrap_or_default()
     }
 

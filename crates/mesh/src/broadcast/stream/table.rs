@@ -127,7 +127,7 @@ impl Streams {
     }
 
     /// Makes sure a stream is followed; a new one begins after `baseline`.
-    pub(crate) fn follow(
+    pub(in crate::broadcast) fn follow(
         &mut self,
         id: &StreamId,
         baseline: Sequence,
@@ -201,12 +201,12 @@ impl Streams {
     }
 
     /// Whether a silent stream stood here or further when it was last heard of.
-    pub(crate) fn rests_beyond(&self, id: &StreamId, through: Sequence) -> bool {
+    pub(in crate::broadcast) fn rests_beyond(&self, id: &StreamId, through: Sequence) -> bool {
         self.dormant.get(id).is_some_and(|(_, stood)| *stood >= through)
     }
 
     /// Forgets a stream for good: nothing of its epoch or an earlier one is followed again.
-    pub(crate) fn retire(&mut self, id: &StreamId) {
+    pub(super) fn retire(&mut self, id: &StreamId) {
         let Some(inbound) = self.table.remove(id) else { return };
         self.held_bytes -= inbound.held_bytes();
         self.floors.entry(id.origin).or_default().retire(id.epoch);

@@ -15,7 +15,7 @@ pub(crate) struct TimelineQueue {
 
 impl TimelineQueue {
     /// Queues streams, up to `limit` in all.
-    pub(crate) fn extend(&mut self, streams: Vec<StreamId>, limit: usize) {
+    pub(in crate::broadcast) fn extend(&mut self, streams: Vec<StreamId>, limit: usize) {
         for stream in streams {
             if self.streams.len() < limit {
                 self.streams.insert(stream);
@@ -24,21 +24,21 @@ impl TimelineQueue {
     }
 
     /// The frame that empties the queue will complete the neighbor's baseline.
-    pub(crate) const fn end_with_baseline(&mut self) {
+    pub(super) const fn end_with_baseline(&mut self) {
         self.ends_baseline = true;
     }
 
-    pub(crate) const fn set_congested(&mut self, congested: bool) {
+    pub(super) const fn set_congested(&mut self, congested: bool) {
         self.congested = congested;
     }
 
     /// Whether a frame can be sent now.
-    pub(crate) fn is_ready(&self) -> bool {
+    pub(super) fn is_ready(&self) -> bool {
         !self.congested && (self.ends_baseline || !self.streams.is_empty())
     }
 
     /// The streams of the next frame, and whether it completes the baseline.
-    pub(crate) fn next_frame(&mut self) -> (Vec<StreamId>, bool) {
+    pub(super) fn next_frame(&mut self) -> (Vec<StreamId>, bool) {
         let streams = std::iter::from_fn(|| self.streams.pop_first()).take(EXTENSION_STREAMS_MAX).collect();
         if !self.streams.is_empty() {
             return (streams, false);

@@ -28,14 +28,14 @@ const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
 
 impl Broadcast {
     /// Dates all messages received so far.
-    pub(crate) fn checkpoint_streams(&mut self, now: Time) {
+    pub(in crate::broadcast) fn checkpoint_streams(&mut self, now: Time) {
         for (_, inbound) in self.streams.iter_mut() {
             inbound.checkpoint(now);
         }
     }
 
     /// Sends a joining neighbor the timelines of live and recently ended streams.
-    pub(crate) fn send_dated_baseline(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    pub(super) fn send_dated_baseline(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let own = self.local.keys().map(|channel| env.cx.own_stream(channel));
         let others =
             self.streams.iter().filter(|(stream, inbound)| self.is_in_baseline(env, now, stream, inbound));
@@ -68,7 +68,7 @@ impl Broadcast {
     }
 
     /// This node passed over messages. Neighbors that joined before them must learn that they exist.
-    pub(crate) fn relay_timeline(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+    pub(in crate::broadcast) fn relay_timeline(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         let Some(inbound) = self.streams.get(stream) else { return };
         let concerned: Vec<LinkId> = env
             .links
@@ -83,7 +83,7 @@ impl Broadcast {
     }
 
     /// Whether the first pull of an ended stream waits for its timeline: the stream may be history.
-    pub(crate) fn awaits_timeline(&self, env: &Env<'_>, now: Time, stream: &StreamId) -> bool {
+    pub(in crate::broadcast) fn awaits_timeline(&self, env: &Env<'_>, now: Time, stream: &StreamId) -> bool {
         let unknown =
             |inbound: &&Inbound| !inbound.dated && !inbound.proven && inbound.stood() == Sequence::ZERO;
         let Some(inbound) = self.streams.get(stream).filter(unknown) else { return false };

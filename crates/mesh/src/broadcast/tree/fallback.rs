@@ -22,19 +22,25 @@ use crate::time::Time;
 const TRIES: usize = 8;
 
 /// Messages up to this size are pushed beside the tree; others are announced. Nobody minds a copy.
-pub(crate) const PUSHED_MAX: usize = 4096;
+pub(in crate::broadcast) const PUSHED_MAX: usize = 4096;
 
 impl Broadcast {
     /// The same with respect to the messages of one origin. Where they are many, honest neighbors are late
     /// with them, and copies would make that worse.
-    pub(crate) fn needs_fallback_for(&self, env: &Env<'_>, now: Time, origin: NodeId, route: Route) -> bool {
+    pub(in crate::broadcast) fn needs_fallback_for(
+        &self,
+        env: &Env<'_>,
+        now: Time,
+        origin: NodeId,
+        route: Route,
+    ) -> bool {
         let branch = route.tree(origin).and_then(|tree| self.trees.get(&tree));
         env.policy.needs_fallback(env.cx, env.links, now) && !branch.is_some_and(TreeState::carries_much)
     }
 
     /// A message that was asked for has come. Whoever said it had it, never sent any and left the
     /// question open keeps messages back. Before it came, they may have been invented.
-    pub(crate) fn learn_who_keeps_back(
+    pub(in crate::broadcast) fn learn_who_keeps_back(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -63,7 +69,7 @@ impl Broadcast {
     /// A neighbor that sent no message, or none for long, says that it has one which is here already, and is
     /// asked for it: while this node is choosy, or relies on few. Who sends it is relied on from now on, and
     /// who sends none is soon dropped. Says whether there is nothing more to ask it.
-    pub(crate) fn try_out(
+    pub(in crate::broadcast) fn try_out(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -121,7 +127,7 @@ impl Broadcast {
     }
 
     /// A neighbor says that it has all there is here: it is tried out with any of the latest messages.
-    pub(crate) fn try_out_any(&mut self, env: &mut Env<'_>, now: Time, from: LinkId) {
+    pub(in crate::broadcast) fn try_out_any(&mut self, env: &mut Env<'_>, now: Time, from: LinkId) {
         if !env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && !env.policy.relies_on_few(env.cx, env.links, env.membership)
         {
@@ -141,14 +147,19 @@ impl Broadcast {
     }
 
     /// Whether neighbors push a message to each other beside its tree.
-    pub(crate) fn goes_beside_tree(&self, env: &Env<'_>, now: Time, flood: &Flood) -> bool {
+    pub(in crate::broadcast) fn goes_beside_tree(&self, env: &Env<'_>, now: Time, flood: &Flood) -> bool {
         flood.batch.payload_bytes() <= PUSHED_MAX
             && self.needs_fallback_for(env, now, flood.stream.origin, flood.route)
     }
 
     /// Takes out of the neighbors that are no edges of a message's tree those to whom it is pushed all
     /// the same.
-    pub(crate) fn beside_tree(&self, env: &Env<'_>, flood: &Flood, others: &mut Vec<LinkId>) -> Vec<LinkId> {
+    pub(in crate::broadcast) fn beside_tree(
+        &self,
+        env: &Env<'_>,
+        flood: &Flood,
+        others: &mut Vec<LinkId>,
+    ) -> Vec<LinkId> {
         // The parent would take it for one copy too many, and cut this node from the tree.
         let tree = flood.route.tree(flood.stream.origin);
         let parent = tree.and_then(|tree| self.trees.get(&tree)).and_then(|branch| branch.parent);
@@ -157,7 +168,7 @@ impl Broadcast {
 
     /// Whether probes by a neighbor are left out: messages would not come that way, and who sends
     /// messages brings the same probes.
-    pub(crate) fn is_of_no_way(&self, env: &Env<'_>, now: Time, from: LinkId) -> bool {
+    pub(super) fn is_of_no_way(&self, env: &Env<'_>, now: Time, from: LinkId) -> bool {
         let is_in_doubt =
             env.links.get(from).is_some_and(|link| !env.policy.scores().of(link).unanswered.is_none());
         is_in_doubt

@@ -354,7 +354,7 @@ impl Broadcast {
     }
 
     /// Takes other parents in the trees whose messages come by this neighbor, where there are others.
-    pub(crate) fn leave_parent(&mut self, env: &mut Env<'_>, now: Time, from: LinkId) {
+    pub(in crate::broadcast) fn leave_parent(&mut self, env: &mut Env<'_>, now: Time, from: LinkId) {
         let mut grafts = Grafts::new();
         for (tree, branch) in self.trees.iter_mut().filter(|(_, branch)| branch.parent == Some(from)) {
             let had = branch.children.contains(&from);
@@ -382,7 +382,13 @@ impl Broadcast {
     // ---- messages teach ----------------------------------------------------
 
     /// A message goes along a tree: its root sees to it that it stays a good one.
-    pub(crate) fn use_tree(&mut self, cx: &mut Context, now: Time, tree: Tree, messages: StreamRange) {
+    pub(in crate::broadcast) fn use_tree(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        tree: Tree,
+        messages: StreamRange,
+    ) {
         let me = cx.me.node;
         if let Some(branch) = self.trees.get_mut(&tree)
             && branch.note_use(now, messages)
@@ -402,7 +408,13 @@ impl Broadcast {
     }
 
     /// The first copy of a message came by a link.
-    pub(crate) fn note_first_copy(&mut self, env: &Env<'_>, from: LinkId, origin: NodeId, route: Route) {
+    pub(in crate::broadcast) fn note_first_copy(
+        &mut self,
+        env: &Env<'_>,
+        from: LinkId,
+        origin: NodeId,
+        route: Route,
+    ) {
         // A link without the feature brings everything anyway, and knows of no grafts.
         if !env.links.supports(from, Features::TREES) {
             return;
@@ -417,7 +429,7 @@ impl Broadcast {
     }
 
     /// A copy too many came by a link: it is none of the tree.
-    pub(crate) fn cut_after_copy(
+    pub(in crate::broadcast) fn cut_after_copy(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -458,7 +470,7 @@ impl Broadcast {
     }
 
     /// A message of an origin's tree was missed, and a neighbor has it: it becomes the parent.
-    pub(crate) fn graft_to_source(
+    pub(in crate::broadcast) fn graft_to_source(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -478,7 +490,7 @@ impl Broadcast {
         }
     }
 
-    pub(crate) fn forget_trees(&mut self, now: Time) {
+    pub(in crate::broadcast) fn forget_trees(&mut self, now: Time) {
         self.trees.forget_unused(now, TREE_LIFETIME);
     }
 }

@@ -31,10 +31,10 @@ use crate::time::Time;
 const UNSUBSCRIBED_MAX: u8 = 8;
 
 /// Neighbors that do without a stream are told this often how far it is (a guess).
-pub(crate) const POSITIONS_EVERY: Duration = Duration::from_secs(1);
+pub(in crate::broadcast) const POSITIONS_EVERY: Duration = Duration::from_secs(1);
 
 /// Most streams a neighbor may do without. Of others it is sent everything.
-pub(crate) const UNWANTED_MAX: usize = 1024;
+const UNWANTED_MAX: usize = 1024;
 
 /// The channels whose messages the application takes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -75,12 +75,12 @@ impl Inbound {
     }
 
     /// Whether there was no use for it for so long that it is done without.
-    pub(crate) const fn is_unsubscribed(&self) -> bool {
+    pub(in crate::broadcast) const fn is_unsubscribed(&self) -> bool {
         self.unsubscribed == UNSUBSCRIBED_MAX
     }
 
     /// Nothing after this one was passed over.
-    pub(crate) fn forget_passed_over(&mut self, position: Sequence) {
+    pub(in crate::broadcast) fn forget_passed_over(&mut self, position: Sequence) {
         if let Some(suppression) = &mut self.suppression {
             suppression.done = suppression.done.min(position);
             let (after, through) = suppression.skipped;
@@ -121,7 +121,7 @@ impl Inbound {
         self.whole_after = self.whole_after.min(position);
     }
 
-    pub(crate) fn forget_sparing_link(&mut self, link: LinkId) {
+    pub(in crate::broadcast) fn forget_sparing_link(&mut self, link: LinkId) {
         if let Some(suppression) = &mut self.suppression {
             suppression.by.retain(|by| *by != link);
         }
@@ -149,7 +149,7 @@ impl Broadcast {
     }
 
     /// A message of a stream that is in vain came: what is missing before it is not missed.
-    pub(crate) fn skip_unsubscribed(&mut self, stream: &StreamId, first: Sequence) {
+    pub(in crate::broadcast) fn skip_unsubscribed(&mut self, stream: &StreamId, first: Sequence) {
         if let Some(inbound) = self.streams.get_mut(stream).filter(|inbound| inbound.is_unsubscribed()) {
             self.skipped |= first.previous() > inbound.contiguous;
             self.streams.held_bytes -= inbound.pass_over(first.previous());
@@ -157,7 +157,7 @@ impl Broadcast {
     }
 
     /// New messages of a stream came from these neighbors. `waits`: some other waits for them here.
-    pub(crate) fn judge_use(
+    pub(in crate::broadcast) fn judge_use(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -199,7 +199,7 @@ impl Broadcast {
     }
 
     /// Moves on to where such a neighbor is.
-    pub(crate) fn pass_over(
+    pub(in crate::broadcast) fn pass_over(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -264,7 +264,7 @@ impl Broadcast {
     }
 
     /// A neighbor takes these trees from here.
-    pub(crate) fn want_trees(&mut self, env: &mut Env<'_>, now: Time, trees: &[Tree]) {
+    pub(super) fn want_trees(&mut self, env: &mut Env<'_>, now: Time, trees: &[Tree]) {
         let along = |stream: &StreamId, inbound: &Inbound| {
             inbound.route.tree(stream.origin).is_some_and(|tree| trees.contains(&tree))
         };
@@ -323,7 +323,7 @@ impl Broadcast {
         self.send_announce(env, from);
     }
 
-    pub(crate) fn forget_unwanted(&mut self) {
+    pub(in crate::broadcast) fn forget_unwanted(&mut self) {
         for neighbor in self.peers.values_mut() {
             neighbor.unwanted.retain(|stream| self.streams.get(stream).is_some());
         }

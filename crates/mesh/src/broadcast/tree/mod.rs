@@ -1,4 +1,4 @@
-//! The `broadcast/tree` files.
+//! The links along which messages are pushed, and the exceptions to them.
 
 pub(super) mod fallback;
 pub(super) mod grow;

@@ -14,11 +14,11 @@ use crate::time::Time;
 
 /// Most trees a node keeps. When there are more, the own tree of the origin that is silent for
 /// the longest time is forgotten: who waited for its messages here hears of them by others.
-pub(crate) const TREES_MAX: usize = 1024;
+pub(in crate::broadcast) const TREES_MAX: usize = 1024;
 
 /// A root probes again when its tree is used this long after its last probe: links change, and
 /// a minute's churn leaves most of them (a guess).
-pub(crate) const ROUND: Duration = Duration::from_secs(60);
+pub(super) const ROUND: Duration = Duration::from_secs(60);
 
 /// ... or this long after it, if the tree carried [`BUSY_MESSAGES`] since: every link that ends makes
 /// the ways behind it longer until the next probe (measured: `cargo xtask sim hot-origin`, from 1.06
@@ -73,37 +73,37 @@ pub(crate) enum ProbeOutcome {
 #[derive(Debug)]
 pub(crate) struct TreeState {
     /// Where it begins, once known.
-    pub(crate) root: Option<NodeId>,
+    pub(in crate::broadcast) root: Option<NodeId>,
     /// The root's last probe; 0: there was none.
-    pub(crate) round: u64,
+    pub(in crate::broadcast) round: u64,
     /// From the root to this node, in microseconds.
-    pub(crate) distance_us: u32,
+    pub(super) distance_us: u32,
     /// On which limb of the tree this node is.
     limb: u32,
     /// The neighbor from whom messages of the root come.
-    pub(crate) parent: Option<LinkId>,
+    pub(in crate::broadcast) parent: Option<LinkId>,
     /// Neighbors to whom they are pushed.
-    pub(crate) children: Vec<LinkId>,
+    pub(in crate::broadcast) children: Vec<LinkId>,
     /// Neighbors that want nothing of it from here, while there was no probe.
-    pub(crate) declined: Vec<LinkId>,
+    pub(in crate::broadcast) declined: Vec<LinkId>,
     /// From whom the last probe came, and with what.
     ways: Vec<Way>,
     /// A neighbor that is no parent, and brought the last message first.
-    pub(crate) faster: Option<LinkId>,
+    pub(super) faster: Option<LinkId>,
     /// The neighbor that was told last that this link is none of the tree, and when.
-    pub(crate) told: Option<(LinkId, Time)>,
+    pub(in crate::broadcast) told: Option<(LinkId, Time)>,
     /// When the last round came.
-    pub(crate) heard: Time,
+    pub(in crate::broadcast) heard: Time,
     /// Since when the next one is due.
     due: Option<Time>,
     /// When a message last went along it; the start of time if none did.
-    pub(crate) used: Time,
+    pub(super) used: Time,
     /// From when on it carries messages of this node.
     stands_from: Time,
     /// Batches that went along it since the last round.
     carried: u32,
     /// Whether they were many when this round came.
-    pub(crate) busy: bool,
+    pub(super) busy: bool,
     /// Holes in what the parent pushed since the last round.
     holes: u8,
     /// The last batches that went along it, and when; at most [`LATEST_MAX`].
@@ -135,7 +135,7 @@ impl TreeState {
     }
 
     /// What a probe means. `gone`: the root that is known here takes part no more.
-    pub(crate) fn judge(&self, probe: &TreeProbe, now: Time, gone: bool) -> ProbeOutcome {
+    pub(in crate::broadcast) fn judge(&self, probe: &TreeProbe, now: Time, gone: bool) -> ProbeOutcome {
         let Some(root) = self.root.filter(|_| self.round > 0 && !gone && !self.is_overdue(now)) else {
             return ProbeOutcome::News;
         };
@@ -150,7 +150,7 @@ impl TreeState {
     }
 
     /// Follows a new round.
-    pub(crate) fn follow(
+    pub(in crate::broadcast) fn follow(
         &mut self,
         probe: &TreeProbe,
         from: LinkId,
@@ -181,7 +181,7 @@ impl TreeState {
     }
 
     /// Begins a round of this node's own.
-    pub(crate) fn begin(&mut self, me: NodeId, round: u64, now: Time) {
+    pub(super) fn begin(&mut self, me: NodeId, round: u64, now: Time) {
         let again = self.root == Some(me) && self.round > 0;
         if !again {
             self.stands_from = now + TAKES_ROOT;
@@ -199,7 +199,7 @@ impl TreeState {
         self.ways.clear();
     }
 
-    pub(crate) fn note_way(&mut self, link: LinkId, probe: &TreeProbe, through_us: u32) {
+    pub(super) fn note_way(&mut self, link: LinkId, probe: &TreeProbe, through_us: u32) {
         self.ways.retain(|way| way.link != link);
         self.ways.push(Way { link, distance_us: probe.distance_us, through_us, limb: probe.limb });
     }
@@ -214,7 +214,7 @@ impl TreeState {
     }
 
     /// The link is none of this tree any more. Tells whether it led to the parent.
-    pub(crate) fn cut(&mut self, link: LinkId) -> bool {
+    pub(super) fn cut(&mut self, link: LinkId) -> bool {
         self.children.retain(|child| *child != link);
         self.declined.retain(|declined| *declined != link);
         self.ways.retain(|way| way.link != link);
@@ -228,12 +228,12 @@ impl TreeState {
     }
 
     /// Takes the next best parent, if the last round showed one.
-    pub(crate) fn change_parent(&mut self) -> Option<LinkId> {
+    pub(super) fn change_parent(&mut self) -> Option<LinkId> {
         self.parent = self.next_parent();
         self.parent
     }
 
-    pub(crate) fn add_child(&mut self, link: LinkId) {
+    pub(super) fn add_child(&mut self, link: LinkId) {
         self.declined.retain(|declined| *declined != link);
         if !self.children.contains(&link) {
             self.children.push(link);
@@ -241,7 +241,7 @@ impl TreeState {
     }
 
     /// Messages go along it. Tells whether the root had better begin a new round.
-    pub(crate) fn note_use(&mut self, now: Time, messages: StreamRange) -> bool {
+    pub(super) fn note_use(&mut self, now: Time, messages: StreamRange) -> bool {
         self.used = now;
         if self.latest.len() == LATEST_MAX {
             self.latest.pop_front();
@@ -255,38 +255,38 @@ impl TreeState {
     }
 
     /// Whether the root had better begin a new round.
-    pub(crate) fn is_due(&self, now: Time) -> bool {
+    pub(in crate::broadcast) fn is_due(&self, now: Time) -> bool {
         let busy = self.carried >= BUSY_MESSAGES && now.since(self.heard) >= BUSY_ROUND;
         self.due.is_some() || (self.round > 0 && busy)
     }
 
     /// The parent goes on behind a hole. Says whether it may.
-    pub(crate) fn forgive_hole(&mut self) -> bool {
+    pub(in crate::broadcast) fn forgive_hole(&mut self) -> bool {
         self.holes = self.holes.saturating_add(1);
         self.holes <= HOLES_MAX
     }
 
     /// Whether many messages go along it: then copies cost much, and what is late is on its way.
-    pub(crate) const fn carries_much(&self) -> bool {
+    pub(super) const fn carries_much(&self) -> bool {
         self.busy || self.carried >= BUSY_MESSAGES
     }
 
     /// Whether it has a root elsewhere, and no way to it.
-    pub(crate) fn is_lost(&self, me: NodeId) -> bool {
+    pub(super) fn is_lost(&self, me: NodeId) -> bool {
         self.round > 0 && self.parent.is_none() && self.root != Some(me)
     }
 
     /// Whether its first probe was sent a moment ago: nothing takes it yet.
-    pub(crate) fn grows(&self, now: Time) -> bool {
+    pub(super) fn grows(&self, now: Time) -> bool {
         self.round > 0 && now < self.stands_from
     }
 
-    pub(crate) fn is_used(&self, now: Time) -> bool {
+    pub(super) fn is_used(&self, now: Time) -> bool {
         self.used > Time::ZERO && now.since(self.used) < LATELY
     }
 
     /// What went along it this lately.
-    pub(crate) fn within(&self, span: Duration, now: Time) -> Vec<StreamRange> {
+    pub(in crate::broadcast) fn within(&self, span: Duration, now: Time) -> Vec<StreamRange> {
         self.latest
             .iter()
             .filter(|(at, _)| now.since(*at) <= span)
@@ -295,17 +295,17 @@ impl TreeState {
     }
 
     /// Whether its root did not probe though it should have.
-    pub(crate) fn is_overdue(&self, now: Time) -> bool {
+    pub(super) fn is_overdue(&self, now: Time) -> bool {
         self.due.is_some_and(|due| now.since(due) >= OVERDUE)
     }
 
     /// Whether it carries messages of this node yet.
-    pub(crate) fn stands(&self, now: Time) -> bool {
+    pub(super) fn stands(&self, now: Time) -> bool {
         now >= self.stands_from
     }
 
     /// What this node tells others of the last round.
-    pub(crate) fn probe(&self, tree: Tree) -> Option<TreeProbe> {
+    pub(super) fn probe(&self, tree: Tree) -> Option<TreeProbe> {
         let root = self.root.filter(|_| self.round > 0)?;
         Some(TreeProbe { tree, root, round: self.round, distance_us: self.distance_us, limb: self.limb })
     }
@@ -324,28 +324,28 @@ pub(crate) struct Trees {
 }
 
 impl Trees {
-    pub(crate) fn get(&self, tree: &Tree) -> Option<&TreeState> {
+    pub(in crate::broadcast) fn get(&self, tree: &Tree) -> Option<&TreeState> {
         self.table.get(tree)
     }
 
-    pub(crate) fn get_mut(&mut self, tree: &Tree) -> Option<&mut TreeState> {
+    pub(in crate::broadcast) fn get_mut(&mut self, tree: &Tree) -> Option<&mut TreeState> {
         self.table.get_mut(tree)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Tree, &TreeState)> {
+    pub(in crate::broadcast) fn iter(&self) -> impl Iterator<Item = (&Tree, &TreeState)> {
         self.table.iter()
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&Tree, &mut TreeState)> {
+    pub(in crate::broadcast) fn iter_mut(&mut self) -> impl Iterator<Item = (&Tree, &mut TreeState)> {
         self.table.iter_mut()
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub(in crate::broadcast) fn len(&self) -> usize {
         self.table.len()
     }
 
     /// The node's place in a tree, made if it has none.
-    pub(crate) fn entry(&mut self, tree: Tree, now: Time) -> &mut TreeState {
+    pub(in crate::broadcast) fn entry(&mut self, tree: Tree, now: Time) -> &mut TreeState {
         if self.table.len() >= TREES_MAX && !self.table.contains_key(&tree) {
             let own = self.table.iter().filter(|(tree, _)| matches!(tree, Tree::Own(_)));
             // Whoever speaks of trees that do not exist pushes out no other.
@@ -358,7 +358,7 @@ impl Trees {
     }
 
     /// Forgets trees that nobody used for so long.
-    pub(crate) fn forget_unused(&mut self, now: Time, lifetime: Duration) {
+    pub(super) fn forget_unused(&mut self, now: Time, lifetime: Duration) {
         self.table.retain(|_, branch| now.since(branch.used.max(branch.heard)) < lifetime);
     }
 }

@@ -16,7 +16,7 @@ impl Node {
     /// # Errors
     /// [`DirectError`]; nothing was sent then.
     pub fn send_direct(&mut self, now: Time, to: NodeId, payload: Bytes) -> Result<u64, DirectError> {
-        let result = self.direct.send_direct(direct_env!(self), now, to, payload);
+        let result = self.direct.send_direct(&mut direct_env!(self), now, to, payload);
         self.dispatch(now);
         result
     }
@@ -28,7 +28,7 @@ impl Node {
     /// # Errors
     /// [`DirectError`]: nobody can.
     pub fn approach(&mut self, now: Time, member: NodeId) -> Result<Option<u64>, DirectError> {
-        let result = self.direct.approach(direct_env!(self), now, member);
+        let result = self.direct.approach(&mut direct_env!(self), now, member);
         self.dispatch(now);
         result
     }
@@ -39,7 +39,7 @@ impl Node {
     /// # Errors
     /// [`DirectError`]: nobody needs to be asked.
     pub fn way_for_stream(&mut self, now: Time, member: NodeId) -> Result<Candidate, DirectError> {
-        let result = self.direct.way_for_stream(direct_env!(self), now, member);
+        let result = self.direct.way_for_stream(&mut direct_env!(self), now, member);
         self.dispatch(now);
         result
     }

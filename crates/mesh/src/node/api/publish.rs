@@ -15,7 +15,7 @@ impl Node {
     /// the core knows of the queues that became high by that; without, it takes 10 ms. Tells whether
     /// there are new orders.
     pub fn send_waiting(&mut self, now: Time) -> bool {
-        let sent = self.publish.send_waiting(publish_env!(self), now);
+        let sent = self.publish.send_waiting(&mut publish_env!(self), now);
         self.dispatch(now);
         sent
     }
@@ -23,7 +23,7 @@ impl Node {
     /// Sets whether other members may rely on this node to keep their messages. The default is
     /// [`Role::Custodian`]. Has no effect once the node is leaving.
     pub fn set_role(&mut self, now: Time, role: Role) {
-        self.publish.set_role(publish_env!(self), now, role);
+        self.publish.set_role(&mut publish_env!(self), now, role);
         self.dispatch(now);
     }
 
@@ -47,7 +47,7 @@ impl Node {
         sequence: Sequence,
         within: Duration,
     ) -> Result<u64, TooManyCounts> {
-        let result = self.publish.count_members_with(publish_env!(self), now, channel, sequence, within);
+        let result = self.publish.count_members_with(&mut publish_env!(self), now, channel, sequence, within);
         self.dispatch(now);
         self.check_invariants();
         result
@@ -66,7 +66,7 @@ impl Node {
         channel: &ChannelName,
         payload: Bytes,
     ) -> Result<Published, PublishError> {
-        let published = self.publish.publish(publish_env!(self), now, channel, payload);
+        let published = self.publish.publish(&mut publish_env!(self), now, channel, payload);
         self.dispatch(now);
         published
     }
@@ -84,7 +84,7 @@ impl Node {
         key: Bytes,
         payload: Bytes,
     ) -> Result<Published, PublishError> {
-        let published = self.publish.publish_keyed(publish_env!(self), now, channel, key, payload);
+        let published = self.publish.publish_keyed(&mut publish_env!(self), now, channel, key, payload);
         self.dispatch(now);
         published
     }
@@ -102,7 +102,7 @@ impl Node {
         payload: Bytes,
         hops: u32,
     ) -> Result<Published, PublishError> {
-        let published = self.publish.publish_local(publish_env!(self), now, channel, payload, hops);
+        let published = self.publish.publish_local(&mut publish_env!(self), now, channel, payload, hops);
         self.dispatch(now);
         published
     }
@@ -121,7 +121,7 @@ impl Node {
         lifetime: Duration,
     ) -> Result<Published, PublishError> {
         let published =
-            self.publish.publish_volatile(publish_env!(self), now, channel, key, payload, lifetime);
+            self.publish.publish_volatile(&mut publish_env!(self), now, channel, key, payload, lifetime);
         self.dispatch(now);
         published
     }

@@ -29,7 +29,7 @@ impl Node {
     /// depends on this node for them, its neighbors keep them. A channel that is added begins with
     /// what comes from now on, and perhaps with messages of the last second.
     pub fn set_interest(&mut self, now: Time, interest: Interest) {
-        self.broadcast.set_interest(broadcast_env!(self), now, interest);
+        self.broadcast.set_interest(&mut broadcast_env!(self), now, interest);
         self.dispatch(now);
         self.check_invariants();
     }
@@ -44,7 +44,7 @@ impl Node {
     /// `bytes_max`: of more, the oldest messages are left out; after a cursor and of the latest values, a
     /// gap tells of them. Each message counts 256 bytes beyond its own.
     pub fn history(&mut self, now: Time, channel: &ChannelName, wanted: History, bytes_max: usize) -> u64 {
-        let token = self.history.request(history_env!(self), now, channel, wanted, bytes_max);
+        let token = self.history.request(&mut history_env!(self), now, channel, wanted, bytes_max);
         self.dispatch(now);
         token
     }

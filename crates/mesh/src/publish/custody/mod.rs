@@ -35,16 +35,16 @@ pub(crate) struct Custody {
     /// Set while this node looks for a custodian.
     retry: Option<Retry>,
     routes: ReplyRoutes,
-    pub(crate) backfills: Backfills,
+    backfills: Backfills,
 }
 
 impl Custody {
-    pub(crate) const fn is_custodian(&self) -> bool {
+    pub(super) const fn is_custodian(&self) -> bool {
         self.role.is_custodian()
     }
 
     /// Drops the streams that are no longer followed.
-    pub(crate) fn retain(&mut self, followed: impl Fn(&StreamId) -> bool) {
+    fn retain(&mut self, followed: impl Fn(&StreamId) -> bool) {
         self.held.retain(|stream, _| followed(stream));
         self.backfills.retain(followed);
     }

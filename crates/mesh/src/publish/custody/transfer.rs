@@ -53,7 +53,7 @@ impl Publisher {
     }
 
     /// Re-evaluates the role, and asks for a custodian if one is needed and an attempt is due.
-    pub(crate) fn update_custody(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(in crate::publish) fn update_custody(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_closing() {
             return;
         }
@@ -103,7 +103,7 @@ impl Publisher {
     }
 
     /// Acknowledges messages to their publisher, and takes custody if that commits them.
-    pub(crate) fn send_ack(&mut self, env: &mut Env<'_>, to: LinkId, positions: Vec<Position>) {
+    pub(in crate::publish) fn send_ack(&mut self, env: &mut Env<'_>, to: LinkId, positions: Vec<Position>) {
         // A publisher without the feature takes every acknowledgement for a commit.
         if self.custody.is_custodian() || !env.links.supports(to, Features::CUSTODY) {
             positions.iter().for_each(|position| self.custody.take(position));
@@ -251,7 +251,7 @@ impl Publisher {
             return received;
         }
         env.broadcast.note_source(
-            broadcast_env!(env),
+            &mut broadcast_env!(env),
             now,
             from,
             stream,

@@ -13,12 +13,12 @@ use crate::time::Time;
 
 /// Most calls that are open at a node, and as many that ended are remembered. When there are
 /// more, the neighbor with the most is answered its oldest as it stands.
-pub(crate) const CALLS_MAX: usize = 1024;
+pub(in crate::publish) const CALLS_MAX: usize = 1024;
 
 /// A neighbor that was asked.
 #[derive(Debug)]
 pub(crate) struct Asked {
-    pub(crate) link: LinkId,
+    pub(in crate::publish) link: LinkId,
     /// How far it is itself; none before it said so.
     position: Option<Sequence>,
     /// How many have the messages, as far as it knows: itself and those behind it.
@@ -45,17 +45,17 @@ pub(crate) enum Pace {
 }
 
 impl Asked {
-    pub(crate) fn new(link: LinkId, now: Time, goal: Sequence) -> Self {
+    pub(in crate::publish) fn new(link: LinkId, now: Time, goal: Sequence) -> Self {
         Self { link, position: None, members: 0, complete: false, since: now, from: None, heard: now, goal }
     }
 
     /// How far it is itself, as it said last.
-    pub(crate) fn position(&self) -> Sequence {
+    pub(in crate::publish) fn position(&self) -> Sequence {
         self.position.unwrap_or_default()
     }
 
     /// Measures its pace, over spans of this length.
-    pub(crate) fn pace(&mut self, now: Time, span: Duration, here: Sequence) -> Pace {
+    pub(super) fn pace(&mut self, now: Time, span: Duration, here: Sequence) -> Pace {
         if self.complete || self.position.unwrap_or_default() >= self.goal {
             self.restart(now, here);
         } else if now.since(self.since) >= span {
@@ -66,13 +66,13 @@ impl Asked {
 
     /// What it took since it first said where it is, if that is so long ago and it lacks some of what
     /// there was.
-    pub(crate) fn taken_in(&self, now: Time, span: Duration) -> Option<(Sequence, Sequence)> {
+    pub(super) fn taken_in(&self, now: Time, span: Duration) -> Option<(Sequence, Sequence)> {
         let measured = !self.complete && self.position() < self.goal && now.since(self.heard) >= span;
         self.from.filter(|_| measured).map(|from| (from, self.position()))
     }
 
     /// Begins to measure anew.
-    pub(crate) fn restart(&mut self, now: Time, here: Sequence) {
+    pub(in crate::publish) fn restart(&mut self, now: Time, here: Sequence) {
         (self.since, self.from, self.heard, self.goal) = (now, self.position, now, here);
     }
 
@@ -87,31 +87,31 @@ impl Asked {
 /// One call that this node has not answered for good.
 #[derive(Debug)]
 pub(crate) struct Call {
-    pub(crate) nonce: u64,
+    pub(in crate::publish) nonce: u64,
     /// Who asked; none: this node itself, which is the origin.
-    pub(crate) asker: Option<LinkId>,
-    pub(crate) messages: StreamRange,
+    pub(super) asker: Option<LinkId>,
+    pub(in crate::publish) messages: StreamRange,
     /// What this node had of the stream then.
-    pub(crate) had: Sequence,
+    pub(super) had: Sequence,
     /// The origin wants to know how many have the messages.
-    pub(crate) count: bool,
-    pub(crate) since: Time,
-    pub(crate) asked: Vec<Asked>,
+    pub(in crate::publish) count: bool,
+    pub(in crate::publish) since: Time,
+    pub(super) asked: Vec<Asked>,
     /// Of an own call: how much of the stream it is about, in bytes from its beginning.
-    pub(crate) bytes: u64,
+    pub(in crate::publish) bytes: u64,
     /// What the asker was told last.
-    pub(crate) told: (Sequence, u32),
+    pub(super) told: (Sequence, u32),
 }
 
 impl Call {
     /// How many behind these neighbors have the messages.
-    pub(crate) fn behind(&self, counts: impl Fn(LinkId) -> bool) -> u32 {
+    pub(super) fn behind(&self, counts: impl Fn(LinkId) -> bool) -> u32 {
         let asked = self.asked.iter().filter(|asked| counts(asked.link));
         asked.fold(0, |sum, asked| sum.saturating_add(asked.members))
     }
 
     /// Neighbors that have more to say.
-    pub(crate) fn owing(&self) -> impl Iterator<Item = LinkId> {
+    pub(super) fn owing(&self) -> impl Iterator<Item = LinkId> {
         self.asked.iter().filter(|asked| !asked.complete).map(|asked| asked.link)
     }
 }
@@ -129,8 +129,8 @@ struct Ended {
 /// What is known of a stream from calls of a while ago.
 #[derive(Debug, Default)]
 pub(crate) struct Before {
-    pub(crate) had: Sequence,
-    pub(crate) asked: BTreeSet<LinkId>,
+    pub(super) had: Sequence,
+    pub(super) asked: BTreeSet<LinkId>,
 }
 
 /// All calls a node knows of.
@@ -142,37 +142,37 @@ pub(crate) struct AckAggregation {
 }
 
 impl AckAggregation {
-    pub(crate) fn len(&self) -> usize {
+    pub(in crate::publish) fn len(&self) -> usize {
         self.open.len()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(in crate::publish) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Call> {
+    pub(in crate::publish) fn iter(&self) -> impl Iterator<Item = &Call> {
         self.open.iter()
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Call> {
+    pub(in crate::publish) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Call> {
         self.open.iter_mut()
     }
 
-    pub(crate) fn get(&self, nonce: u64) -> Option<&Call> {
+    pub(in crate::publish) fn get(&self, nonce: u64) -> Option<&Call> {
         self.open.iter().find(|call| call.nonce == nonce)
     }
 
     /// Whether the node was asked before.
-    pub(crate) fn knows(&self, nonce: u64) -> bool {
+    pub(super) fn knows(&self, nonce: u64) -> bool {
         self.get(nonce).is_some() || self.ended.iter().any(|ended| ended.nonce == nonce)
     }
 
-    pub(crate) fn begin(&mut self, call: Call) {
+    pub(super) fn begin(&mut self, call: Call) {
         self.open.push(call);
     }
 
     /// Takes out a call that is answered for good.
-    pub(crate) fn end(&mut self, nonce: u64) -> Option<Call> {
+    pub(super) fn end(&mut self, nonce: u64) -> Option<Call> {
         let index = self.open.iter().position(|call| call.nonce == nonce)?;
         let call = self.open.remove(index);
         if self.ended.len() == CALLS_MAX {
@@ -185,7 +185,7 @@ impl AckAggregation {
 
     /// What this node had of each stream that it was asked about at least so long ago, and whom it has
     /// been asking about it since then.
-    pub(crate) fn before(&self, now: Time, age: Duration) -> BTreeMap<StreamId, Before> {
+    pub(super) fn before(&self, now: Time, age: Duration) -> BTreeMap<StreamId, Before> {
         let old = |since: Time| now.since(since) >= age;
         let mut before: BTreeMap<StreamId, Before> = BTreeMap::new();
         for ended in self.ended.iter().filter(|ended| old(ended.since)) {
@@ -201,7 +201,7 @@ impl AckAggregation {
     }
 
     /// The call that has to end before another begins.
-    pub(crate) fn crowding(&self) -> Option<u64> {
+    pub(super) fn crowding(&self) -> Option<u64> {
         if self.open.len() < CALLS_MAX {
             return None;
         }
@@ -212,7 +212,7 @@ impl AckAggregation {
     }
 
     /// A neighbor answers. Tells since when the call is, and up to which message it asks.
-    pub(crate) fn note(
+    pub(in crate::publish) fn note(
         &mut self,
         from: LinkId,
         nonce: u64,
@@ -243,7 +243,7 @@ impl AckAggregation {
 
     /// A link is gone: nothing more comes by it. Gives the calls that came by it, which nobody
     /// wants to be answered.
-    pub(crate) fn lose(&mut self, link: LinkId) -> Vec<u64> {
+    pub(super) fn lose(&mut self, link: LinkId) -> Vec<u64> {
         for asked in self.open.iter_mut().flat_map(|call| &mut call.asked) {
             // What it counted stays: those members answer nobody else.
             asked.complete |= asked.link == link;

@@ -1,4 +1,4 @@
-//! The `publish/receipts` files.
+//! Aggregated acknowledgements, which tell a publisher how far all members are.
 
 pub(super) mod aggregation;
 pub(super) mod queries;

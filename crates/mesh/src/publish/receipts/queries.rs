@@ -85,7 +85,7 @@ pub(crate) struct DeliveryQueries {
 impl DeliveryQueries {
     /// The messages of a channel above `committed` are numbered from 1 in a new epoch. Questions
     /// about earlier ones end with what is known.
-    pub(crate) fn renumber(&mut self, now: Time, channel: &ChannelName, committed: Sequence) {
+    pub(in crate::publish) fn renumber(&mut self, now: Time, channel: &ChannelName, committed: Sequence) {
         for count in self.waiting.iter_mut().filter(|count| count.channel == *channel) {
             count.sequence =
                 Sequence::new(count.sequence.get().saturating_sub(committed.get())).unwrap_or_default();
@@ -137,7 +137,7 @@ impl Publisher {
     }
 
     /// Answers what can be answered, and asks for the rest.
-    pub(crate) fn tend_counts(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(in crate::publish) fn tend_counts(&mut self, env: &mut Env<'_>, now: Time) {
         if self.queries.waiting.is_empty() {
             return;
         }
@@ -229,7 +229,8 @@ impl Publisher {
             count.again = now + PAUSE_MAX;
         }
         self.queries.waiting = waiting;
-        let route = if again { Route::AllLinks } else { env.broadcast.own_route(broadcast_env!(env), now) };
+        let route =
+            if again { Route::AllLinks } else { env.broadcast.own_route(&mut broadcast_env!(env), now) };
         if let Some((first, last)) = range
             && let Some(messages) = StreamRange::new(env.cx.own_stream(channel), first, last)
         {
@@ -241,7 +242,7 @@ impl Publisher {
 
     /// Asks how far the members are, once another part of the window was published; and at once
     /// if somebody waits to publish more.
-    pub(crate) fn ask_how_far(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(in crate::publish) fn ask_how_far(&mut self, env: &mut Env<'_>, now: Time) {
         let window = env.cx.config.publish_window_bytes;
         let part = (window / PARTS).max(PART_MIN).min(window / 4) as u64;
         let turned_away = self.publishing.turned_away;
@@ -253,7 +254,8 @@ impl Publisher {
         let due: Vec<(ChannelName, Sequence)> =
             due.map(|(channel, outgoing)| (channel.clone(), outgoing.flooded)).collect();
         for (channel, last) in due {
-            let (nonce, route) = (env.cx.rng.number(), env.broadcast.own_route(broadcast_env!(env), now));
+            let (nonce, route) =
+                (env.cx.rng.number(), env.broadcast.own_route(&mut broadcast_env!(env), now));
             if let Some(messages) = StreamRange::new(env.cx.own_stream(&channel), last, last) {
                 self.call_roll(env, now, RollCall { nonce, messages, route, count: false });
             }
@@ -263,13 +265,13 @@ impl Publisher {
     /// Bytes that members may lack which keep up. Twice what neighbors may, as theirs are on the
     /// way for longer; and half of this node's share of three quarters of what is retained, as those
     /// who published before it had larger ones. At least two of the largest messages.
-    pub(crate) fn far_window(&self, cx: &Context) -> u64 {
+    pub(in crate::publish) fn far_window(&self, cx: &Context) -> u64 {
         let share = cx.config.retention_bytes / 8 * 3 / self.publishing.active_publishers.count();
         (cx.config.publish_window_bytes * 2).min(share).max(cx.config.max_message * 2) as u64
     }
 
     /// Whether so much of what was sent has arrived that more may be published.
-    pub(crate) fn is_reached(&self, cx: &Context) -> bool {
+    pub(in crate::publish) fn is_reached(&self, cx: &Context) -> bool {
         let window = self.far_window(cx);
         self.publishing.unreached_bytes() <= window - window / 8
     }
@@ -288,7 +290,7 @@ impl Publisher {
     }
 
     /// An own call has come to its end.
-    pub(crate) fn on_roll(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
+    pub(super) fn on_roll(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
         let channel = &call.messages.stream().channel;
         if let Some(outgoing) = self.publishing.channels.get_mut(channel) {
             outgoing.spread.reached = outgoing.spread.reached.max(call.bytes);

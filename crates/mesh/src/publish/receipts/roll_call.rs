@@ -63,7 +63,7 @@ impl Publisher {
     }
 
     /// Asks all whom the call goes on to.
-    pub(crate) fn begin_call(
+    pub(super) fn begin_call(
         &mut self,
         env: &mut Env<'_>,
         now: Time,

@@ -1,0 +1,44 @@
+//! Tests of the component without a `Node`.
+
+use std::num::NonZeroU32;
+
+use peerchannel_wire::NodeId;
+
+use super::*;
+use crate::output::{DirectError, Event, Output};
+use crate::time::Time;
+
+/// The components that the one under test works with.
+struct Lower {
+    cx: Context,
+    links: Links,
+    membership: Membership,
+    policy: Policy,
+    overlay: Overlay,
+}
+
+fn lower() -> Lower {
+    let mut cx = Context::for_tests();
+    Lower {
+        links: Links::default(),
+        membership: Membership::new(&cx, NonZeroU32::MIN),
+        policy: Policy::new(Time::ZERO),
+        overlay: Overlay::new(&mut cx),
+        cx,
+    }
+}
+
+#[test]
+fn only_the_link_that_carried_a_message_can_acknowledge_or_lose_it() {
+    let mut lower = lower();
+    let [carrier, other] = [1, 2].map(|n| lower.links.add_neighbor(&mut lower.cx, n));
+    let (mut direct, env) = (Direct::default(), &mut direct_env!(lower));
+    let token = direct.send_direct(env, Time::ZERO, NodeId::from_bytes([1; 32]), "x".into()).unwrap();
+    env.cx.outputs.clear();
+    direct.on_direct_ack(env.cx, other, token);
+    direct.forget_link(env.cx, other);
+    assert!(env.cx.outputs.is_empty());
+    direct.forget_link(env.cx, carrier);
+    let lost = Event::DirectDone { token, result: Err(DirectError::Lost) };
+    assert!(matches!(env.cx.outputs.pop_front(), Some(Output::Event(event)) if event == lost));
+}

@@ -1,0 +1,41 @@
+//! Tests of the component without a `Node`.
+
+use peerchannel_wire::{Epoch, EpochNotice};
+
+use super::*;
+use crate::output::{Event, Output};
+use crate::time::Time;
+
+/// The components that the one under test works with.
+struct Lower {
+    cx: Context,
+    links: Links,
+    store: Store,
+    membership: Membership,
+    broadcast: Broadcast,
+}
+
+fn lower() -> Lower {
+    let cx = Context::for_tests();
+    Lower {
+        links: Links::default(),
+        store: Store::new(1 << 20),
+        membership: Membership::new(&cx, NonZeroU32::MIN),
+        broadcast: Broadcast::new(&cx),
+        cx,
+    }
+}
+
+#[test]
+fn higher_epoch_is_requested_and_messages_are_held_meanwhile() {
+    let mut lower = lower();
+    let mut epochs = Epochs::new(NonZeroU32::MIN);
+    let env = &mut epochs_env!(lower);
+    let known = Epoch::new(7).unwrap();
+    epochs.on_other_join(env, Time::ZERO, &EpochNotice::unsigned(env.cx.me.node, known));
+    assert_eq!(epochs.poll_event(), Some(EpochsEvent::Overtaking));
+    assert!(epochs.drain_epoch(env, Time::ZERO, false) && epochs.recovery().holds_messages());
+    assert!(
+        matches!(env.cx.outputs.pop_back(), Some(Output::Event(event)) if event == Event::EpochStale { known })
+    );
+}

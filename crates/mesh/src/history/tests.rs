@@ -1,0 +1,49 @@
+//! Tests of the component without a `Node`.
+
+use std::num::NonZeroU32;
+
+use peerchannel_wire::{ChannelName, ControlFrame};
+
+use super::*;
+use crate::output::Output;
+use crate::time::Time;
+
+/// The components that the one under test works with.
+struct Lower {
+    cx: Context,
+    links: Links,
+    store: Store,
+    membership: Membership,
+    policy: Policy,
+    broadcast: Broadcast,
+    publish: Publisher,
+}
+
+fn lower() -> Lower {
+    let cx = Context::for_tests();
+    Lower {
+        links: Links::default(),
+        store: Store::new(1 << 20),
+        membership: Membership::new(&cx, NonZeroU32::MIN),
+        policy: Policy::new(Time::ZERO),
+        broadcast: Broadcast::new(&cx),
+        publish: Publisher::default(),
+        cx,
+    }
+}
+
+#[test]
+fn request_waits_for_the_baseline_and_then_asks_each_neighbor() {
+    let mut lower = lower();
+    let links = [1, 2].map(|n| lower.links.add_neighbor(&mut lower.cx, n));
+    let (mut histories, env) = (Histories::default(), &mut history_env!(lower));
+    histories.request(env, Time::ZERO, &ChannelName::new("c").unwrap(), History::Last(3), 1 << 20);
+    assert!(env.cx.outputs.is_empty());
+    env.broadcast.fix_baseline(env.cx);
+    histories.begin_histories(env, Time::ZERO);
+    let asked = env.cx.outputs.iter().filter_map(|output| match output {
+        Output::Control { link, frame: ControlFrame::HistoryAsk(_) } => Some(*link),
+        _ => None,
+    });
+    assert!(asked.eq(links));
+}

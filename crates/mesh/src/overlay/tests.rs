@@ -1,0 +1,59 @@
+//! Tests of the component without a `Node`.
+
+use std::num::NonZeroU32;
+
+use peerchannel_wire::LinkKind;
+
+use super::*;
+use crate::context::DialPurpose;
+use crate::membership::membership_env;
+use crate::output::Output;
+use crate::time::Time;
+
+/// The components that the one under test works with.
+struct Lower {
+    cx: Context,
+    links: Links,
+    membership: Membership,
+    policy: Policy,
+}
+
+fn lower() -> Lower {
+    let cx = Context::for_tests();
+    Lower {
+        links: Links::default(),
+        membership: Membership::new(&cx, NonZeroU32::MIN),
+        policy: Policy::new(Time::ZERO),
+        cx,
+    }
+}
+
+fn knowing(members: u8) -> (Overlay, Lower) {
+    let mut lower = lower();
+    for n in 1..=members {
+        lower.membership.add_member(&mut membership_env!(lower), n);
+    }
+    lower.cx.outputs.clear();
+    (Overlay::new(&mut lower.cx), lower)
+}
+
+#[test]
+fn probed_member_is_wanted_as_a_neighbor_by_a_node_that_has_too_few() {
+    let (mut overlay, mut lower) = knowing(1);
+    let env = &mut overlay_env!(lower);
+    overlay.probe_liveness(env, Time::ZERO);
+    let Some(Output::Dial { candidate, .. }) = env.cx.outputs.pop_front() else { unreachable!("no dial") };
+    assert!(overlay.lacks(env, candidate.node.unwrap()));
+}
+
+#[test]
+fn a_dial_of_an_audit_stands_for_no_far_link() {
+    let (mut overlay, mut lower) = knowing(20);
+    let env = &mut overlay_env!(lower);
+    let now = Time::ZERO + Duration::from_secs(600);
+    for _ in 0..8 {
+        overlay.probe_liveness(env, now);
+    }
+    assert!(env.cx.dials.values().filter(|dial| dial.purpose == DialPurpose::Liveness).count() >= 4);
+    assert_eq!(overlay.kind_wanted(env, now), LinkKind::Far);
+}
