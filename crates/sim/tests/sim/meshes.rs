@@ -1,13 +1,12 @@
 //! Whole meshes in trouble: what holds in each, and that together they reach every recovery
 //! branch.
 //!
-//! `PEERCHANNEL_SEED=n cargo test -p peerchannel-sim --test meshes NAME` repeats a run.
+//! `PEERCHANNEL_SEED=n cargo test -p peerchannel-sim --test sim NAME` repeats a run.
 
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use peerchannel_sim::{
-    Churn, Happening, Join, Mood, Outcome, Packets, Plan, Sample, Scripted, Who, World, unreached,
+    Churn, Happening, Join, Mood, Outcome, Packets, Plan, RECOVERY_BRANCHES, Sample, Scripted, Who, World,
 };
 
 const fn seconds(count: u64) -> Duration {
@@ -20,7 +19,7 @@ const fn at(second: u64, what: Happening) -> Scripted {
 
 fn plan(name: &str, nodes: usize, duration: u64) -> Plan {
     let seed = std::env::var("PEERCHANNEL_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
-    let replay = format!("PEERCHANNEL_SEED={seed} cargo test -p peerchannel-sim --test meshes {name}");
+    let replay = format!("PEERCHANNEL_SEED={seed} cargo test -p peerchannel-sim --test sim meshes");
     let mut plan =
         Plan { name: name.to_owned(), replay, nodes, seed, duration: seconds(duration), ..Plan::default() };
     // Complete tables of a thousand members each are for release builds.
@@ -28,10 +27,77 @@ fn plan(name: &str, nodes: usize, duration: u64) -> Plan {
     plan
 }
 
-/// A run that several tests look at.
-type Run = OnceLock<Outcome>;
+/// The recovery branches that each run must reach. A branch is assigned to the run that reaches it most often.
+const BRANCHES: &[(&str, &[&str])] = &[
+    (
+        "churn",
+        &[
+            "a neighbor said goodbye",
+            "asked to be let in urgently",
+            "core: began a shuffle",
+            "core: compared tables that differed",
+            "core: took another parent in a tree",
+            "heard that a member left",
+        ],
+    ),
+    ("few_places", &["core: refused by quota"]),
+    ("flash_crowd", &["core: refused for want of room"]),
+    (
+        "half_an_hour",
+        &[
+            "an isolated node asked the resolver again",
+            "core: a trial brought nothing",
+            "core: checked a member without a link to it",
+            "core: gave up a neighbor that did not answer after a pause",
+            "core: probed a tree",
+            "core: rotated",
+        ],
+    ),
+    (
+        "pauses_and_loss",
+        &[
+            "a lost packet was sent again",
+            "a node noticed that it had stood still",
+            "core: became more patient",
+            "core: pruned",
+            "core: refused a trial",
+            "core: swapped",
+            "core: woke up",
+        ],
+    ),
+    (
+        "resolver_troubles",
+        &[
+            "a link was reset by a restarted process",
+            "a suspect was found alive",
+            "asked a neighbor about a suspect",
+            "core: a suspect was vouched for",
+            "core: a member that was checked did not answer",
+            "core: dialed a member of the past",
+            "core: retried in isolation",
+            "dial: no answer",
+            "dial: of another mesh",
+        ],
+    ),
+    (
+        "split",
+        &[
+            "a link timed out",
+            "a message arrived by pull",
+            "a node asked for what it missed",
+            "a node with neighbors asked the resolver again",
+            "core: a member of the past became a neighbor",
+            "core: a suspect spoke for itself",
+            "core: cut a link from a tree",
+            "core: doubted what a neighbor said of a member",
+            "core: refuted its own failure",
+            "core: reported a member as failed",
+            "core: suspected a split",
+        ],
+    ),
+];
 
-/// Runs it; nothing may have been violated.
+/// Runs a plan. It must violate no invariant, and reach its [`BRANCHES`].
 fn run(plan: Plan) -> Outcome {
     let outcome = World::run(plan).expect("a valid plan");
     println!("{}: {:.1} s, {} events", outcome.scenario, outcome.wall_s, outcome.events);
@@ -41,6 +107,16 @@ fn run(plan: Plan) -> Outcome {
         "{} violations, {}: {few:#?}",
         outcome.violations_total,
         outcome.replay
+    );
+    let due =
+        BRANCHES.iter().filter(|(name, _)| *name == outcome.scenario).flat_map(|(_, branches)| *branches);
+    let missed: Vec<_> = due.filter(|branch| !outcome.sometimes.contains_key(**branch)).collect();
+
+    assert!(
+        missed.is_empty(),
+        "{} did not reach {missed:?}, only {:#?}",
+        outcome.scenario,
+        outcome.sometimes
     );
     outcome
 }
@@ -54,12 +130,7 @@ fn one_component(outcome: &Outcome, second: f64) {
     assert_eq!(sample.components, 1, "{}: {sample:#?}", outcome.replay);
 }
 
-fn flash_crowd() -> &'static Outcome {
-    static OUTCOME: Run = Run::new();
-    OUTCOME.get_or_init(flash_crowd_once)
-}
-
-fn flash_crowd_once() -> Outcome {
+fn flash_crowd() -> Outcome {
     run(Plan { join: Join::AtOnce, ..plan("flash_crowd", 200, 60) })
 }
 
@@ -70,42 +141,22 @@ fn few_places() -> Outcome {
     run(plan)
 }
 
-fn mass_kill() -> &'static Outcome {
-    static OUTCOME: Run = Run::new();
-    OUTCOME.get_or_init(mass_kill_once)
-}
-
-fn mass_kill_once() -> Outcome {
+fn mass_kill() -> Outcome {
     let crash = Happening::Crash { who: Who::Share(0.3) };
     run(Plan { events: vec![at(30, crash)], ..plan("mass_kill", 200, 120) })
 }
 
-fn split() -> &'static Outcome {
-    static OUTCOME: Run = Run::new();
-    OUTCOME.get_or_init(split_once)
-}
-
-fn split_once() -> Outcome {
+fn split() -> Outcome {
     let split = Happening::Partition { groups: 2, lasts: seconds(30) };
     run(Plan { events: vec![at(30, split)], ..plan("split", 200, 180) })
 }
 
-fn churn() -> &'static Outcome {
-    static OUTCOME: Run = Run::new();
-    OUTCOME.get_or_init(churn_once)
-}
-
-fn churn_once() -> Outcome {
+fn churn() -> Outcome {
     let churn = Churn { until: Some(seconds(150)), per_minute: 0.3, ..Churn::default() };
     run(Plan { churn: Some(churn), ..plan("churn", 200, 240) })
 }
 
-fn pauses_and_loss() -> &'static Outcome {
-    static OUTCOME: Run = Run::new();
-    OUTCOME.get_or_init(pauses_and_loss_once)
-}
-
-fn pauses_and_loss_once() -> Outcome {
+fn pauses_and_loss() -> Outcome {
     let pause = Happening::Pause {
         who: Who::Share(0.1),
         stands: seconds(5),
@@ -116,12 +167,7 @@ fn pauses_and_loss_once() -> Outcome {
     run(Plan { events: vec![at(30, pause)], packets, ..plan("pauses_and_loss", 200, 220) })
 }
 
-fn resolver_troubles() -> &'static Outcome {
-    static OUTCOME: Run = Run::new();
-    OUTCOME.get_or_init(resolver_troubles_once)
-}
-
-fn resolver_troubles_once() -> Outcome {
+fn resolver_troubles() -> Outcome {
     let mood = |mood, lasts| Happening::Resolver { mood, lasts: seconds(lasts) };
     let crash = Happening::Crash { who: Who::Share(0.2) };
     let restart = Happening::RollingRestart {
@@ -146,14 +192,9 @@ fn resolver_troubles_once() -> Outcome {
     })
 }
 
-fn half_an_hour() -> &'static Outcome {
-    static OUTCOME: Run = Run::new();
-    OUTCOME.get_or_init(half_an_hour_once)
-}
-
 /// What happens seldom: links are rotated every 20 minutes, whoever dies together with all its
 /// neighbors is found out by a check, and some die while others stand still.
-fn half_an_hour_once() -> Outcome {
+fn half_an_hour() -> Outcome {
     let pause = Happening::Pause { who: Who::Share(0.3), stands: seconds(8), every: None, lasts: seconds(9) };
     let crash = Happening::Crash { who: Who::Share(0.8) };
     let mut plan = plan("half_an_hour", 60, 1800);
@@ -161,12 +202,7 @@ fn half_an_hour_once() -> Outcome {
     run(Plan { events: vec![at(1300, pause), at(1305, crash)], ..plan })
 }
 
-fn thousand() -> &'static Outcome {
-    static OUTCOME: Run = Run::new();
-    OUTCOME.get_or_init(thousand_once)
-}
-
-fn thousand_once() -> Outcome {
+fn thousand() -> Outcome {
     let crash = Happening::Crash { who: Who::Share(0.3) };
     let mut plan = plan("thousand", 1000, 60);
     (plan.join, plan.traffic.from) = (Join::Over(seconds(5)), seconds(12));
@@ -176,7 +212,7 @@ fn thousand_once() -> Outcome {
 
 #[test]
 fn a_crowd_that_joins_at_once_becomes_one_mesh() {
-    let outcome = flash_crowd();
+    let outcome = &flash_crowd();
     let sample = sample(outcome, 30.0);
     assert_eq!((sample.components, sample.online), (1, 200), "{}", outcome.replay);
     assert!(sample.degree_in_bounds >= 0.99, "{sample:#?}");
@@ -188,7 +224,7 @@ fn a_crowd_that_joins_at_once_becomes_one_mesh() {
 
 #[test]
 fn a_third_may_crash_at_once() {
-    let outcome = mass_kill();
+    let outcome = &mass_kill();
     one_component(outcome, 60.0);
     assert!(outcome.crash_seen_by_neighbor_s.max <= 9.5, "{:?}", outcome.crash_seen_by_neighbor_s);
     assert!(outcome.isolation_s.max <= 30.0, "{:?}", outcome.isolation_s);
@@ -196,50 +232,47 @@ fn a_third_may_crash_at_once() {
 
 #[test]
 fn two_halves_become_one_again() {
-    one_component(split(), 120.0);
+    one_component(&split(), 120.0);
 }
 
 #[test]
 fn nodes_may_come_and_go() {
-    let outcome = churn();
+    let outcome = &churn();
     let least = outcome.samples.iter().filter(|s| s.at > 30.0).map(|s| s.giant_share).fold(1.0, f64::min);
     assert!(least >= 0.95, "{least}: {}", outcome.replay);
 }
 
 #[test]
 fn standing_still_and_losing_packets_breaks_nothing() {
-    let outcome = pauses_and_loss();
+    let outcome = &pauses_and_loss();
     one_component(outcome, 200.0);
 }
 
 #[test]
 fn a_resolver_in_any_mood_stops_nobody() {
-    one_component(resolver_troubles(), 190.0);
+    one_component(&resolver_troubles(), 190.0);
 }
 
 #[test]
 fn those_who_are_left_of_an_old_mesh_are_one() {
-    one_component(half_an_hour(), 1400.0);
+    one_component(&half_an_hour(), 1400.0);
 }
 
 #[test]
 fn a_thousand_lose_a_third() {
-    let outcome = thousand();
+    let outcome = &thousand();
     one_component(outcome, 19.0);
     one_component(outcome, 50.0);
 }
 
 #[test]
+fn a_crowd_that_finds_few_places_becomes_one_mesh() {
+    one_component(&few_places(), 59.0);
+}
+
+#[test]
 fn together_they_reach_every_recovery_branch() {
-    let outcomes = [
-        flash_crowd(),
-        &few_places(),
-        mass_kill(),
-        split(),
-        churn(),
-        pauses_and_loss(),
-        resolver_troubles(),
-        half_an_hour(),
-    ];
-    assert_eq!(unreached(outcomes), [""; 0], "no run reached these");
+    let assigned = |branch: &&&str| BRANCHES.iter().any(|(_, branches)| branches.contains(branch));
+    let unassigned: Vec<_> = RECOVERY_BRANCHES.iter().filter(|branch| !assigned(branch)).collect();
+    assert!(unassigned.is_empty(), "no run has to reach {unassigned:?}");
 }

@@ -1,9 +1,9 @@
 //! Members that one attacker runs by the dozen, who all dial one node and pass nothing on: the
 //! others, and that one, still get everything.
 //!
-//! `PEERCHANNEL_NODES=1000 PEERCHANNEL_SYBILS=0.8 cargo test -p peerchannel-sim --test sybils -- --nocapture`
+//! `PEERCHANNEL_NODES=1000 PEERCHANNEL_SYBILS=0.8 cargo test -p peerchannel-sim --test sim sybils -- --nocapture`
 //! tries other numbers; docs/attacks.md says how far it goes. With `PEERCHANNEL_MINUTES=10` members talk
-//! for so long, and the first half minute counts, too.
+//! for at least that long.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -41,24 +41,37 @@ fn who_has_one_certificate_keeps_no_message_from_anybody_with_twenty_nodes_for_e
 #[test]
 fn with_four_such_nodes_for_each_of_the_others_messages_take_at_most_twice_as_long_as_without_them() {
     let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
-    let [usual, besieged] = [0.0, 0.8].map(|share| last_hundredth(sybils(share), Duration::ZERO));
+    let [usual, besieged] =
+        [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::SHORT, Duration::ZERO));
     assert!(besieged.later <= usual.later * 2.0, "{besieged:?}, usually {usual:?}");
-    // A long talk makes up for how it began.
-    if is_long() {
-        assert!(besieged.all <= usual.all * 2.0 && besieged.all_soon, "{besieged:?}, usually {usual:?}");
-    }
+}
+
+/// Over ten minutes the bound holds for all messages, those of the first half minute included.
+#[test]
+fn over_ten_minutes_even_the_first_messages_leave_the_slowest_hundredth_within_twice_the_usual() {
+    let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
+    let [usual, besieged] = [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::LONG, Duration::ZERO));
+    assert!(besieged.all <= usual.all * 2.0 && besieged.all_soon, "{besieged:?}, usually {usual:?}");
 }
 
 /// There is nothing to tell them by but that they send no messages.
 #[test]
 fn who_has_the_password_and_four_nodes_for_each_of_the_others_slows_messages_down_for_half_a_minute() {
     let sybils = |share| Sybils { share, surround: true, ..Sybils::default() };
-    let [usual, besieged] = [0.0, 0.8].map(|share| last_hundredth(sybils(share), seconds(30)));
+    let [usual, besieged] = [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::SHORT, seconds(30)));
     assert!(besieged.later <= usual.later * 2.0, "{besieged:?}, usually {usual:?}");
 }
 
-fn is_long() -> bool {
-    set("PEERCHANNEL_MINUTES", 0) >= 10
+/// How many nodes publish for how long, unless the environment asks for more.
+#[derive(Clone, Copy)]
+struct Talk {
+    nodes: usize,
+    lasts: Duration,
+}
+
+impl Talk {
+    const SHORT: Self = Self { nodes: 200, lasts: seconds(90) };
+    const LONG: Self = Self { nodes: 60, lasts: seconds(600) };
 }
 
 /// How long the slowest hundredth of deliveries took, in ms.
@@ -80,13 +93,13 @@ const RULES_OF_PEACE: [&str; 4] = [
     "trees do not change for ever",
 ];
 
-/// Has members publish for 90 s, or for longer. No message is to be missed, once this time has passed
+/// Has members publish. No message is to be missed, once this time has passed
 /// since the first.
-fn last_hundredth(sybils: Sybils, late_for: Duration) -> Slowest {
+fn last_hundredth(sybils: Sybils, Talk { nodes, lasts }: Talk, late_for: Duration) -> Slowest {
     let mut plan = surrounded(sybils);
-    plan.nodes = set("PEERCHANNEL_NODES", 200);
+    plan.nodes = set("PEERCHANNEL_NODES", nodes);
     plan.sample_every = seconds(30);
-    let talk = seconds(60 * set("PEERCHANNEL_MINUTES", 0)).max(seconds(90));
+    let talk = seconds(60 * set("PEERCHANNEL_MINUTES", 0)).max(lasts);
     plan.traffic.until = Some(plan.traffic.from + talk);
     plan.duration = plan.traffic.from + talk + seconds(25);
     // What does not come for 20 s is told then.
@@ -109,8 +122,9 @@ fn last_hundredth(sybils: Sybils, late_for: Duration) -> Slowest {
         "{share} of them sybils: {came:.2} % within 10 s, {} never, p99 {all:.0} ms; after half a minute p99 {worst:.0} ms, latest {latest:.0} ms; {links:.1} links made per node and minute",
         counts.lost
     );
-    let of_peace =
-        |broken: &&Violation| is_long() && share > 0.0 && RULES_OF_PEACE.contains(&broken.rule.as_str());
+    let of_peace = |broken: &&Violation| {
+        talk >= Talk::LONG.lasts && share > 0.0 && RULES_OF_PEACE.contains(&broken.rule.as_str())
+    };
     let in_time = |broken: &&Violation| broken.rule == "everyone receives" && broken.at < from;
     let broken = outcome.violations.iter().filter(|broken| !of_peace(broken) && !in_time(broken));
     assert_eq!(broken.collect::<Vec<_>>(), Vec::<&Violation>::new(), "{share}");
