@@ -7,6 +7,8 @@ use if_addrs::Interface;
 
 use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 
+use crate::log_target;
+
 /// The addresses to tell others: those given, else the one listened at, else those of the
 /// machine's interfaces with the port listened at. Link-local ones only where there are no others,
 /// as between two machines with a cable and no router, and loopback where there is nothing else.
@@ -57,7 +59,7 @@ pub(crate) fn of_machine() -> Vec<IpAddr> {
 
 fn interfaces() -> Vec<Interface> {
     if_addrs::get_if_addrs().unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot read the addresses of this machine");
+        tracing::warn!(target: log_target::ADDRESSES, %error, "cannot read the addresses of this machine");
         Vec::new()
     })
 }

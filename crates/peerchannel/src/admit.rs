@@ -22,6 +22,7 @@ use crate::clones::CloneProbe;
 use crate::driver::{Arrival, Opened};
 use crate::events::MeshEvent;
 use crate::invite::unix_time;
+use crate::log_target;
 use crate::node::NodeState;
 use crate::pool::{Use, Uses};
 use crate::refusal::Refusal;
@@ -76,7 +77,9 @@ pub(crate) async fn serve(node: Arc<NodeState>, connection: Connection, uses: Ar
                     admissions.spawn(admit(node.clone(), control, Use::new(&uses)));
                 }
                 Err(lost) => {
-                    tracing::debug!(peer = %connection.peer().short(), %lost, "connection over");
+                    tracing::debug!(
+                        target: log_target::ADMIT, peer = %connection.peer().short(), %lost, "connection over"
+                    );
                     break;
                 }
             },
@@ -182,7 +185,10 @@ fn tell_ticket(node: &NodeState, responder: &Responder, peer: NodeId, admitted: 
 /// Tells the mesh whose admission it was that a peer was turned away.
 fn tell(node: &NodeState, responder: &Responder, peer: NodeId, address: SocketAddr, refused: Refused) {
     // Each of them; the application is told at most once a second.
-    tracing::debug!(event = "turned_away", node = %peer.short(), %address, reason = ?refused.reason, "not admitted");
+    tracing::debug!(
+        target: log_target::ADMIT,
+        event = "turned_away", node = %peer.short(), %address, reason = ?refused.reason, "not admitted"
+    );
     if let Some(mesh) = responder.mesh().and_then(|mesh| node.mesh(mesh)) {
         mesh.registry.turned_away(peer, address, Refusal::of_admission(refused.reason, refused.by));
     }

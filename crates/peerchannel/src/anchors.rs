@@ -14,6 +14,8 @@ use peerchannel_security::IdentityFile;
 use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 use peerchannel_wire::{MeshId, NodeId, is_dialable};
 
+use crate::log_target;
+
 /// The file beside the identity: `PATH.anchors`.
 const FILE: &str = "anchors";
 
@@ -41,7 +43,10 @@ pub(crate) fn store(file: &IdentityFile, mesh: &MeshId, anchors: &[Candidate]) {
     let first = lines.len().saturating_sub(LINES_MAX);
     let text = format!("{HEAD}\n{}\n", lines[first..].join("\n"));
     if let Err(error) = file.write_beside(FILE, &text) {
-        tracing::warn!(%error, "the anchors of this node could not be kept for its next start");
+        tracing::warn!(
+            target: log_target::ANCHORS,
+            %error, "the anchors of this node could not be kept for its next start"
+        );
     }
 }
 
@@ -51,13 +56,18 @@ fn read(file: &IdentityFile) -> Vec<String> {
         Ok(Some(text)) => text,
         Ok(None) => return Vec::new(),
         Err(error) => {
-            tracing::warn!(%error, "the anchors of this node's last run cannot be read");
+            tracing::warn!(
+                target: log_target::ANCHORS, %error, "the anchors of this node's last run cannot be read"
+            );
             return Vec::new();
         }
     };
     let mut lines = text.lines();
     if lines.next() != Some(HEAD) {
-        tracing::warn!("the file of this node's anchors is not one of this version: not used");
+        tracing::warn!(
+            target: log_target::ANCHORS,
+            "the file of this node's anchors is not one of this version: not used"
+        );
         return Vec::new();
     }
     lines.filter(|line| !line.is_empty()).map(str::to_owned).take(LINES_MAX).collect()

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::events::MeshEvent;
+use crate::log_target;
 use crate::node::blocking;
 use crate::registry::Registry;
 
@@ -211,7 +212,7 @@ fn bytes_of(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, CertificateFileE
 fn tell_of_foreign(registry: &Registry, foreign: Vec<PathBuf>) {
     for file in foreign {
         let event = MeshEvent::ForeignRevocations { file };
-        tracing::warn!("{event}");
+        tracing::warn!(target: log_target::CERTIFICATES, "{event}");
         registry.event(event);
     }
 }
@@ -282,7 +283,10 @@ impl Reloader {
             }
             unread.clear();
             for error in self.reload_all().await {
-                tracing::warn!(%error, "a file with certificates cannot be used: what it had before still counts");
+                tracing::warn!(
+                    target: log_target::CERTIFICATES,
+                    %error, "a file with certificates cannot be used: what it had before still counts"
+                );
                 self.registry.event(MeshEvent::CertificatesUnusable { error: error.to_string() });
                 if let CertificateFileError::Unreadable { path, .. } = error {
                     unread.push(path);

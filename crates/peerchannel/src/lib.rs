@@ -97,6 +97,7 @@ mod invite;
 mod join;
 mod leave;
 mod log;
+mod log_target;
 mod mesh;
 mod message;
 mod metrics;

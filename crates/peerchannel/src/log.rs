@@ -10,6 +10,7 @@ use peerchannel_wire::NodeId;
 use tracing::field::display;
 
 use crate::events::MeshEvent;
+use crate::log_target;
 
 impl MeshEvent {
     /// The event in a word: the field `event` of the log. It never changes.
@@ -55,7 +56,9 @@ impl MeshEvent {
     pub(crate) fn log(&self) {
         let (node, address) = self.whom();
         let node = node.map(|node| display(node.short()));
-        tracing::debug!(event = self.name(), node, address = address.map(display), "{self}");
+        tracing::debug!(
+            target: log_target::EVENTS, event = self.name(), node, address = address.map(display), "{self}"
+        );
     }
 
     /// The node it is about, and its address.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use metrics::{Counter, Gauge, Unit};
 use tokio::time::Instant;
 
+use crate::log_target;
 use crate::mesh::Facts;
 use crate::status::MeshStats;
 
@@ -134,11 +135,11 @@ impl Recording {
             let handle = match metric.kind {
                 Kind::Counter => {
                     metrics::describe_counter!(name, unit, about);
-                    Handle::Counter(metrics::counter!(name, &labels))
+                    Handle::Counter(metrics::counter!(target: log_target::METRICS, name, &labels))
                 }
                 Kind::Gauge => {
                     metrics::describe_gauge!(name, unit, about);
-                    Handle::Gauge(metrics::gauge!(name, &labels))
+                    Handle::Gauge(metrics::gauge!(target: log_target::METRICS, name, &labels))
                 }
             };
             (handle, metric.read, 0)

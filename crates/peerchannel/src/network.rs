@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::addresses;
+use crate::log_target;
 
 /// Changes come in bursts: an address goes, another comes, a third is assigned. This long
 /// without one is their end (a guess: less than a round trip to a DHCP server takes).
@@ -52,7 +53,10 @@ pub(crate) async fn watch(changes: watch::Sender<u64>) {
         };
         if !std::mem::replace(&mut told, true) {
             let every = LOOK_INTERVAL.as_secs();
-            tracing::info!(%error, "the system tells nothing of network changes: looking every {every} s");
+            tracing::info!(
+                target: log_target::NETWORK,
+                %error, "the system tells nothing of network changes: looking every {every} s"
+            );
         }
         sleep(LOOK_INTERVAL).await;
         interfaces.look();

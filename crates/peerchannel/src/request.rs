@@ -33,6 +33,7 @@ pub(crate) use turns::Turns;
 use crate::approach::approach;
 use crate::channel::Channel;
 use crate::error::{Left, RequestError};
+use crate::log_target;
 
 /// The longest request and the longest reply, in bytes: what is longer is for a
 /// [byte stream](crate::Channel::open_stream).
@@ -164,7 +165,9 @@ impl<T: Send + 'static> Asked<T> {
             match self.asking.join_next().await? {
                 Ok(ended) => return Some(ended),
                 // `read` is ours and does not panic; a runtime that shuts down cancels.
-                Err(error) => tracing::debug!(%error, "a request ended without a result"),
+                Err(error) => tracing::debug!(
+                    target: log_target::REQUEST, %error, "a request ended without a result"
+                ),
             }
         }
     }

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use crate::error::JoinError;
 use crate::events::MeshEvent;
 use crate::invite::wall_ms;
+use crate::log_target;
 use crate::registry::Registry;
 use crate::status::ResolverInfo;
 
@@ -223,7 +224,10 @@ impl Resolver for Watched {
     fn resolve(&self, mesh: MeshKey, max: usize) -> BoxFuture<'_, Result<Vec<Found>, ResolverError>> {
         Box::pin(async move {
             let found = self.noted(self.resolver.resolve(mesh, max)).await?;
-            tracing::debug!(event = "resolved", resolver = self.describe(), found = found.len(), "resolved");
+            tracing::debug!(
+                target: log_target::RESOLVERS,
+                event = "resolved", resolver = self.describe(), found = found.len(), "resolved"
+            );
             self.health.note_found(self.index, found.len());
             Ok(found)
         })
@@ -236,7 +240,9 @@ impl Resolver for Watched {
     fn register<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
         Box::pin(async move {
             let lease = self.noted(self.resolver.register(registration)).await?;
-            tracing::debug!(event = "registered", resolver = self.describe(), "registered");
+            tracing::debug!(
+                target: log_target::RESOLVERS, event = "registered", resolver = self.describe(), "registered"
+            );
             Ok(lease)
         })
     }
@@ -257,7 +263,10 @@ impl Resolver for Watched {
                 self.health.note(self.index, &taken_back);
             }
             taken_back?;
-            tracing::debug!(event = "unregistered", resolver = self.describe(), "unregistered");
+            tracing::debug!(
+                target: log_target::RESOLVERS,
+                event = "unregistered", resolver = self.describe(), "unregistered"
+            );
             Ok(())
         })
     }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::wake::{Done, Opened};
 use crate::invite::unix_time;
+use crate::log_target;
 use crate::node::{MeshEntry, NodeState};
 use crate::pool::Use;
 use crate::refusal::Refusal;
@@ -203,11 +204,13 @@ async fn connect(node: &Arc<NodeState>, candidate: &Candidate) -> Result<Connect
                 Ok((_, Ok(connection))) => return Ok(connection),
                 Ok((address, Err(error))) => failed = graver(failed, address, error),
                 Err(error) if error.is_panic() => {
-                    tracing::error!(%error, "connecting panicked");
+                    tracing::error!(target: log_target::DIAL, %error, "connecting panicked");
                     let why = "an internal error, see the log".to_owned();
                     failed.failure = DialFailure::Unreachable(why);
                 }
-                Err(_) => tracing::debug!("connecting was cancelled: the runtime is shut down"),
+                Err(_) => tracing::debug!(
+                    target: log_target::DIAL, "connecting was cancelled: the runtime is shut down"
+                ),
             },
             () = sleep_until(due) => {
                 if Instant::now() >= deadline {

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use super::REQUEST_MAX;
 use super::incoming::Arrived;
 use crate::error::RequestError;
+use crate::log_target;
 use crate::pool::Use;
 use crate::registry::Registry;
 use crate::stream::{BUSY, MemberStream, NOBODY, Reached, TAKEN, frame};
@@ -85,8 +86,10 @@ pub(crate) async fn take(registry: &Registry, channel: &ChannelName, control: Co
     // One that comes too slowly is dropped, and its place free again.
     match timeout(TRANSFER_WITHIN, receive(registry, channel, stream)).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "a request did not arrive"),
-        Err(_) => tracing::debug!("a request came too slowly"),
+        Ok(Err(error)) => tracing::debug!(
+            target: log_target::REQUEST_EXCHANGE, %error, "a request did not arrive"
+        ),
+        Err(_) => tracing::debug!(target: log_target::REQUEST_EXCHANGE, "a request came too slowly"),
     }
 }
 
