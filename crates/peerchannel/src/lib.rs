@@ -75,70 +75,39 @@
 //! orders over QUIC (`peerchannel-transport`, `peerchannel-security`, `peerchannel-resolver`),
 //! and never awaits a neighbor.
 
-mod addresses;
-mod admit;
-mod anchors;
-mod approach;
-mod backlog;
-mod certificates;
-mod channel;
-mod clones;
-mod command;
-mod config;
-mod contacts;
+mod api;
+mod dispatch;
 mod driver;
-mod error;
-mod events;
-mod feed;
-mod filter;
-mod incomplete;
-mod introduction;
-mod invite;
-mod join;
-mod leave;
-mod log;
-mod log_target;
-mod mesh;
-mod message;
-mod metrics;
-mod network;
-mod node;
-mod pool;
-mod publisher;
-mod queue;
-mod refusal;
-mod registry;
-mod request;
-mod resolvers;
+mod net;
+mod platform;
 pub mod service;
-mod status;
-mod stream;
-mod subscription;
-mod typed;
+mod types;
 
-pub use certificates::{CertificateFileError, CertificateFiles};
-pub use channel::{Channel, Published, Reached, Sent};
-pub use config::Config;
-pub use contacts::{Contacts, ContactsError};
-pub use error::{
+pub use api::channel::{Channel, Published, Reached, Sent};
+pub use api::join::Join;
+pub use api::mesh::Mesh;
+pub use api::node::{Node, NodeOptions};
+pub use api::publisher::Publisher;
+pub use api::request::{
+    IncomingRequest, REQUEST_MAX, Replies, Reply, Request, RequestAll, RequestAny, Requests,
+};
+pub use api::subscription::{Directs, Events, Subscribed, Subscription};
+pub use api::typed::{TypedChannel, TypedIncoming, TypedSubscription};
+pub use driver::certificate_files::{CertificateFileError, CertificateFiles};
+pub use net::stream::{MemberStream, Streams};
+pub use platform::contacts::{Contacts, ContactsError};
+pub use types::config::Config;
+pub use types::error::{
     BanError, ChangePasswordError, CommitError, DeliveryError, DirectError, Error, HistoryError, InviteError,
     JoinError, Left, MetadataError, PublishError, ReloadError, ReplyError, RequestError, Result, RevokeError,
     StartError, StreamError,
 };
-pub use events::{MeshEvent, neighbor_loss_text};
-pub use incomplete::Incomplete;
-pub use join::Join;
-pub use leave::LeaveError;
-pub use mesh::Mesh;
-pub use message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Printable};
-pub use node::{Node, NodeOptions};
-pub use publisher::Publisher;
-pub use refusal::{CertificateRefusal, Refusal, TicketRefusal};
-pub use request::{IncomingRequest, REQUEST_MAX, Replies, Reply, Request, RequestAll, RequestAny, Requests};
-pub use status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, ResolverInfo, Status};
-pub use stream::{MemberStream, Streams};
-pub use subscription::{Directs, Events, Subscribed, Subscription};
-pub use typed::{TypedChannel, TypedIncoming, TypedSubscription};
+pub use types::events::{MeshEvent, neighbor_loss_text};
+pub use types::incomplete::Incomplete;
+pub use types::leave::LeaveError;
+pub use types::message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Printable};
+pub use types::refusal::{CertificateRefusal, Refusal, TicketRefusal};
+pub use types::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, ResolverInfo, Status};
 
 pub use bytes::Bytes;
 pub use peerchannel_mesh::{

@@ -10,10 +10,10 @@ use peerchannel_wire::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::Driver;
-use super::dial::{Proof, prove};
 use super::wake::{Done, Purpose};
-use crate::events::MeshEvent;
-use crate::node::{MeshEntry, NodeState};
+use crate::api::node::{MeshEntry, NodeState};
+use crate::net::dial::{Proof, prove};
+use crate::types::events::MeshEvent;
 
 /// What a node whose links end has to hear why, before its connection ends: the limit of a goodbye.
 const GOODBYE: Duration = Duration::from_secs(2);

@@ -14,10 +14,10 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Driver;
-use crate::certificates::Reloader;
-use crate::events::MeshEvent;
-use crate::invite::unix_time;
-use crate::refusal::CertificateRefusal;
+use crate::driver::certificate_files::Reloader;
+use crate::driver::invite::unix_time;
+use crate::types::events::MeshEvent;
+use crate::types::refusal::CertificateRefusal;
 
 /// Members judged anew per wake, beside all other work: about 5 ms (a guess).
 const JUDGED_PER_WAKE: usize = 32;

@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering;
 
 use super::Driver;
-use crate::command::Command;
-use crate::filter::Guarded;
-use crate::invite;
-use crate::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status};
+use crate::driver::command::Command;
+use crate::driver::filter::Guarded;
+use crate::driver::invite;
+use crate::types::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status};
 
 impl Driver {
     pub(super) fn obey(&mut self, command: Command) {

@@ -8,10 +8,10 @@ use peerchannel_wire::ChannelName;
 use tokio::sync::oneshot;
 
 use super::Driver;
-use crate::command::Begun;
-use crate::incomplete::Incomplete;
-use crate::message::{Gap, Incoming, Message};
-use crate::queue::Beginning;
+use crate::dispatch::queue::Beginning;
+use crate::driver::command::Begun;
+use crate::types::incomplete::Incomplete;
+use crate::types::message::{Gap, Incoming, Message};
 
 /// Those that wait, by the core's numbers. The application makes them more, nobody else.
 #[derive(Debug, Default)]

@@ -16,7 +16,7 @@ use peerchannel_wire::{
 use tokio::sync::mpsc;
 
 use super::wake::{Arrival, Done, News, core_lane};
-use crate::pool::Use;
+use crate::net::pool::Use;
 
 /// What the definition of a stream adds to a frame.
 const HEAD_MAX: usize = CHANNEL_NAME_MAX + 128;

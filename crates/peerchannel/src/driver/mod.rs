@@ -14,23 +14,25 @@
 mod access;
 mod anchors;
 mod catch_up;
+pub(crate) mod certificate_files;
 mod certificates;
-mod clock;
+pub(crate) mod command;
 mod commands;
 mod crypto;
-mod dial;
+pub(crate) mod filter;
 mod history;
+pub(crate) mod invite;
 mod links;
+pub(crate) mod metrics;
 mod moved;
 mod outputs;
-mod pause;
 mod publish;
 mod rejoin;
+pub(crate) mod resolvers;
 mod shared;
-mod sleep;
 mod start;
 mod unanswered;
-mod wake;
+pub(crate) mod wake;
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -50,17 +52,19 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::Instrument as _;
 
-use crate::addresses;
-use crate::channel::Reached;
-use crate::command::Command;
-use crate::error::{DeliveryError, DirectError};
-use crate::events::MeshEvent;
-use crate::mesh::{Facts, Standing};
-use crate::metrics::Recording;
-use crate::node::{MeshEntry, Node, Reservation};
-use crate::registry::Registry;
-use crate::resolvers::Health;
-use crate::stream::Way;
+use crate::api::channel::Reached;
+use crate::api::mesh::{Facts, Standing};
+use crate::api::node::{MeshEntry, Node, Reservation};
+use crate::dispatch::registry::Registry;
+use crate::driver::command::Command;
+use crate::driver::metrics::Recording;
+use crate::driver::resolvers::Health;
+use crate::net::stream::Way;
+use crate::platform::addresses;
+use crate::platform::pause::PauseWatch;
+use crate::platform::sleep::SleepClock;
+use crate::types::error::{DeliveryError, DirectError};
+use crate::types::events::MeshEvent;
 
 use self::access::PasswordChange;
 use self::anchors::Anchors;
@@ -69,15 +73,14 @@ use self::certificates::Certificates;
 use self::crypto::Job;
 use self::history::Beginnings;
 use self::links::Links;
-use self::pause::PauseWatch;
 use self::publish::Publishing;
 use self::unanswered::Unanswered;
 use self::wake::{Done, News, Purpose, Wake};
 
-pub(crate) use self::dial::{Failed, Want, reach};
 pub(crate) use self::shared::SharedCore;
 pub(crate) use self::start::{Plan, Secret, start, stretch};
 pub(crate) use self::wake::{Arrival, Opened};
+pub(crate) use crate::net::dial::{Failed, Want, reach};
 
 /// Commands that wait for the driver; further callers wait for a place (a guess: a wake's
 /// worth).
@@ -171,7 +174,7 @@ impl Driver {
     async fn run(mut self) {
         self.drain();
         self.carry_out_jobs();
-        let mut sleep = sleep::SleepClock::new();
+        let mut sleep = SleepClock::new();
         while !self.is_over() {
             let deadline = self.deadline();
             let pause = PauseWatch::begin(deadline);

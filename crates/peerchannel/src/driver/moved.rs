@@ -12,8 +12,8 @@ use std::time::Duration;
 use peerchannel_mesh::Input;
 
 use super::Driver;
-use crate::addresses;
-use crate::events::MeshEvent;
+use crate::platform::addresses;
+use crate::types::events::MeshEvent;
 
 impl Driver {
     /// The driver did not run for a while.

@@ -11,17 +11,17 @@ use tokio::time::timeout;
 use tracing::field::display;
 
 use super::crypto::{Job, KeyJob};
-use super::dial::dial;
 use super::wake::{Done, Purpose};
 use super::{Driver, wake};
-use crate::channel::Reached;
-use crate::events::MeshEvent;
-use crate::incomplete::Incomplete;
-use crate::invite::wall_ms;
-use crate::message::{Direct, Gap, Incoming, IncomingDirect, Message};
-use crate::refusal::Refusal;
-use crate::status::MeshSize;
-use crate::stream::Way;
+use crate::api::channel::Reached;
+use crate::driver::invite::wall_ms;
+use crate::net::dial::dial;
+use crate::net::stream::Way;
+use crate::types::events::MeshEvent;
+use crate::types::incomplete::Incomplete;
+use crate::types::message::{Direct, Gap, Incoming, IncomingDirect, Message};
+use crate::types::refusal::Refusal;
+use crate::types::status::MeshSize;
 
 /// How long the resolvers together may take: above their own limits, so that their reasons
 /// are seen.

@@ -11,9 +11,9 @@ use peerchannel_wire::{
 };
 
 use super::shared::SharedCore;
-use crate::command::{Accepted, Patience, PublishLane, PublishOrder};
-use crate::error::PublishError;
-use crate::mesh::{Facts, PUBLISHERS_MAX};
+use crate::api::mesh::{Facts, PUBLISHERS_MAX};
+use crate::driver::command::{Accepted, Patience, PublishLane, PublishOrder};
+use crate::types::error::PublishError;
 
 /// What a volatile message has beside key and payload at most, generously: below, its size
 /// need not be computed.

@@ -13,9 +13,9 @@ use peerchannel_mesh::{Node, Priority, PublishError as Rejection, Published, Tim
 use peerchannel_wire::{ChannelName, Epoch, MemberCertificate, MemberName, NodeId, Sequence};
 use tokio::sync::{Notify, watch};
 
-use super::clock::Clock;
-use crate::channel::Commitment;
-use crate::command::Accepted;
+use crate::api::channel::Commitment;
+use crate::driver::command::Accepted;
+use crate::platform::clock::Clock;
 
 /// The core, and what a publisher needs beside it.
 pub(crate) struct SharedCore {

@@ -17,23 +17,23 @@ use zeroize::Zeroizing;
 
 use super::anchors::Anchors;
 use super::certificates::Certificates;
-use super::clock::Clock;
 use super::links::Links;
 use super::publish::Publishing;
 use super::shared::SharedCore;
 use super::unanswered::Unanswered;
 use super::{COMMANDS_MAX, Driver, INBOX_MAX};
-use crate::addresses;
-use crate::certificates::{CertificateFiles, Delegate, Loaded};
-use crate::config::Config;
-use crate::error::JoinError;
-use crate::filter::Guarded;
-use crate::invite::wall_ms;
-use crate::mesh::{Facts, Mesh, Standing};
-use crate::metrics::Recording;
-use crate::node::{MeshEntry, Node, Reservation, blocking};
-use crate::registry::Registry;
-use crate::resolvers::{CheckedChoice, Health};
+use crate::api::mesh::{Facts, Mesh, Standing};
+use crate::api::node::{MeshEntry, Node, Reservation, blocking};
+use crate::dispatch::registry::Registry;
+use crate::driver::certificate_files::{CertificateFiles, Delegate, Loaded};
+use crate::driver::filter::Guarded;
+use crate::driver::invite::wall_ms;
+use crate::driver::metrics::Recording;
+use crate::driver::resolvers::{CheckedChoice, Health};
+use crate::platform::addresses;
+use crate::platform::clock::Clock;
+use crate::types::config::Config;
+use crate::types::error::JoinError;
 
 /// A join with its options checked.
 pub(crate) struct Plan {
@@ -78,7 +78,7 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
     let (password, ticket) = match plan.password {
         Some(Secret::Password(password)) => {
             let stretched = stretch(password, plan.mesh.clone(), kind).await;
-            (Some(stretched.map_err(crate::error::StartError::from)??), None)
+            (Some(stretched.map_err(crate::types::error::StartError::from)??), None)
         }
         Some(Secret::Ticket(terms, secret)) => (None, Some((terms, secret))),
         None => (None, None),

@@ -7,11 +7,11 @@ use peerchannel_mesh::{Candidate, DialFailure, DialId, Lane, LinkId, LinkLoss};
 use peerchannel_transport::{ControlStream, InFlight, Link, LinkReader};
 use peerchannel_wire::{ControlFrame, DataFrame, Epoch, Features, NodeId};
 
-use crate::command::Command;
-use crate::pool::Use;
+use crate::driver::command::Command;
+use crate::net::pool::Use;
 
 /// Why the driver woke up.
-pub(super) enum Wake {
+pub(crate) enum Wake {
     /// A handle wants something.
     Command(Command),
     /// The last handle was dropped.
@@ -66,14 +66,14 @@ pub(crate) enum News {
 
 /// An admitted control stream, made a link.
 pub(crate) struct Opened {
-    pub(super) dial: Option<DialId>,
-    pub(super) link: Link,
-    pub(super) reader: LinkReader,
-    pub(super) peer: NodeId,
-    pub(super) address: SocketAddr,
-    pub(super) rtt: Duration,
-    pub(super) features: Features,
-    pub(super) usage: Use,
+    pub(crate) dial: Option<DialId>,
+    pub(crate) link: Link,
+    pub(crate) reader: LinkReader,
+    pub(crate) peer: NodeId,
+    pub(crate) address: SocketAddr,
+    pub(crate) rtt: Duration,
+    pub(crate) features: Features,
+    pub(crate) usage: Use,
 }
 
 impl Opened {
@@ -87,7 +87,7 @@ impl Opened {
 
 /// What a task of the driver is for, to tell the core should it end without a result.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     Dial(DialId),
     Resolve,
     Read(LinkId),
@@ -97,7 +97,7 @@ pub(super) enum Purpose {
 }
 
 /// How a task of the driver ended.
-pub(super) enum Done {
+pub(crate) enum Done {
     Dialed(Box<Opened>),
     DialFailed {
         dial: DialId,
@@ -117,7 +117,7 @@ pub(super) enum Done {
 }
 
 /// The core's name for a lane of the transport.
-pub(super) const fn core_lane(lane: peerchannel_transport::Lane) -> Lane {
+pub(crate) const fn core_lane(lane: peerchannel_transport::Lane) -> Lane {
     match lane {
         peerchannel_transport::Lane::Control => Lane::Control,
         peerchannel_transport::Lane::Interactive => Lane::Data,
@@ -126,6 +126,6 @@ pub(super) const fn core_lane(lane: peerchannel_transport::Lane) -> Lane {
 }
 
 /// The core's name for a place a resolver found.
-pub(super) fn candidate(found: peerchannel_resolver::Found) -> Candidate {
+pub(crate) fn candidate(found: peerchannel_resolver::Found) -> Candidate {
     Candidate { node: found.node, addresses: found.addresses }
 }

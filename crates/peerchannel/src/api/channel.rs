@@ -1,0 +1,569 @@
+//! Channels: named paths inside a mesh.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_mesh::{Filter, Priority, PublishError as Rejection, VOLATILE_LIFETIME};
+use peerchannel_wire::{ChannelName, Epoch, NameError, NodeId, Sequence};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::coop::consume_budget;
+
+use crate::api::approach::approach;
+use crate::api::mesh::Mesh;
+use crate::api::publisher::Publisher;
+use crate::api::request::{Question, Request, RequestAll, RequestAny, Requests, answering};
+use crate::api::subscription::Subscription;
+use crate::driver::command::{Accepted, Command, Patience, PublishLane, PublishOrder};
+use crate::net::stream::{self, MemberStream, Streams};
+use crate::types::error::{CommitError, DeliveryError, Left, PublishError, StreamError};
+use crate::types::incomplete::Incomplete;
+
+/// A named path inside a mesh. Cheap to clone; counts as a handle of the mesh.
+///
+/// Channels need no set-up: whoever publishes or subscribes under a name uses it. Names are
+/// 1 to 127 bytes of UTF-8, case-sensitive. A channel of a name that cannot be used fails at
+/// every publish, and its subscriptions yield the cause as [`Incomplete`] and end.
+/// [`Mesh::try_channel`] checks the name first.
+#[derive(Debug, Clone)]
+pub struct Channel {
+    mesh: Mesh,
+    name: Result<ChannelName, NameError>,
+    // Bytes of the largest message that is published or taken by this handle.
+    largest: usize,
+}
+
+/// How far the own messages of a channel are committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Commitment {
+    pub(crate) through: Sequence,
+}
+
+impl Channel {
+    pub(crate) const fn new(mesh: Mesh, name: Result<ChannelName, NameError>) -> Self {
+        Self { mesh, name, largest: usize::MAX }
+    }
+
+    /// Limits the messages of this handle to so many bytes each: it publishes no larger ones, and
+    /// its subscriptions report each larger one as a [`Gap`](crate::Gap) instead of yielding it
+    /// (of volatile and local messages, which may get lost anyway, larger ones are left out). Other
+    /// handles of the channel are not concerned. Default:
+    /// [`max_message`](crate::MeshConfig::max_message) for what is published,
+    /// [`hold_back_bytes`](crate::MeshConfig::hold_back_bytes) for what is taken.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) {
+    /// // Whoever publishes a film here, the chat does not have to hold it.
+    /// let inbox = mesh.channel("chat").max_message(4096).subscribe();
+    /// # }
+    /// ```
+    #[must_use]
+    pub const fn max_message(mut self, bytes: usize) -> Self {
+        self.largest = bytes;
+        self
+    }
+
+    /// The output half: a handle that can publish, and neither subscribe nor take streams. For the
+    /// other half take a [`subscription`](Self::subscribe): it cannot publish.
+    #[must_use]
+    pub fn publisher(&self) -> Publisher {
+        Publisher::new(self.clone())
+    }
+
+    /// Sets the propagation filter of this channel, for all of this node. It decides as that of the
+    /// mesh does ([`Mesh::set_filter`]), beside which it has its say: a message is delivered here
+    /// only if both say so, and passed on only if both say so.
+    ///
+    /// Returns when it is in use.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// use peerchannel::{FilterView, Verdict};
+    ///
+    /// let chat = mesh.channel("chat");
+    /// chat.set_filter(|message: &FilterView<'_>| match message.payload.starts_with(b"[ad]") {
+    ///     true => Verdict::None,
+    ///     false => Verdict::LocalAndRemote,
+    /// })
+    /// .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn set_filter(&self, filter: impl Filter + 'static) -> Result<(), Left> {
+        self.replace_filter(Some(Box::new(filter))).await
+    }
+
+    /// Removes the propagation filter of this channel; that of the mesh stays.
+    ///
+    /// Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn clear_filter(&self) -> Result<(), Left> {
+        self.replace_filter(None).await
+    }
+
+    async fn replace_filter(&self, filter: Option<Box<dyn Filter>>) -> Result<(), Left> {
+        match &self.name {
+            Ok(name) => self.mesh.replace_filter(Some(name.clone()), filter).await,
+            // Nothing is ever published there.
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Sets how what this node publishes in the channel stands to what it publishes in others, from the
+    /// next message on. [`Priority::Background`] waits for all else, here and on every link to its
+    /// readers, but for messages above 32 KiB, with which it shares a lane: a backup does not delay the chat beside it. Each origin says so of its own messages.
+    ///
+    /// Returns when it is in use.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// let logs = mesh.channel("logs");
+    /// logs.set_priority(peerchannel::Priority::Background).await?;
+    /// logs.publish("nobody waits for this").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn set_priority(&self, priority: Priority) -> Result<(), Left> {
+        match &self.name {
+            Ok(name) => {
+                let channel = name.clone();
+                self.mesh.ask(|reply| Command::SetPriority { channel, priority, reply }).await
+            }
+            // Nothing is ever published there.
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Makes this node a custodian of this channel, whatever its [role](crate::Join::role): for a
+    /// short-lived program to which the channel's messages are addressed. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn take_custody(&self) -> Result<(), Left> {
+        let Ok(name) = &self.name else { return Ok(()) };
+        self.mesh.command(Command::TakeCustody(name.clone())).await
+    }
+
+    /// The channel's name.
+    ///
+    /// # Errors
+    /// [`NameError`] if the name that was given cannot be used.
+    pub const fn name(&self) -> Result<&ChannelName, &NameError> {
+        self.name.as_ref()
+    }
+
+    /// Publishes a message to every member of the mesh: each gets it exactly once and in the
+    /// order of this node, or is told exactly what it missed.
+    ///
+    /// Returns when the message is *accepted*: numbered, retained, on its way. Waits while
+    /// members that keep up have not taken enough of what was published before: those are the
+    /// ones that take 64 KiB/s, wherever they are in the mesh. Callers that wait are served in
+    /// their order. Without a neighbor yet, messages are held for the first
+    /// one, up to `held_alone_bytes`.
+    ///
+    /// Cancel safe: a message whose future is dropped before it returned either was accepted
+    /// or is not published at all.
+    ///
+    /// # Errors
+    /// [`PublishError`]; a message over the limit names it.
+    pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
+        let lane = PublishLane::Reliable { key: Bytes::new() };
+        let accepted = self.order(payload.into(), lane, Patience::Wait).await?;
+        Ok(self.published(accepted))
+    }
+
+    /// Like [`publish`](Self::publish), but fails at once where that would wait. Cancel safe, as that.
+    ///
+    /// # Errors
+    /// [`PublishError::Rejected`] with `Busy` where `publish` would wait.
+    pub async fn try_publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
+        let lane = PublishLane::Reliable { key: Bytes::new() };
+        let accepted = self.order(payload.into(), lane, Patience::Fail).await?;
+        Ok(self.published(accepted))
+    }
+
+    /// Publishes the value of a key: a message like any other, and members remember the last one
+    /// of each key for those who come later and ask for [`History::Latest`](crate::History::Latest).
+    /// An empty payload deletes the value.
+    ///
+    /// Of two members that set the same key the one with the later publish time wins. Keys have 1 to
+    /// 64 bytes; an empty one is none. Values take at most an eighth of what members retain of the
+    /// mesh (8 MiB by default): beyond, those that did not change for longest are forgotten.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// use peerchannel::History;
+    ///
+    /// let positions = mesh.channel("positions");
+    /// positions.publish_keyed("ann", "52.5,13.4").await?;
+    ///
+    /// // Somebody who joins an hour later begins with where everybody is:
+    /// let mut inbox = positions.subscribe().history(History::Latest).await?;
+    /// # let _ = inbox.next().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Cancel safe, as [`publish`](Self::publish).
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub async fn publish_keyed(
+        &self,
+        key: impl Into<Bytes> + Send,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Published, PublishError> {
+        let lane = PublishLane::Reliable { key: key.into() };
+        let accepted = self.order(payload.into(), lane, Patience::Wait).await?;
+        Ok(self.published(accepted))
+    }
+
+    /// Publishes a message to the nodes within `hops` links only; 0 is this node alone (which
+    /// it reaches with echo on), 64 the most. Best effort: not numbered among the reliable
+    /// ones, not repaired. At most 32 KiB.
+    ///
+    /// Cancel safe: a message whose future is dropped was sent, or is not.
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    pub async fn publish_within(
+        &self,
+        hops: u32,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Sent, PublishError> {
+        let accepted = self.order(payload.into(), PublishLane::Local { hops }, Patience::Wait).await?;
+        Ok(Sent::new(&accepted))
+    }
+
+    /// Publishes a value that is only worth something now, as a cursor or a meter reading:
+    /// at most once, unordered, never queued; of one key only the latest is delivered. It is
+    /// forwarded for at most a second. Must fit into a datagram, about 1 KiB; keys have at
+    /// most 64 bytes. Cancel safe: a value whose future is dropped was sent, or is not.
+    ///
+    /// # Errors
+    /// [`PublishError::DatagramTooLarge`] names the limit.
+    pub async fn publish_volatile(
+        &self,
+        key: impl Into<Bytes> + Send,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Sent, PublishError> {
+        self.publish_volatile_for(VOLATILE_LIFETIME, key, payload).await
+    }
+
+    /// Like [`publish_volatile`](Self::publish_volatile) with a lifetime of one's own.
+    ///
+    /// Cancel safe, as that.
+    ///
+    /// # Errors
+    /// [`PublishError::DatagramTooLarge`] names the limit.
+    pub async fn publish_volatile_for(
+        &self,
+        lifetime: Duration,
+        key: impl Into<Bytes> + Send,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Sent, PublishError> {
+        let lane = PublishLane::Volatile { key: key.into(), lifetime };
+        let accepted = self.order(payload.into(), lane, Patience::Wait).await?;
+        Ok(Sent::new(&accepted))
+    }
+
+    /// Subscribes to the channel: from here on every message of it, in its author's order.
+    /// What came within a second of the join and nobody heard goes to the first subscription
+    /// that would have.
+    ///
+    /// [`Subscription::history`] lets it begin earlier.
+    pub fn subscribe(&self) -> Subscription {
+        let registry = self.mesh.registry();
+        let receiver = match &self.name {
+            Ok(name) => registry.messages(Some(name), self.largest),
+            Err(error) => registry.failed(Incomplete::invalid_channel(error.clone())),
+        };
+        Subscription::new(receiver, self.mesh.clone(), Some(self.name.clone()))
+    }
+
+    /// Opens a stream of bytes to one member: for a file, a call, a protocol of the application's
+    /// own. Returns when the member's application has it, from its [`streams`](Self::streams) of
+    /// this channel.
+    ///
+    /// It uses the connection there is, else one made for it; a member behind a router is asked to let
+    /// this node in, which takes a second and some round trips through the mesh. At most 32 links and streams share
+    /// a connection.
+    ///
+    /// Cancel safe: a stream that was opened meanwhile is closed.
+    ///
+    /// # Errors
+    /// [`StreamError`].
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh, bob: peerchannel::NodeId) -> Result<(), Box<dyn std::error::Error>> {
+    /// use tokio::io::AsyncWriteExt as _;
+    ///
+    /// let mut stream = mesh.channel("letters").open_stream(bob).await?;
+    /// stream.write_all(b"for you alone, however long it is").await?;
+    /// stream.finish().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn open_stream(&self, member: NodeId) -> Result<MemberStream, StreamError> {
+        let channel = self.name.clone()?;
+        stream::open(approach(&self.mesh, member).await?, &channel).await
+    }
+
+    /// Takes the streams that others open to this node in this channel. Nobody can open one
+    /// before; a later call takes over from an earlier one.
+    pub fn streams(&self) -> Streams {
+        let registry = self.mesh.registry();
+        let opened = match &self.name {
+            Ok(name) => registry.streams(name),
+            Err(_) => stream::taker().1,
+        };
+        Streams::new(opened, self.mesh.clone())
+    }
+
+    /// Asks one member, and returns its reply: at most 1 MiB each way, within 10 s unless
+    /// [`within`](Request::within) says otherwise.
+    ///
+    /// The member's application must take [`requests`](Self::requests) of this channel. It is reached
+    /// as by [`open_stream`](Self::open_stream), and asked by this node at most 8 times at once: others
+    /// wait for their turn. Dropping the future cancels the request, and whoever answers is told.
+    ///
+    /// # Errors
+    /// [`RequestError`](crate::RequestError); its
+    /// [`may_have_arrived`](crate::RequestError::may_have_arrived) says whether to be careful with
+    /// asking again.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh, bob: peerchannel::NodeId) -> peerchannel::Result<()> {
+    /// let clock = mesh.channel("clock");
+    /// let reply = clock.request(bob, "what time is it?").await?;
+    ///
+    /// // Whoever answers first:
+    /// let reply = clock.request_any("what time is it?").await?;
+    /// println!("{} says {:?}", reply.from, reply.body);
+    ///
+    /// // Three of all members, or an error after a second:
+    /// let three = clock.request_all("what time is it?").quorum(3).within(std::time::Duration::from_secs(1)).await?;
+    ///
+    /// // And the other side, at every member that has a clock:
+    /// let mut requests = clock.requests();
+    /// while let Some(request) = requests.next().await {
+    ///     request.reply("half past ten").await.ok(); // whoever asked may have left
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn request(&self, member: NodeId, payload: impl Into<Bytes>) -> Request {
+        Request::new(member, self.question(payload))
+    }
+
+    /// Asks the members that are known here, one after the other in random order, until one replies:
+    /// for what each of them can answer. The next is asked when one fails or is silent for a quarter
+    /// of the time, so that several may have handled the request.
+    ///
+    /// # Errors
+    /// [`RequestError`](crate::RequestError): that of the last one, if all fail.
+    pub fn request_any(&self, payload: impl Into<Bytes>) -> RequestAny {
+        RequestAny::new(self.question(payload))
+    }
+
+    /// Asks every other member that is known here, 32 at a time, and returns who replied what and who
+    /// failed; with a [`quorum`](RequestAll::quorum) as soon as so many replied. Each of them is
+    /// reached for it: of hundreds, better ask by a message.
+    ///
+    /// # Errors
+    /// [`RequestError`](crate::RequestError): there is no quorum, or the mesh was left.
+    pub fn request_all(&self, payload: impl Into<Bytes>) -> RequestAll {
+        RequestAll::new(self.question(payload))
+    }
+
+    pub(crate) fn question(&self, payload: impl Into<Bytes>) -> Question<Bytes> {
+        Question::new(self.clone(), payload.into())
+    }
+
+    /// Takes the requests of others in this channel. Nobody answers them before; a later call takes
+    /// over from an earlier one. See [`request`](Self::request) for an example.
+    pub fn requests(&self) -> Requests {
+        let registry = self.mesh.registry();
+        let arrived = match &self.name {
+            Ok(name) => registry.requests(name),
+            Err(_) => answering().1,
+        };
+        Requests::new(arrived, self.mesh.clone())
+    }
+
+    pub(crate) const fn mesh(&self) -> &Mesh {
+        &self.mesh
+    }
+
+    fn published(&self, accepted: Accepted) -> Published {
+        Published {
+            epoch: accepted.published.stream.epoch,
+            sequence: accepted.published.sequence,
+            channel: accepted.published.stream.channel,
+            position: accepted.position,
+            commitment: accepted.commitment,
+            commands: self.mesh.weak_commands(),
+        }
+    }
+
+    async fn order(
+        &self,
+        payload: Bytes,
+        lane: PublishLane,
+        patience: Patience,
+    ) -> Result<Accepted, PublishError> {
+        let channel = self.name.clone()?;
+        if payload.len() > self.largest {
+            return Err(Rejection::TooLarge { size: payload.len(), limit: self.largest }.into());
+        }
+        if let PublishLane::Reliable { key } = &lane {
+            // A loop of publishing must leave its thread to others now and then.
+            consume_budget().await;
+            if let Some(result) = self.mesh.publish_now(&channel, key, &payload) {
+                return result;
+            }
+        }
+        // Held until the answer is here: it bounds how many publishers the driver keeps
+        // waiting, and hands out places in the order of the calls.
+        let _place = match patience {
+            Patience::Wait => self.mesh.publisher_place(&channel).await?,
+            Patience::Fail => self.mesh.free_publisher_place(&channel).ok_or(Rejection::Busy)?,
+        };
+        let (reply, answer) = oneshot::channel();
+        let order = PublishOrder { channel, payload, lane, patience, reply };
+        self.mesh.command(Command::Publish(order)).await?;
+        answer.await.map_err(|_| Left)?
+    }
+}
+
+/// An accepted message of this node.
+///
+/// If the node [rejoins](crate::MeshEvent::Rejoined) before the message is committed, receivers see
+/// another epoch and sequence than these. The methods still refer to the same message.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Published {
+    /// This node's join.
+    pub epoch: Epoch,
+    /// The message's number in the channel; zero if the propagation filter kept it on this
+    /// node.
+    pub sequence: Sequence,
+    position: Sequence,
+    channel: ChannelName,
+    commitment: Option<watch::Receiver<Commitment>>,
+    // Weak: to remember a message is not to take part.
+    commands: mpsc::WeakSender<Command>,
+}
+
+/// How long [`Published::delivered`] waits for members that do not have the message.
+const DELIVERED_WITHIN: Duration = Duration::from_secs(10);
+
+impl Published {
+    /// Waits until the message is *committed*: a custodian, which is another member that stays
+    /// ([`Join::role`](crate::Join::role)), has it, so this node may exit. While there is none this
+    /// keeps waiting; add a timeout if needed. Returns at once for a message that the propagation
+    /// filter kept on this node. Cancel safe.
+    ///
+    /// # Errors
+    /// [`CommitError::Left`] if the mesh was left before.
+    pub async fn committed(&self) -> Result<(), CommitError> {
+        let Some(mut commitment) = self.commitment.clone() else { return Ok(()) };
+        match commitment.wait_for(|commitment| commitment.through >= self.position).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(CommitError::Left),
+        }
+    }
+
+    /// Waits until every member has the message, at most 10 s, and tells how many do.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// let published = mesh.channel("chat").publish("hello").await?;
+    /// println!("{}", published.delivered().await?); // reached 12 of 12
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The members are asked, which costs each some 90 bytes: of many messages in a row the last
+    /// one is worth asking about, as every member has them in order. See
+    /// [`delivered_within`](Self::delivered_within). Cancel safe.
+    ///
+    /// # Errors
+    /// [`DeliveryError`].
+    pub async fn delivered(&self) -> Result<Reached, DeliveryError> {
+        self.delivered_within(DELIVERED_WITHIN).await
+    }
+
+    /// Like [`delivered`](Self::delivered) with a time limit of one's own. With none at all it
+    /// does not wait even for the first answers.
+    ///
+    /// A member has the message when its node does, whether a program there reads it or not. While
+    /// this node has no neighbor the message is held for the first one, and this waits. Cancel safe.
+    ///
+    /// # Errors
+    /// [`DeliveryError`].
+    pub async fn delivered_within(&self, within: Duration) -> Result<Reached, DeliveryError> {
+        let (reply, answer) = oneshot::channel();
+        let (channel, sequence) = (self.channel.clone(), self.position);
+        let command = Command::CountMembersWith { channel, sequence, within, reply };
+        // Not held while waiting: that would keep the mesh joined.
+        let commands = self.commands.upgrade().ok_or(Left)?;
+        commands.send(command).await.map_err(|_| Left)?;
+        drop(commands);
+        answer.await.map_err(|_| Left)?
+    }
+}
+
+/// How many members have a message. `Display` says `reached 3 of 5`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reached {
+    /// Members whose nodes have it, the publisher not counted: never more than really do, if all
+    /// of them are honest. Zero while the message is not committed.
+    pub members: usize,
+    /// Members that should, the publisher not counted: those that take part since before it was
+    /// asked for. An estimate in a mesh of more than `members_max`.
+    pub of: usize,
+}
+
+impl Reached {
+    /// Whether every other member has it, and there is at least one: `reached 0 of 0` is not success.
+    #[must_use]
+    pub const fn is_everybody(&self) -> bool {
+        self.members > 0 && self.members >= self.of
+    }
+}
+
+impl fmt::Display for Reached {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "reached {} of {}", self.members, self.of)
+    }
+}
+
+/// A message sent outside the reliable sequence: nothing more will be known about it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sent {
+    /// This node's join.
+    pub epoch: Epoch,
+    /// The message's number in the channel and lane.
+    pub sequence: Sequence,
+}
+
+impl Sent {
+    const fn new(accepted: &Accepted) -> Self {
+        Self { epoch: accepted.published.stream.epoch, sequence: accepted.published.sequence }
+    }
+}

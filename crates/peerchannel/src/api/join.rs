@@ -1,0 +1,348 @@
+//! Joining a mesh: the options, and what happens when they are awaited.
+
+use std::fmt;
+use std::future::{Future, IntoFuture};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use peerchannel_mesh::{Filter, Role};
+use peerchannel_resolver::Resolver;
+use peerchannel_security::{AdmissionRule, Applicant, Identity, Password};
+use peerchannel_transport::DatagramSocket;
+use peerchannel_wire::{Features, GrantTerms, MemberName, MeshName};
+use zeroize::Zeroizing;
+
+use crate::api::mesh::Mesh;
+use crate::api::node::{Node, NodeOptions};
+use crate::driver::certificate_files::CertificateFiles;
+use crate::driver::resolvers::{CheckedChoice, ResolverChoice};
+use crate::driver::{self, Secret};
+use crate::types::config::Config;
+use crate::types::error::JoinError;
+
+/// How to join a mesh: options, then `.await`.
+///
+/// [`password`](Self::password), [`certificate`](Self::certificate), both of these, or
+/// [`open`](Self::open) must be chosen; everything else has a good default. The join succeeds without any other node: it goes on looking for
+/// the mesh until it is left, and [`MeshEvent`](crate::MeshEvent)s say how that goes.
+///
+/// # Errors
+/// Awaiting it fails with [`JoinError`]: an option is missing, wrong or does not fit the others, or the
+/// node cannot start.
+///
+/// # Example
+/// ```no_run
+/// # async fn example() -> peerchannel::Result<()> {
+/// let mesh = peerchannel::Mesh::join("kitchen")
+///     .password("violet anchor tundra pickle orbit lamp")
+///     .name("ann")
+///     .resolver("static:192.0.2.7:4000")
+///     .await?;
+/// # Ok(())
+/// # }
+/// ```
+#[must_use = "a join does nothing until it is awaited"]
+pub struct Join {
+    mesh: String,
+    node: Option<Node>,
+    options: NodeOptions,
+    // The first option given that only a node of one's own can take.
+    option_of_node: Option<&'static str>,
+    password: Option<Zeroizing<String>>,
+    allow_weak_password: bool,
+    certificate: Option<CertificateFiles>,
+    rule: Option<AdmissionRule>,
+    open: bool,
+    resolvers: Vec<ResolverChoice>,
+    name: String,
+    filter: Option<Box<dyn Filter>>,
+    config: Config,
+    echo: Option<bool>,
+    role: Role,
+}
+
+impl Join {
+    pub(crate) fn new(mesh: String, node: Option<Node>) -> Self {
+        Self {
+            mesh,
+            node,
+            options: NodeOptions::new(),
+            option_of_node: None,
+            password: None,
+            allow_weak_password: false,
+            certificate: None,
+            rule: None,
+            open: false,
+            resolvers: Vec::new(),
+            name: String::new(),
+            filter: None,
+            config: Config::default(),
+            echo: None,
+            role: Role::Auto,
+        }
+    }
+
+    /// The mesh's password, taken literally. Nodes with another one are refused, and refuse
+    /// this one; nothing about it can be tried offline. Below 40 bits of estimated strength it
+    /// is not accepted: use six random words. Default: none.
+    pub fn password(mut self, password: impl Into<String>) -> Self {
+        self.password = Some(Zeroizing::new(password.into()));
+        self
+    }
+
+    /// Accepts a password that is easy to guess: for demos and closed networks. Not together
+    /// with the DHT, where guesses could be tried without asking a member.
+    pub fn allow_weak_password(mut self) -> Self {
+        self.allow_weak_password = true;
+        self
+    }
+
+    /// A mesh for those who have a certificate of its authorities. The name that this node shows is
+    /// the certificate's, and everybody sees the verified name of everybody else.
+    ///
+    /// Together with [`password`](Self::password) both are needed. Each of the three (a password,
+    /// certificates, both) is another mesh of the name. Default: none.
+    ///
+    /// ```no_run
+    /// # async fn example() -> peerchannel::Result<()> {
+    /// use peerchannel::{CertificateFiles, Mesh};
+    ///
+    /// let files = CertificateFiles::new("ca.pem", "ann.pem", "ann.key").revocations("crl.pem");
+    /// let mesh = Mesh::join("plant").certificate(files).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn certificate(mut self, files: CertificateFiles) -> Self {
+        self.certificate = Some(files);
+        self
+    }
+
+    /// Admits only those who have the mesh's credential and for whom the function says `true`: it is
+    /// asked when a node wants to link to this one, and when this one wants to link to another.
+    /// Others may admit whom this node declines. So without certificates messages still come from
+    /// there, by way of others; with certificates nothing of whom this node declines is taken.
+    ///
+    /// It is asked on the way of each admission: be quick. If it panics, that is a no.
+    ///
+    /// ```no_run
+    /// # async fn example(files: peerchannel::CertificateFiles) -> peerchannel::Result<()> {
+    /// let mesh = peerchannel::Mesh::join("plant")
+    ///     .certificate(files)
+    ///     .admit_if(|who| who.name.as_ref().is_some_and(|name| name.as_str().ends_with(".plant.example")))
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn admit_if(mut self, admits: impl Fn(&Applicant) -> bool + Send + Sync + 'static) -> Self {
+        self.rule = Some(AdmissionRule::new(admits));
+        self
+    }
+
+    /// A mesh without a credential: whoever knows its name is a member. It is another mesh
+    /// than one of the same name with a password.
+    pub fn open(mut self) -> Self {
+        self.open = true;
+        self
+    }
+
+    /// The file of the node's identity, created if it is missing and locked while in use. By
+    /// default the node gets a new identity for each process.
+    pub fn identity(mut self, path: impl Into<PathBuf>) -> Self {
+        self.options = self.options.identity(path);
+        self.of_node("identity")
+    }
+
+    /// An identity that the program keeps itself. Its epochs follow the clock: after a restart
+    /// with a clock that was set back, it rejoins above the known epoch. Default: a new one for each
+    /// process.
+    pub fn identity_key(mut self, identity: Identity) -> Self {
+        self.options = self.options.identity_key(identity);
+        self.of_node("identity_key")
+    }
+
+    /// A ticket: it says where nodes of the mesh can be found, and which mesh is meant. The
+    /// mesh's credential is still needed, unless the ticket was made
+    /// [to admit](Mesh::admit_by_ticket). May be given repeatedly. Default: none.
+    pub fn ticket(mut self, ticket: impl Into<String>) -> Self {
+        self.resolvers.push(ResolverChoice::Ticket(ticket.into()));
+        self
+    }
+
+    /// Where to look for other nodes: `lan`, `static:ADDR[,ADDR...]`, `ticket:TICKET`,
+    /// `service:[NODEKEY@|NAME@]ADDR[,...]`, or `none` for a first node whose address others know; with
+    /// the cargo features of these names also `dns:NAME[:PORT][@SERVER]` and `dht[:ADDR,...]`, the
+    /// BitTorrent DHT. May be given repeatedly: all are asked. The default is `lan`, or only the
+    /// tickets where some were given.
+    pub fn resolver(mut self, uri: impl Into<String>) -> Self {
+        self.resolvers.push(ResolverChoice::Uri(uri.into()));
+        self
+    }
+
+    /// A resolver of one's own. May be given repeatedly, and together with others. Default: none.
+    pub fn custom_resolver(mut self, resolver: impl Resolver) -> Self {
+        self.resolvers.push(ResolverChoice::Custom(Arc::new(resolver)));
+        self
+    }
+
+    /// Where to listen, as `127.0.0.1:4000`; port 0 is any. Default: any port of all
+    /// interfaces.
+    pub fn listen(mut self, address: SocketAddr) -> Self {
+        self.options = self.options.listen(address);
+        self.of_node("listen")
+    }
+
+    /// A socket to use in place of one of the system's: a proxy, a tunnel, a simulated network.
+    /// See [`NodeOptions::socket`]. Default: the system's.
+    pub fn socket(mut self, socket: impl DatagramSocket) -> Self {
+        self.options = self.options.socket(socket);
+        self.of_node("socket")
+    }
+
+    /// An address under which others can dial this node: for a forwarded port. May be given
+    /// repeatedly. Default: those of its interfaces.
+    pub fn advertise(mut self, address: SocketAddr) -> Self {
+        self.options = self.options.advertise(address);
+        self.of_node("advertise")
+    }
+
+    /// The optional features this node offers to others; see [`NodeOptions::offer`]. Default: all.
+    pub fn offer(mut self, features: Features) -> Self {
+        self.options = self.options.offer(features);
+        self.of_node("offer")
+    }
+
+    /// The name this node shows to people: at most 64 bytes of UTF-8, not unique. Default:
+    /// none, and the first digits of its id are shown.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = name.into();
+        self
+    }
+
+    /// The propagation filter: decides about every message, once, whether it is delivered
+    /// here and whether it is passed on. It runs on the path of every message: be quick.
+    /// Default: all are delivered and passed on.
+    pub fn filter(mut self, filter: impl Filter + 'static) -> Self {
+        self.filter = Some(Box::new(filter));
+        self
+    }
+
+    /// How the node behaves in this mesh. Default: [`Config::default`].
+    pub fn config(mut self, config: Config) -> Self {
+        self.config = config;
+        self
+    }
+
+    /// Whether own messages are delivered back to this node. Default: as the configuration
+    /// says, which is no.
+    pub fn echo(mut self, echo: bool) -> Self {
+        self.echo = Some(echo);
+        self
+    }
+
+    /// Whether other members may rely on this node to keep their messages. A short-lived program that
+    /// also subscribes should choose [`Role::Transient`]. Default: [`Role::Auto`], and a custodian
+    /// while it subscribes, answers requests or accepts streams.
+    pub fn role(mut self, role: Role) -> Self {
+        self.role = role;
+        self
+    }
+
+    fn of_node(mut self, option: &'static str) -> Self {
+        self.option_of_node.get_or_insert(option);
+        self
+    }
+
+    async fn join(mut self) -> Result<Mesh, JoinError> {
+        let mesh = MeshName::new(&self.mesh)?;
+        let name = MemberName::new(&self.name)?;
+        if let Some(echo) = self.echo {
+            self.config.mesh.echo = echo;
+        }
+        self.config.validate()?;
+        if self.resolvers.is_empty() {
+            self.resolvers.push(ResolverChoice::Uri("lan".to_owned()));
+        }
+        let resolvers: Result<Vec<CheckedChoice>, _> =
+            std::mem::take(&mut self.resolvers).into_iter().map(|choice| choice.check(&mesh)).collect();
+        let resolvers = resolvers?;
+        let password = self.credential(&mesh, resolvers.iter().find_map(CheckedChoice::grant))?;
+        let public = resolvers.iter().any(CheckedChoice::is_public);
+        match &password {
+            Some(Secret::Password(password)) if public => {
+                password.check_strength().map_err(|_| JoinError::WeakPasswordInPublic)?;
+            }
+            Some(Secret::Ticket(..)) if public => return Err(JoinError::TicketInPublic),
+            _ => {}
+        }
+        let weak_password = self.allow_weak_password && !public;
+        let private = self.node.is_none();
+        let node = match (self.node, self.option_of_node) {
+            (Some(_), Some(option)) => return Err(JoinError::OptionOfNode { option }),
+            (Some(node), None) => node,
+            (None, _) => self.options.start().await?,
+        };
+        let (filter, config, certificate, rule) = (self.filter, self.config, self.certificate, self.rule);
+        let plan = driver::Plan {
+            mesh,
+            name,
+            password,
+            weak_password,
+            certificate,
+            rule,
+            resolvers,
+            filter,
+            config,
+            private,
+            role: self.role,
+        };
+        driver::start(node, plan).await
+    }
+
+    /// What this node knows of the mesh's password; `None` if it has none.
+    fn credential(
+        &self,
+        mesh: &MeshName,
+        ticket: Option<(GrantTerms, [u8; 32])>,
+    ) -> Result<Option<Secret>, JoinError> {
+        match (&self.password, self.open) {
+            (_, true) if self.password.is_some() || self.certificate.is_some() => {
+                Err(JoinError::TwoCredentials)
+            }
+            (None, false) if self.certificate.is_some() => Ok(None),
+            (_, true) => Ok(None),
+            (None, false) => match ticket {
+                Some((terms, secret)) => Ok(Some(Secret::Ticket(terms, Zeroizing::new(secret)))),
+                None => Err(JoinError::NoCredential { mesh: mesh.as_str().to_owned() }),
+            },
+            (Some(text), false) => {
+                let password = Password::new(text)?;
+                if !self.allow_weak_password {
+                    password.check_strength()?;
+                }
+                Ok(Some(Secret::Password(password)))
+            }
+        }
+    }
+}
+
+impl IntoFuture for Join {
+    type Output = Result<Mesh, JoinError>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    /// Joins. Takes about 0.2 s where a password is stretched. Dropping the future joins
+    /// nothing.
+    ///
+    /// # Errors
+    /// [`JoinError`]; nothing is left behind then.
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.join())
+    }
+}
+
+impl fmt::Debug for Join {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Join").field("mesh", &self.mesh).field("name", &self.name).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,589 @@
+//! A handle of a joined mesh.
+
+use std::marker::PhantomData;
+use std::net::SocketAddr;
+use std::num::NonZeroU32;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_mesh::Filter;
+use peerchannel_security::Password;
+use peerchannel_wire::{
+    ChannelName, CredentialKind, Epoch, MemberName, MeshId, MeshName, NameError, NodeId, Revocation, Ticket,
+};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot, watch};
+
+use crate::api::channel::Channel;
+use crate::api::join::Join;
+use crate::api::request::Turns;
+use crate::api::subscription::{Directs, Events, Subscription};
+use crate::api::typed::TypedChannel;
+use crate::dispatch::registry::Registry;
+use crate::driver::command::{Accepted, Command};
+use crate::driver::invite::Invitation;
+use crate::driver::{self, SharedCore};
+use crate::types::error::{
+    BanError, ChangePasswordError, DirectError, InviteError, Left, MetadataError, PublishError, ReloadError,
+    RevokeError,
+};
+use crate::types::leave::LeaveError;
+use crate::types::status::{Ban, MemberInfo, MeshSize, MeshStats, Status};
+
+/// Most publishers that wait for the mesh at a time; further ones wait for a place among
+/// them. Each holds one payload, which is the caller's own memory (a guess).
+pub(crate) const PUBLISHERS_MAX: usize = 1024;
+
+/// A joined mesh: this node is a member until it leaves.
+///
+/// Cheap to clone. Dropping the last handle (channels and subscriptions count) leaves
+/// abruptly, as a crash would: the others find out by themselves. [`leave`](Self::leave) says
+/// goodbye.
+#[derive(Clone)]
+pub struct Mesh {
+    inner: Arc<Inner>,
+}
+
+/// What does not change while a mesh is joined.
+#[derive(Debug)]
+pub(crate) struct Facts {
+    pub(crate) mesh_name: MeshName,
+    pub(crate) mesh: MeshId,
+    pub(crate) kind: CredentialKind,
+    /// Passwords that are easy to guess are accepted.
+    pub(crate) weak_password: bool,
+    pub(crate) node: NodeId,
+    pub(crate) name: MemberName,
+    /// The exception: a rejoin raises it.
+    pub(crate) epoch: watch::Sender<Epoch>,
+    pub(crate) local_address: SocketAddr,
+}
+
+/// What one can wait for.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Standing {
+    /// There is a neighbor.
+    pub(crate) online: bool,
+    /// The first neighbor told of the members it knows.
+    pub(crate) members_known: bool,
+    /// What no custodian had taken when the mesh was left.
+    pub(crate) left_behind: LeaveError,
+}
+
+pub(crate) struct Inner {
+    facts: Arc<Facts>,
+    commands: mpsc::Sender<Command>,
+    // Weak: what a mesh retains is freed when it is left, whoever still has a handle.
+    core: Weak<SharedCore>,
+    registry: Arc<Registry>,
+    standing: watch::Receiver<Standing>,
+    publishers: Semaphore,
+    /// The places of those who publish in the background: nobody waits behind them.
+    background: Semaphore,
+    turns: Turns,
+}
+
+impl Mesh {
+    /// Joins a mesh by its name with a node of its own; see [`Join`] for the options. At
+    /// least one credential option is needed.
+    ///
+    /// ```no_run
+    /// # async fn example() -> peerchannel::Result<()> {
+    /// use peerchannel::Mesh;
+    ///
+    /// let mesh = Mesh::join("kitchen").password("violet anchor tundra pickle orbit lamp").name("ann").await?;
+    /// mesh.channel("chat").publish("hello").await?;
+    /// mesh.leave().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn join(name: impl Into<String>) -> Join {
+        Join::new(name.into(), None)
+    }
+
+    pub(crate) fn new(
+        facts: Arc<Facts>,
+        commands: mpsc::Sender<Command>,
+        core: Weak<SharedCore>,
+        registry: Arc<Registry>,
+        standing: watch::Receiver<Standing>,
+    ) -> Self {
+        let [publishers, background] = [PUBLISHERS_MAX; 2].map(Semaphore::new);
+        let turns = Turns::default();
+        let inner = Inner { facts, commands, core, registry, standing, publishers, background, turns };
+        Self { inner: Arc::new(inner) }
+    }
+
+    /// A channel of this mesh, by its name: 1 to 127 bytes of UTF-8, case-sensitive. Nothing
+    /// is sent and nothing needs to exist. With a name that cannot be used every publish
+    /// fails and says so; [`try_channel`](Self::try_channel) is for names from outside the
+    /// program.
+    #[must_use]
+    pub fn channel(&self, name: impl AsRef<str>) -> Channel {
+        Channel::new(self.clone(), ChannelName::new(name.as_ref()))
+    }
+
+    /// A channel of this mesh, its name checked.
+    ///
+    /// # Errors
+    /// [`NameError`] says what is wrong with the name.
+    pub fn try_channel(&self, name: impl AsRef<str>) -> Result<Channel, NameError> {
+        Ok(Channel::new(self.clone(), Ok(ChannelName::new(name.as_ref())?)))
+    }
+
+    /// A channel of protobuf messages of one type.
+    #[must_use]
+    pub fn channel_of<T: prost::Message + Default>(&self, name: impl AsRef<str>) -> TypedChannel<T> {
+        TypedChannel::new(self.channel(name))
+    }
+
+    /// Subscribes to the messages of every channel; see [`Channel::subscribe`].
+    pub fn subscribe_all(&self) -> Subscription {
+        Subscription::new(self.inner.registry.messages(None, usize::MAX), self.clone(), None)
+    }
+
+    /// Subscribes to what happens in the mesh. The first subscription begins with the join,
+    /// later ones with the call.
+    pub fn events(&self) -> Events {
+        Events::new(self.inner.registry.events(), self.clone(), None)
+    }
+
+    /// Subscribes to direct messages to this node.
+    pub fn directs(&self) -> Directs {
+        Directs::new(self.inner.registry.directs(), self.clone(), None)
+    }
+
+    /// Sends a message of at most 32 KiB to one member alone and waits until its node
+    /// acknowledged it. A member behind a router is asked to let this node in,
+    /// through the mesh. Dropping the future does not take the message back.
+    ///
+    /// # Errors
+    /// [`DirectError`] says whether it may have arrived all the same.
+    pub async fn send_direct(&self, to: NodeId, payload: impl Into<Bytes> + Send) -> Result<(), DirectError> {
+        let (reply, answer) = oneshot::channel();
+        self.command(Command::Direct { to, payload: payload.into(), reply }).await?;
+        answer.await.map_err(|_| Left)?
+    }
+
+    /// Whose turn it is to ask a member.
+    pub(crate) fn turns(&self) -> &Turns {
+        &self.inner.turns
+    }
+
+    /// The name a node shows; `None` while it may still be told. Empty if it will not be.
+    pub(crate) fn name_of(&self, node: NodeId) -> Option<MemberName> {
+        let Some(core) = self.inner.core.upgrade() else { return Some(MemberName::default()) };
+        core.name_of(node).or_else(|| (!core.members_complete()).then(MemberName::default))
+    }
+
+    /// Sets the propagation filter: it decides about every message, once, whether it is
+    /// delivered here and whether it is passed on. Without one, both. A channel may have one of its
+    /// own beside it ([`Channel::set_filter`]).
+    ///
+    /// Returns when it is in use: it judges whatever is published after that. It runs while the mesh
+    /// waits for it, publishers too: it must not publish itself, nor wait for somebody who does.
+    ///
+    /// Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn set_filter(&self, filter: impl Filter + 'static) -> Result<(), Left> {
+        self.replace_filter(None, Some(Box::new(filter))).await
+    }
+
+    /// Removes the propagation filter. Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn clear_filter(&self) -> Result<(), Left> {
+        self.replace_filter(None, None).await
+    }
+
+    /// That of one channel, or without one of the mesh. An answer is awaited, since messages are
+    /// published without asking the driver.
+    pub(crate) async fn replace_filter(
+        &self,
+        channel: Option<ChannelName>,
+        filter: Option<Box<dyn Filter>>,
+    ) -> Result<(), Left> {
+        self.ask(|reply| Command::SetFilter { channel, filter, reply }).await
+    }
+
+    /// Asks the resolvers and tries to have one more link, as after a change of network.
+    ///
+    /// Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn refresh(&self) -> Result<(), Left> {
+        self.command(Command::Refresh).await
+    }
+
+    /// Reads the files with certificates now, rather than within the next 2 s: see
+    /// [`CertificateFiles`](crate::CertificateFiles). Without effect in a mesh that has none.
+    ///
+    /// When it returns, no member whose certificate the files revoke is admitted any more. Those
+    /// that are linked are expelled right after.
+    ///
+    /// Dropping the future may leave them to be read within the 2 s.
+    ///
+    /// # Errors
+    /// [`ReloadError`]; what was read before still counts.
+    pub async fn reload_certificates(&self) -> Result<(), ReloadError> {
+        match self.ask(Command::Reloader).await? {
+            Some(reloader) => Ok(reloader.reload().await?),
+            None => Ok(()),
+        }
+    }
+
+    /// Has nothing to do with a node for a while: its links end at once, this node does not dial it and
+    /// refuses it when it dials, and nothing it publishes is delivered here. A ban that there is lasts
+    /// that long from now on.
+    ///
+    /// That is this node's own affair. The node stays a member, is told that it was banned, and the
+    /// others hear its messages, by way of this node too; what to do with it is up to each. It may
+    /// come back with a new identity as long as it has the mesh's credential: to keep somebody out,
+    /// [change the password](Self::change_password) or revoke the certificate.
+    ///
+    /// A ban ends with the join: who leaves and joins again begins without any.
+    ///
+    /// Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`BanError`], and nothing changes. At most 1024 nodes are banned at a time.
+    pub async fn ban(&self, node: NodeId, lasts: Duration) -> Result<(), BanError> {
+        Ok(self.ask(|reply| Command::Ban { node, lasts, reply }).await??)
+    }
+
+    /// Ends a ban. Says whether there was one. Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn unban(&self, node: NodeId) -> Result<bool, Left> {
+        self.ask(|reply| Command::Unban { node, reply }).await
+    }
+
+    /// Whom this node has banned. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn bans(&self) -> Result<Vec<Ban>, Left> {
+        self.ask(Command::Bans).await
+    }
+
+    /// Changes the mesh's password without leaving the mesh. Every member does so for itself, within
+    /// `overlap` of the first: until that is over this node proves the new password and accepts
+    /// the former one beside it. Then every node it has a link to must prove the new one, and loses
+    /// its links if it does not.
+    ///
+    /// A second change within the overlap ends the first: the password before the last two counts
+    /// no more.
+    ///
+    /// With the password there is already, the former one ends after `overlap`, if that is sooner than was
+    /// said before: at once with zero, for when somebody has to go now.
+    ///
+    /// Takes about 0.2 s. Dropping the future before that changes nothing.
+    ///
+    /// # Errors
+    /// [`ChangePasswordError`], and nothing changes.
+    pub async fn change_password(
+        &self,
+        password: impl AsRef<str> + Send,
+        overlap: Duration,
+    ) -> Result<(), ChangePasswordError> {
+        let Facts { kind, weak_password, mesh_name, .. } = &*self.inner.facts;
+        if !matches!(kind, CredentialKind::Password | CredentialKind::PasswordAndCertificate) {
+            return Err(ChangePasswordError::NoPassword);
+        }
+        let password = Password::new(password.as_ref())?;
+        if !weak_password {
+            password.check_strength()?;
+        }
+        let password = driver::stretch(password, mesh_name.clone(), *kind).await??;
+        Ok(self.ask(|reply| Command::ChangePassword { password, overlap, reply }).await?)
+    }
+
+    /// Takes a break from the mesh without leaving it: says goodbye to every neighbor and looks
+    /// for none until [`resume`](Self::resume). The others keep this node as a member that is
+    /// suspended. What is published meanwhile is held, within a limit. Without effect if the
+    /// node is suspended already.
+    ///
+    /// Returns when the break is ordered; [`MeshEvent::Offline`](crate::MeshEvent::Offline)
+    /// tells when the last link is closed, if the node was online.
+    ///
+    /// Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn suspend(&self) -> Result<(), Left> {
+        self.command(Command::Suspend).await
+    }
+
+    /// Ends a break. What the others published meanwhile is recovered as far as somebody still
+    /// has it, and the rest is reported as gaps. Without effect if the node is not suspended.
+    ///
+    /// Returns when that is ordered; [`wait_online`](Self::wait_online) waits for a neighbor.
+    ///
+    /// Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn resume(&self) -> Result<(), Left> {
+        self.command(Command::Resume).await
+    }
+
+    /// Says something of this node to every member, in place of what was said before: a role,
+    /// a presence text, a version. At most 512 bytes, which every member keeps; members of the
+    /// first release do not see it. Changes within a tenth of a second are one; if there are
+    /// more than one a second, they may take seconds to spread.
+    ///
+    /// The others are told by [`MeshEvent::MemberChanged`](crate::MeshEvent::MemberChanged),
+    /// and find it in [`members`](Self::members). Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`MetadataError`], and nothing changes.
+    pub async fn set_metadata(&self, metadata: impl Into<Bytes> + Send) -> Result<(), MetadataError> {
+        let metadata = metadata.into();
+        Ok(self.ask(|reply| Command::SetMetadata { metadata, reply }).await??)
+    }
+
+    /// Who takes part, as far as this node knows, itself included; with those that recently
+    /// left or failed. In a mesh of more members than `members_max` a sample:
+    /// [`size`](Self::size) says so. Right after joining it is this node alone;
+    /// [`wait_members`](Self::wait_members) waits for the others. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn members(&self) -> Result<Vec<MemberInfo>, Left> {
+        self.ask(Command::Members).await
+    }
+
+    /// How many members the mesh has, and whether [`members`](Self::members) tells of each.
+    ///
+    /// Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn size(&self) -> Result<MeshSize, Left> {
+        self.ask(Command::Size).await
+    }
+
+    /// How this node stands in the mesh: links, addresses, resolvers. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn status(&self) -> Result<Status, Left> {
+        self.ask(Command::Status).await
+    }
+
+    /// What was counted since the mesh was joined. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn stats(&self) -> Result<MeshStats, Left> {
+        self.ask(Command::Stats).await
+    }
+
+    /// Whether this node has a neighbor.
+    #[must_use]
+    pub fn is_online(&self) -> bool {
+        self.inner.standing.borrow().online
+    }
+
+    /// Waits until this node has a neighbor. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn wait_online(&self) -> Result<(), Left> {
+        self.wait_for(|standing| standing.online).await
+    }
+
+    /// Waits until a neighbor told this node who takes part, and says it: the
+    /// [`members`](Self::members) at that moment. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn wait_members(&self) -> Result<Vec<MemberInfo>, Left> {
+        self.wait_for(|standing| standing.members_known).await?;
+        self.members().await
+    }
+
+    async fn wait_for(&self, holds: impl Fn(&Standing) -> bool) -> Result<(), Left> {
+        let mut standing = self.inner.standing.clone();
+        standing.wait_for(holds).await.map(|_| ()).map_err(|_| Left)
+    }
+
+    /// A ticket: a text with this mesh's name and addresses of nodes in it, signed by this
+    /// node. It says where the mesh is, not what the password is. It ends after `lifetime`;
+    /// without one, never. Cancel safe.
+    ///
+    /// # Errors
+    /// [`InviteError`] if nobody could be dialed.
+    pub async fn invite(&self, lifetime: Option<Duration>) -> Result<String, InviteError> {
+        let invitation = Invitation::Find(lifetime);
+        self.ask(|reply| Command::Invite { invitation, reply }).await?
+    }
+
+    /// A ticket that lets newcomers into a mesh with a password who do not know that:
+    /// [`Join::ticket`] is all they need. Whoever has the text can use it until `lifetime` is over, at
+    /// most 30 days, or until it is [revoked](Self::revoke_ticket).
+    ///
+    /// With a number of `uses`, at most 1000, it admits so many nodes, each any number of times. This
+    /// node counts them, so that it alone admits by the ticket, and only until it leaves. Without one,
+    /// any member does.
+    ///
+    /// Who has joined is a member like any other, and can invite others.
+    ///
+    /// Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`InviteError`]; among others where the mesh has no password, or asks for certificates.
+    pub async fn admit_by_ticket(
+        &self,
+        lifetime: Duration,
+        uses: Option<NonZeroU32>,
+    ) -> Result<String, InviteError> {
+        let invitation = Invitation::Join { lifetime, uses };
+        self.ask(|reply| Command::Invite { invitation, reply }).await?
+    }
+
+    /// Takes a ticket back that admits. All members are told, whoever made it; one that is cut off
+    /// from the others may admit by it until it hears of that, or the ticket ends. Whoever joined by
+    /// it is a member, and stays one. Cancel safe: it is done or not begun.
+    ///
+    /// # Errors
+    /// [`RevokeError`].
+    pub async fn revoke_ticket(&self, ticket: &str) -> Result<(), RevokeError> {
+        let (terms, _) = ticket.trim().parse::<Ticket>()?.grant().ok_or(RevokeError::AdmitsNobody)?;
+        let revocation = Revocation { grant: terms.id, expires_ms: terms.expires_ms };
+        Ok(self.ask(|reply| Command::Revoke { revocation, reply }).await?)
+    }
+
+    /// Leaves the mesh within 2 s. Up to one second (`leave_timeout`) goes to finding a custodian for
+    /// this node's messages and those in its custody; [`events`](Self::events) name what none took.
+    /// Every handle, channel and subscription ends with it. Leaving twice does no harm. Dropping the
+    /// future does not stop the leaving.
+    pub async fn leave(&self) {
+        // A mesh that is left already has nobody to take the command.
+        let _ = self.command(Command::Leave(None)).await;
+        self.inner.commands.closed().await;
+    }
+
+    /// Like [`leave`](Self::leave), but looks for a custodian for up to `timeout`, even if no other
+    /// member is known, and returns the outcome. Dropping the future does not stop the leaving.
+    ///
+    /// # Errors
+    /// [`LeaveError`] if no custodian took some messages. The mesh is left all the same.
+    pub async fn leave_within(&self, timeout: Duration) -> Result<(), LeaveError> {
+        let _ = self.command(Command::Leave(Some(timeout.min(peerchannel_mesh::TIME_MAX)))).await;
+        self.inner.commands.closed().await;
+        self.inner.standing.borrow().left_behind.into_result()
+    }
+
+    /// The mesh's name.
+    #[must_use]
+    pub fn mesh_name(&self) -> &MeshName {
+        &self.inner.facts.mesh_name
+    }
+
+    /// The mesh's id: of its name and its kind of credential.
+    #[must_use]
+    pub fn mesh_id(&self) -> MeshId {
+        self.inner.facts.mesh
+    }
+
+    /// This node's id.
+    #[must_use]
+    pub fn node_id(&self) -> NodeId {
+        self.inner.facts.node
+    }
+
+    /// The name this node shows in the mesh.
+    #[must_use]
+    pub fn name(&self) -> &MemberName {
+        &self.inner.facts.name
+    }
+
+    /// This node's join of the mesh. It rises with [`MeshEvent::Rejoined`](crate::MeshEvent::Rejoined).
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        *self.inner.facts.epoch.borrow()
+    }
+
+    /// The UDP address this node listens at.
+    #[must_use]
+    pub fn local_address(&self) -> SocketAddr {
+        self.inner.facts.local_address
+    }
+
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.inner.registry
+    }
+
+    pub(crate) async fn command(&self, command: Command) -> Result<(), Left> {
+        self.inner.commands.send(command).await.map_err(|_| Left)
+    }
+
+    /// For those who may ask but do not take part.
+    pub(crate) fn weak_commands(&self) -> mpsc::WeakSender<Command> {
+        self.inner.commands.downgrade()
+    }
+
+    /// Publishes a reliable message if that is possible without waiting: nobody else waits, and
+    /// the mesh takes it. `None`: not now.
+    pub(crate) fn publish_now(
+        &self,
+        channel: &ChannelName,
+        key: &Bytes,
+        payload: &Bytes,
+    ) -> Option<Result<Accepted, PublishError>> {
+        let waits = |places: &Semaphore| places.available_permits() < PUBLISHERS_MAX;
+        if waits(&self.inner.publishers) || (waits(&self.inner.background) && self.is_background(channel)) {
+            return None;
+        }
+        let Some(core) = self.inner.core.upgrade() else { return Some(Err(Left.into())) };
+        match core.publish_now(channel, key.clone(), payload.clone()) {
+            Err(peerchannel_mesh::PublishError::Busy) => None,
+            result => Some(result.map_err(Into::into)),
+        }
+    }
+
+    fn is_background(&self, channel: &ChannelName) -> bool {
+        self.inner.core.upgrade().is_some_and(|core| core.is_background(channel))
+    }
+
+    fn places(&self, channel: &ChannelName) -> &Semaphore {
+        if self.is_background(channel) { &self.inner.background } else { &self.inner.publishers }
+    }
+
+    /// A place among those who wait to publish in a channel.
+    pub(crate) async fn publisher_place(&self, channel: &ChannelName) -> Result<SemaphorePermit<'_>, Left> {
+        // Never closed: the error cannot occur.
+        self.places(channel).acquire().await.map_err(|_| Left)
+    }
+
+    /// For publishers that do not wait.
+    pub(crate) fn free_publisher_place(&self, channel: &ChannelName) -> Option<SemaphorePermit<'_>> {
+        self.places(channel).try_acquire().ok()
+    }
+
+    pub(crate) async fn ask<T>(
+        &self,
+        question: impl FnOnce(oneshot::Sender<T>) -> Command,
+    ) -> Result<T, Left> {
+        let (reply, answer) = oneshot::channel();
+        self.command(question(reply)).await?;
+        answer.await.map_err(|_| Left)
+    }
+}
+
+impl std::fmt::Debug for Mesh {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let facts = &self.inner.facts;
+        write!(f, "Mesh({}, {}@{})", facts.mesh_name, facts.node.short(), self.epoch().get())
+    }
+}
+
+#[allow(dead_code)]
+const fn is_send_and_sync<T: Send + Sync>(_: PhantomData<T>) {}
+const _: () = is_send_and_sync(PhantomData::<Mesh>);

@@ -1,0 +1,98 @@
+//! The output half of a channel: for a part of a program that is to speak and not to listen.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_wire::{ChannelName, NameError};
+
+use crate::api::channel::{Channel, Published, Sent};
+use crate::types::error::PublishError;
+
+/// A handle of a channel that can publish and nothing else. Cheap to clone; counts as a handle of
+/// the mesh.
+///
+/// Made by [`Channel::publisher`]. Its counterpart, which can only listen, is a
+/// [`Subscription`](crate::Subscription).
+#[derive(Debug, Clone)]
+pub struct Publisher {
+    channel: Channel,
+}
+
+impl Publisher {
+    pub(crate) const fn new(channel: Channel) -> Self {
+        Self { channel }
+    }
+
+    /// The channel's name.
+    ///
+    /// # Errors
+    /// [`NameError`] if the name that was given cannot be used.
+    pub const fn name(&self) -> Result<&ChannelName, &NameError> {
+        self.channel.name()
+    }
+
+    /// See [`Channel::publish`].
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
+        self.channel.publish(payload).await
+    }
+
+    /// See [`Channel::try_publish`].
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    pub async fn try_publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
+        self.channel.try_publish(payload).await
+    }
+
+    /// See [`Channel::publish_keyed`].
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    pub async fn publish_keyed(
+        &self,
+        key: impl Into<Bytes> + Send,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Published, PublishError> {
+        self.channel.publish_keyed(key, payload).await
+    }
+
+    /// See [`Channel::publish_within`].
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    pub async fn publish_within(
+        &self,
+        hops: u32,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Sent, PublishError> {
+        self.channel.publish_within(hops, payload).await
+    }
+
+    /// See [`Channel::publish_volatile_for`].
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    pub async fn publish_volatile_for(
+        &self,
+        lifetime: Duration,
+        key: impl Into<Bytes> + Send,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Sent, PublishError> {
+        self.channel.publish_volatile_for(lifetime, key, payload).await
+    }
+
+    /// See [`Channel::publish_volatile`].
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    pub async fn publish_volatile(
+        &self,
+        key: impl Into<Bytes> + Send,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Sent, PublishError> {
+        self.channel.publish_volatile(key, payload).await
+    }
+}

@@ -1,0 +1,73 @@
+//! A request to whoever answers first.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::{Asked, Asking, Question, Reply};
+use crate::types::error::RequestError;
+
+/// After this part of the time for everything the next member is asked as well: three that are
+/// silent must not use it up (a guess).
+const PATIENCE: u32 = 4;
+
+/// A request to any member: options, then `.await`, which returns the first reply and who gave it.
+///
+/// Made by [`Channel::request_any`](crate::Channel::request_any). Dropping the future cancels it.
+#[must_use = "a request is sent when it is awaited"]
+pub struct RequestAny<T = Bytes> {
+    question: Question<T>,
+}
+
+impl<T> RequestAny<T> {
+    pub(crate) const fn new(question: Question<T>) -> Self {
+        Self { question }
+    }
+
+    /// How long it may take in all; default 10 s.
+    pub const fn within(mut self, within: Duration) -> Self {
+        self.question.within = within;
+        self
+    }
+}
+
+impl<T: Send + 'static> IntoFuture for RequestAny<T> {
+    type Output = Result<Reply<T>, RequestError>;
+    type IntoFuture = Asking<Reply<T>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let within = self.question.within;
+        Box::pin(async move {
+            timeout(within, first(self.question)).await.unwrap_or(Err(RequestError::TimedOut(within)))
+        })
+    }
+}
+
+async fn first<T: Send + 'static>(question: Question<T>) -> Result<Reply<T>, RequestError> {
+    let patience = question.within / PATIENCE;
+    let mut others = question.others().await?.into_iter().peekable();
+    let mut asked = Asked::new(question);
+    let mut why = RequestError::Nobody;
+    loop {
+        if let Some(member) = others.next() {
+            asked.ask(member);
+        }
+        let due = Instant::now() + patience;
+        tokio::select! {
+            ended = asked.next() => match ended {
+                Some((from, Ok(body))) => return Ok(Reply { from, body }),
+                Some((_, Err(error))) => why = error,
+                None => return Err(why),
+            },
+            () = sleep_until(due), if others.peek().is_some() => {}
+        }
+    }
+}
+
+impl<T> fmt::Debug for RequestAny<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RequestAny").finish_non_exhaustive()
+    }
+}

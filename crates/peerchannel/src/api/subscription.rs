@@ -1,0 +1,233 @@
+//! Subscriptions: the application's end of a bounded queue.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+
+use futures_core::Stream;
+use peerchannel_mesh::{History, Reader};
+use peerchannel_wire::{ChannelName, Cursor, NameError};
+
+use crate::api::mesh::Mesh;
+use crate::dispatch::queue::QueueReceiver;
+use crate::driver::command::{Begun, Command};
+use crate::types::error::HistoryError;
+use crate::types::events::MeshEvent;
+use crate::types::message::{Incoming, IncomingDirect};
+
+/// Items of one mesh as they come: messages, events or direct messages.
+///
+/// It yields what comes after it was made, and `None` once the mesh was left and everything
+/// was read. It holds at most what [`Config`](crate::Config) says; whoever reads too slowly
+/// loses the oldest items and is told how many (`Lagged`), unless it is
+/// [`lossless`](Subscription::lossless). A subscription counts as a handle
+/// of the mesh: the mesh is not left while it lives.
+#[must_use = "a subscription that is dropped receives nothing"]
+pub struct Subscribed<T> {
+    receiver: QueueReceiver<T>,
+    // Keeps the mesh joined.
+    mesh: Mesh,
+    // Whose messages it yields; `None`: not those of one channel.
+    channel: Option<Result<ChannelName, NameError>>,
+    // Only of one that began with history.
+    progress: Option<Progress>,
+}
+
+/// A subscription to messages.
+pub type Subscription = Subscribed<Incoming>;
+
+/// A subscription to what happens in the mesh.
+pub type Events = Subscribed<MeshEvent>;
+
+/// A subscription to direct messages.
+pub type Directs = Subscribed<IncomingDirect>;
+
+/// How far a subscription was read.
+struct Progress {
+    start: Arc<OnceLock<Reader>>,
+    // From the first item on.
+    reader: Option<Reader>,
+    // What it was to go on from.
+    from: Option<Cursor>,
+    // It begins with the latest values. A cursor counts all of them as read, with what lies between them.
+    latest: bool,
+}
+
+impl<T> Subscribed<T> {
+    pub(crate) const fn new(
+        receiver: QueueReceiver<T>,
+        mesh: Mesh,
+        channel: Option<Result<ChannelName, NameError>>,
+    ) -> Self {
+        Self { receiver, mesh, channel, progress: None }
+    }
+
+    /// Waits for the next item; `None` when the mesh was left and everything was read.
+    ///
+    /// Cancel safe: dropping the future loses nothing.
+    pub async fn next(&mut self) -> Option<T> {
+        poll_fn(|context| self.poll(context)).await
+    }
+
+    /// The next item if one is there now.
+    pub fn try_next(&mut self) -> Option<T> {
+        loop {
+            let item = self.receiver.try_next()?;
+            if self.is_news(&item) {
+                return Some(item);
+            }
+        }
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<T>> {
+        loop {
+            let next = std::task::ready!(self.receiver.poll_next(context));
+            if next.as_ref().is_none_or(|item| self.is_news(item)) {
+                return Poll::Ready(next);
+            }
+        }
+    }
+
+    fn is_news(&mut self, item: &T) -> bool {
+        let Some(progress) = &mut self.progress else { return true };
+        if progress.reader.is_none() {
+            progress.reader = progress.start.get().cloned();
+        }
+        progress.reader.as_mut().is_none_or(|reader| self.receiver.read(item, reader))
+    }
+}
+
+impl Subscribed<Incoming> {
+    /// Applies backpressure instead of dropping messages when the reader is slow.
+    ///
+    /// What does not fit into the queue is read back from this node's retention, in order. Publishers
+    /// wait for the reader as they do for a slow member: while it takes `min_rate` (64 KiB/s), and for
+    /// `slow_after` (10 s) if it stalls. After that they go on, and messages that leave retention
+    /// unread are reported as a [`Gap`](crate::Gap).
+    ///
+    /// Retention holds no best-effort messages: 4 MiB of them can wait, the rest is `Lagged`. Nor does
+    /// it hold messages that this node's filter does not propagate, which become gaps.
+    /// [`try_next`](Self::try_next) may return `None` while the queue is being refilled.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) {
+    /// let mut orders = mesh.channel("orders").subscribe().lossless();
+    /// while let Some(order) = orders.next().await {
+    ///     println!("{order}");
+    /// }
+    /// # }
+    /// ```
+    pub fn lossless(self) -> Self {
+        self.mesh.registry().make_lossless(&self.receiver);
+        self
+    }
+
+    /// Takes no new messages: the subscription yields those that arrived so far, then ends.
+    ///
+    /// Drain a lossless subscription this way before leaving the mesh, which frees retention.
+    pub fn close(&mut self) {
+        self.receiver.drain();
+    }
+
+    /// Lets a subscription to a channel begin earlier: with its last messages, with those of a
+    /// while, or after those that an earlier subscription read, in another life of the program
+    /// too.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// use peerchannel::History;
+    ///
+    /// let mut inbox = mesh.channel("orders").subscribe().history(History::Last(50)).await?;
+    /// while let Some(incoming) = inbox.next().await {
+    ///     println!("{incoming}"); // fifty old ones, then what comes
+    ///     if let Some(cursor) = inbox.cursor() {
+    ///         std::fs::write("orders.cursor", cursor.to_string())?;
+    ///     }
+    /// }
+    ///
+    /// // After a restart:
+    /// let cursor = std::fs::read_to_string("orders.cursor")?.parse().expect("what was written");
+    /// let inbox = mesh.channel("orders").subscribe().history(History::From(cursor)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// History is what this node and its neighbors still retain: the youngest 64 MiB of the mesh,
+    /// of which a subscription begins with at most half of
+    /// [`subscription_bytes`](crate::Config::subscription_bytes), each message counting 256 bytes
+    /// beyond its own (fewer than 32,768 by default). Its messages say so
+    /// ([`Message::history`](crate::Message::history)); this node's own are among them, unless it
+    /// goes on from a cursor and has echo off. They come first, in the order of their publish
+    /// times and never against that of an author; then, without a hole and without a duplicate,
+    /// what is published from now on. As a rule that takes some round trips, and up to 30 s where
+    /// neighbors are slow, or 5 min while a long one keeps coming;
+    /// before this node found a neighbor, nothing is yielded. If the request is not answered, or the
+    /// subscription ends first, it yields [`Incoming::Incomplete`].
+    /// History and what is published meanwhile share the subscription's queue: beyond its bytes or its
+    /// [`subscription_items`](crate::Config::subscription_items) the oldest are a lag, unless the
+    /// subscription is [`lossless`](Self::lossless).
+    ///
+    /// With [`History::Latest`] it begins with the latest value of each key
+    /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages:
+    /// of the 8,192 keys that changed last, and with a gap for those that do not fit.
+    ///
+    /// What lies before the first message is no gap. After a cursor each message that is not to
+    /// be had any more is reported by [`Incoming::Gap`].
+    ///
+    /// What the subscription holds already is dropped: it is history by now. Dropping the future
+    /// drops the subscription.
+    ///
+    /// # Errors
+    /// [`HistoryError`].
+    pub async fn history(self, history: History) -> Result<Self, HistoryError> {
+        let Self { receiver: before, mesh, channel, .. } = self;
+        let (largest, lossless) = (before.largest(), before.is_lossless());
+        let name = channel.clone().ok_or(HistoryError::AllChannels)??;
+        let from = match &history {
+            History::From(cursor) if cursor.channel != name => {
+                let (cursor, channel) = (cursor.channel.to_string(), name.to_string());
+                return Err(HistoryError::OtherChannel { cursor, channel });
+            }
+            History::From(cursor) => Some(cursor.clone()),
+            _ => None,
+        };
+        let latest = history == History::Latest;
+        let begin = |reply| Command::History { channel: name, largest, lossless, history, reply };
+        let Begun { receiver, start } = mesh.ask(begin).await?;
+        Ok(Self { receiver, mesh, channel, progress: Some(Progress { start, reader: None, from, latest }) })
+    }
+
+    /// How far it was read: what to store to go on from here by [`History::From`].
+    ///
+    /// Whoever stores it together with the effects of the messages, in one transaction, has the
+    /// effect of each message exactly once; whoever stores it after them, at least once.
+    ///
+    /// `None` for a subscription that did not begin with [`history`](Self::history), or waits for
+    /// it; `History::Last(0)` begins with none and has a cursor. With [`History::Latest`] there is none
+    /// until the last of these values was read: who stops before that begins with all of them again.
+    #[must_use]
+    pub fn cursor(&self) -> Option<Cursor> {
+        let progress = self.progress.as_ref()?;
+        if progress.latest && self.receiver.is_in_beginning() {
+            return None;
+        }
+        let reader = progress.reader.as_ref().or_else(|| progress.start.get());
+        reader.map(|reader| reader.cursor().clone()).or_else(|| progress.from.clone())
+    }
+}
+
+impl<T> Stream for Subscribed<T> {
+    type Item = T;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
+        self.poll(context)
+    }
+}
+
+impl<T> fmt::Debug for Subscribed<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subscribed").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,135 @@
+//! What a lossless subscription has not taken yet because its queue is full.
+//!
+//! Reliable messages are kept as sequence ranges and read back from retention when there is room, so
+//! their payloads are not stored twice. Everything leaves in the order in which it was delivered.
+
+use std::collections::{HashMap, VecDeque};
+
+use peerchannel_mesh::{GapReason, PastItem};
+use peerchannel_wire::{MemberName, Sequence, StreamId, StreamRange};
+
+use crate::dispatch::queue::Queued as _;
+use crate::types::message::{Gap, Incoming, Lane, Message};
+
+/// Most entries, about 18 MiB. A range is at least one batch, and default retention holds fewer.
+const ENTRIES_MAX: usize = 1 << 18;
+
+/// Most bytes of items that retention does not hold: gaps and best-effort messages (a guess).
+const INLINE_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Debug)]
+enum Entry {
+    Retained(StreamRange),
+    Inline(Box<Incoming>),
+}
+
+/// A stream with ranges in the backlog.
+#[derive(Debug)]
+struct Pending {
+    /// The last message that has left the backlog.
+    consumed: Sequence,
+    ranges: usize,
+    name: MemberName,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    entries: VecDeque<Entry>,
+    streams: HashMap<StreamId, Pending>,
+    inline_bytes: usize,
+    /// Dropped at a limit since the reader was last told.
+    missed: u64,
+}
+
+impl Backlog {
+    pub(crate) fn push(&mut self, item: Incoming) {
+        match item {
+            Incoming::Message(message)
+                if message.lane == Lane::Reliable && message.sequence > Sequence::ZERO =>
+            {
+                let stream =
+                    StreamId { origin: message.from, epoch: message.epoch, channel: message.channel };
+                self.push_retained(stream, message.sequence, message.name);
+            }
+            item if self.inline_bytes + item.size() > INLINE_BYTES_MAX => self.miss(&item),
+            item => {
+                self.inline_bytes += item.size();
+                self.entries.push_back(Entry::Inline(Box::new(item)));
+            }
+        }
+        if self.entries.len() > ENTRIES_MAX {
+            self.pop_entry(all_gone).iter().for_each(|item| self.miss(item));
+        }
+    }
+
+    fn push_retained(&mut self, stream: StreamId, sequence: Sequence, name: MemberName) {
+        let extends = |entry: &mut Entry| matches!(entry, Entry::Retained(last) if *last.stream() == stream && last.last().next() == sequence);
+        let first = if let Some(Entry::Retained(last)) = self.entries.pop_back_if(extends) {
+            last.first()
+        } else {
+            let pending = Pending { consumed: sequence.previous(), ranges: 0, name };
+            self.streams.entry(stream.clone()).or_insert(pending).ranges += 1;
+            sequence
+        };
+        self.entries.extend(StreamRange::new(stream, first, sequence).map(Entry::Retained));
+    }
+
+    fn miss(&mut self, item: &Incoming) {
+        self.missed = self.missed.saturating_add(item.stands_for());
+    }
+
+    /// The next items. `replay` returns the start of a range, or nothing if it has to wait.
+    pub(crate) fn pop(&mut self, replay: impl FnOnce(&StreamRange) -> Vec<PastItem>) -> Vec<Incoming> {
+        match std::mem::take(&mut self.missed) {
+            0 => self.pop_entry(replay),
+            missed => vec![Incoming::Lagged(missed)],
+        }
+    }
+
+    fn pop_entry(&mut self, replay: impl FnOnce(&StreamRange) -> Vec<PastItem>) -> Vec<Incoming> {
+        let range = match self.entries.pop_front() {
+            None => return Vec::new(),
+            Some(Entry::Inline(item)) => {
+                self.inline_bytes -= item.size();
+                return vec![*item];
+            }
+            Some(Entry::Retained(range)) => range,
+        };
+        let items = replay(&range);
+        let pending = self.streams.get_mut(range.stream()).expect("every range is counted in `streams`");
+        pending.consumed = match items.last() {
+            Some(PastItem::Message(delivery)) => delivery.sequence,
+            Some(PastItem::Gap { last, .. }) => *last,
+            None => range.first().previous(),
+        };
+        let incoming = |item| match item {
+            PastItem::Message(delivery) => Incoming::Message(Message::new(delivery, pending.name.clone())),
+            PastItem::Gap { stream, first, last, reason, .. } => {
+                Incoming::Gap(Gap::new(stream, pending.name.clone(), first, last, reason))
+            }
+        };
+        let items = items.into_iter().map(incoming).collect();
+        let rest = StreamRange::new(range.stream().clone(), pending.consumed.next(), range.last());
+        match rest.filter(|_| pending.consumed < range.last()) {
+            Some(rest) => self.entries.push_front(Entry::Retained(rest)),
+            None if pending.ranges > 1 => pending.ranges -= 1,
+            None => _ = self.streams.remove(range.stream()),
+        }
+        items
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.missed == 0
+    }
+
+    /// The streams in which the reader is behind, and the last message of each that it was given.
+    pub(crate) fn positions(&self) -> impl ExactSizeIterator<Item = (&StreamId, Sequence)> {
+        self.streams.iter().map(|(stream, pending)| (stream, pending.consumed))
+    }
+}
+
+/// The replay of a range that can no longer be read back.
+pub(crate) fn all_gone(range: &StreamRange) -> Vec<PastItem> {
+    let (stream, first, last) = (range.stream().clone(), range.first(), range.last());
+    vec![PastItem::Gap { stream, first, last, reason: GapReason::Gone, hearsay: false }]
+}

@@ -1,0 +1,84 @@
+//! The driver's end of one message subscription: its queue, and the backlog behind a lossless one.
+
+use peerchannel_mesh::PastItem;
+use peerchannel_wire::{Sequence, StreamId, StreamRange};
+
+use crate::dispatch::backlog::{Backlog, all_gone};
+use crate::dispatch::queue::{QueueSender, Queued};
+use crate::types::message::Incoming;
+
+/// What the registry delivers into.
+pub(crate) trait Sink<T> {
+    /// Returns whether anyone still reads.
+    fn send(&mut self, items: Vec<T>) -> bool;
+
+    fn is_open(&self) -> bool;
+}
+
+impl<T: Queued> Sink<T> for QueueSender<T> {
+    fn send(&mut self, items: Vec<T>) -> bool {
+        self.push(items)
+    }
+
+    fn is_open(&self) -> bool {
+        Self::is_open(self)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Feed {
+    queue: QueueSender<Incoming>,
+    backlog: Backlog,
+}
+
+impl Feed {
+    pub(crate) fn new(queue: QueueSender<Incoming>) -> Self {
+        Self { queue, backlog: Backlog::default() }
+    }
+
+    /// Moves the backlog into the queue while there is room.
+    pub(crate) fn catch_up(&mut self, replay: impl Fn(&StreamRange) -> Vec<PastItem>) {
+        if self.backlog.is_empty() {
+            return;
+        }
+        while !self.backlog.is_empty() && self.queue.has_room() {
+            let items = self.backlog.pop(&replay);
+            if items.is_empty() {
+                return;
+            }
+            self.queue.push(items);
+        }
+        if self.backlog.is_empty() || !self.queue.is_open() {
+            self.backlog = Backlog::default();
+            self.queue.caught_up();
+        }
+    }
+
+    /// See [`Backlog::positions`].
+    pub(crate) fn positions(&self) -> impl Iterator<Item = (&StreamId, Sequence)> {
+        self.backlog.positions()
+    }
+}
+
+impl Sink<Incoming> for Feed {
+    fn send(&mut self, items: Vec<Incoming>) -> bool {
+        let Some(rest) = self.queue.offer(items) else { return false };
+        let before = (self.backlog.is_empty(), self.backlog.positions().len());
+        rest.for_each(|item| self.backlog.push(item));
+        if before != (self.backlog.is_empty(), self.backlog.positions().len()) {
+            self.queue.request_catch_up();
+        }
+        true
+    }
+
+    fn is_open(&self) -> bool {
+        self.queue.is_open()
+    }
+}
+
+impl Drop for Feed {
+    /// Retention ends with the mesh: the reader is told what it did not get to.
+    fn drop(&mut self) {
+        while !self.backlog.is_empty() && self.queue.push(self.backlog.pop(all_gone)) {}
+    }
+}

@@ -1,0 +1,6 @@
+//! Delivery to subscriptions.
+
+pub(crate) mod backlog;
+pub(crate) mod feed;
+pub(crate) mod queue;
+pub(crate) mod registry;

@@ -1,0 +1,518 @@
+//! Who in this process wants to hear what: the subscriptions of one mesh.
+//!
+//! Subscribing takes effect at once, without asking the driver; the driver delivers through
+//! here. The lock is held for pushes into bounded queues only, never across an await.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerchannel_mesh::{Interest, PastItem};
+use peerchannel_wire::{ChannelName, NodeId, Sequence, StreamId, StreamRange};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
+
+use crate::api::request::{Answering, Arrived, answering};
+use crate::dispatch::feed::{Feed, Sink};
+use crate::dispatch::queue::{Beginning, QueueLimits, QueueReceiver, QueueSender, Queued, queue};
+use crate::net::stream::{MemberStream, Taker, taker};
+use crate::types::events::MeshEvent;
+use crate::types::incomplete::Incomplete;
+use crate::types::message::{Incoming, IncomingDirect};
+use crate::types::refusal::Refusal;
+
+/// Events of the first subscription that may wait: those of a program that never asks for
+/// events must not cost much memory (a guess).
+const EARLY_EVENTS_MAX: usize = 4096;
+
+/// What comes this soon after a join waits for its first subscription.
+const EARLY_FOR: Duration = Duration::from_secs(1);
+
+/// Bytes of messages kept for them (a guess: more than a neighbor sends in that time to a node
+/// that has just come).
+const EARLY_BYTES_MAX: usize = 4 << 20;
+
+/// How often a peer that was not admitted is reported: strangers must not drown other events.
+const TURNED_AWAY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The subscriptions of one mesh.
+#[derive(Debug)]
+pub(crate) struct Registry {
+    limits: QueueLimits,
+    subscribed: Mutex<Subscribers>,
+    // Whose messages are taken may have changed: set until the driver looks.
+    interest_changed: AtomicBool,
+    // Wakes the driver then.
+    interest: Notify,
+    // Wakes the driver when a lossless subscription fell behind or has room again.
+    catch_up: Arc<Notify>,
+    // For want of a place.
+    pub(crate) requests_refused: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Subscribers {
+    // The mesh was left: later subscriptions end at once.
+    closed: bool,
+    channels: HashMap<ChannelName, Vec<Feed>>,
+    all: Vec<Feed>,
+    events: Vec<QueueSender<MeshEvent>>,
+    directs: Vec<QueueSender<IncomingDirect>>,
+    // Who takes the streams of others: one for each channel, as a stream cannot be shared.
+    streams: HashMap<ChannelName, Taker>,
+    // Who answers their requests, likewise.
+    requests: HashMap<ChannelName, Answering>,
+    // What happened since the join, for the first who asks.
+    early_events: Option<QueueReceiver<MeshEvent>>,
+    // What came soon after the join and nobody was there to hear.
+    early: Option<Early>,
+    turned_away: u64,
+    turned_away_at: Option<Instant>,
+}
+
+impl Registry {
+    pub(crate) fn new(limits: QueueLimits) -> Self {
+        let (sender, receiver) = queue(QueueLimits { entries: EARLY_EVENTS_MAX, ..limits });
+        let subscribed = Subscribers {
+            events: vec![sender],
+            early_events: Some(receiver),
+            early: Some(Early::new()),
+            ..Subscribers::default()
+        };
+        let interest_changed = AtomicBool::new(false);
+        let subscribed = Mutex::new(subscribed);
+        let requests_refused = AtomicU64::new(0);
+        Self {
+            limits,
+            subscribed,
+            interest_changed,
+            interest: Notify::new(),
+            catch_up: Arc::default(),
+            requests_refused,
+        }
+    }
+
+    /// Messages of one channel; without a channel, those of all. Of at most `largest` bytes each.
+    pub(crate) fn messages(&self, channel: Option<&ChannelName>, largest: usize) -> QueueReceiver<Incoming> {
+        let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
+        let mut subscribed = self.lock();
+        if let Some(early) = subscribed.early() {
+            early.hand_over(channel, &sender);
+        }
+        if !subscribed.closed {
+            let list = match channel {
+                Some(channel) => subscribed.channels.entry(channel.clone()).or_default(),
+                None => &mut subscribed.all,
+            };
+            add(list, Feed::new(sender));
+            self.interest_may_differ();
+        }
+        receiver
+    }
+
+    /// What the history of a subscription may take: half of it, so that what comes meanwhile has room.
+    pub(crate) const fn history_bytes(&self) -> usize {
+        self.limits.bytes / 2
+    }
+
+    /// Messages of one channel from now on, after something that is yet to come.
+    pub(crate) fn messages_after(
+        &self,
+        channel: &ChannelName,
+        largest: usize,
+    ) -> (Beginning<Incoming>, QueueReceiver<Incoming>) {
+        let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
+        let beginning = sender.hold();
+        let mut subscribed = self.lock();
+        if !subscribed.closed {
+            add(subscribed.channels.entry(channel.clone()).or_default(), Feed::new(sender));
+            self.interest_may_differ();
+        }
+        (beginning, receiver)
+    }
+
+    /// The first subscription begins with the join, so that nothing happens unseen between
+    /// the join and the subscription; later ones begin now.
+    pub(crate) fn events(&self) -> QueueReceiver<MeshEvent> {
+        let (sender, receiver) = queue(self.limits);
+        let mut subscribed = self.lock();
+        if let Some(early) = subscribed.early_events.take() {
+            return early;
+        }
+        if !subscribed.closed {
+            add(&mut subscribed.events, sender);
+        }
+        receiver
+    }
+
+    pub(crate) fn directs(&self) -> QueueReceiver<IncomingDirect> {
+        let (sender, receiver) = queue(self.limits);
+        let mut subscribed = self.lock();
+        if !subscribed.closed {
+            add(&mut subscribed.directs, sender);
+        }
+        receiver
+    }
+
+    pub(crate) fn streams(&self, channel: &ChannelName) -> mpsc::Receiver<MemberStream> {
+        let (taker, streams) = taker();
+        let mut subscribed = self.lock();
+        if !subscribed.closed {
+            subscribed.streams.retain(|_, taker| !taker.is_closed());
+            subscribed.streams.insert(channel.clone(), taker);
+            self.interest_may_differ();
+        }
+        streams
+    }
+
+    /// Who takes the streams of a channel, if anybody does.
+    pub(crate) fn taker(&self, channel: &ChannelName) -> Option<Taker> {
+        self.lock().streams.get(channel).cloned()
+    }
+
+    pub(crate) fn requests(&self, channel: &ChannelName) -> mpsc::Receiver<Arrived> {
+        let (answering, arrived) = answering();
+        let mut subscribed = self.lock();
+        if !subscribed.closed {
+            subscribed.requests.retain(|_, answering| answering.is_open());
+            subscribed.requests.insert(channel.clone(), answering);
+            self.interest_may_differ();
+        }
+        arrived
+    }
+
+    /// Who answers the requests of a channel, if anybody does.
+    pub(crate) fn answering(&self, channel: &ChannelName) -> Option<Answering> {
+        self.lock().requests.get(channel).filter(|answering| answering.is_open()).cloned()
+    }
+
+    /// A subscription that yields why it cannot work, and ends.
+    pub(crate) fn failed(&self, why: Incomplete) -> QueueReceiver<Incoming> {
+        let (sender, receiver) = queue(self.limits);
+        sender.push([Incoming::Incomplete(why)]);
+        receiver
+    }
+
+    pub(crate) fn make_lossless(&self, receiver: &QueueReceiver<Incoming>) {
+        receiver.set_lossless(self.catch_up.clone());
+    }
+
+    /// Waits until [`catch_up`](Self::catch_up) has something to do. Cancel safe.
+    pub(crate) async fn catch_up_wanted(&self) {
+        self.catch_up.notified().await;
+    }
+
+    /// Refills lossless subscriptions. Returns the position of the slowest in each stream that one is
+    /// still behind in.
+    pub(crate) fn catch_up(
+        &self,
+        replay: impl Fn(&StreamRange) -> Vec<PastItem>,
+    ) -> HashMap<StreamId, Sequence> {
+        let mut behind = HashMap::new();
+        for feed in self.lock().feeds() {
+            feed.catch_up(&replay);
+            for (stream, position) in feed.positions() {
+                let slowest = behind.entry(stream.clone()).or_insert(position);
+                *slowest = position.min(*slowest);
+            }
+        }
+        behind
+    }
+
+    /// Whether anybody subscribes to messages, answers requests or accepts streams.
+    pub(crate) fn has_consumers(&self) -> bool {
+        let mut subscribed = self.lock();
+        subscribed.requests.values().any(|answering| answering.is_open())
+            || subscribed.streams.values().any(|taker| !taker.is_closed())
+            || subscribed.feeds().any(|feed| feed.is_open())
+    }
+
+    /// Tells the subscriptions that it concerns of a possible loss.
+    pub(crate) fn incomplete(&self, report: Incomplete) {
+        let channel = report.channel.clone();
+        let items = vec![Incoming::Incomplete(report)];
+        match channel {
+            Some(channel) => self.deliver(&channel, items),
+            None => self.lock().feeds().for_each(|feed| _ = feed.send(items.clone())),
+        }
+    }
+
+    /// The channels that somebody takes; all of them in the first moments, as who will is not known.
+    pub(crate) fn interest(&self) -> Interest {
+        let mut subscribed = self.lock();
+        if subscribed.early().is_some() || !subscribed.all.is_empty() {
+            return Interest::Everything;
+        }
+        Interest::Only(subscribed.channels.keys().cloned().collect())
+    }
+
+    /// Whether it may be another since this was asked last.
+    pub(crate) fn take_interest_change(&self) -> bool {
+        self.interest_changed.swap(false, Ordering::AcqRel)
+    }
+
+    /// Waits until somebody subscribes. Cancel safe.
+    pub(crate) async fn interest_changes(&self) {
+        self.interest.notified().await;
+    }
+
+    fn interest_may_differ(&self) {
+        self.interest_changed.store(true, Ordering::Release);
+        self.interest.notify_one();
+    }
+
+    /// Items of one channel, in their order.
+    pub(crate) fn deliver(&self, channel: &ChannelName, items: Vec<Incoming>) {
+        let mut subscribed = self.lock();
+        let before = (subscribed.channels.len(), subscribed.all.is_empty(), subscribed.early.is_some());
+        subscribed.deliver(channel, items);
+        let after = (subscribed.channels.len(), subscribed.all.is_empty(), subscribed.early.is_some());
+        if before != after {
+            self.interest_may_differ();
+        }
+    }
+
+    pub(crate) fn event(&self, event: MeshEvent) {
+        event.log();
+        push(&mut self.lock().events, vec![event]);
+    }
+
+    pub(crate) fn direct(&self, direct: IncomingDirect) {
+        push(&mut self.lock().directs, vec![direct]);
+    }
+
+    /// Reports a peer that was not admitted: at most once a second, the others are counted.
+    pub(crate) fn turned_away(&self, node: NodeId, address: SocketAddr, reason: Refusal) {
+        let mut subscribed = self.lock();
+        let now = Instant::now();
+        let due = subscribed.turned_away_at.is_none_or(|at| now - at >= TURNED_AWAY_PAUSE);
+        if due {
+            let others = std::mem::take(&mut subscribed.turned_away);
+            subscribed.turned_away_at = Some(now);
+            let event = MeshEvent::TurnedAway { node, address, reason, others };
+            push(&mut subscribed.events, vec![event]);
+        } else {
+            subscribed.turned_away += 1;
+        }
+    }
+
+    /// Ends every subscription once it was read, now and later.
+    pub(crate) fn close(&self) {
+        let mut subscribed = self.lock();
+        let early_events = subscribed.early_events.take();
+        *subscribed = Subscribers { closed: true, early_events, ..Subscribers::default() };
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Subscribers> {
+        self.subscribed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Subscribers {
+    fn feeds(&mut self) -> impl Iterator<Item = &mut Feed> {
+        self.channels.values_mut().flatten().chain(&mut self.all)
+    }
+
+    fn deliver(&mut self, channel: &ChannelName, items: Vec<Incoming>) {
+        if let Some(list) = self.channels.get_mut(channel) {
+            // The usual case, without a copy.
+            if self.all.is_empty() && list.iter().any(Sink::is_open) {
+                return push(list, items);
+            }
+            push(list, items.clone());
+            if !list.is_empty() {
+                return push(&mut self.all, items);
+            }
+            self.channels.remove(channel);
+        }
+        if !self.all.is_empty() {
+            push(&mut self.all, items);
+        } else if let Some(early) = self.early() {
+            items.into_iter().for_each(|item| early.keep(channel, item));
+        }
+    }
+
+    /// What was delivered early, for as long as it is kept.
+    fn early(&mut self) -> Option<&mut Early> {
+        if self.early.as_ref().is_some_and(|early| Instant::now() >= early.until) {
+            self.early = None;
+        }
+        self.early.as_mut()
+    }
+}
+
+/// What was delivered in the first moments of a join. A program subscribes in the line after
+/// the join, but it may be kept from that line while a neighbor is found and sends already.
+#[derive(Debug)]
+struct Early {
+    until: Instant,
+    items: VecDeque<(ChannelName, Incoming)>,
+    bytes: usize,
+    // How many did not fit, by channel; the core limits how many channels there are.
+    dropped: HashMap<ChannelName, u64>,
+}
+
+impl Early {
+    fn new() -> Self {
+        let until = Instant::now() + EARLY_FOR;
+        Self { until, items: VecDeque::new(), bytes: 0, dropped: HashMap::new() }
+    }
+
+    /// Keeps an item; the oldest make room for it and are counted.
+    fn keep(&mut self, channel: &ChannelName, item: Incoming) {
+        self.bytes += item.size();
+        self.items.push_back((channel.clone(), item));
+        while self.bytes > EARLY_BYTES_MAX {
+            let Some((channel, oldest)) = self.items.pop_front() else { return };
+            self.bytes -= oldest.size();
+            let dropped = self.dropped.entry(channel).or_default();
+            *dropped = dropped.saturating_add(oldest.stands_for());
+        }
+    }
+
+    /// To the first subscription that wants them, and to no other: nothing is heard twice by
+    /// a program that replaces one subscription by another.
+    fn hand_over(&mut self, channel: Option<&ChannelName>, to: &QueueSender<Incoming>) {
+        let wanted = |other: &ChannelName| channel.is_none_or(|channel| channel == other);
+        let dropped = self.dropped.extract_if(|other, _| wanted(other));
+        let missed = dropped.fold(0, |sum: u64, (_, missed)| sum.saturating_add(missed));
+        if missed > 0 {
+            to.push([Incoming::Lagged(missed)]);
+        }
+        for (published_in, item) in std::mem::take(&mut self.items) {
+            if wanted(&published_in) {
+                self.bytes -= item.size();
+                to.push([item]);
+            } else {
+                self.items.push_back((published_in, item));
+            }
+        }
+    }
+}
+
+/// Appends a subscription and forgets those nobody reads any more, so that a channel without
+/// traffic does not collect them.
+fn add<T, S: Sink<T>>(list: &mut Vec<S>, sender: S) {
+    list.retain(Sink::is_open);
+    list.push(sender);
+}
+
+fn push<T: Clone>(list: &mut Vec<impl Sink<T>>, items: Vec<T>) {
+    match list.as_mut_slice() {
+        [] => {}
+        // The usual case, without a copy.
+        [only] => {
+            if !only.send(items) {
+                list.clear();
+            }
+        }
+        _ => list.retain_mut(|sender| sender.send(items.clone())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn registry() -> Registry {
+        Registry::new(QueueLimits { entries: 100, bytes: 1 << 20, largest: usize::MAX })
+    }
+
+    fn channel(name: &str) -> ChannelName {
+        ChannelName::new(name).unwrap()
+    }
+
+    fn read<T>(receiver: &QueueReceiver<T>) -> usize {
+        std::iter::from_fn(|| receiver.try_next()).count()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_subscribes_first_gets_what_came_in_the_second_after_the_join() {
+        let registry = registry();
+        for name in ["a", "a", "b"] {
+            registry.deliver(&channel(name), vec![Incoming::Lagged(1)]);
+        }
+        let (only_a, all) =
+            (registry.messages(Some(&channel("a")), usize::MAX), registry.messages(None, usize::MAX));
+        assert_eq!((read(&only_a), read(&all)), (2, 1), "once each");
+        registry.deliver(&channel("a"), vec![Incoming::Lagged(1)]);
+        assert_eq!((read(&only_a), read(&all)), (1, 1));
+        drop((only_a, all));
+        registry.deliver(&channel("b"), vec![Incoming::Lagged(1)]);
+        tokio::time::sleep(EARLY_FOR).await;
+        let late = registry.messages(None, usize::MAX);
+        registry.deliver(&channel("a"), vec![Incoming::Lagged(1)]);
+        assert_eq!(read(&late), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_channel_is_of_interest_while_somebody_subscribes_to_it() {
+        let registry = registry();
+        assert_eq!(registry.interest(), Interest::Everything, "nobody could subscribe yet");
+        tokio::time::sleep(EARLY_FOR).await;
+        assert_eq!(registry.interest(), Interest::Only([].into()));
+        let only_a = registry.messages(Some(&channel("a")), usize::MAX);
+        assert!(registry.take_interest_change() && !registry.take_interest_change());
+        assert_eq!(registry.interest(), Interest::Only([channel("a")].into()));
+        let all = registry.messages(None, usize::MAX);
+        assert_eq!(registry.interest(), Interest::Everything);
+        registry.take_interest_change();
+        drop((only_a, all));
+        // It shows with the next message.
+        registry.deliver(&channel("a"), vec![Incoming::Lagged(1)]);
+        assert!(registry.take_interest_change());
+        assert_eq!(registry.interest(), Interest::Only([].into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_did_not_fit_before_the_first_subscription_is_counted() {
+        let registry = Registry::new(QueueLimits { entries: 1 << 20, bytes: 1 << 30, largest: usize::MAX });
+        let item = Incoming::Lagged(7);
+        let fit = EARLY_BYTES_MAX / item.size();
+        for _ in 0..fit + 3 {
+            registry.deliver(&channel("a"), vec![item.clone()]);
+        }
+        assert_eq!(read(&registry.messages(Some(&channel("b")), usize::MAX)), 0);
+        let subscription = registry.messages(None, usize::MAX);
+        assert_eq!(subscription.try_next(), Some(Incoming::Lagged(3 * 7)), "of three items");
+        assert_eq!(read(&subscription), fit);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_subscription_to_events_begins_with_the_join() {
+        let registry = registry();
+        registry.event(MeshEvent::Online);
+        let first = registry.events();
+        registry.event(MeshEvent::Offline);
+        assert_eq!((read(&first), read(&registry.events())), (2, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn strangers_are_reported_once_a_second() {
+        let registry = registry();
+        let events = registry.events();
+        let address = "192.0.2.1:5".parse().unwrap();
+        let knock = || registry.turned_away(NodeId::from_bytes([1; 32]), address, Refusal::Busy);
+        for _ in 0..10 {
+            knock();
+        }
+        assert_eq!(read(&events), 1);
+        tokio::time::sleep(TURNED_AWAY_PAUSE).await;
+        knock();
+        assert!(matches!(events.try_next(), Some(MeshEvent::TurnedAway { others: 9, .. })));
+    }
+
+    #[test]
+    fn after_the_end_every_subscription_has_ended() {
+        let registry = registry();
+        let before = registry.messages(None, usize::MAX);
+        registry.close();
+        let after = registry.messages(None, usize::MAX);
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        for receiver in [before, after] {
+            assert_eq!(receiver.poll_next(&mut context), std::task::Poll::Ready(None));
+        }
+    }
+}

@@ -1,0 +1,380 @@
+//! Certificates in files: what this node shows, whom it trusts, and noticing when they change.
+
+use std::collections::BTreeSet;
+use std::fs::Metadata;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use peerchannel_security::{
+    Authorities, CertificateError, CertificateHolder, Certification, Revocations, TrustStore, X509File,
+};
+use peerchannel_wire::{Epoch, MemberName, MeshId, NodeId};
+use thiserror::Error;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::api::node::blocking;
+use crate::dispatch::registry::Registry;
+use crate::types::events::MeshEvent;
+use crate::types::log_target;
+
+/// How often the files are looked at: what was revoked is to have no effect within seconds, and
+/// looking costs next to nothing.
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The files of a member of a mesh that asks for certificates: see
+/// [`Join::certificate`](crate::Join::certificate).
+///
+/// They are looked at every 2 s while the mesh is joined. What changed counts at once: a renewed
+/// certificate is shown, and members whose certificate was revoked are expelled.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateFiles {
+    authorities: PathBuf,
+    certificate: PathBuf,
+    key: PathBuf,
+    revocations: Vec<PathBuf>,
+}
+
+/// Why files with certificates cannot be used.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum CertificateFileError {
+    /// A file cannot be read.
+    #[error("{path}: cannot read it: {error}")]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        error: io::Error,
+    },
+    /// What is in a file is not what belongs there.
+    #[error("{path}: {error}")]
+    Unusable {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        error: CertificateError,
+    },
+    /// The certificate was replaced by one for somebody else.
+    #[error(
+        "{path}: it is for {found:?}, and this node joined as {joined:?}: leave the mesh and join it again"
+    )]
+    OtherHolder {
+        /// The file.
+        path: PathBuf,
+        /// The name in it.
+        found: String,
+        /// The name this node has in the mesh.
+        joined: String,
+    },
+}
+
+impl CertificateFileError {
+    fn path(&self) -> &Path {
+        match self {
+            Self::Unreadable { path, .. } | Self::Unusable { path, .. } | Self::OtherHolder { path, .. } => {
+                path
+            }
+        }
+    }
+}
+
+/// What was read of the files, to join.
+pub(crate) struct Loaded {
+    pub(crate) holder: CertificateHolder,
+    authorities: Authorities,
+    foreign: Vec<PathBuf>,
+    stamps: Stamps,
+    store: TrustStore,
+}
+
+/// The content of the files. Each file is parsed on its own, so that one bad file delays no revocation.
+struct Contents {
+    authorities: Authorities,
+    /// The problems with the CA and CRL files.
+    errors: Vec<CertificateFileError>,
+    /// The files with CRLs whose issuer is not known yet.
+    foreign: Vec<PathBuf>,
+    holder: Result<CertificateHolder, CertificateFileError>,
+}
+
+impl CertificateFiles {
+    /// The certificates of the mesh's authorities (one or more), this member's certificate (those
+    /// of its issuers may follow), and its private key without a password: all in PEM or DER.
+    pub fn new(
+        authorities: impl Into<PathBuf>,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> Self {
+        let (authorities, certificate, key) = (authorities.into(), certificate.into(), key.into());
+        Self { authorities, certificate, key, revocations: Vec::new() }
+    }
+
+    /// Revocation lists of the authorities, in PEM or DER. May be given repeatedly. Default: none.
+    ///
+    /// Joining fails if a CRL is damaged, unverifiable or out of scope. Once loaded, a CRL stays in force
+    /// until a newer one of the same issuer replaces it.
+    #[must_use]
+    pub fn revocations(mut self, path: impl Into<PathBuf>) -> Self {
+        self.revocations.push(path.into());
+        self
+    }
+
+    /// Parses one file with certificates, CRLs or a key as joining does, without validating them. Blocks.
+    ///
+    /// # Errors
+    /// [`CertificateFileError`] if the file is unreadable, or any part of it is damaged.
+    pub fn read(path: &Path) -> Result<X509File, CertificateFileError> {
+        X509File::parse(&bytes_of(path)?).map_err(unusable(path))
+    }
+
+    /// Reads them all, to join. Any problem is an error.
+    pub(crate) async fn load(&self) -> Result<Loaded, CertificateFileError> {
+        let files = self.clone();
+        blocking(move || {
+            // Before they are read: what is written meanwhile is read again.
+            let stamps = files.stamps();
+            let mut store = TrustStore::new(files.authorities.clone(), files.read_authorities()?);
+            let Contents { authorities, errors, foreign, holder } = files.contents(&mut store);
+            let holder = holder?;
+            errors.into_iter().next().map_or(Ok(()), Err)?;
+            Ok(Loaded { holder, authorities, foreign, stamps, store })
+        })
+        .await
+        .map_err(|error| CertificateFileError::Unreadable { path: self.certificate.clone(), error })?
+    }
+
+    /// Reads the certificate, the key and the CRLs into a store that has the CAs. Blocks.
+    fn contents(&self, store: &mut TrustStore) -> Contents {
+        let holder = self.read_holder().inspect(|holder| store.set_holder(holder));
+        let (mut crls, mut errors) = (Vec::new(), Vec::new());
+        for path in &self.revocations {
+            match bytes_of(path).and_then(|bytes| Revocations::read(&bytes).map_err(unusable(path))) {
+                Ok(content) => crls.push((path.as_path(), content)),
+                Err(error) => errors.push(error),
+            }
+        }
+        let update = store.update(&crls);
+        errors.extend(update.errors.into_iter().map(|(path, error)| unusable(&path)(error)));
+        Contents { authorities: update.authorities, errors, foreign: update.deferred, holder }
+    }
+
+    fn read_authorities(&self) -> Result<Authorities, CertificateFileError> {
+        Authorities::from_pem(&bytes_of(&self.authorities)?).map_err(unusable(&self.authorities))
+    }
+
+    fn read_holder(&self) -> Result<CertificateHolder, CertificateFileError> {
+        let (certificate, key) = (bytes_of(&self.certificate)?, bytes_of(&self.key)?);
+        CertificateHolder::from_pem(&certificate, &key).map_err(|error| {
+            let of_key = matches!(error, CertificateError::Key(_) | CertificateError::OtherKey);
+            unusable(if of_key { &self.key } else { &self.certificate })(error)
+        })
+    }
+
+    /// What tells that a file was written, or can be read only now: times and length of each.
+    fn stamps(&self) -> Stamps {
+        let paths = [&self.authorities, &self.certificate, &self.key];
+        let stamp = |path: &PathBuf| {
+            let facts = std::fs::metadata(path).ok()?;
+            Some((facts.modified().ok()?, changed(&facts), facts.len()))
+        };
+        paths.into_iter().chain(&self.revocations).map(stamp).collect()
+    }
+}
+
+type Stamps = Vec<Option<(SystemTime, (i64, i64), u64)>>;
+
+/// When a file got its present owner, mode or place: a copy may keep the time of its content.
+#[cfg(unix)]
+fn changed(facts: &Metadata) -> (i64, i64) {
+    use std::os::unix::fs::MetadataExt as _;
+    (facts.ctime(), facts.ctime_nsec())
+}
+
+#[cfg(not(unix))]
+const fn changed(_facts: &Metadata) -> (i64, i64) {
+    (0, 0)
+}
+
+fn unusable(path: &Path) -> impl FnOnce(CertificateError) -> CertificateFileError {
+    let path = path.to_owned();
+    |error| CertificateFileError::Unusable { path, error }
+}
+
+fn bytes_of(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, CertificateFileError> {
+    std::fs::read(path)
+        .map(zeroize::Zeroizing::new)
+        .map_err(|error| CertificateFileError::Unreadable { path: path.to_owned(), error })
+}
+
+fn tell_of_foreign(registry: &Registry, foreign: Vec<PathBuf>) {
+    for file in foreign {
+        let event = MeshEvent::ForeignRevocations { file };
+        tracing::warn!(target: log_target::CERTIFICATES, "{event}");
+        registry.event(event);
+    }
+}
+
+/// As whom a node takes part: what its certificate is delegated for.
+#[derive(Debug)]
+pub(crate) struct Delegate {
+    pub(crate) mesh: MeshId,
+    pub(crate) node: NodeId,
+    pub(crate) epoch: Epoch,
+    pub(crate) name: MemberName,
+}
+
+/// Keeps a mesh's certificates as they are in the files.
+pub(crate) struct Reloader {
+    files: CertificateFiles,
+    // With the holder of the certificate that is shown.
+    delegate: Mutex<(Delegate, CertificateHolder)>,
+    certification: Certification,
+    registry: Arc<Registry>,
+    // Counts what was replaced.
+    changes: watch::Sender<u64>,
+    // Of the files as they were looked at last.
+    stamps: Mutex<Stamps>,
+    // Held throughout a reload, so that an earlier one cannot overwrite the result of a later one.
+    store: Mutex<TrustStore>,
+}
+
+impl Loaded {
+    /// Lets a node speak for the certificate, and keeps both as they are in the files from now on.
+    pub(crate) fn delegate(
+        self,
+        files: CertificateFiles,
+        delegate: Delegate,
+        registry: Arc<Registry>,
+    ) -> Result<Arc<Reloader>, CertificateError> {
+        let own = self.holder.delegate(&delegate.mesh, &delegate.node, delegate.epoch)?;
+        tell_of_foreign(&registry, self.foreign);
+        let certification = Certification::new(own, self.authorities);
+        let (changes, stamps, store) =
+            (watch::Sender::new(0), Mutex::new(self.stamps), Mutex::new(self.store));
+        let delegate = Mutex::new((delegate, self.holder));
+        Ok(Arc::new(Reloader { files, delegate, certification, registry, changes, stamps, store }))
+    }
+}
+
+impl Reloader {
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    pub(crate) const fn certification(&self) -> &Certification {
+        &self.certification
+    }
+
+    /// Reads the files whenever they change, for as long as it is polled.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        // A failure to read may pass without a change of the file.
+        let mut unread: Vec<PathBuf> = Vec::new();
+        loop {
+            sleep(LOOK_INTERVAL).await;
+            let (files, retried) = (self.files.clone(), unread.clone());
+            let look = move || (files.stamps(), retried.iter().any(|path| bytes_of(path).is_ok()));
+            let Ok((stamps, recovered)) = blocking(look).await else { continue };
+            let seen = std::mem::replace(&mut *self.lock_stamps(), stamps.clone());
+            if seen == stamps && !recovered {
+                continue;
+            }
+            unread.clear();
+            for error in self.reload_all().await {
+                tracing::warn!(
+                    target: log_target::CERTIFICATES,
+                    %error, "a file with certificates cannot be used: what it had before still counts"
+                );
+                self.registry.event(MeshEvent::CertificatesUnusable { error: error.to_string() });
+                if let CertificateFileError::Unreadable { path, .. } = error {
+                    unread.push(path);
+                }
+            }
+        }
+    }
+
+    /// Reads the files now and applies what is usable. Returns the first problem.
+    pub(crate) async fn reload(self: &Arc<Self>) -> Result<(), CertificateFileError> {
+        self.reload_all().await.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Returns the first problem of each file.
+    async fn reload_all(self: &Arc<Self>) -> Vec<CertificateFileError> {
+        let (reloader, path) = (self.clone(), self.files.certificate.clone());
+        let errors = blocking(move || reloader.reload_blocking()).await;
+        let mut errors =
+            errors.unwrap_or_else(|error| vec![CertificateFileError::Unreadable { path, error }]);
+        let mut named = BTreeSet::new();
+        errors.retain(|error| named.insert(error.path().to_owned()));
+        errors
+    }
+
+    fn reload_blocking(&self) -> Vec<CertificateFileError> {
+        let mut store = self.store.lock().unwrap_or_else(PoisonError::into_inner);
+        let stamps = self.files.stamps();
+        let trusted = self.files.read_authorities().map(|authorities| store.set_authorities(authorities));
+        let Contents { authorities, errors, foreign, holder } = self.files.contents(&mut store);
+        self.certification.replace_authorities(authorities);
+        let shown = holder.and_then(|holder| self.show(holder));
+        self.changes.send_modify(|count| *count += 1);
+        tell_of_foreign(&self.registry, foreign);
+        let errors: Vec<_> = trusted.err().into_iter().chain(errors).chain(shown.err()).collect();
+        if errors.is_empty() {
+            *self.lock_stamps() = stamps;
+            self.registry.event(MeshEvent::CertificatesReloaded);
+        }
+        errors
+    }
+
+    fn lock_stamps(&self) -> MutexGuard<'_, Stamps> {
+        self.stamps.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Shows a renewed certificate from now on.
+    fn show(&self, holder: CertificateHolder) -> Result<(), CertificateFileError> {
+        let path = || self.files.certificate.clone();
+        let (Delegate { mesh, node, epoch, name }, shown) =
+            &mut *self.delegate.lock().unwrap_or_else(PoisonError::into_inner);
+        if holder.name() != name {
+            let (found, joined) = (holder.name().as_str().to_owned(), name.as_str().to_owned());
+            return Err(CertificateFileError::OtherHolder { path: path(), found, joined });
+        }
+        let own = holder
+            .delegate(mesh, node, *epoch)
+            .map_err(|error| CertificateFileError::Unusable { path: path(), error })?;
+        // A signature may differ each time: only other certificates are news.
+        let before = self.certification.own();
+        if (own.own(), own.intermediates()) != (before.own(), before.intermediates()) {
+            self.certification.replace_own(own);
+        }
+        *shown = holder;
+        Ok(())
+    }
+
+    /// Delegates the current certificate for a higher epoch.
+    pub(crate) fn delegate_for(&self, epoch: Epoch) -> Result<(), CertificateError> {
+        let (delegate, holder) = &mut *self.delegate.lock().unwrap_or_else(PoisonError::into_inner);
+        self.certification.replace_own(holder.delegate(&delegate.mesh, &delegate.node, epoch)?);
+        delegate.epoch = epoch;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_file_that_is_wrong_is_named() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        let files = CertificateFiles::new(path("ca.pem"), path("ann.pem"), path("ann.key"));
+        let error = files.load().await.map(drop).unwrap_err().to_string();
+        assert!(error.contains("ca.pem: cannot read it"), "{error}");
+        std::fs::write(path("ca.pem"), "no certificate").unwrap();
+        let error = files.load().await.map(drop).unwrap_err().to_string();
+        assert!(error.contains("ca.pem: there is no certificate in it"), "{error}");
+    }
+}

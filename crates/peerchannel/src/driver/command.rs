@@ -1,0 +1,135 @@
+//! What handles ask of the driver.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_mesh::{BanError, Filter, History, MetadataTooLong, Priority, Reader};
+use peerchannel_security::StretchedPassword;
+use peerchannel_wire::{ChannelName, NodeId, Revocation, Sequence};
+use tokio::sync::{oneshot, watch};
+
+use crate::api::channel::{Commitment, Reached};
+use crate::dispatch::queue::QueueReceiver;
+use crate::driver::certificate_files::Reloader;
+use crate::driver::invite::Invitation;
+use crate::net::stream::Way;
+use crate::types::error::{DeliveryError, DirectError, InviteError, PublishError};
+use crate::types::message::Incoming;
+use crate::types::status::{Ban, MemberInfo, MeshSize, MeshStats, Status};
+
+/// An order or a question of a handle.
+pub(crate) enum Command {
+    /// Publish a message.
+    Publish(PublishOrder),
+    /// Begin a subscription with history.
+    History {
+        channel: ChannelName,
+        /// Bytes of the largest message it takes.
+        largest: usize,
+        lossless: bool,
+        history: History,
+        reply: oneshot::Sender<Begun>,
+    },
+    /// How many have a message of this node?
+    CountMembersWith {
+        channel: ChannelName,
+        sequence: Sequence,
+        within: Duration,
+        reply: oneshot::Sender<Result<Reached, DeliveryError>>,
+    },
+    /// Send a direct message.
+    Direct { to: NodeId, payload: Bytes, reply: oneshot::Sender<Result<(), DirectError>> },
+    /// How can a member be reached? One that did not answer there has to be brought together with this node.
+    Reach { member: NodeId, silent: bool, reply: oneshot::Sender<Result<Way, peerchannel_mesh::DirectError>> },
+    /// Replace the propagation filter of the mesh or of one channel, and say when that is done.
+    SetFilter { channel: Option<ChannelName>, filter: Option<Box<dyn Filter>>, reply: oneshot::Sender<()> },
+    /// Set how a channel's messages stand to others, and say when that is done.
+    SetPriority { channel: ChannelName, priority: Priority, reply: oneshot::Sender<()> },
+    /// Be a custodian of a channel.
+    TakeCustody(ChannelName),
+    /// Ask the resolvers and try one more link.
+    Refresh,
+    /// Take a break.
+    Suspend,
+    /// End it.
+    Resume,
+    /// Say something of this node to all members.
+    SetMetadata { metadata: Bytes, reply: oneshot::Sender<Result<(), MetadataTooLong>> },
+    /// Say goodbye; the driver ends when that is done. With a timeout, look for a custodian that long.
+    Leave(Option<Duration>),
+    /// Who is there?
+    Members(oneshot::Sender<Vec<MemberInfo>>),
+    /// How many are there?
+    Size(oneshot::Sender<MeshSize>),
+    /// How is this node?
+    Status(oneshot::Sender<Status>),
+    /// A ticket, please.
+    Invite { invitation: Invitation, reply: oneshot::Sender<Result<String, InviteError>> },
+    /// Have nothing to do with a node for a while.
+    Ban { node: NodeId, lasts: Duration, reply: oneshot::Sender<Result<(), BanError>> },
+    /// End that; was there a ban?
+    Unban { node: NodeId, reply: oneshot::Sender<bool> },
+    /// Who is banned?
+    Bans(oneshot::Sender<Vec<Ban>>),
+    /// Prove another password, and accept the former one for a while.
+    ChangePassword { password: StretchedPassword, overlap: Duration, reply: oneshot::Sender<()> },
+    /// Admit nobody by a ticket any more, and tell the others.
+    Revoke { revocation: Revocation, reply: oneshot::Sender<()> },
+    /// Who reads the files with certificates, if the mesh has any?
+    Reloader(oneshot::Sender<Option<Arc<Reloader>>>),
+    /// What was counted?
+    Stats(oneshot::Sender<MeshStats>),
+}
+
+/// A subscription that waits for its history.
+pub(crate) struct Begun {
+    pub(crate) receiver: QueueReceiver<Incoming>,
+    /// Where it stands before its first item, once that is there.
+    pub(crate) start: Arc<OnceLock<Reader>>,
+}
+
+/// A message to publish.
+pub(crate) struct PublishOrder {
+    pub(crate) channel: ChannelName,
+    pub(crate) payload: Bytes,
+    pub(crate) lane: PublishLane,
+    pub(crate) patience: Patience,
+    /// Closed when the caller no longer waits: the message is then not published.
+    pub(crate) reply: oneshot::Sender<Result<Accepted, PublishError>>,
+}
+
+/// By which way to publish.
+#[derive(Debug, Clone)]
+pub(crate) enum PublishLane {
+    /// An empty key is none.
+    Reliable {
+        key: Bytes,
+    },
+    Local {
+        hops: u32,
+    },
+    Volatile {
+        key: Bytes,
+        lifetime: Duration,
+    },
+}
+
+/// What to do while the mesh is busy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Patience {
+    /// Wait, in order.
+    Wait,
+    /// Fail at once.
+    Fail,
+}
+
+/// The driver's answer to a publish.
+#[derive(Debug)]
+pub(crate) struct Accepted {
+    pub(crate) published: peerchannel_mesh::Published,
+    /// Its number in the channel, counted across rejoins. Commitments and counts use this.
+    pub(crate) position: Sequence,
+    /// How far the channel's own messages are committed; `None` outside the reliable lane.
+    pub(crate) commitment: Option<watch::Receiver<Commitment>>,
+}

@@ -1,0 +1,81 @@
+//! Making tickets: where a mesh can be found, signed by the node that invites, and for newcomers
+//! without the password what lets them in.
+
+use std::num::NonZeroU32;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use peerchannel_security::{Admission, Identity};
+use peerchannel_wire::limits::TICKET_NODES_MAX;
+use peerchannel_wire::{GrantId, GrantTerms, MemberStatus, NodeAddress, TicketFacts};
+
+use crate::api::mesh::Facts;
+use crate::types::error::InviteError;
+use crate::types::status::{MemberInfo, Status};
+
+/// Most nodes a ticket of ours names: a few are enough, and the text stays short.
+const NODES_MAX: usize = 4;
+
+const _: () = assert!(NODES_MAX <= TICKET_NODES_MAX);
+
+/// What a ticket is to be good for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Invitation {
+    /// To find the mesh; `None`: for ever.
+    Find(Option<Duration>),
+    /// To be admitted without the password; `uses`: so often, by this node alone.
+    Join { lifetime: Duration, uses: Option<NonZeroU32> },
+}
+
+/// A ticket of some neighbors, other members that are here, and this node; or of this node alone, if
+/// nobody else may admit by it.
+pub(crate) fn ticket(
+    facts: &Facts,
+    (identity, admission): (&Identity, &Admission),
+    status: &Status,
+    members: &[MemberInfo],
+    invitation: Invitation,
+) -> Result<String, InviteError> {
+    let now_ms = wall_ms();
+    let ends = |lifetime| now_ms.saturating_add(millis(lifetime));
+    let (expires_ms, grant, others) = match invitation {
+        Invitation::Find(lifetime) => (lifetime.map(ends), None, members),
+        Invitation::Join { lifetime, uses } => {
+            let (id, expires_ms) = (GrantId::from_bytes(rand::random()), ends(lifetime));
+            let terms = GrantTerms { id, inviter: facts.node, expires_ms, uses };
+            let grant = admission.make_grant(&terms, now_ms)?;
+            (Some(expires_ms), Some(grant), if uses.is_some() { &[] } else { members })
+        }
+    };
+    let (mesh, nodes) = (facts.mesh_name.clone(), nodes(facts, status, others));
+    let unsigned = TicketFacts { mesh, nodes, inviter: facts.node, expires_ms, grant }.unsigned()?;
+    let signature = identity.sign(unsigned.transcript().as_bytes());
+    Ok(unsigned.sign(signature).to_string())
+}
+
+fn nodes(facts: &Facts, status: &Status, members: &[MemberInfo]) -> Vec<NodeAddress> {
+    let own = NodeAddress::new(facts.node, status.advertised.iter().copied());
+    let is_neighbor = |member: &&MemberInfo| status.neighbors.iter().any(|n| n.node == member.node);
+    let others = members.iter().filter(|m| !m.own && m.status == MemberStatus::Alive);
+    let (neighbors, rest): (Vec<_>, Vec<_>) = others.partition(is_neighbor);
+    let known = neighbors
+        .into_iter()
+        .chain(rest)
+        .filter_map(|member| NodeAddress::new(member.node, member.addresses.iter().copied()));
+    // Others first: the node that makes a ticket may be gone in a moment.
+    let others = NODES_MAX - usize::from(own.is_some());
+    known.take(others).chain(own).collect()
+}
+
+/// Milliseconds since 1970; 0 where the clock is before that.
+pub(crate) fn wall_ms() -> u64 {
+    millis(unix_time())
+}
+
+/// The time since 1970; 0 where the clock is before that.
+pub(crate) fn unix_time() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,228 @@
+//! A node's numbers for the recorder that the program installed: the facade of the crate `metrics`.
+//!
+//! One table says what there is; docs/observability.md shows it. Counters have the labels `mesh` and
+//! `node`, so that several meshes of a process, and several nodes of a mesh in it, stay apart.
+//! Without a recorder nothing is kept.
+
+use std::time::Duration;
+
+use metrics::{Counter, Gauge, Unit};
+use tokio::time::Instant;
+
+use crate::api::mesh::Facts;
+use crate::types::log_target;
+use crate::types::status::MeshStats;
+
+/// How old the numbers may be: a third of what Prometheus asks at by default.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// A number: its name, what it means, where it is.
+struct Metric {
+    name: &'static str,
+    kind: Kind,
+    unit: Unit,
+    about: &'static str,
+    read: fn(&MeshStats) -> u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// Only grows while a mesh is joined.
+    Counter,
+    /// What is now; 0 once the mesh was left.
+    Gauge,
+}
+
+type Read = fn(&MeshStats) -> u64;
+
+const fn total(name: &'static str, read: Read, about: &'static str) -> Metric {
+    Metric { name, kind: Kind::Counter, unit: Unit::Count, about, read }
+}
+
+const fn bytes_total(name: &'static str, read: Read, about: &'static str) -> Metric {
+    Metric { name, kind: Kind::Counter, unit: Unit::Bytes, about, read }
+}
+
+const fn now(name: &'static str, read: Read, about: &'static str) -> Metric {
+    Metric { name, kind: Kind::Gauge, unit: Unit::Count, about, read }
+}
+
+const fn bytes_now(name: &'static str, read: Read, about: &'static str) -> Metric {
+    Metric { name, kind: Kind::Gauge, unit: Unit::Bytes, about, read }
+}
+
+/// All there are. A name is never given to something else: others have dashboards.
+#[rustfmt::skip] // A table.
+const METRICS: &[Metric] = &[
+    now("peerchannel_neighbors", |s| s.mesh.neighbors, "Neighbors; 0 is offline"),
+    now("peerchannel_members", |s| s.mesh.members, "Members known to take part, this node included"),
+    total("peerchannel_messages_published_total", |s| s.mesh.published, "Own messages accepted"),
+    total("peerchannel_messages_delivered_total", |s| s.mesh.delivered, "Messages of others delivered to the application"),
+    total("peerchannel_messages_missing_total", |s| s.mesh.gaps, "Messages reported as gaps"),
+    total("peerchannel_messages_duplicate_total", |s| s.mesh.duplicates, "Messages received again"),
+    total("peerchannel_messages_forwarded_total", |s| s.mesh.forwarded, "Messages passed on, once per link"),
+    total("peerchannel_messages_spared_total", |s| s.mesh.spared, "Messages kept from neighbors that do without them, once per link"),
+    total("peerchannel_messages_repaired_total", |s| s.mesh.repairs, "Messages that had to be asked for"),
+    total("peerchannel_messages_served_total", |s| s.mesh.served, "Messages given to others that asked"),
+    bytes_total("peerchannel_received_bytes_total", |s| s.bytes_in, "Received on the links of the mesh, QUIC's own apart"),
+    bytes_total("peerchannel_sent_bytes_total", |s| s.bytes_out, "Handed to the links of the mesh, QUIC's own apart"),
+    bytes_total("peerchannel_received_payload_bytes_total", |s| s.mesh.payload_bytes_in, "Payloads of messages received for the first time"),
+    bytes_now("peerchannel_queued_bytes", |s| s.queue_bytes, "Waiting in the queues of the links"),
+    bytes_now("peerchannel_retained_bytes", |s| s.mesh.retained_bytes, "Messages kept for others; at most retention_bytes"),
+    bytes_now("peerchannel_held_back_bytes", |s| s.mesh.held_back_bytes, "Messages waiting for an earlier one; at most hold_back_bytes"),
+    now("peerchannel_streams", |s| s.mesh.streams, "Streams known: a channel of an author in one join; at most streams_max"),
+    total("peerchannel_overloads_total", |s| s.mesh.overloads, "Things not kept because a limit was reached"),
+    total("peerchannel_queue_full_total", |s| s.mesh.queue_full, "Frames refused by a full queue"),
+    total("peerchannel_left_behind_total", |s| s.mesh.left_behind, "Times a neighbor did not keep up and was waited for no more"),
+    total("peerchannel_datagrams_dropped_total", |s| s.datagrams_dropped, "Volatile messages not sent because no datagram could be"),
+    total("peerchannel_requests_refused_total", |s| s.requests_refused, "Requests of others refused as too many"),
+    total("peerchannel_filter_panics_total", |s| s.filter_panics, "Panics of propagation filters"),
+    total("peerchannel_bad_signatures_total", |s| s.mesh.bad_signatures, "Batches or messages with a bad signature"),
+    total("peerchannel_violations_total", |s| s.mesh.violations, "Frames that broke the protocol; each closed its link"),
+    total("peerchannel_direct_ignored_total", |s| s.mesh.direct_ignored, "Frames of neighbors on links for direct messages"),
+    total("peerchannel_links_made_total", |s| s.mesh.links_made, "Links that this node dialed and that came up"),
+    total("peerchannel_links_pruned_total", |s| s.mesh.pruned, "Links given up because both ends could do without"),
+    total("peerchannel_links_evicted_total", |s| s.mesh.evicted_for_urgent, "Links given up for a node that had none"),
+    total("peerchannel_links_unhelpful_total", |s| s.mesh.unhelpful_dropped, "Links given up because the neighbor sent no messages, asked or not"),
+    total("peerchannel_links_unconfirmed_total", |s| s.mesh.links_unconfirmed, "Links given up because nobody answered after a pause"),
+    total("peerchannel_links_swapped_total", |s| s.mesh.swaps, "Near neighbors replaced by nearer ones"),
+    total("peerchannel_links_swap_failed_total", |s| s.mesh.swaps_failed, "Attempts to find a nearer neighbor that found none"),
+    total("peerchannel_links_rotated_total", |s| s.mesh.rotations, "Far neighbors taken in place of others"),
+    total("peerchannel_refused_full_total", |s| s.mesh.refused_full, "Neighbors refused because there was no room"),
+    total("peerchannel_refused_quota_total", |s| s.mesh.refused_by_quota, "Neighbors refused to keep room for far links"),
+    total("peerchannel_refused_trials_total", |s| s.mesh.refused_trials, "Neighbors refused that only looked for a nearer one"),
+    total("peerchannel_isolated_dials_total", |s| s.mesh.isolated_retries, "Dials while there was no neighbor for a while"),
+    total("peerchannel_tree_rounds_total", |s| s.mesh.tree_rounds, "Probes sent as the root of a tree"),
+    total("peerchannel_tree_grafts_total", |s| s.mesh.grafts, "Trees in which another neighbor became the parent"),
+    total("peerchannel_tree_cuts_total", |s| s.mesh.cuts, "Links cut from a tree because copies came by them"),
+    total("peerchannel_roll_calls_total", |s| s.mesh.roll_calls, "Times all members were asked how far they are"),
+    total("peerchannel_shuffles_sent_total", |s| s.mesh.shuffles_sent, "Exchanges of known nodes begun"),
+    total("peerchannel_shuffles_received_total", |s| s.mesh.shuffles_received, "Exchanges of known nodes that came by"),
+    total("peerchannel_members_failed_total", |s| s.mesh.members_failed, "Members this node reported as failed"),
+    total("peerchannel_members_doubted_total", |s| s.mesh.members_doubted, "Members called failed by a neighbor and asked whether they are"),
+    total("peerchannel_members_merged_total", |s| s.mesh.members_merged, "Comparisons of member tables that found a difference"),
+    total("peerchannel_suspects_vouched_total", |s| s.mesh.suspects_vouched, "Suspects that another member had a link to"),
+    total("peerchannel_suspects_refuted_total", |s| s.mesh.suspects_refuted, "Suspects that spoke for themselves"),
+    total("peerchannel_refutations_total", |s| s.mesh.refutations, "Reports of its own failure that this node refuted"),
+    total("peerchannel_audits_total", |s| s.mesh.audits, "Members checked to which there was no link"),
+    total("peerchannel_audits_failed_total", |s| s.mesh.audits_failed, "Those of them that did not answer"),
+    total("peerchannel_splits_suspected_total", |s| s.mesh.splits_suspected, "Times a split of the mesh was suspected"),
+    total("peerchannel_past_members_dialed_total", |s| s.mesh.reservoir_probes, "Members of the past that were dialed"),
+    total("peerchannel_past_members_merged_total", |s| s.mesh.reservoir_merges, "Those of them that became neighbors"),
+    total("peerchannel_health_raised_total", |s| s.mesh.health_raised, "Times this node found itself late and became more patient"),
+    total("peerchannel_resumes_total", |s| s.mesh.resumes, "Pauses of this node that it noticed, and breaks that it ended"),
+];
+
+enum Handle {
+    Counter(Counter),
+    Gauge(Gauge),
+}
+
+/// The numbers of one mesh at the recorder.
+pub(crate) struct Recording {
+    // With what was told last: a mesh that is joined anew counts from zero, a counter only goes up.
+    handles: Vec<(Handle, Read, u64)>,
+    // Something happened since the numbers were recorded: they are to be at this time.
+    due: Option<Instant>,
+}
+
+impl Recording {
+    /// Registers them at the recorder there is.
+    pub(crate) fn new(facts: &Facts) -> Self {
+        let labels = [("mesh", facts.mesh_name.to_string()), ("node", facts.node.short())];
+        let handle = |metric: &Metric| {
+            let Metric { name, unit, about, .. } = *metric;
+            let handle = match metric.kind {
+                Kind::Counter => {
+                    metrics::describe_counter!(name, unit, about);
+                    Handle::Counter(metrics::counter!(target: log_target::METRICS, name, &labels))
+                }
+                Kind::Gauge => {
+                    metrics::describe_gauge!(name, unit, about);
+                    Handle::Gauge(metrics::gauge!(target: log_target::METRICS, name, &labels))
+                }
+            };
+            (handle, metric.read, 0)
+        };
+        Self { handles: METRICS.iter().map(handle).collect(), due: None }
+    }
+
+    /// When to record next; never while nothing happens.
+    pub(crate) const fn due(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Notes that something happened, or that it is time to record.
+    pub(crate) fn is_due(&mut self) -> bool {
+        let now = Instant::now();
+        let is_due = *self.due.get_or_insert(now + INTERVAL) <= now;
+        if is_due {
+            self.due = None;
+        }
+        is_due
+    }
+
+    /// Records the numbers.
+    pub(crate) fn record(&mut self, stats: &MeshStats) {
+        for (handle, read, told) in &mut self.handles {
+            let value = read(stats);
+            match handle {
+                Handle::Counter(counter) => counter.increment(value.saturating_sub(*told)),
+                Handle::Gauge(gauge) => gauge.set(as_float(value)),
+            }
+            *told = value;
+        }
+    }
+
+    /// The last numbers: nothing is there any more.
+    pub(crate) fn end(&mut self, stats: &MeshStats) {
+        self.record(stats);
+        for (handle, ..) in &self.handles {
+            if let Handle::Gauge(gauge) = handle {
+                gauge.set(0.0);
+            }
+        }
+    }
+}
+
+/// Exact up to 2^53; a mesh has neither so many neighbors nor so many bytes in memory.
+#[allow(clippy::cast_precision_loss)]
+const fn as_float(value: u64) -> f64 {
+    value as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// A number that the library counts is a metric, and each metric is another number.
+    #[test]
+    fn every_number_has_a_name_of_its_own() {
+        let names: BTreeSet<_> = METRICS.iter().map(|metric| metric.name).collect();
+        assert_eq!(names.len(), METRICS.len());
+        let fields = format!("{:?}", MeshStats::default()).matches(": 0").count();
+        assert_eq!(METRICS.len(), fields, "a number of MeshStats is missing in METRICS");
+        for metric in METRICS {
+            let name = metric.name;
+            assert_eq!(name.ends_with("_total"), metric.kind == Kind::Counter, "{name}");
+            assert_eq!(name.contains("_bytes"), metric.unit == Unit::Bytes, "{name}");
+        }
+    }
+
+    #[test]
+    fn the_documented_table_is_this_one() {
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/observability.md");
+        let documented = std::fs::read_to_string(path).unwrap();
+        let (of_nodes, _) = documented.split_once("## Metrics of a directory").unwrap();
+        let rows: Vec<_> = of_nodes.lines().filter(|line| line.starts_with("| `peerchannel_")).collect();
+        let row = |metric: &Metric| {
+            let kind = if metric.kind == Kind::Counter { "counter" } else { "gauge" };
+            let unit = if metric.unit == Unit::Bytes { "bytes" } else { "" };
+            format!("| `{}` | {kind} | {unit} | {} |", metric.name, metric.about).replace("|  |", "| |")
+        };
+        let rows_here: Vec<_> = METRICS.iter().map(row).collect();
+        assert_eq!(rows, rows_here, "docs/observability.md should have:\n{}", rows_here.join("\n"));
+    }
+}

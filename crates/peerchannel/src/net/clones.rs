@@ -1,0 +1,81 @@
+//! Distinguishes a node that dialed itself from one that dialed a clone of itself.
+//!
+//! Both look alike in TLS, and no third member may exist to notice. The two ends therefore exchange
+//! a random token in place of admission (docs/protocol.md section 3.12).
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_transport::{CloseReason, Connection, ControlStream};
+use peerchannel_wire::MeshId;
+use tokio::time::{Instant, timeout};
+
+use crate::api::node::NodeState;
+use crate::types::events::MeshEvent;
+
+/// Starts a probe. No protobuf message starts with a zero byte.
+const MAGIC: &[u8; 6] = b"\0clone";
+
+/// Bytes of a probe: the magic, the token and a mesh id.
+const PROBE_BYTES: u8 = 6 + 16 + 32;
+
+/// How long an exchange may take (a guess: several round trips).
+const EXCHANGE_MAX: Duration = Duration::from_secs(2);
+
+/// How often a conflict is reported.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// This process's end of the exchange.
+pub(crate) struct CloneProbe {
+    token: [u8; 16],
+    reported: Mutex<Option<Instant>>,
+}
+
+impl CloneProbe {
+    pub(crate) fn new() -> Self {
+        Self { token: rand::random(), reported: Mutex::default() }
+    }
+
+    /// Whether the first frame of a control stream is a probe.
+    pub(crate) fn matches(body: &[u8]) -> bool {
+        body.starts_with(MAGIC)
+    }
+
+    /// Probes a connection whose peer has this node's id. Cancel safe.
+    pub(crate) async fn ask(&self, node: &NodeState, connection: &Connection, mesh: &MeshId) {
+        let exchange = async {
+            let mut control = connection.open_control().await.ok()?;
+            control.send(self.frame(mesh)).await.ok()?;
+            self.compare(node, connection, &control.recv().await.ok()??)
+        };
+        // Older releases do not answer, which proves nothing.
+        let _ = timeout(EXCHANGE_MAX, exchange).await;
+    }
+
+    /// Answers a probe if it is from a clone in the same mesh. Cancel safe.
+    pub(crate) async fn answer(&self, node: &NodeState, mut control: ControlStream, body: &[u8]) {
+        if let Some(mesh) = self.compare(node, control.connection(), body) {
+            let _ = timeout(EXCHANGE_MAX, control.send(self.frame(&mesh))).await;
+        }
+        control.finish(CloseReason::Duplicate).await;
+    }
+
+    /// Reports a conflict, and returns the mesh that it is in.
+    fn compare(&self, node: &NodeState, connection: &Connection, body: &[u8]) -> Option<MeshId> {
+        let (token, mesh) = body.strip_prefix(MAGIC)?.split_first_chunk::<16>()?;
+        let mesh = MeshId::from_bytes(mesh.try_into().ok()?);
+        let entry = node.mesh(&mesh).filter(|_| *token != self.token)?;
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        if reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+            *reported = Some(Instant::now());
+            let addresses = vec![connection.remote_address()];
+            entry.registry.event(MeshEvent::IdentityConflict { addresses, displaced: false });
+        }
+        Some(mesh)
+    }
+
+    fn frame(&self, mesh: &MeshId) -> Bytes {
+        [&[PROBE_BYTES][..], MAGIC, &self.token, mesh.as_bytes()].concat().into()
+    }
+}

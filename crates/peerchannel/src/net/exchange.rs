@@ -1,0 +1,149 @@
+//! How a request and its reply travel: on a byte stream of their own (docs/protocol.md section 5.9).
+//!
+//! ```text
+//! asking                                  answering
+//!   ENQUIRY, channel │ length │ request ►
+//!                    ◄ taken, or why not
+//!                    ◄ replied or failed │ length │ reply or reason
+//! ```
+//!
+//! The request follows the channel's name at once, so that it costs one round trip after the
+//! admission. While it is being answered the asking end says nothing more; if that end closes, nobody
+//! waits for the reply.
+
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_transport::{CloseReason, ControlStream, StreamError as ControlError};
+use peerchannel_wire::{ChannelName, Features};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+use crate::api::request::Arrived;
+use crate::api::request::REQUEST_MAX;
+use crate::dispatch::registry::Registry;
+use crate::net::pool::Use;
+use crate::net::stream::{BUSY, MemberStream, NOBODY, Reached, TAKEN, frame};
+use crate::types::error::RequestError;
+use crate::types::log_target;
+
+/// What the first frame of a request begins with, and no name of a channel does: ASCII's ENQ.
+pub(crate) const ENQUIRY: u8 = 5;
+
+/// How the answer goes on after `TAKEN`.
+const REPLIED: u8 = 0;
+const FAILED: u8 = 1;
+
+/// The longest reason of a failure, in bytes.
+const REASON_MAX: usize = 1024;
+
+/// How long a request or its reply may be on its way: a mebibyte at the rate that members keep up
+/// with is 16 s.
+const TRANSFER_WITHIN: Duration = Duration::from_secs(30);
+
+/// Asks, and waits for the reply.
+pub(crate) async fn ask(
+    reached: Reached,
+    channel: &ChannelName,
+    payload: Bytes,
+) -> Result<Bytes, RequestError> {
+    let (mut control, features, usage) = reached;
+    if !features.contains(Features::BYTE_STREAMS) {
+        control.reject(CloseReason::Unused);
+        return Err(RequestError::Unsupported);
+    }
+    let lost = |error: ControlError| RequestError::Unreachable(error.to_string());
+    control.send(frame([&[ENQUIRY], channel.as_str().as_bytes()].concat())).await.map_err(lost)?;
+    let mut stream = MemberStream::new(control, usage).map_err(lost)?;
+    // One that is not taken may be refused before all of it was sent: the answer says so.
+    let sent = write(&mut stream, &payload).await;
+    let gone = |error: io::Error| RequestError::Gone(error.to_string());
+    let mut answer = [0];
+    stream.read_exact(&mut answer).await.map_err(gone)?;
+    if answer[..] != *TAKEN {
+        stream.read_exact(&mut answer).await.map_err(gone)?;
+        return Err(if answer[..] == BUSY[1..] { RequestError::Busy } else { RequestError::NotTaken });
+    }
+    sent.map_err(gone)?;
+    let replied = match stream.read_u8().await {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(RequestError::Unanswered),
+        status => status.map_err(gone)? == REPLIED,
+    };
+    let limit = if replied { REQUEST_MAX } else { REASON_MAX };
+    let body = read(&mut stream, limit).await.map_err(gone)?;
+    // Whoever answers waits until all has come, the end too: closing before it says that we gave up.
+    if stream.read(&mut answer).await.map_err(gone)? > 0 {
+        return Err(RequestError::Gone("more came than the reply".into()));
+    }
+    if replied { Ok(body) } else { Err(RequestError::Failed(String::from_utf8_lossy(&body).into_owned())) }
+}
+
+/// Gives a request of an admitted member to the application, or refuses it.
+pub(crate) async fn take(registry: &Registry, channel: &ChannelName, control: ControlStream, usage: Use) {
+    let Ok(stream) = MemberStream::new(control, usage) else { return };
+    // One that comes too slowly is dropped, and its place free again.
+    match timeout(TRANSFER_WITHIN, receive(registry, channel, stream)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::debug!(
+            target: log_target::REQUEST_EXCHANGE, %error, "a request did not arrive"
+        ),
+        Err(_) => tracing::debug!(target: log_target::REQUEST_EXCHANGE, "a request came too slowly"),
+    }
+}
+
+async fn receive(registry: &Registry, channel: &ChannelName, mut stream: MemberStream) -> io::Result<()> {
+    let length = stream.read_u32().await? as usize;
+    if length > REQUEST_MAX {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let Some(answering) = registry.answering(channel) else { return refuse(stream, NOBODY).await };
+    let Some(place) = answering.place(stream.member(), length) else {
+        registry.requests_refused.fetch_add(1, Ordering::Relaxed);
+        return refuse(stream, BUSY).await;
+    };
+    let payload = read_exactly(&mut stream, length).await?;
+    stream.write_all(TAKEN).await?;
+    answering.hand_over(Arrived { stream, place, payload });
+    Ok(())
+}
+
+async fn refuse(mut stream: MemberStream, answer: &[u8]) -> io::Result<()> {
+    stream.write_all(answer).await?;
+    stream.finish().await
+}
+
+/// Sends the reply, and waits until the other node has it.
+pub(crate) async fn reply(stream: &mut MemberStream, reply: Result<&[u8], &str>) -> io::Result<()> {
+    let (status, body) = match reply {
+        Ok(reply) => (REPLIED, reply),
+        Err(reason) => (FAILED, &reason.as_bytes()[..reason.floor_char_boundary(REASON_MAX)]),
+    };
+    timeout(TRANSFER_WITHIN, async {
+        stream.write_u8(status).await?;
+        write(stream, body).await?;
+        stream.finish().await
+    })
+    .await?
+}
+
+async fn write(stream: &mut MemberStream, body: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(body.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
+    stream.write_u32(length).await?;
+    stream.write_all(body).await
+}
+
+async fn read(stream: &mut MemberStream, limit: usize) -> io::Result<Bytes> {
+    let length = stream.read_u32().await? as usize;
+    if length > limit {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    read_exactly(stream, length).await
+}
+
+async fn read_exactly(stream: &mut MemberStream, length: usize) -> io::Result<Bytes> {
+    let mut body = vec![0; length];
+    stream.read_exact(&mut body).await?;
+    Ok(body.into())
+}

@@ -1,0 +1,225 @@
+//! Streams of bytes to one member: for what is too long for a message, or needs answers.
+
+use std::fmt;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_core::Stream;
+use peerchannel_mesh::Candidate;
+use peerchannel_transport::{ByteStream, CloseReason, ControlStream, StreamError as ControlError};
+use peerchannel_wire::{ChannelName, Features, NodeId};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::api::mesh::Mesh;
+use crate::api::node::{MeshEntry, NodeState};
+use crate::api::request;
+use crate::dispatch::registry::Registry;
+use crate::driver::{Failed, Want, reach};
+use crate::net::pool::Use;
+use crate::types::error::StreamError;
+
+/// Streams of others that may wait for the application to take them; further ones are refused
+/// as busy. An opened stream holds up to its receive window, 1 MiB.
+const WAITING_MAX: usize = 16;
+
+/// How long the other application may take to take a stream. Its node answers by itself.
+const TAKEN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// The answer to the channel's name. Empty: the stream is taken, and bytes follow. Else its one byte
+/// says why not. A reset would overtake the end of the admission.
+pub(crate) const TAKEN: &[u8] = &[0];
+pub(crate) const NOBODY: &[u8] = &[1, 0];
+pub(crate) const BUSY: &[u8] = &[1, 1];
+
+/// Bytes both ways between this node and one other member, encrypted and in order, with flow
+/// control of their own: whoever reads slowly slows down the other end and nobody else.
+///
+/// Made by [`Channel::open_stream`](crate::Channel::open_stream) and
+/// [`Channel::streams`](crate::Channel::streams). Read and write it as any
+/// [`AsyncRead`] and [`AsyncWrite`]. [`finish`](Self::finish) it before dropping it: what is then
+/// still on its way may be lost. It ends with its node, and does not keep the mesh joined.
+pub struct MemberStream {
+    bytes: ByteStream,
+    // Keeps the connection open.
+    _usage: Use,
+}
+
+impl MemberStream {
+    pub(crate) fn new(control: ControlStream, usage: Use) -> Result<Self, ControlError> {
+        Ok(Self { bytes: control.into_bytes()?, _usage: usage })
+    }
+
+    /// The member at the other end, proved by its key.
+    #[must_use]
+    pub fn member(&self) -> NodeId {
+        self.bytes.connection().peer()
+    }
+
+    /// Ends this side and waits until the other node has everything that was written. Reading
+    /// goes on. Cancel safe.
+    ///
+    /// # Errors
+    /// As writing: the other end was dropped, or its node is gone.
+    pub async fn finish(&mut self) -> io::Result<()> {
+        self.bytes.finish().await
+    }
+}
+
+impl AsyncRead for MemberStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.bytes).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for MemberStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.bytes).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.bytes).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.bytes).poll_shutdown(context)
+    }
+}
+
+impl fmt::Debug for MemberStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "MemberStream({})", self.member().short())
+    }
+}
+
+/// Streams that others open to this node. Counts as a handle of the mesh.
+#[must_use = "streams are refused once it is dropped"]
+pub struct Streams {
+    opened: mpsc::Receiver<MemberStream>,
+    // Keeps the mesh joined.
+    _mesh: Mesh,
+}
+
+impl Streams {
+    pub(crate) const fn new(opened: mpsc::Receiver<MemberStream>, mesh: Mesh) -> Self {
+        Self { opened, _mesh: mesh }
+    }
+
+    /// Waits for the next stream; `None` when the mesh was left, or the channel's
+    /// streams were asked for again. Cancel safe.
+    pub async fn next(&mut self) -> Option<MemberStream> {
+        self.opened.recv().await
+    }
+}
+
+impl Stream for Streams {
+    type Item = MemberStream;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<MemberStream>> {
+        self.opened.poll_recv(context)
+    }
+}
+
+impl fmt::Debug for Streams {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Streams").finish_non_exhaustive()
+    }
+}
+
+/// What waits for the application, and who takes it.
+pub(crate) type Taker = mpsc::Sender<MemberStream>;
+
+pub(crate) fn taker() -> (Taker, mpsc::Receiver<MemberStream>) {
+    mpsc::channel(WAITING_MAX)
+}
+
+/// How to reach a member: what the driver knows of it.
+pub(crate) struct Way {
+    pub(crate) node: Arc<NodeState>,
+    pub(crate) mesh: Arc<MeshEntry>,
+    pub(crate) candidate: Candidate,
+}
+
+/// A control stream to a member that admitted this node.
+pub(crate) type Reached = (ControlStream, Features, Use);
+
+impl Way {
+    /// Goes there.
+    pub(crate) async fn connect(&self) -> Result<Reached, Failed> {
+        reach(&self.node, &self.mesh.admission, &self.candidate, Want::Bytes).await
+    }
+}
+
+/// Opens a stream and waits until the other application has it.
+pub(crate) async fn open(reached: Reached, channel: &ChannelName) -> Result<MemberStream, StreamError> {
+    let (mut control, features, usage) = reached;
+    if !features.contains(Features::BYTE_STREAMS) {
+        control.reject(CloseReason::Unused);
+        return Err(StreamError::Unsupported);
+    }
+    let lost = |error: ControlError| StreamError::Unreachable(error.to_string());
+    let answer = timeout(TAKEN_WITHIN, async {
+        control.send(frame(channel.as_str())).await?;
+        control.recv().await
+    });
+    match answer.await {
+        Ok(Ok(Some(frame))) if frame.is_empty() => {}
+        Ok(Ok(Some(frame))) if frame == BUSY[1..] => return Err(StreamError::Busy),
+        Ok(Ok(_)) => return Err(StreamError::NotTaken),
+        Ok(Err(error)) => return Err(lost(error)),
+        Err(_) => return Err(StreamError::Unreachable("it did not answer in time".to_owned())),
+    }
+    MemberStream::new(control, usage).map_err(lost)
+}
+
+/// A name as a frame.
+pub(crate) fn frame(text: impl AsRef<[u8]>) -> Bytes {
+    let text = text.as_ref();
+    let mut frame = Vec::with_capacity(2 + text.len());
+    prost::encoding::encode_varint(text.len() as u64, &mut frame);
+    frame.extend_from_slice(text);
+    frame.into()
+}
+
+/// Gives a stream or a request of an admitted member to the application, or refuses it.
+pub(crate) async fn take(registry: &Registry, mut control: ControlStream, usage: Use) {
+    let Ok(Ok(Some(name))) = timeout(TAKEN_WITHIN, control.recv()).await else { return };
+    let (asks, name) = match name.strip_prefix(&[request::ENQUIRY]) {
+        Some(name) => (true, name),
+        None => (false, &*name),
+    };
+    let Some(channel) = str::from_utf8(name).ok().and_then(|name| ChannelName::new(name).ok()) else {
+        return control.reject(CloseReason::ProtocolViolation);
+    };
+    if asks {
+        return request::take(registry, &channel, control, usage).await;
+    }
+    let taker = registry.taker(&channel);
+    let (answer, place) = match taker.map(mpsc::Sender::try_reserve_owned) {
+        Some(Ok(place)) => (TAKEN, Some(place)),
+        Some(Err(mpsc::error::TrySendError::Full(_))) => (BUSY, None),
+        Some(Err(mpsc::error::TrySendError::Closed(_))) | None => (NOBODY, None),
+    };
+    // A peer whose flow control lets not even this through gets no stream.
+    let Ok(Ok(())) = timeout(TAKEN_WITHIN, control.send(Bytes::from_static(answer))).await else { return };
+    match place {
+        Some(place) => {
+            if let Ok(stream) = MemberStream::new(control, usage) {
+                place.send(stream);
+            }
+        }
+        None => control.finish(CloseReason::Refused).await,
+    }
+}

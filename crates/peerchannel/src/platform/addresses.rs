@@ -1,0 +1,217 @@
+//! Where this node can be dialed.
+
+use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
+use std::time::Duration;
+
+use if_addrs::Interface;
+
+use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
+
+use crate::types::log_target;
+
+/// The addresses to tell others: those given, else the one listened at, else those of the
+/// machine's interfaces with the port listened at. Link-local ones only where there are no others,
+/// as between two machines with a cable and no router, and loopback where there is nothing else.
+pub(crate) fn advertised(given: &[SocketAddr], listening: SocketAddr) -> Vec<SocketAddr> {
+    if !given.is_empty() {
+        return given.iter().copied().take(NODE_ADDRESSES_MAX).collect();
+    }
+    if !listening.ip().is_unspecified() {
+        return vec![listening];
+    }
+    of_interfaces(of_machine(), listening)
+}
+
+/// Where a node can be dialed that looked around and `found` these; `None` if all that others
+/// could dial `before` is gone. Loopback is no place to move to: others would dial themselves. Nor is
+/// a link without a router for who came by one: virtual interfaces have such addresses all the time.
+pub(crate) fn moved(before: &[SocketAddr], found: Vec<SocketAddr>) -> Option<Vec<SocketAddr>> {
+    (!found.is_empty() && reach(&found) >= reach(before)).then_some(found)
+}
+
+/// How far the best of some addresses means something.
+fn reach(addresses: &[SocketAddr]) -> Reach {
+    addresses.iter().map(|address| Reach::of(address.ip())).max().unwrap_or(Reach::Machine)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    Machine,
+    Link,
+    Wide,
+}
+
+impl Reach {
+    const fn of(ip: IpAddr) -> Self {
+        match ip {
+            ip if ip.is_loopback() => Self::Machine,
+            IpAddr::V4(ip) if ip.is_link_local() => Self::Link,
+            IpAddr::V6(ip) if ip.is_unicast_link_local() => Self::Link,
+            _ => Self::Wide,
+        }
+    }
+}
+
+/// The addresses of the machine's interfaces; none where they cannot be read.
+pub(crate) fn of_machine() -> Vec<IpAddr> {
+    interfaces().iter().map(Interface::ip).collect()
+}
+
+fn interfaces() -> Vec<Interface> {
+    if_addrs::get_if_addrs().unwrap_or_else(|error| {
+        tracing::warn!(target: log_target::ADDRESSES, %error, "cannot read the addresses of this machine");
+        Vec::new()
+    })
+}
+
+/// The addresses to dial for those that were told. A link-local one of IPv6 means something on one
+/// link only, and members and tickets cannot say on which: it is tried on each that this machine has
+/// (RFC 4007 section 6). Resolvers that heard it themselves name the link.
+pub(crate) fn on_links(told: &[SocketAddr]) -> Vec<SocketAddr> {
+    if !told.iter().any(lacks_link) {
+        return told.to_vec();
+    }
+    let links = interfaces().into_iter().filter(|interface| !interface.is_loopback());
+    let mut links: Vec<u32> = links
+        .filter(|link| link.ip().is_ipv6() && Reach::of(link.ip()) == Reach::Link)
+        .filter_map(|link| link.index)
+        .collect();
+    links.sort_unstable();
+    links.dedup();
+    on_each(told, &links)
+}
+
+fn on_each(told: &[SocketAddr], links: &[u32]) -> Vec<SocketAddr> {
+    let mut places = Vec::new();
+    for address in told {
+        match address {
+            SocketAddr::V6(v6) if lacks_link(address) => {
+                let on_link = |&link: &u32| SocketAddr::from(SocketAddrV6::new(*v6.ip(), v6.port(), 0, link));
+                places.extend(links.iter().map(on_link));
+            }
+            _ => places.push(*address),
+        }
+    }
+    places.truncate(NODE_ADDRESSES_MAX);
+    places
+}
+
+fn lacks_link(address: &SocketAddr) -> bool {
+    matches!(address, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() && v6.scope_id() == 0)
+}
+
+/// Whether a node listens at an address that its machine no longer has. Where the machine's
+/// addresses cannot be read, or there are none at all for a moment, nobody can tell.
+pub(crate) fn is_lost(listening: SocketAddr, of_machine: &[IpAddr]) -> bool {
+    !listening.ip().is_unspecified() && !of_machine.is_empty() && !of_machine.contains(&listening.ip())
+}
+
+/// Whether another machine could reach a node there, if it is not on the same link: what makes a
+/// change of the network. Link-local addresses come and go with the others.
+pub(crate) fn is_usable(ip: IpAddr) -> bool {
+    !ip.is_unspecified() && Reach::of(ip) == Reach::Wide
+}
+
+/// Waits until a port that this process closed can be bound again: QUIC's tasks let go of it
+/// a little after the last handle is dropped.
+pub(crate) async fn is_free(address: SocketAddr) {
+    while UdpSocket::bind(address).is_err() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+fn of_interfaces(mut ips: Vec<IpAddr>, listening: SocketAddr) -> Vec<SocketAddr> {
+    // A stable order: private IPv4 first, as most meshes are on one network; then global ones.
+    ips.sort_by_key(|ip| (ip.is_ipv6(), *ip));
+    ips.dedup();
+    ips.retain(|ip| !ip.is_unspecified() && (ip.is_ipv4() || listening.is_ipv6()));
+    let widest = ips.iter().map(|ip| Reach::of(*ip)).max();
+    let chosen = ips.into_iter().filter(|ip| Some(Reach::of(*ip)) == widest);
+    chosen.map(|ip| SocketAddr::new(ip, listening.port())).take(NODE_ADDRESSES_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(ips: &[&str], listening: &str, expected: &[&str]) {
+        let ips = ips.iter().map(|ip| ip.parse().unwrap()).collect();
+        let addresses = of_interfaces(ips, listening.parse().unwrap());
+        let expected: Vec<SocketAddr> = expected.iter().map(|address| address.parse().unwrap()).collect();
+        assert_eq!(addresses, expected);
+    }
+
+    #[test]
+    fn an_address_is_lost_when_the_machine_has_others_instead() {
+        let check = |listening: &str, machine: &[&str], lost: bool| {
+            let machine: Vec<IpAddr> = machine.iter().map(|ip| ip.parse().unwrap()).collect();
+            assert_eq!(is_lost(listening.parse().unwrap(), &machine), lost, "{listening} of {machine:?}");
+        };
+        check("192.0.2.7:4000", &["127.0.0.1", "192.0.2.7"], false);
+        check("192.0.2.7:4000", &["127.0.0.1"], true);
+        check("[2001:db8::7]:4000", &["127.0.0.1", "192.0.2.7"], true);
+        check("0.0.0.0:4000", &["127.0.0.1"], false);
+        check("[::]:4000", &["127.0.0.1"], false);
+        check("192.0.2.7:4000", &[], false);
+    }
+
+    #[test]
+    fn loopback_is_told_only_where_there_is_nothing_else() {
+        check(&["127.0.0.1", "192.0.2.7"], "0.0.0.0:4000", &["192.0.2.7:4000"]);
+        check(&["127.0.0.1"], "0.0.0.0:4000", &["127.0.0.1:4000"]);
+    }
+
+    #[test]
+    fn link_local_addresses_are_told_only_where_no_router_gave_others() {
+        let ips = ["127.0.0.1", "fe80::1", "169.254.1.1"];
+        check(&ips, "0.0.0.0:4000", &["169.254.1.1:4000"]);
+        check(&ips, "[::]:4000", &["169.254.1.1:4000", "[fe80::1]:4000"]);
+        check(&["fe80::1", "127.0.0.1"], "0.0.0.0:4000", &["127.0.0.1:4000"]);
+    }
+
+    #[test]
+    fn ipv6_is_told_only_where_it_is_listened_at() {
+        let ips = ["fe80::1", "2001:db8::7", "192.0.2.7"];
+        check(&ips, "0.0.0.0:4000", &["192.0.2.7:4000"]);
+        check(&ips, "[::]:4000", &["192.0.2.7:4000", "[2001:db8::7]:4000"]);
+    }
+
+    #[test]
+    fn an_address_of_some_link_is_tried_on_each() {
+        let check = |told: &[&str], links: &[u32], expected: &[&str]| {
+            let at = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<_>>();
+            assert_eq!(on_each(&at(told), links), at(expected), "{told:?}");
+        };
+        let told = ["192.0.2.7:4000", "[fe80::1]:4000", "[fe80::2%5]:4000"];
+        check(
+            &told,
+            &[2, 3],
+            &["192.0.2.7:4000", "[fe80::1%2]:4000", "[fe80::1%3]:4000", "[fe80::2%5]:4000"],
+        );
+        check(&told, &[], &["192.0.2.7:4000", "[fe80::2%5]:4000"]);
+    }
+
+    #[test]
+    fn a_node_that_others_could_dial_does_not_move_to_loopback() {
+        let at = |text: &str| vec![text.parse::<SocketAddr>().unwrap()];
+        let check = |before: &str, found: Vec<SocketAddr>, expected: Option<Vec<SocketAddr>>| {
+            assert_eq!(moved(&at(before), found), expected);
+        };
+        check("192.0.2.7:4000", at("127.0.0.1:4000"), None);
+        check("192.0.2.7:4000", vec![], None);
+        check("192.0.2.7:4000", at("192.0.2.8:4000"), Some(at("192.0.2.8:4000")));
+        check("192.0.2.7:4000", at("192.0.2.7:4000"), Some(at("192.0.2.7:4000")));
+        check("127.0.0.1:4000", at("127.0.0.1:4000"), Some(at("127.0.0.1:4000")));
+        check("127.0.0.1:4000", at("192.0.2.7:4000"), Some(at("192.0.2.7:4000")));
+        check("192.0.2.7:4000", at("[fe80::1]:4000"), None);
+        check("[fe80::1]:4000", at("[fe80::2]:4000"), Some(at("[fe80::2]:4000")));
+        check("[fe80::1]:4000", at("127.0.0.1:4000"), None);
+    }
+
+    #[test]
+    fn what_was_given_or_bound_wins() {
+        let at = |text: &str| text.parse::<SocketAddr>().unwrap();
+        assert_eq!(advertised(&[at("203.0.113.1:9")], at("0.0.0.0:4000")), [at("203.0.113.1:9")]);
+        assert_eq!(advertised(&[], at("127.0.0.1:4000")), [at("127.0.0.1:4000")]);
+    }
+}

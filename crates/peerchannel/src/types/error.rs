@@ -1,0 +1,514 @@
+//! What can go wrong, by operation, and one umbrella for programs that only use `?`.
+
+use std::error::Error as _;
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use peerchannel_mesh::{ConfigError, MetadataTooLong};
+use peerchannel_security::{CertificateError, GrantError, IdentityError, PasswordError, StretchError};
+use peerchannel_transport::BindError;
+use peerchannel_wire::{NameError, ParseTicketError, TicketError};
+use thiserror::Error;
+
+use crate::driver::certificate_files::CertificateFileError;
+use crate::types::message::Printable;
+
+/// Any error of this crate, for `fn main() -> peerchannel::Result<()>`.
+///
+/// `Debug` prints the text for people as well, because that is what Rust prints when `main`
+/// returns an error.
+#[derive(Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// Joining a mesh.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    /// Starting a node.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// Publishing.
+    #[error(transparent)]
+    Publish(#[from] PublishError),
+    /// Waiting for a message to be committed.
+    #[error(transparent)]
+    Commit(#[from] CommitError),
+    /// Beginning a subscription with history.
+    #[error(transparent)]
+    History(#[from] HistoryError),
+    /// Asking how many members have a message.
+    #[error(transparent)]
+    Delivery(#[from] DeliveryError),
+    /// Sending a direct message.
+    #[error(transparent)]
+    Direct(#[from] DirectError),
+    /// Asking another member.
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    /// Saying something of this member.
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+    /// Making a ticket.
+    #[error(transparent)]
+    Invite(#[from] InviteError),
+    /// Banning a node.
+    #[error(transparent)]
+    Ban(#[from] BanError),
+    /// Changing the mesh's password.
+    #[error(transparent)]
+    ChangePassword(#[from] ChangePasswordError),
+    /// Taking a ticket back.
+    #[error(transparent)]
+    Revoke(#[from] RevokeError),
+    /// Reading the files with certificates anew.
+    #[error(transparent)]
+    Reload(#[from] ReloadError),
+    /// A name that cannot be used.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+    /// The program's own input and output, so that one `Result` serves it all.
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    /// Leaving with messages that no custodian took.
+    #[error(transparent)]
+    Leave(#[from] crate::types::leave::LeaveError),
+}
+
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self}")?;
+        let mut source = self.source();
+        while let Some(cause) = source {
+            write!(f, ": {cause}")?;
+            source = cause.source();
+        }
+        Ok(())
+    }
+}
+
+/// `std::result::Result` with this crate's [`enum@Error`].
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The mesh was left, or its last handle dropped: nothing can be asked of it any more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error("the mesh was left: join it again")]
+pub struct Left;
+
+/// Why a mesh was not joined. Nothing was left behind: it may be tried again.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum JoinError {
+    /// No way of admission was chosen.
+    #[error(
+        "joining {mesh:?} needs a credential: give a password (`.password(..)`), a certificate \
+         (`.certificate(..)`) or both, or ask for a mesh that anyone may join by name (`.open()`); \
+         a ticket (`.ticket(..)`) says where to find the mesh and still needs one of these, unless it was made to admit"
+    )]
+    NoCredential {
+        /// The mesh's name.
+        mesh: String,
+    },
+    /// `open` was asked for, and another credential too.
+    #[error("a mesh asks for a credential or is open, not both: remove `.open()`, or the others")]
+    TwoCredentials,
+    /// The files with certificates cannot be used.
+    #[error(transparent)]
+    Certificate(#[from] CertificateFileError),
+    /// The certificate cannot be used for this node.
+    #[error("the certificate cannot be used: {0}")]
+    Delegation(#[from] CertificateError),
+    /// Another name was asked for than the certificate has.
+    #[error(
+        "the certificate is for {certified:?}, not for {asked:?}: the name in such a mesh is the certificate's"
+    )]
+    NameOfCertificate {
+        /// The name in the certificate.
+        certified: String,
+        /// The name that was given.
+        asked: String,
+    },
+    /// The password is empty, too long or too easy to guess.
+    #[error(transparent)]
+    Password(#[from] PasswordError),
+    /// A weak password was allowed, and a resolver that writes in public chosen.
+    #[error(
+        "the DHT is no place for a weak password, since everybody can try guesses against what is \
+         written there: use six random words, or another resolver"
+    )]
+    WeakPasswordInPublic,
+    /// Only a ticket was given, and a resolver that needs the password.
+    #[error("the DHT can be asked only by those who know the password: join by the ticket without it")]
+    TicketInPublic,
+    /// Not enough memory to stretch the password.
+    #[error(transparent)]
+    Stretch(#[from] StretchError),
+    /// The mesh's or the member's name cannot be used.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// The configuration cannot work.
+    #[error("the configuration cannot work: {0}")]
+    Config(#[from] ConfigError),
+    /// A text that is not a ticket.
+    #[error("the ticket cannot be used: {0}")]
+    Ticket(#[from] ParseTicketError),
+    /// A ticket with a signature that is not its inviter's.
+    #[error("the ticket was not signed by the inviter it names: ask for a new one")]
+    TicketForged,
+    /// A ticket that has ended.
+    #[error("the ticket has expired by this machine's clock: ask for a new one, or set the clock")]
+    TicketExpired,
+    /// A ticket of another mesh.
+    #[error("the ticket is for the mesh {ticket:?}, not {mesh:?}: join that one")]
+    TicketOfOtherMesh {
+        /// The mesh the ticket names.
+        ticket: String,
+        /// The mesh to be joined.
+        mesh: String,
+    },
+    /// A resolver that does not exist, or with an address that is none.
+    #[error("resolver {resolver:?}: {why}")]
+    Resolver {
+        /// The resolver, as it was given.
+        resolver: String,
+        /// What is wrong with it, and what is possible.
+        why: String,
+    },
+    /// The node could not be started.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// The node takes part in this mesh already.
+    #[error("this node takes part in the mesh {mesh:?} already: use that handle, or leave it first")]
+    AlreadyJoined {
+        /// The mesh's name.
+        mesh: String,
+    },
+    /// An option that belongs to the node was given to a join over an existing node.
+    #[error("{option} belongs to the node: give it to `NodeOptions`, not to `join`")]
+    OptionOfNode {
+        /// The option.
+        option: &'static str,
+    },
+}
+
+/// Why a node was not started. Nothing was left behind: it may be tried again.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The UDP port could not be had.
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    /// An address to advertise that nobody could dial.
+    #[error("{0} cannot be advertised: it needs a port and the address of one host")]
+    Advertise(SocketAddr),
+    /// The identity file could not be used.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The runtime is shutting down.
+    #[error("the async runtime cannot run blocking work: {0}")]
+    Io(#[from] std::io::Error),
+}
+
+/// Why a message was not published. Nothing was changed: it may be tried again.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum PublishError {
+    /// The channel's name cannot be used.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// The mesh did not accept the message; the source says why.
+    #[error(transparent)]
+    Rejected(#[from] peerchannel_mesh::PublishError),
+    /// A volatile message that does not fit into one datagram of every link.
+    #[error("the volatile message has {size} bytes encoded, a datagram holds {limit} here: send less")]
+    DatagramTooLarge {
+        /// Its encoded size in bytes.
+        size: usize,
+        /// The smallest limit of the present links in bytes.
+        limit: usize,
+    },
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why it is not certain that a message will survive this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum CommitError {
+    /// The mesh was left before a member that stays acknowledged the message.
+    #[error("the mesh was left before a member that stays acknowledged the message: it may be lost")]
+    Left,
+}
+
+/// Why a subscription cannot begin with history.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum HistoryError {
+    /// It is a subscription to all channels.
+    #[error("history is that of one channel: subscribe to each that it is wanted of")]
+    AllChannels,
+    /// The cursor is of another channel.
+    #[error("the cursor is of the channel {cursor:?}, not of {channel:?}: use that one's")]
+    OtherChannel {
+        /// The cursor's channel.
+        cursor: String,
+        /// The subscription's.
+        channel: String,
+    },
+    /// The channel's name cannot be used.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why it is not known how many members have a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum DeliveryError {
+    /// Too many such questions wait for their answer.
+    #[error(transparent)]
+    TooMany(#[from] peerchannel_mesh::TooManyCounts),
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why a direct message did not arrive for certain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum DirectError {
+    /// The source says why.
+    #[error(transparent)]
+    Failed(#[from] peerchannel_mesh::DirectError),
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why there is no stream to a member.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum StreamError {
+    /// The channel's name cannot be used.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// The mesh knows why nobody needs to be asked.
+    #[error(transparent)]
+    Absent(#[from] peerchannel_mesh::DirectError),
+    /// It could not be reached; the text says how that ended.
+    #[error("the member cannot be reached: {0}")]
+    Unreachable(String),
+    /// Its application takes no streams.
+    #[error("the member's application takes no streams in this channel: it must call `Channel::streams`")]
+    NotTaken,
+    /// Too many streams wait for its application.
+    #[error("too many streams wait for the member's application: try again later")]
+    Busy,
+    /// Its release, or this node's settings, know no streams.
+    #[error("the member's release has no streams, or one of the two nodes withholds them")]
+    Unsupported,
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why a request has no reply.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum RequestError {
+    /// The channel's name cannot be used.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// Over the limit.
+    #[error("the request has {size} bytes, {limit} are possible: use a byte stream (`Channel::open_stream`)")]
+    TooLarge {
+        /// Its size in bytes.
+        size: usize,
+        /// The limit in bytes.
+        limit: usize,
+    },
+    /// There is no such member, or it is known to be gone.
+    #[error(transparent)]
+    Absent(#[from] peerchannel_mesh::DirectError),
+    /// No other member is known here.
+    #[error("no other member is known: `Mesh::wait_members` waits for them")]
+    Nobody,
+    /// It could not be reached; the text says how that ended.
+    #[error("the member cannot be reached: {0}")]
+    Unreachable(String),
+    /// Its release, or the settings of one of the two nodes, know no requests.
+    #[error("the member's release has no requests, or one of the two nodes withholds byte streams")]
+    Unsupported,
+    /// Its application answers no requests in this channel.
+    #[error("the member's application answers no requests in this channel: it must call `Channel::requests`")]
+    NotTaken,
+    /// Its application has as many requests as it takes.
+    #[error("the member answers too many requests already: try again later")]
+    Busy,
+    /// It was lost before the reply was here.
+    #[error("the member is gone, or the connection to it: {0}; it may have handled the request")]
+    Gone(String),
+    /// The time is over.
+    #[error("no reply within {} s; the request may have been handled", .0.as_secs_f32())]
+    TimedOut(Duration),
+    /// Its application dropped the request.
+    #[error("the member's application dropped the request without an answer")]
+    Unanswered,
+    /// Its application says that it cannot answer.
+    #[error("the member's application says: {}", Printable(.0))]
+    Failed(String),
+    /// The reply is not of the expected type.
+    #[error("the reply cannot be read: {0}")]
+    Invalid(prost::DecodeError),
+    /// Fewer members than wanted replied in time.
+    #[error("{replied} members replied, {quorum} were wanted")]
+    NoQuorum {
+        /// How many did until it was certain.
+        replied: usize,
+        /// How many were wanted.
+        quorum: usize,
+    },
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+impl RequestError {
+    /// Whether another application may have had the request all the same. If not, asking again does
+    /// nothing twice.
+    #[must_use]
+    pub const fn may_have_arrived(&self) -> bool {
+        matches!(
+            self,
+            Self::Gone(_)
+                | Self::TimedOut(_)
+                | Self::Unanswered
+                | Self::Failed(_)
+                | Self::Invalid(_)
+                | Self::NoQuorum { .. }
+        )
+    }
+}
+
+impl From<StreamError> for RequestError {
+    fn from(error: StreamError) -> Self {
+        match error {
+            StreamError::Name(error) => Self::Name(error),
+            StreamError::Absent(error) => Self::Absent(error),
+            StreamError::Unreachable(why) => Self::Unreachable(why),
+            StreamError::NotTaken => Self::NotTaken,
+            StreamError::Busy => Self::Busy,
+            StreamError::Unsupported => Self::Unsupported,
+            StreamError::Left(left) => Self::Left(left),
+        }
+    }
+}
+
+/// Why a reply did not arrive.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ReplyError {
+    /// Over the limit.
+    #[error("the reply has {size} bytes, {limit} are possible: offer a byte stream (`Channel::streams`)")]
+    TooLarge {
+        /// Its size in bytes.
+        size: usize,
+        /// The limit in bytes.
+        limit: usize,
+    },
+    /// Whoever asked does not wait any more, or is gone.
+    #[error("nobody waits for the reply any more: {0}")]
+    Gone(#[from] std::io::Error),
+}
+
+/// Why this node's metadata was not set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum MetadataError {
+    /// It is too long.
+    #[error(transparent)]
+    TooLong(#[from] MetadataTooLong),
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why a node was not banned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum BanError {
+    /// The source says why.
+    #[error(transparent)]
+    Rejected(#[from] peerchannel_mesh::BanError),
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why the mesh's password was not changed. The one of before still counts.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ChangePasswordError {
+    /// The mesh has none.
+    #[error("this mesh has no password: a mesh of the same name with one would be another mesh")]
+    NoPassword,
+    /// The password is empty, too long or too easy to guess.
+    #[error(transparent)]
+    Password(#[from] PasswordError),
+    /// Not enough memory to stretch it.
+    #[error(transparent)]
+    Stretch(#[from] StretchError),
+    /// The runtime is shut down.
+    #[error("stretching the password was interrupted: {0}")]
+    Interrupted(#[from] std::io::Error),
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why the files with certificates were not read anew. What was read before still counts.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ReloadError {
+    /// A file cannot be used.
+    #[error(transparent)]
+    Files(#[from] CertificateFileError),
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why a ticket was not taken back.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum RevokeError {
+    /// The text is no ticket.
+    #[error(transparent)]
+    Ticket(#[from] ParseTicketError),
+    /// It says where the mesh is and no more.
+    #[error("this ticket admits nobody, it only says where the mesh is: there is nothing to take back")]
+    AdmitsNobody,
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Why a ticket cannot be made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum InviteError {
+    /// The source says why.
+    #[error(transparent)]
+    Ticket(#[from] TicketError),
+    /// It cannot admit anybody.
+    #[error(transparent)]
+    Grant(#[from] GrantError),
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}

@@ -1,0 +1,464 @@
+//! What happens in a mesh, beside messages: links, members, refusals, resolvers.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_mesh::{DialFailure, LinkLoss, MemberLoss, NeighborLoss};
+use peerchannel_security::RefusedBy;
+use peerchannel_wire::{ChannelName, DisconnectReason, Epoch, MemberName, NodeId, Sequence};
+
+use crate::dispatch::queue::Queued;
+use crate::types::message::{Author, Printable};
+use crate::types::refusal::{CertificateRefusal, Refusal};
+use crate::types::status::MeshSize;
+
+/// Something that happened in a mesh. `Display` is one line for people.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MeshEvent {
+    /// The first neighbor is up: what is published reaches someone.
+    Online,
+    /// The last neighbor is gone. The node keeps trying to find one.
+    Offline,
+    /// A node became a neighbor.
+    NeighborUp {
+        /// The node.
+        node: NodeId,
+        /// Its remote address.
+        address: SocketAddr,
+    },
+    /// A neighbor is one no longer. Often that is no loss: a node gives up links that it has too
+    /// many of, and goes on as a member.
+    NeighborDown {
+        /// The node.
+        node: NodeId,
+        /// Why; [`neighbor_loss_text`] says it in words.
+        reason: NeighborLoss,
+    },
+    /// A member joined, or came back: with a new epoch, or with the same if it was only out of reach.
+    /// The latter is told 10 s after its [`MemberDown`](Self::MemberDown) at the earliest.
+    ///
+    /// In a mesh of more than `members_max` members the node keeps a sample of them, and is told
+    /// of these only. What the sample drops or takes in because the mesh grew or shrank is told
+    /// neither here nor by `MemberDown`: [`Mesh::members`](crate::Mesh::members) has it. For
+    /// five minutes after the sample widened, those that join in what it added are not told
+    /// here either.
+    MemberUp {
+        /// The node.
+        node: NodeId,
+        /// The name it shows; may be empty.
+        name: MemberName,
+        /// Its join.
+        epoch: Epoch,
+        /// Whether it takes a break; nothing else is told of one that did before this node came.
+        suspended: bool,
+        /// What its application says of it; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
+        metadata: Bytes,
+    },
+    /// A member says something new of itself: its name, its metadata, its addresses; or it takes
+    /// or ends a break.
+    MemberChanged {
+        /// The node.
+        node: NodeId,
+        /// The name it shows now.
+        name: MemberName,
+        /// Whether it takes a break.
+        suspended: bool,
+        /// What its application says of it; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
+        metadata: Bytes,
+    },
+    /// [`Mesh::members`](crate::Mesh::members) is up to date from here on: the first neighbor
+    /// told of the members it knows. Once in a join.
+    MembersKnown {
+        /// How many there are.
+        size: MeshSize,
+    },
+    /// A member is gone.
+    MemberDown {
+        /// The node.
+        node: NodeId,
+        /// The name it showed.
+        name: MemberName,
+        /// Whether it said goodbye.
+        reason: MemberLoss,
+    },
+    /// The mesh was left, and no custodian acknowledged these of this node's messages: they are lost
+    /// unless somebody received them without saying so. One event per channel, the last.
+    Uncommitted {
+        /// The channel.
+        channel: ChannelName,
+        /// The first of them.
+        first: Sequence,
+        /// The last of them.
+        last: Sequence,
+    },
+    /// A node that this one dialed would not admit it or would not be its neighbor.
+    Refused {
+        /// The node, where known.
+        node: Option<NodeId>,
+        /// Where it was tried, where known.
+        address: Option<SocketAddr>,
+        /// Why.
+        reason: Refusal,
+    },
+    /// A node dialed this one and was not admitted.
+    TurnedAway {
+        /// The node.
+        node: NodeId,
+        /// Its remote address.
+        address: SocketAddr,
+        /// Why.
+        reason: Refusal,
+        /// How many others were turned away since the last such event: they are reported at
+        /// most once a second, so that strangers cannot drown other events.
+        others: u64,
+    },
+    /// This node let somebody in by a ticket in place of the password.
+    AdmittedByTicket {
+        /// The newcomer.
+        node: NodeId,
+        /// How many more the ticket admits; `None`: any number.
+        left: Option<u32>,
+    },
+    /// A ticket that this node made for a number of nodes was taken back: it admits nobody any more.
+    TicketRevoked,
+    /// Nobody answered at an address this node was told to try. It goes on trying: told once,
+    /// and again when something else happens there, or when the mesh was found or lost since.
+    Unreachable {
+        /// The node, where known.
+        node: Option<NodeId>,
+        /// Where it was tried last, where known.
+        address: Option<SocketAddr>,
+        /// What the network said.
+        detail: String,
+    },
+    /// A resolver does not answer. It is asked again; told once until it answers, or until
+    /// somebody else answers in its place.
+    ResolverFailed {
+        /// The resolver, as it was given.
+        resolver: String,
+        /// What went wrong.
+        error: String,
+    },
+    /// A resolver that had failed answers again.
+    ResolverRecovered {
+        /// The resolver, as it was given.
+        resolver: String,
+    },
+    /// This node did not run for a while: the machine slept, or the process was stopped. It
+    /// looks for neighbors that gave it up meanwhile.
+    Paused {
+        /// For how long, as far as it can tell: at least 2 s. A stopped process counts from the
+        /// first thing that it would have done meanwhile.
+        lasted: Duration,
+    },
+    /// The machine has other addresses than before, or has had none for 5 s, and the node sees to
+    /// its links. Told at most every 5 s.
+    NetworkChanged {
+        /// Where others are told to dial it now. Empty while the machine has no address that
+        /// they could: the mesh still knows the last ones.
+        addresses: Vec<SocketAddr>,
+    },
+    /// After a change of the network: the machine no longer has the address this node was told to
+    /// listen at. Nobody reaches it, and it reaches nobody, until the address comes back. A node
+    /// that listens at all interfaces follows the network instead.
+    ListenAddressLost {
+        /// Where it listens.
+        address: SocketAddr,
+    },
+    /// A member's certificate was revoked, or has ended: it is a member no more, whatever links
+    /// and messages it had. [`MemberDown`](Self::MemberDown) and, where there was a link,
+    /// [`NeighborDown`](Self::NeighborDown) follow.
+    Expelled {
+        /// The node.
+        node: NodeId,
+        /// The name in its certificate.
+        name: MemberName,
+        /// Why.
+        reason: CertificateRefusal,
+    },
+    /// This node proves another password from now on, and accepts the former one beside it for so
+    /// long: see [`Mesh::change_password`](crate::Mesh::change_password).
+    PasswordChanged {
+        /// How long both are accepted.
+        overlap: Duration,
+    },
+    /// The former password is not accepted any more. Whoever does not prove the new one loses its
+    /// links: a [`NeighborDown`](Self::NeighborDown) for each.
+    FormerPasswordEnded,
+    /// The files with certificates changed, and what is in them counts from now on.
+    CertificatesReloaded,
+    /// The files with certificates changed, and cannot be used: what was read before still counts.
+    CertificatesUnusable {
+        /// Which file, and what is wrong with it.
+        error: String,
+    },
+    /// The issuer of a CRL is not among the known CAs. The CRL is verified and applied when a peer
+    /// presents that issuer as an intermediate CA.
+    ForeignRevocations {
+        /// The file.
+        file: PathBuf,
+    },
+    /// The propagation filter panicked; the message in hand went nowhere ([`Verdict::None`](crate::Verdict::None)).
+    FilterPanicked,
+    /// Something could not be kept because a limit was reached; counted in the statistics.
+    Overloaded(&'static str),
+    /// This node has left the mesh. The last event.
+    Left,
+    /// This subscription was read too slowly: so many of its oldest events were dropped.
+    Lagged(u64),
+    /// The mesh was left, and no other custodian took these messages from this node. Members that
+    /// lack them may never get them. The last member of a mesh reports all that it had in custody.
+    HandoffFailed {
+        /// The channel.
+        channel: ChannelName,
+        /// Their publisher.
+        from: NodeId,
+        /// The publisher's join.
+        epoch: Epoch,
+        /// The first of them.
+        first: Sequence,
+        /// The last of them.
+        last: Sequence,
+    },
+    /// The mesh remembered a later join of this identity, so this node moved to a higher epoch. This
+    /// follows a restore from a backup, a corrected clock, or the end of an identity conflict.
+    /// Subscriptions continue, and uncommitted messages are sent in the new epoch.
+    Rejoined {
+        /// The epoch until now.
+        previous: Epoch,
+        /// The epoch from now on.
+        epoch: Epoch,
+    },
+    /// Another running process uses this node's identity. Give each its own. Repeated about once a
+    /// minute while the conflict lasts.
+    IdentityConflict {
+        /// The addresses of the other process.
+        addresses: Vec<SocketAddr>,
+        /// Whether the other process took this node's place. This node then holds what it
+        /// publishes, and rejoins when the other one ends.
+        displaced: bool,
+    },
+}
+
+impl MeshEvent {
+    /// The event that a failed dial is for the application.
+    pub(crate) fn from_dial_failure(
+        node: Option<NodeId>,
+        address: Option<SocketAddr>,
+        failure: DialFailure,
+    ) -> Self {
+        match failure {
+            DialFailure::WrongNode(other) => {
+                Self::Refused { node, address, reason: Refusal::WrongNode(other) }
+            }
+            DialFailure::Oneself => Self::Refused { node, address, reason: Refusal::Oneself },
+            DialFailure::Refused { reason, .. } => {
+                Self::Refused { node, address, reason: Refusal::of_admission(reason, RefusedBy::Peer) }
+            }
+            DialFailure::Unacceptable { reason } => {
+                Self::Refused { node, address, reason: Refusal::of_admission(reason, RefusedBy::Us) }
+            }
+            DialFailure::Unreachable(detail) => Self::Unreachable { node, address, detail },
+            other => Self::Unreachable { node, address, detail: format!("{other:?}") },
+        }
+    }
+}
+
+/// A reason for losing a neighbor, in words.
+#[must_use]
+pub fn neighbor_loss_text(loss: &NeighborLoss) -> String {
+    let reason = |reason: &DisconnectReason| match reason {
+        DisconnectReason::LeavingMesh => "leaving the mesh",
+        DisconnectReason::NotUsefulNeighbor => "more links than wanted, and this one is needed least",
+        DisconnectReason::DuplicateNeighbor => "duplicate link",
+        DisconnectReason::NodeTooSlow => "too slow",
+        DisconnectReason::ProtocolViolation => "protocol violation",
+        DisconnectReason::Idle => "idle",
+        DisconnectReason::Suspended => "suspended",
+        DisconnectReason::Expelled => "the certificate is not accepted any more",
+        DisconnectReason::Banned => "banned",
+        DisconnectReason::OldPassword => "the password was changed, and the new one not proved",
+    };
+    match loss {
+        NeighborLoss::Disconnected(why) => format!("it ended the link: {}", reason(why)),
+        NeighborLoss::Dropped(why) => format!("this node ended the link: {}", reason(why)),
+        NeighborLoss::Lost(loss) => match loss {
+            LinkLoss::TimedOut => "lost: nothing came from it in time".to_owned(),
+            // Of a process that was restarted, and of one that slept or was asleep in the eyes
+            // of the other.
+            LinkLoss::Reset => {
+                "lost: it no longer knows the connection, after a restart or a pause of one of the two"
+                    .to_owned()
+            }
+            LinkLoss::ClosedByPeer(why) if why.is_empty() => "lost: it closed the link".to_owned(),
+            LinkLoss::ClosedByPeer(why) => format!("lost: it closed the link: {why}"),
+            LinkLoss::BadFrame(why) => format!("closed: it sent an invalid frame: {why}"),
+            LinkLoss::ClosedLocally => "closed here".to_owned(),
+            other => format!("lost: {other:?}"),
+        },
+    }
+}
+
+impl fmt::Display for MeshEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Online => f.write_str("online"),
+            Self::Offline => f.write_str("offline: no neighbor, trying to find one"),
+            Self::NeighborUp { node, address } => write!(f, "neighbor {} at {address}", node.short()),
+            Self::NeighborDown { node, reason } => {
+                write!(f, "{} is no neighbor any more: {}", node.short(), neighbor_loss_text(reason))
+            }
+            Self::MemberUp { node, name, suspended, .. } => {
+                let author = Author { name, node: *node };
+                write!(f, "{author} {}", if *suspended { "takes a break" } else { "is here" })
+            }
+            Self::MemberChanged { node, name, suspended, metadata } => {
+                let author = Author { name, node: *node };
+                match std::str::from_utf8(metadata) {
+                    _ if *suspended => write!(f, "{author} takes a break"),
+                    Ok(text) if !text.is_empty() => write!(f, "{author}: {}", Printable(text)),
+                    _ => write!(f, "{author} changed"),
+                }
+            }
+            Self::MembersKnown { size: MeshSize { members, complete: true } } => {
+                write!(f, "{members} members")
+            }
+            Self::MembersKnown { size } => write!(f, "about {} members", size.members),
+            Self::MemberDown { node, name, reason } => {
+                let author = Author { name, node: *node };
+                match reason {
+                    MemberLoss::Left => write!(f, "{author} left"),
+                    MemberLoss::Failed => write!(f, "{author} is gone without a goodbye"),
+                    MemberLoss::Expelled => write!(f, "{author} is no member any more"),
+                }
+            }
+            Self::HandoffFailed { channel, from, first, last, .. } => {
+                let (channel, from) = (Printable(channel.as_str()), from.short());
+                write!(
+                    f,
+                    "left before another member took over messages {first} to {last} of {from} in {channel}"
+                )
+            }
+            Self::Uncommitted { channel, first, last } => {
+                write!(f, "left before anybody acknowledged messages {first} to {last} in {channel}")
+            }
+            Self::Refused { node, address, reason } => {
+                let place = Place { node: *node, address: *address };
+                match reason.is_by_this_node() {
+                    Some(true) => write!(f, "this node does not take {place}: {reason}"),
+                    Some(false) => write!(f, "{place} refused this node: {reason}"),
+                    None => write!(f, "no admission at {place}: {reason}"),
+                }
+            }
+            Self::TurnedAway { node, address, reason, others } => {
+                write!(f, "{} at {address} was not admitted: {reason}", node.short())?;
+                if *others > 0 { write!(f, " (and {others} others)") } else { Ok(()) }
+            }
+            Self::AdmittedByTicket { node, left } => {
+                write!(f, "{} was admitted by a ticket", node.short())?;
+                left.map_or(Ok(()), |left| write!(f, ", which is good for {left} more"))
+            }
+            Self::Rejoined { previous, epoch } => write!(
+                f,
+                "rejoined in epoch {}: the mesh remembers another run of this identity at or above {}",
+                epoch.get(),
+                previous.get()
+            ),
+            Self::IdentityConflict { addresses, displaced } => {
+                f.write_str("identity conflict: another running node")?;
+                if let Some(address) = addresses.first() {
+                    write!(f, " at {address}")?;
+                }
+                let advice =
+                    if *displaced { "this node is offline until it ends" } else { "give each its own" };
+                write!(f, " uses the same identity; {advice}")
+            }
+            Self::TicketRevoked => f.write_str("a ticket of this node was taken back"),
+            Self::Unreachable { node, address, detail } => {
+                write!(f, "{} cannot be reached: {detail}", Place { node: *node, address: *address })
+            }
+            Self::ResolverFailed { resolver, error } => {
+                // Most errors begin with the resolver's name.
+                if !error.contains(resolver.as_str()) {
+                    write!(f, "{resolver}: ")?;
+                }
+                write!(f, "{error}; it is tried again")
+            }
+            Self::ResolverRecovered { resolver } => write!(f, "{resolver} answers again"),
+            Self::Paused { lasted } => write!(f, "back after a pause of {:.0} s", lasted.as_secs_f64()),
+            Self::NetworkChanged { addresses } => {
+                f.write_str("the network changed; this node is at")?;
+                if addresses.is_empty() {
+                    f.write_str(" no address that others could dial")?;
+                }
+                addresses.iter().try_for_each(|address| write!(f, " {address}"))
+            }
+            Self::ListenAddressLost { address } => write!(
+                f,
+                "this machine no longer has the address {} that this node listens at: listen at \
+                 0.0.0.0:{port} or [::]:{port} to follow the network",
+                address.ip(),
+                port = address.port()
+            ),
+            Self::Expelled { node, name, reason } => {
+                write!(f, "{} is expelled: its certificate {reason}", Author { name, node: *node })
+            }
+            Self::PasswordChanged { overlap } => {
+                write!(f, "the password was changed; the former one is accepted for {} s", overlap.as_secs())
+            }
+            Self::FormerPasswordEnded => f.write_str("the former password is not accepted any more"),
+            Self::CertificatesReloaded => f.write_str("the files with certificates were read anew"),
+            Self::CertificatesUnusable { error } => {
+                write!(f, "{error}; the certificates that were read before still count")
+            }
+            Self::ForeignRevocations { file } => write!(
+                f,
+                "{}: no authority of this mesh issued this revocation list: it applies only to peers that \
+                 present its issuer as an intermediate CA",
+                file.display()
+            ),
+            Self::FilterPanicked => f.write_str("the propagation filter panicked: a message went nowhere"),
+            Self::Overloaded(what) => write!(f, "a limit was reached: {what}"),
+            Self::Left => f.write_str("left the mesh"),
+            Self::Lagged(missed) => write!(f, "{missed} events missed: read too slowly"),
+        }
+    }
+}
+
+struct Place {
+    node: Option<NodeId>,
+    address: Option<SocketAddr>,
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.node, self.address) {
+            (Some(node), Some(address)) => write!(f, "{} at {address}", node.short()),
+            (Some(node), None) => f.write_str(&node.short()),
+            (None, Some(address)) => write!(f, "{address}"),
+            (None, None) => f.write_str("a node"),
+        }
+    }
+}
+
+impl Queued for MeshEvent {
+    fn lagged(missed: u64) -> Self {
+        Self::Lagged(missed)
+    }
+
+    fn size(&self) -> usize {
+        let beyond = match self {
+            Self::MemberChanged { metadata, .. } => metadata.len(),
+            _ => 0,
+        };
+        size_of::<Self>() + beyond
+    }
+
+    fn stands_for(&self) -> u64 {
+        if let Self::Lagged(missed) = self { *missed } else { 1 }
+    }
+}

@@ -1,0 +1,82 @@
+//! What the log tells of a mesh, by names that stay: the field `event`.
+//!
+//! Everything that is told to the application ([`MeshEvent`]) is told to the log as well, at `debug`;
+//! what is grave is warned of where it arises. The driver's span `mesh` has the mesh and the node.
+//! docs/observability.md lists the names, with those of the original's trace records.
+
+use std::net::SocketAddr;
+
+use peerchannel_wire::NodeId;
+use tracing::field::display;
+
+use crate::types::events::MeshEvent;
+use crate::types::log_target;
+
+impl MeshEvent {
+    /// The event in a word: the field `event` of the log. It never changes.
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Online => "online",
+            Self::Offline => "offline",
+            Self::NeighborUp { .. } => "neighbor_up",
+            Self::NeighborDown { .. } => "neighbor_down",
+            Self::MemberUp { .. } => "member_up",
+            Self::MemberChanged { .. } => "member_changed",
+            Self::MembersKnown { .. } => "members_known",
+            Self::MemberDown { .. } => "member_down",
+            Self::Uncommitted { .. } => "uncommitted",
+            Self::HandoffFailed { .. } => "handoff_failed",
+            Self::Refused { .. } => "refused",
+            Self::TurnedAway { .. } => "turned_away",
+            Self::AdmittedByTicket { .. } => "admitted_by_ticket",
+            Self::TicketRevoked => "ticket_revoked",
+            Self::Unreachable { .. } => "unreachable",
+            Self::ResolverFailed { .. } => "resolver_failed",
+            Self::ResolverRecovered { .. } => "resolver_recovered",
+            Self::Rejoined { .. } => "rejoined",
+            Self::IdentityConflict { .. } => "identity_conflict",
+            Self::Paused { .. } => "paused",
+            Self::NetworkChanged { .. } => "network_changed",
+            Self::ListenAddressLost { .. } => "listen_address_lost",
+            Self::Expelled { .. } => "expelled",
+            Self::PasswordChanged { .. } => "password_changed",
+            Self::FormerPasswordEnded => "former_password_ended",
+            Self::CertificatesReloaded => "certificates_reloaded",
+            Self::CertificatesUnusable { .. } => "certificates_unusable",
+            Self::ForeignRevocations { .. } => "foreign_revocations",
+            Self::FilterPanicked => "filter_panicked",
+            Self::Overloaded(_) => "overloaded",
+            Self::Left => "left",
+            Self::Lagged(_) => "lagged",
+        }
+    }
+
+    /// Tells the log.
+    pub(crate) fn log(&self) {
+        let (node, address) = self.whom();
+        let node = node.map(|node| display(node.short()));
+        tracing::debug!(
+            target: log_target::EVENTS, event = self.name(), node, address = address.map(display), "{self}"
+        );
+    }
+
+    /// The node it is about, and its address.
+    const fn whom(&self) -> (Option<NodeId>, Option<SocketAddr>) {
+        match self {
+            Self::NeighborUp { node, address } | Self::TurnedAway { node, address, .. } => {
+                (Some(*node), Some(*address))
+            }
+            Self::Refused { node, address, .. } | Self::Unreachable { node, address, .. } => {
+                (*node, *address)
+            }
+            Self::NeighborDown { node, .. }
+            | Self::MemberUp { node, .. }
+            | Self::MemberChanged { node, .. }
+            | Self::MemberDown { node, .. }
+            | Self::AdmittedByTicket { node, .. }
+            | Self::Expelled { node, .. } => (Some(*node), None),
+            _ => (None, None),
+        }
+    }
+}

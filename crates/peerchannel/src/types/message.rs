@@ -1,0 +1,419 @@
+//! What a subscription delivers: messages, and the honest news that some are missing.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use peerchannel_mesh::{Delivery, DeliveryLane, GapReason, Reader};
+use peerchannel_wire::{ChannelName, Epoch, MemberName, NodeId, Sequence, StreamId};
+
+use crate::dispatch::queue::Queued;
+use crate::types::incomplete::Incomplete;
+
+/// What a queued item costs beside its payload: the struct, its queue slot, shared names.
+const ITEM_OVERHEAD: usize = 256;
+
+/// By which way a message came.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Lane {
+    /// In order, exactly once or reported as a gap.
+    Reliable,
+    /// Limited to a number of links ([`Channel::publish_within`](crate::Channel::publish_within)).
+    Local,
+    /// Best effort, the latest value of a key
+    /// ([`Channel::publish_volatile`](crate::Channel::publish_volatile)).
+    Volatile,
+}
+
+impl fmt::Display for Lane {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Reliable => "reliable",
+            Self::Local => "local",
+            Self::Volatile => "volatile",
+        })
+    }
+}
+
+/// One message of a channel.
+///
+/// `Display` is for people: `ann: hello`, with control characters shown as escapes, so that
+/// no member can paint on another's terminal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Message {
+    /// The channel it was published in.
+    pub channel: ChannelName,
+    /// The node that published it. Proven by its signature where the mesh has origin
+    /// authentication on (the default).
+    pub from: NodeId,
+    /// The name that node shows; not unique; empty while it is not known here.
+    pub name: MemberName,
+    /// The author's join. A later join of the same node has a higher epoch.
+    pub epoch: Epoch,
+    /// Its number in (author, epoch, channel) and lane, from 1 without holes. Zero for an own
+    /// message that the propagation filter kept on this node.
+    pub sequence: Sequence,
+    /// By which way it came.
+    pub lane: Lane,
+    /// Links it travelled; 0 for own messages.
+    pub hops: u32,
+    /// Links it could still have travelled, for [`Lane::Local`].
+    pub hops_left: Option<u32>,
+    /// The author's wall clock: advisory, never used for order.
+    pub published: SystemTime,
+    /// The key it was published with; empty if there was none.
+    pub key: Bytes,
+    /// The body.
+    pub payload: Bytes,
+    /// Published by this node: only with echo on, or as history.
+    pub own: bool,
+    /// It is from before the subscription ([`Subscription::history`](crate::Subscription::history)).
+    pub history: bool,
+}
+
+impl Message {
+    pub(crate) fn new(delivery: Delivery, name: MemberName) -> Self {
+        let (lane, hops_left) = match delivery.lane {
+            DeliveryLane::Reliable => (Lane::Reliable, None),
+            DeliveryLane::Local { hops_left } => (Lane::Local, Some(hops_left)),
+            DeliveryLane::Volatile => (Lane::Volatile, None),
+        };
+        Self {
+            channel: delivery.stream.channel,
+            from: delivery.stream.origin,
+            name,
+            epoch: delivery.stream.epoch,
+            sequence: delivery.sequence,
+            lane,
+            hops: delivery.hops,
+            hops_left,
+            published: wall_time(delivery.published_ms),
+            key: delivery.key,
+            payload: delivery.payload,
+            own: delivery.own,
+            history: false,
+        }
+    }
+
+    /// The body as text; bytes that are not UTF-8 become `U+FFFD`.
+    #[must_use]
+    pub fn text(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.payload)
+    }
+
+    /// The key as text, in the same way.
+    #[must_use]
+    pub fn key_text(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.key)
+    }
+}
+
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", Author { name: &self.name, node: self.from }, Printable(&self.text()))
+    }
+}
+
+/// Messages of one author that will never be delivered here: exactly these.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Gap {
+    /// The channel.
+    pub channel: ChannelName,
+    /// The author.
+    pub from: NodeId,
+    /// The name that node shows; empty while it is not known here.
+    pub name: MemberName,
+    /// The author's join.
+    pub epoch: Epoch,
+    /// The first missing one.
+    pub first: Sequence,
+    /// The last missing one.
+    pub last: Sequence,
+    /// Why.
+    pub reason: GapReason,
+    /// They are missing from what the subscription began with, as [`Message::history`] says of a message.
+    pub history: bool,
+    // Only a neighbor's list says that they exist: no cursor moves for them.
+    pub(crate) hearsay: bool,
+}
+
+impl Gap {
+    pub(crate) fn new(
+        stream: StreamId,
+        name: MemberName,
+        first: Sequence,
+        last: Sequence,
+        reason: GapReason,
+    ) -> Self {
+        let StreamId { origin: from, epoch, channel } = stream;
+        Self { channel, from, name, epoch, first, last, reason, history: false, hearsay: false }
+    }
+
+    /// One message that is not handed on.
+    fn of(message: Message, reason: GapReason) -> Self {
+        let Message { channel, from, name, epoch, sequence, history, .. } = message;
+        Self { channel, from, name, epoch, first: sequence, last: sequence, reason, history, hearsay: false }
+    }
+
+    /// How many messages are missing.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        (self.last.get() + 1).saturating_sub(self.first.get())
+    }
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let author = Author { name: &self.name, node: self.from };
+        let why = match self.reason {
+            GapReason::Gone => "no longer retained",
+            GapReason::Filtered => "filters of the neighbors bar them",
+            GapReason::TimedOut => "nobody could send them in time",
+            GapReason::TooLarge => "larger than is taken here: see max_message and hold_back_bytes",
+            GapReason::TooMuch => "more history than fits into half of subscription_bytes",
+        };
+        write!(f, "[{} missing from {author}: {why}]", Count(self.count()))
+    }
+}
+
+/// What a subscription yields.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Incoming {
+    /// A message.
+    Message(Message),
+    /// Messages that will never come.
+    Gap(Gap),
+    /// This subscription was read too slowly: so many of its oldest items were dropped.
+    Lagged(u64),
+    /// Messages may be missing that no gap names.
+    Incomplete(Incomplete),
+}
+
+impl Incoming {
+    /// The message, if it is one.
+    #[must_use]
+    pub fn message(self) -> Option<Message> {
+        match self {
+            Self::Message(message) => Some(message),
+            Self::Gap(_) | Self::Lagged(_) | Self::Incomplete(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Incoming {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Message(message) => message.fmt(f),
+            Self::Gap(gap) => gap.fmt(f),
+            Self::Incomplete(report) => report.fmt(f),
+            Self::Lagged(missed) => write!(f, "[{} missed: read too slowly]", Count(*missed)),
+        }
+    }
+}
+
+impl Queued for Incoming {
+    fn lagged(missed: u64) -> Self {
+        Self::Lagged(missed)
+    }
+
+    fn size(&self) -> usize {
+        ITEM_OVERHEAD
+            + match self {
+                Self::Message(message) => message.payload.len() + message.key.len(),
+                Self::Gap(_) | Self::Lagged(_) | Self::Incomplete(_) => 0,
+            }
+    }
+
+    fn stands_for(&self) -> u64 {
+        match self {
+            Self::Message(_) | Self::Incomplete(_) => 1,
+            Self::Gap(gap) => gap.count(),
+            Self::Lagged(missed) => *missed,
+        }
+    }
+
+    fn within(self, largest: usize) -> Option<Self> {
+        match self {
+            // Those of the other lanes are numbered apart, and promised to nobody.
+            Self::Message(message) if message.payload.len() > largest => {
+                (message.lane == Lane::Reliable).then(|| Self::Gap(Gap::of(message, GapReason::TooLarge)))
+            }
+            item => Some(item),
+        }
+    }
+
+    fn read(&self, reader: &mut Reader) -> bool {
+        match self {
+            Self::Message(message) if message.lane == Lane::Reliable && message.sequence > Sequence::ZERO => {
+                let published = message.published.duration_since(UNIX_EPOCH).unwrap_or_default();
+                let published_ms = u64::try_from(published.as_millis()).unwrap_or(u64::MAX);
+                // What a subscription begins with comes once, whatever else counts as read.
+                reader.read(message.from, message.epoch, message.sequence, published_ms) || message.history
+            }
+            Self::Gap(gap) => gap.hearsay || reader.skip(gap.from, gap.epoch, gap.last) || gap.history,
+            Self::Message(_) | Self::Lagged(_) | Self::Incomplete(_) => true,
+        }
+    }
+}
+
+/// A message to this member alone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Direct {
+    /// The member that sent it: the authenticated other end of the link it came by.
+    pub from: NodeId,
+    /// The name that node shows; empty while it is not known here.
+    pub name: MemberName,
+    /// The body.
+    pub payload: Bytes,
+}
+
+/// What a subscription to direct messages yields.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum IncomingDirect {
+    /// A direct message.
+    Direct(Direct),
+    /// This subscription was read too slowly: so many of its oldest items were dropped.
+    Lagged(u64),
+}
+
+impl fmt::Display for IncomingDirect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Direct(direct) => {
+                let author = Author { name: &direct.name, node: direct.from };
+                write!(f, "{author} (to you): {}", Printable(&String::from_utf8_lossy(&direct.payload)))
+            }
+            Self::Lagged(missed) => write!(f, "[{} missed: read too slowly]", Count(*missed)),
+        }
+    }
+}
+
+impl Queued for IncomingDirect {
+    fn lagged(missed: u64) -> Self {
+        Self::Lagged(missed)
+    }
+
+    fn size(&self) -> usize {
+        ITEM_OVERHEAD
+            + match self {
+                Self::Direct(direct) => direct.payload.len(),
+                Self::Lagged(_) => 0,
+            }
+    }
+
+    fn stands_for(&self) -> u64 {
+        if let Self::Lagged(missed) = self { *missed } else { 1 }
+    }
+}
+
+fn wall_time(ms: u64) -> SystemTime {
+    // The author chose the number: one that no clock can show becomes the epoch.
+    UNIX_EPOCH.checked_add(Duration::from_millis(ms)).unwrap_or(UNIX_EPOCH)
+}
+
+/// A member's name, or its short id if it shows none.
+pub(crate) struct Author<'a> {
+    pub(crate) name: &'a MemberName,
+    pub(crate) node: NodeId,
+}
+
+impl fmt::Display for Author<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.name.as_str().is_empty() {
+            f.write_str(&self.node.short())
+        } else {
+            Printable(self.name.as_str()).fmt(f)
+        }
+    }
+}
+
+/// Text of a stranger, for a terminal: control characters and those that turn the writing direction are
+/// shown as escapes, so that nobody can move the cursor or write what looks like another's words.
+///
+/// [`Message`], [`Incoming`], [`MeshEvent`](crate::MeshEvent) and errors print themselves like that; this is
+/// for a part of them.
+///
+/// ```
+/// use peerchannel::Printable;
+///
+/// assert_eq!(Printable("it's \u{1b}[2J").to_string(), "it's \\u{1b}[2J");
+/// ```
+#[derive(Debug, Clone, Copy)]
+pub struct Printable<'a>(pub &'a str);
+
+impl fmt::Display for Printable<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut rest = self.0;
+        while let Some((at, character)) = rest.char_indices().find(|(_, character)| deceives(*character)) {
+            let (plain, after) = rest.split_at(at);
+            write!(f, "{plain}{}", character.escape_default())?;
+            rest = after.strip_prefix(character).unwrap_or_default();
+        }
+        f.write_str(rest)
+    }
+}
+
+/// Whether a character moves the cursor, a tab apart, or turns the direction of writing.
+fn deceives(character: char) -> bool {
+    match character {
+        '\t' => false,
+        '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => true,
+        _ => character.is_control(),
+    }
+}
+
+struct Count(u64);
+
+impl fmt::Display for Count {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.0, if self.0 == 1 { "message" } else { "messages" })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(name: &str, payload: &'static str) -> Message {
+        let stream = StreamId {
+            origin: NodeId::from_bytes([0xab; 32]),
+            epoch: Epoch::new(7).unwrap(),
+            channel: ChannelName::new("chat").unwrap(),
+        };
+        let delivery = Delivery {
+            stream,
+            sequence: Sequence::new(1).unwrap(),
+            lane: DeliveryLane::Reliable,
+            hops: 1,
+            published_ms: 5,
+            key: Bytes::new(),
+            payload: Bytes::from_static(payload.as_bytes()),
+            own: false,
+        };
+        Message::new(delivery, MemberName::new(name).unwrap())
+    }
+
+    #[test]
+    fn a_message_reads_like_chat() {
+        assert_eq!(message("ann", "hello").to_string(), "ann: hello");
+        assert_eq!(message("", "hello").to_string(), "ababababab: hello");
+    }
+
+    #[test]
+    fn a_message_cannot_paint_on_the_terminal_or_forge_a_line() {
+        let text = message("ann", "\u{1b}[2Jhi\nbob: yes\u{202e}").to_string();
+        assert_eq!(text, "ann: \\u{1b}[2Jhi\\nbob: yes\\u{202e}");
+    }
+
+    #[test]
+    fn an_impossible_clock_does_no_harm() {
+        assert_eq!(wall_time(5), UNIX_EPOCH + Duration::from_millis(5));
+        let _ = wall_time(u64::MAX);
+    }
+}
