@@ -8,20 +8,20 @@ use tokio::time::sleep;
 
 use crate::api::mesh::Mesh;
 use crate::driver::command::Command;
-use crate::net::stream::{Reached, Way};
+use crate::net::stream::{AdmittedStream, PeerRoute};
 use crate::types::error::StreamError;
 
 /// A member that does not answer so soon may be behind a router: as for direct messages.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 /// A control stream to a member, over the connection there is or a new one.
-pub(crate) async fn approach(mesh: &Mesh, member: NodeId) -> Result<Reached, StreamError> {
-    let way = async |silent| mesh.ask(|reply| Command::Reach { member, silent, reply }).await;
-    let told: Way = way(false).await??;
+pub(crate) async fn approach(mesh: &Mesh, member: NodeId) -> Result<AdmittedStream, StreamError> {
+    let route = async |silent| mesh.ask(|reply| Command::Reach { member, silent, reply }).await;
+    let told: PeerRoute = route(false).await??;
     let mut dialed = pin!(told.connect());
     let mut introduced = pin!(async {
         sleep(HEAD_START).await;
-        way(true).await.ok()?.ok()?.connect().await.ok()
+        route(true).await.ok()?.ok()?.connect().await.ok()
     });
     let mut is_hoped_for = true;
     let failed = loop {
@@ -30,12 +30,12 @@ pub(crate) async fn approach(mesh: &Mesh, member: NodeId) -> Result<Reached, Str
                 Err(failed) if failed.is_silence() => break failed,
                 ended => return ended.map_err(|failed| StreamError::Unreachable(failed.to_string())),
             },
-            reached = &mut introduced, if is_hoped_for => match reached {
-                Some(reached) => return Ok(reached),
+            admitted = &mut introduced, if is_hoped_for => match admitted {
+                Some(admitted) => return Ok(admitted),
                 None => is_hoped_for = false,
             },
         }
     };
-    let reached = if is_hoped_for { introduced.await } else { None };
-    reached.ok_or_else(|| StreamError::Unreachable(failed.to_string()))
+    let admitted = if is_hoped_for { introduced.await } else { None };
+    admitted.ok_or_else(|| StreamError::Unreachable(failed.to_string()))
 }

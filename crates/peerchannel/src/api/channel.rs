@@ -14,7 +14,7 @@ use crate::api::mesh::Mesh;
 use crate::api::publisher::Publisher;
 use crate::api::request::{Question, Request, RequestAll, RequestAny, Requests, answering};
 use crate::api::subscription::Subscription;
-use crate::driver::command::{Accepted, Command, Patience, PublishLane, PublishOrder};
+use crate::driver::command::{Accepted, Command, PublishLane, PublishOrder, WhenBusy};
 use crate::net::stream::{self, MemberStream, Streams};
 use crate::types::error::{CommitError, DeliveryError, Left, PublishError, StreamError};
 use crate::types::incomplete::Incomplete;
@@ -180,7 +180,7 @@ impl Channel {
     /// [`PublishError`]; a message over the limit names it.
     pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: Bytes::new() };
-        let accepted = self.order(payload.into(), lane, Patience::Wait).await?;
+        let accepted = self.order(payload.into(), lane, WhenBusy::Wait).await?;
         Ok(self.published(accepted))
     }
 
@@ -190,7 +190,7 @@ impl Channel {
     /// [`PublishError::Rejected`] with `Busy` where `publish` would wait.
     pub async fn try_publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: Bytes::new() };
-        let accepted = self.order(payload.into(), lane, Patience::Fail).await?;
+        let accepted = self.order(payload.into(), lane, WhenBusy::Fail).await?;
         Ok(self.published(accepted))
     }
 
@@ -226,7 +226,7 @@ impl Channel {
         payload: impl Into<Bytes> + Send,
     ) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: key.into() };
-        let accepted = self.order(payload.into(), lane, Patience::Wait).await?;
+        let accepted = self.order(payload.into(), lane, WhenBusy::Wait).await?;
         Ok(self.published(accepted))
     }
 
@@ -243,7 +243,7 @@ impl Channel {
         hops: u32,
         payload: impl Into<Bytes> + Send,
     ) -> Result<Sent, PublishError> {
-        let accepted = self.order(payload.into(), PublishLane::Local { hops }, Patience::Wait).await?;
+        let accepted = self.order(payload.into(), PublishLane::Local { hops }, WhenBusy::Wait).await?;
         Ok(Sent::new(&accepted))
     }
 
@@ -275,7 +275,7 @@ impl Channel {
         payload: impl Into<Bytes> + Send,
     ) -> Result<Sent, PublishError> {
         let lane = PublishLane::Volatile { key: key.into(), lifetime };
-        let accepted = self.order(payload.into(), lane, Patience::Wait).await?;
+        let accepted = self.order(payload.into(), lane, WhenBusy::Wait).await?;
         Ok(Sent::new(&accepted))
     }
 
@@ -422,7 +422,7 @@ impl Channel {
         &self,
         payload: Bytes,
         lane: PublishLane,
-        patience: Patience,
+        when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
         let channel = self.name.clone()?;
         if payload.len() > self.largest {
@@ -437,12 +437,12 @@ impl Channel {
         }
         // Held until the answer is here: it bounds how many publishers the driver keeps
         // waiting, and hands out places in the order of the calls.
-        let _place = match patience {
-            Patience::Wait => self.mesh.publisher_place(&channel).await?,
-            Patience::Fail => self.mesh.free_publisher_place(&channel).ok_or(Rejection::Busy)?,
+        let _permit = match when_busy {
+            WhenBusy::Wait => self.mesh.publish_permit(&channel).await?,
+            WhenBusy::Fail => self.mesh.try_publish_permit(&channel).ok_or(Rejection::Busy)?,
         };
         let (reply, answer) = oneshot::channel();
-        let order = PublishOrder { channel, payload, lane, patience, reply };
+        let order = PublishOrder { channel, payload, lane, when_busy, reply };
         self.mesh.command(Command::Publish(order)).await?;
         answer.await.map_err(|_| Left)?
     }

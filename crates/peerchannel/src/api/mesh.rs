@@ -46,7 +46,7 @@ pub struct Mesh {
 
 /// What does not change while a mesh is joined.
 #[derive(Debug)]
-pub(crate) struct Facts {
+pub(crate) struct MeshInfo {
     pub(crate) mesh_name: MeshName,
     pub(crate) mesh: MeshId,
     pub(crate) kind: CredentialKind,
@@ -61,7 +61,7 @@ pub(crate) struct Facts {
 
 /// What one can wait for.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Standing {
+pub(crate) struct Readiness {
     /// There is a neighbor.
     pub(crate) online: bool,
     /// The first neighbor told of the members it knows.
@@ -71,12 +71,12 @@ pub(crate) struct Standing {
 }
 
 pub(crate) struct Inner {
-    facts: Arc<Facts>,
+    info: Arc<MeshInfo>,
     commands: mpsc::Sender<Command>,
     // Weak: what a mesh retains is freed when it is left, whoever still has a handle.
     core: Weak<SharedCore>,
     registry: Arc<Registry>,
-    standing: watch::Receiver<Standing>,
+    readiness: watch::Receiver<Readiness>,
     publishers: Semaphore,
     /// The places of those who publish in the background: nobody waits behind them.
     background: Semaphore,
@@ -102,15 +102,15 @@ impl Mesh {
     }
 
     pub(crate) fn new(
-        facts: Arc<Facts>,
+        info: Arc<MeshInfo>,
         commands: mpsc::Sender<Command>,
         core: Weak<SharedCore>,
         registry: Arc<Registry>,
-        standing: watch::Receiver<Standing>,
+        readiness: watch::Receiver<Readiness>,
     ) -> Self {
         let [publishers, background] = [PUBLISHERS_MAX; 2].map(Semaphore::new);
         let turns = Turns::default();
-        let inner = Inner { facts, commands, core, registry, standing, publishers, background, turns };
+        let inner = Inner { info, commands, core, registry, readiness, publishers, background, turns };
         Self { inner: Arc::new(inner) }
     }
 
@@ -291,7 +291,7 @@ impl Mesh {
         password: impl AsRef<str> + Send,
         overlap: Duration,
     ) -> Result<(), ChangePasswordError> {
-        let Facts { kind, weak_password, mesh_name, .. } = &*self.inner.facts;
+        let MeshInfo { kind, weak_password, mesh_name, .. } = &*self.inner.info;
         if !matches!(kind, CredentialKind::Password | CredentialKind::PasswordAndCertificate) {
             return Err(ChangePasswordError::NoPassword);
         }
@@ -387,7 +387,7 @@ impl Mesh {
     /// Whether this node has a neighbor.
     #[must_use]
     pub fn is_online(&self) -> bool {
-        self.inner.standing.borrow().online
+        self.inner.readiness.borrow().online
     }
 
     /// Waits until this node has a neighbor. Cancel safe.
@@ -395,7 +395,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn wait_online(&self) -> Result<(), Left> {
-        self.wait_for(|standing| standing.online).await
+        self.wait_for(|readiness| readiness.online).await
     }
 
     /// Waits until a neighbor told this node who takes part, and says it: the
@@ -404,13 +404,13 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn wait_members(&self) -> Result<Vec<MemberInfo>, Left> {
-        self.wait_for(|standing| standing.members_known).await?;
+        self.wait_for(|readiness| readiness.members_known).await?;
         self.members().await
     }
 
-    async fn wait_for(&self, holds: impl Fn(&Standing) -> bool) -> Result<(), Left> {
-        let mut standing = self.inner.standing.clone();
-        standing.wait_for(holds).await.map(|_| ()).map_err(|_| Left)
+    async fn wait_for(&self, holds: impl Fn(&Readiness) -> bool) -> Result<(), Left> {
+        let mut readiness = self.inner.readiness.clone();
+        readiness.wait_for(holds).await.map(|_| ()).map_err(|_| Left)
     }
 
     /// A ticket: a text with this mesh's name and addresses of nodes in it, signed by this
@@ -477,43 +477,43 @@ impl Mesh {
     pub async fn leave_within(&self, timeout: Duration) -> Result<(), LeaveError> {
         let _ = self.command(Command::Leave(Some(timeout.min(peerchannel_mesh::TIME_MAX)))).await;
         self.inner.commands.closed().await;
-        self.inner.standing.borrow().left_behind.into_result()
+        self.inner.readiness.borrow().left_behind.into_result()
     }
 
     /// The mesh's name.
     #[must_use]
     pub fn mesh_name(&self) -> &MeshName {
-        &self.inner.facts.mesh_name
+        &self.inner.info.mesh_name
     }
 
     /// The mesh's id: of its name and its kind of credential.
     #[must_use]
     pub fn mesh_id(&self) -> MeshId {
-        self.inner.facts.mesh
+        self.inner.info.mesh
     }
 
     /// This node's id.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
-        self.inner.facts.node
+        self.inner.info.node
     }
 
     /// The name this node shows in the mesh.
     #[must_use]
     pub fn name(&self) -> &MemberName {
-        &self.inner.facts.name
+        &self.inner.info.name
     }
 
     /// This node's join of the mesh. It rises with [`MeshEvent::Rejoined`](crate::MeshEvent::Rejoined).
     #[must_use]
     pub fn epoch(&self) -> Epoch {
-        *self.inner.facts.epoch.borrow()
+        *self.inner.info.epoch.borrow()
     }
 
     /// The UDP address this node listens at.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
-        self.inner.facts.local_address
+        self.inner.info.local_address
     }
 
     pub(crate) fn registry(&self) -> &Registry {
@@ -537,7 +537,7 @@ impl Mesh {
         key: &Bytes,
         payload: &Bytes,
     ) -> Option<Result<Accepted, PublishError>> {
-        let waits = |places: &Semaphore| places.available_permits() < PUBLISHERS_MAX;
+        let waits = |permits: &Semaphore| permits.available_permits() < PUBLISHERS_MAX;
         if waits(&self.inner.publishers) || (waits(&self.inner.background) && self.is_background(channel)) {
             return None;
         }
@@ -552,19 +552,19 @@ impl Mesh {
         self.inner.core.upgrade().is_some_and(|core| core.is_background(channel))
     }
 
-    fn places(&self, channel: &ChannelName) -> &Semaphore {
+    fn permits(&self, channel: &ChannelName) -> &Semaphore {
         if self.is_background(channel) { &self.inner.background } else { &self.inner.publishers }
     }
 
     /// A place among those who wait to publish in a channel.
-    pub(crate) async fn publisher_place(&self, channel: &ChannelName) -> Result<SemaphorePermit<'_>, Left> {
+    pub(crate) async fn publish_permit(&self, channel: &ChannelName) -> Result<SemaphorePermit<'_>, Left> {
         // Never closed: the error cannot occur.
-        self.places(channel).acquire().await.map_err(|_| Left)
+        self.permits(channel).acquire().await.map_err(|_| Left)
     }
 
     /// For publishers that do not wait.
-    pub(crate) fn free_publisher_place(&self, channel: &ChannelName) -> Option<SemaphorePermit<'_>> {
-        self.places(channel).try_acquire().ok()
+    pub(crate) fn try_publish_permit(&self, channel: &ChannelName) -> Option<SemaphorePermit<'_>> {
+        self.permits(channel).try_acquire().ok()
     }
 
     pub(crate) async fn ask<T>(
@@ -579,8 +579,8 @@ impl Mesh {
 
 impl std::fmt::Debug for Mesh {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let facts = &self.inner.facts;
-        write!(f, "Mesh({}, {}@{})", facts.mesh_name, facts.node.short(), self.epoch().get())
+        let info = &self.inner.info;
+        write!(f, "Mesh({}, {}@{})", info.mesh_name, info.node.short(), self.epoch().get())
     }
 }
 

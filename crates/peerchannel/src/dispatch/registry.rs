@@ -14,10 +14,10 @@ use peerchannel_wire::{ChannelName, NodeId, Sequence, StreamId, StreamRange};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use crate::api::request::{Answering, Arrived, answering};
+use crate::api::request::{Arrived, RequestListener, answering};
 use crate::dispatch::feed::{Feed, Sink};
 use crate::dispatch::queue::{Beginning, QueueLimits, QueueReceiver, QueueSender, Queued, queue};
-use crate::net::stream::{MemberStream, Taker, taker};
+use crate::net::stream::{MemberStream, StreamListener, taker};
 use crate::types::events::MeshEvent;
 use crate::types::incomplete::Incomplete;
 use crate::types::message::{Incoming, IncomingDirect};
@@ -61,9 +61,9 @@ struct Subscribers {
     events: Vec<QueueSender<MeshEvent>>,
     directs: Vec<QueueSender<IncomingDirect>>,
     // Who takes the streams of others: one for each channel, as a stream cannot be shared.
-    streams: HashMap<ChannelName, Taker>,
+    streams: HashMap<ChannelName, StreamListener>,
     // Who answers their requests, likewise.
-    requests: HashMap<ChannelName, Answering>,
+    requests: HashMap<ChannelName, RequestListener>,
     // What happened since the join, for the first who asks.
     early_events: Option<QueueReceiver<MeshEvent>>,
     // What came soon after the join and nobody was there to hear.
@@ -168,7 +168,7 @@ impl Registry {
     }
 
     /// Who takes the streams of a channel, if anybody does.
-    pub(crate) fn taker(&self, channel: &ChannelName) -> Option<Taker> {
+    pub(crate) fn taker(&self, channel: &ChannelName) -> Option<StreamListener> {
         self.lock().streams.get(channel).cloned()
     }
 
@@ -184,7 +184,7 @@ impl Registry {
     }
 
     /// Who answers the requests of a channel, if anybody does.
-    pub(crate) fn answering(&self, channel: &ChannelName) -> Option<Answering> {
+    pub(crate) fn answering(&self, channel: &ChannelName) -> Option<RequestListener> {
         self.lock().requests.get(channel).filter(|answering| answering.is_open()).cloned()
     }
 

@@ -70,7 +70,7 @@ impl Driver {
         }
         let far = Duration::from_secs(365 * 24 * 3600);
         self.password_change = Some(PasswordChange::Overlaps(Instant::now() + overlap.min(far)));
-        tracing::info!(mesh = %self.facts.mesh_name, ?overlap, "the password changed");
+        tracing::info!(mesh = %self.info.mesh_name, ?overlap, "the password changed");
         self.registry.event(MeshEvent::PasswordChanged { overlap });
     }
 
@@ -79,7 +79,7 @@ impl Driver {
         let Some(PasswordChange::Overlaps(end)) = &mut self.password_change else { return };
         if let Some(sooner) = Instant::now().checked_add(overlap).filter(|sooner| *sooner < *end) {
             *end = sooner;
-            tracing::info!(mesh = %self.facts.mesh_name, ?overlap, "the former password ends sooner");
+            tracing::info!(mesh = %self.info.mesh_name, ?overlap, "the former password ends sooner");
             self.registry.event(MeshEvent::PasswordChanged { overlap });
         }
     }

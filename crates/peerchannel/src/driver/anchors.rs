@@ -52,7 +52,7 @@ impl Driver {
     /// Keeps the anchors if they changed, in a task.
     pub(super) fn keep_anchors(&mut self) {
         if let Some(changed) = self.changed_anchors() {
-            let (node, mesh) = (self.node.clone(), self.facts.mesh);
+            let (node, mesh) = (self.node.clone(), self.info.mesh);
             self.spawn(Purpose::KeepAnchors, async move {
                 node.keep_anchors(mesh, changed).await;
                 Done::AnchorsKept

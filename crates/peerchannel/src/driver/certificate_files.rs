@@ -177,8 +177,8 @@ impl CertificateFiles {
     fn stamps(&self) -> Stamps {
         let paths = [&self.authorities, &self.certificate, &self.key];
         let stamp = |path: &PathBuf| {
-            let facts = std::fs::metadata(path).ok()?;
-            Some((facts.modified().ok()?, changed(&facts), facts.len()))
+            let metadata = std::fs::metadata(path).ok()?;
+            Some((metadata.modified().ok()?, changed(&metadata), metadata.len()))
         };
         paths.into_iter().chain(&self.revocations).map(stamp).collect()
     }
@@ -188,13 +188,13 @@ type Stamps = Vec<Option<(SystemTime, (i64, i64), u64)>>;
 
 /// When a file got its present owner, mode or place: a copy may keep the time of its content.
 #[cfg(unix)]
-fn changed(facts: &Metadata) -> (i64, i64) {
+fn changed(metadata: &Metadata) -> (i64, i64) {
     use std::os::unix::fs::MetadataExt as _;
-    (facts.ctime(), facts.ctime_nsec())
+    (metadata.ctime(), metadata.ctime_nsec())
 }
 
 #[cfg(not(unix))]
-const fn changed(_facts: &Metadata) -> (i64, i64) {
+const fn changed(_metadata: &Metadata) -> (i64, i64) {
     (0, 0)
 }
 

@@ -144,7 +144,7 @@ impl Certificates {
 impl Driver {
     /// Answers an order to verify a member record.
     pub(super) fn verify_member(&mut self, job: JobId, record: &MemberRecord) -> Input {
-        let (mesh, node) = (self.facts.mesh, record.facts().node);
+        let (mesh, node) = (self.info.mesh, record.facts().node);
         if !verify(&node, record.transcript(&mesh).as_bytes(), record.signature()) {
             return Input::Verified { job, valid: false };
         }
@@ -199,7 +199,7 @@ impl Driver {
                 certificates.again.extend(self.core.with(|core, _| core.record_of(node).cloned()));
             }
         }
-        let mesh = self.facts.mesh;
+        let mesh = self.info.mesh;
         for _ in 0..JUDGED_PER_WAKE {
             let Some(certificates) = &mut self.certificates else { return };
             let Some(record) = certificates.again.pop_front() else { return };

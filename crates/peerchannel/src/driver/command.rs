@@ -13,7 +13,7 @@ use crate::api::channel::{Commitment, Reached};
 use crate::dispatch::queue::QueueReceiver;
 use crate::driver::certificate_files::Reloader;
 use crate::driver::invite::Invitation;
-use crate::net::stream::Way;
+use crate::net::stream::PeerRoute;
 use crate::types::error::{DeliveryError, DirectError, InviteError, PublishError};
 use crate::types::message::Incoming;
 use crate::types::status::{Ban, MemberInfo, MeshSize, MeshStats, Status};
@@ -41,7 +41,11 @@ pub(crate) enum Command {
     /// Send a direct message.
     Direct { to: NodeId, payload: Bytes, reply: oneshot::Sender<Result<(), DirectError>> },
     /// How can a member be reached? One that did not answer there has to be brought together with this node.
-    Reach { member: NodeId, silent: bool, reply: oneshot::Sender<Result<Way, peerchannel_mesh::DirectError>> },
+    Reach {
+        member: NodeId,
+        silent: bool,
+        reply: oneshot::Sender<Result<PeerRoute, peerchannel_mesh::DirectError>>,
+    },
     /// Replace the propagation filter of the mesh or of one channel, and say when that is done.
     SetFilter { channel: Option<ChannelName>, filter: Option<Box<dyn Filter>>, reply: oneshot::Sender<()> },
     /// Set how a channel's messages stand to others, and say when that is done.
@@ -94,7 +98,7 @@ pub(crate) struct PublishOrder {
     pub(crate) channel: ChannelName,
     pub(crate) payload: Bytes,
     pub(crate) lane: PublishLane,
-    pub(crate) patience: Patience,
+    pub(crate) when_busy: WhenBusy,
     /// Closed when the caller no longer waits: the message is then not published.
     pub(crate) reply: oneshot::Sender<Result<Accepted, PublishError>>,
 }
@@ -117,7 +121,7 @@ pub(crate) enum PublishLane {
 
 /// What to do while the mesh is busy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum WhenBusy {
     /// Wait, in order.
     Wait,
     /// Fail at once.

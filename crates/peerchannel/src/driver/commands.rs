@@ -9,12 +9,12 @@ use crate::driver::invite;
 use crate::types::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status};
 
 impl Driver {
-    pub(super) fn obey(&mut self, command: Command) {
+    pub(super) fn handle_command(&mut self, command: Command) {
         // A caller that no longer waits does not want the answer.
         match command {
             Command::Publish(order) => {
                 let limit = self.links.datagram_limit();
-                self.publishing.publish(&self.core, &self.facts, limit, order);
+                self.publishing.publish(&self.core, &self.info, limit, order);
             }
             Command::History { channel, largest, lossless, history, reply } => {
                 self.begin_history(&channel, largest, lossless, history, reply);
@@ -43,14 +43,14 @@ impl Driver {
                 }
             }
             Command::Reach { member, silent, reply } => {
-                let way = self.core.with(|core, now| match core.way_for_stream(now, member) {
+                let route = self.core.with(|core, now| match core.way_for_stream(now, member) {
                     Ok(_) if !silent => Ok(None),
                     _ => core.approach(now, member),
                 });
-                match way {
-                    Ok(None) => self.tell_way(member, reply),
+                match route {
+                    Ok(None) => self.reply_with_route(member, reply),
                     Ok(Some(token)) => {
-                        self.ways.insert(token, (member, reply));
+                        self.routes.insert(token, (member, reply));
                     }
                     Err(error) => {
                         let _ = reply.send(Err(error));
@@ -117,7 +117,7 @@ impl Driver {
             Command::Invite { invitation, reply } => {
                 let keys = (&self.node.state().identity, &self.entry.admission);
                 let (status, members) = (self.status(), self.members());
-                let ticket = invite::ticket(&self.facts, keys, &status, &members, invitation);
+                let ticket = invite::ticket(&self.info, keys, &status, &members, invitation);
                 let _ = reply.send(ticket);
             }
         }
@@ -126,7 +126,7 @@ impl Driver {
 
     fn members(&self) -> Vec<MemberInfo> {
         let info = |member: peerchannel_mesh::MemberView| MemberInfo {
-            own: member.node == self.facts.node,
+            own: member.node == self.info.node,
             node: member.node,
             name: member.name,
             status: member.status,
@@ -153,14 +153,14 @@ impl Driver {
             duplicates: neighbor.duplicates,
         };
         Status {
-            mesh: self.facts.mesh_name.clone(),
-            node: self.facts.node,
-            name: self.facts.name.clone(),
-            epoch: *self.facts.epoch.borrow(),
-            online: self.standing.borrow().online,
+            mesh: self.info.mesh_name.clone(),
+            node: self.info.node,
+            name: self.info.name.clone(),
+            epoch: *self.info.epoch.borrow(),
+            online: self.readiness.borrow().online,
             suspended: self.core.with(|core, _| core.is_suspended()),
             size: self.size(),
-            local_address: self.facts.local_address,
+            local_address: self.info.local_address,
             advertised: self.addresses.clone(),
             neighbors: self.core.with(|core, _| core.neighbors().map(info).collect()),
             resolvers: self.health.report(),

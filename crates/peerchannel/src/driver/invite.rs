@@ -8,7 +8,7 @@ use peerchannel_security::{Admission, Identity};
 use peerchannel_wire::limits::TICKET_NODES_MAX;
 use peerchannel_wire::{GrantId, GrantTerms, MemberStatus, NodeAddress, TicketFacts};
 
-use crate::api::mesh::Facts;
+use crate::api::mesh::MeshInfo;
 use crate::types::error::InviteError;
 use crate::types::status::{MemberInfo, Status};
 
@@ -29,7 +29,7 @@ pub(crate) enum Invitation {
 /// A ticket of some neighbors, other members that are here, and this node; or of this node alone, if
 /// nobody else may admit by it.
 pub(crate) fn ticket(
-    facts: &Facts,
+    info: &MeshInfo,
     (identity, admission): (&Identity, &Admission),
     status: &Status,
     members: &[MemberInfo],
@@ -41,19 +41,19 @@ pub(crate) fn ticket(
         Invitation::Find(lifetime) => (lifetime.map(ends), None, members),
         Invitation::Join { lifetime, uses } => {
             let (id, expires_ms) = (GrantId::from_bytes(rand::random()), ends(lifetime));
-            let terms = GrantTerms { id, inviter: facts.node, expires_ms, uses };
+            let terms = GrantTerms { id, inviter: info.node, expires_ms, uses };
             let grant = admission.make_grant(&terms, now_ms)?;
             (Some(expires_ms), Some(grant), if uses.is_some() { &[] } else { members })
         }
     };
-    let (mesh, nodes) = (facts.mesh_name.clone(), nodes(facts, status, others));
-    let unsigned = TicketFacts { mesh, nodes, inviter: facts.node, expires_ms, grant }.unsigned()?;
+    let (mesh, nodes) = (info.mesh_name.clone(), nodes(info, status, others));
+    let unsigned = TicketFacts { mesh, nodes, inviter: info.node, expires_ms, grant }.unsigned()?;
     let signature = identity.sign(unsigned.transcript().as_bytes());
     Ok(unsigned.sign(signature).to_string())
 }
 
-fn nodes(facts: &Facts, status: &Status, members: &[MemberInfo]) -> Vec<NodeAddress> {
-    let own = NodeAddress::new(facts.node, status.advertised.iter().copied());
+fn nodes(info: &MeshInfo, status: &Status, members: &[MemberInfo]) -> Vec<NodeAddress> {
+    let own = NodeAddress::new(info.node, status.advertised.iter().copied());
     let is_neighbor = |member: &&MemberInfo| status.neighbors.iter().any(|n| n.node == member.node);
     let others = members.iter().filter(|m| !m.own && m.status == MemberStatus::Alive);
     let (neighbors, rest): (Vec<_>, Vec<_>) = others.partition(is_neighbor);

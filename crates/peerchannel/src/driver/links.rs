@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use peerchannel_mesh::{Farewell, Input, Lane as CoreLane, LinkId, LinkLoss};
 use peerchannel_transport::{
-    CloseReason, Connection, ConnectionLost, DatagramError, Lane, Link, LinkEvent, LinkLost, LinkReader,
-    PushError, QueueLevel,
+    CloseReason, Connection, ConnectionLost, DatagramError, Lane, Link, LinkEvent as TransportEvent,
+    LinkLost, LinkReader, PushError, QueueLevel,
 };
 use peerchannel_wire::limits::CHANNEL_NAME_MAX;
 use peerchannel_wire::{
@@ -15,7 +15,7 @@ use peerchannel_wire::{
 };
 use tokio::sync::mpsc;
 
-use super::wake::{Arrival, Done, News, core_lane};
+use super::wake::{Arrival, Done, LinkEvent, core_lane};
 use crate::net::pool::Use;
 
 /// What the definition of a stream adds to a frame.
@@ -80,13 +80,13 @@ impl Links {
         }
     }
 
-    pub(super) fn control(&mut self, id: LinkId, frame: &ControlFrame, facts: &mut VecDeque<Input>) {
+    pub(super) fn control(&mut self, id: LinkId, frame: &ControlFrame, inputs: &mut VecDeque<Input>) {
         if let Some(entry) = self.entries.get_mut(&id) {
-            entry.push(id, Lane::Control, frame.encode().into(), facts);
+            entry.push(id, Lane::Control, frame.encode().into(), inputs);
         }
     }
 
-    pub(super) fn data(&mut self, id: LinkId, frame: &DataFrame, facts: &mut VecDeque<Input>) {
+    pub(super) fn data(&mut self, id: LinkId, frame: &DataFrame, inputs: &mut VecDeque<Input>) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         if let DataFrame::Volatile(volatile) = frame {
             match entry.link.send_datagram(encode_datagram(entry.number, volatile)) {
@@ -97,12 +97,12 @@ impl Links {
         }
         let lane = Lane::from(frame.lane());
         // Encoded only if it will be sent: the receiver's dictionary follows.
-        if !entry.has_room(id, lane, frame.encoded_len() + HEAD_MAX, facts) {
+        if !entry.has_room(id, lane, frame.encoded_len() + HEAD_MAX, inputs) {
             return;
         }
         let encoder = if lane == Lane::Bulk { &mut entry.bulk } else { &mut entry.interactive };
         if let Some(encoded) = encoder.encode(frame) {
-            entry.push(id, lane, encoded, facts);
+            entry.push(id, lane, encoded, inputs);
         }
     }
 
@@ -120,11 +120,11 @@ impl Links {
     }
 
     /// Tells the core of peers that QUIC found at another address than before.
-    pub(super) fn find_moved(&mut self, facts: &mut VecDeque<Input>) {
+    pub(super) fn find_moved(&mut self, inputs: &mut VecDeque<Input>) {
         for (link, entry) in &mut self.entries {
             let address = entry.link.connection().remote_address();
             if std::mem::replace(&mut entry.address, address) != address {
-                facts.push_back(Input::Moved { link: *link, address });
+                inputs.push_back(Input::Moved { link: *link, address });
             }
         }
     }
@@ -142,13 +142,13 @@ impl Links {
     }
 
     /// A lane's queue fell below a quarter.
-    pub(super) fn drained(&mut self, id: LinkId, lane: Lane, facts: &mut VecDeque<Input>) {
+    pub(super) fn drained(&mut self, id: LinkId, lane: Lane, inputs: &mut VecDeque<Input>) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         let lane_of_core = core_lane(lane);
         let was_high = entry.is_high(lane_of_core);
         entry.high[lane as usize] = false;
         if was_high && !entry.is_high(lane_of_core) {
-            facts.push_back(Input::QueueDrained { link: id, lane: lane_of_core });
+            inputs.push_back(Input::QueueDrained { link: id, lane: lane_of_core });
         }
     }
 
@@ -186,31 +186,31 @@ impl Entry {
     /// Whether a frame of this size can be queued; if not, the core is told.
     ///
     /// A drain notice is due then: no room for a frame means that the queue is above half.
-    fn has_room(&mut self, id: LinkId, lane: Lane, size: usize, facts: &mut VecDeque<Input>) -> bool {
+    fn has_room(&mut self, id: LinkId, lane: Lane, size: usize, inputs: &mut VecDeque<Input>) -> bool {
         if self.link.room(lane) >= size {
             return true;
         }
         // Of a link that is over the reader tells.
         if !self.link.is_over() {
             self.high[lane as usize] = true;
-            facts.push_back(Input::QueueFull { link: id, lane: core_lane(lane) });
+            inputs.push_back(Input::QueueFull { link: id, lane: core_lane(lane) });
         }
         false
     }
 
-    fn push(&mut self, id: LinkId, lane: Lane, frame: EncodedFrame, facts: &mut VecDeque<Input>) {
+    fn push(&mut self, id: LinkId, lane: Lane, frame: EncodedFrame, inputs: &mut VecDeque<Input>) {
         match self.link.push(lane, frame) {
             Ok(QueueLevel::Low) => {}
             Ok(QueueLevel::High) => {
                 let lane_of_core = core_lane(lane);
                 if !self.is_high(lane_of_core) {
-                    facts.push_back(Input::QueueHigh { link: id, lane: lane_of_core });
+                    inputs.push_back(Input::QueueHigh { link: id, lane: lane_of_core });
                 }
                 self.high[lane as usize] = true;
             }
             Err(PushError::Full(_)) => {
                 self.high[lane as usize] = true;
-                facts.push_back(Input::QueueFull { link: id, lane: core_lane(lane) });
+                inputs.push_back(Input::QueueFull { link: id, lane: core_lane(lane) });
             }
             // The reader reports the end.
             Err(PushError::Closed) => {}
@@ -236,31 +236,31 @@ pub(super) fn read(
     let (mut interactive, mut bulk) = (LaneDecoder::new(), LaneDecoder::new());
     async move {
         loop {
-            let news = match reader.recv().await {
-                LinkEvent::Frames { lane: Lane::Control, frames, permit } => {
+            let event = match reader.recv().await {
+                TransportEvent::Frames { lane: Lane::Control, frames, permit } => {
                     let decoded: Result<_, _> = frames.into_iter().map(ControlFrame::decode).collect();
-                    decoded.map(|frames| News::Control { frames, permit })
+                    decoded.map(|frames| LinkEvent::Control { frames, permit })
                 }
-                LinkEvent::Frames { lane, frames, permit } => {
+                TransportEvent::Frames { lane, frames, permit } => {
                     let decoder = if lane == Lane::Bulk { &mut bulk } else { &mut interactive };
                     let decoded: Result<_, _> =
                         frames.into_iter().map(|frame| decoder.decode(frame)).collect();
-                    decoded.map(|frames| News::Data { frames, permit })
+                    decoded.map(|frames| LinkEvent::Data { frames, permit })
                 }
-                LinkEvent::Datagram(datagram) => decode_volatile(datagram)
-                    .map(|volatile| News::Volatile(Box::new(DataFrame::Volatile(volatile)))),
-                LinkEvent::LaneFinished(_) => Ok(News::LaneFinished),
-                LinkEvent::Drained(lane) => Ok(News::Drained(lane)),
-                LinkEvent::Closed(lost) => Ok(News::Closed(loss(&lost))),
+                TransportEvent::Datagram(datagram) => decode_volatile(datagram)
+                    .map(|volatile| LinkEvent::Volatile(Box::new(DataFrame::Volatile(volatile)))),
+                TransportEvent::LaneFinished(_) => Ok(LinkEvent::LaneFinished),
+                TransportEvent::Drained(lane) => Ok(LinkEvent::Drained(lane)),
+                TransportEvent::Closed(lost) => Ok(LinkEvent::Closed(loss(&lost))),
                 _ => continue,
             };
-            let news = news.unwrap_or_else(|error| {
+            let event = event.unwrap_or_else(|error| {
                 link.close(CloseReason::ProtocolViolation);
-                News::Closed(LinkLoss::BadFrame(error.to_string()))
+                LinkEvent::Closed(LinkLoss::BadFrame(error.to_string()))
             });
-            let over = matches!(news, News::Closed(_));
+            let over = matches!(event, LinkEvent::Closed(_));
             // Without a driver this task has ended too.
-            if inbox.send(Arrival::Link { link: id, news }).await.is_err() || over {
+            if inbox.send(Arrival::Link { link: id, event }).await.is_err() || over {
                 return Done::Read;
             }
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use metrics::{Counter, Gauge, Unit};
 use tokio::time::Instant;
 
-use crate::api::mesh::Facts;
+use crate::api::mesh::MeshInfo;
 use crate::types::log_target;
 use crate::types::status::MeshStats;
 
@@ -128,8 +128,8 @@ pub(crate) struct Recording {
 
 impl Recording {
     /// Registers them at the recorder there is.
-    pub(crate) fn new(facts: &Facts) -> Self {
-        let labels = [("mesh", facts.mesh_name.to_string()), ("node", facts.node.short())];
+    pub(crate) fn new(info: &MeshInfo) -> Self {
+        let labels = [("mesh", info.mesh_name.to_string()), ("node", info.node.short())];
         let handle = |metric: &Metric| {
             let Metric { name, unit, about, .. } = *metric;
             let handle = match metric.kind {

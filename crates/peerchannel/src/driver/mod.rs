@@ -53,13 +53,13 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::Instrument as _;
 
 use crate::api::channel::Reached;
-use crate::api::mesh::{Facts, Standing};
+use crate::api::mesh::{MeshInfo, Readiness};
 use crate::api::node::{MeshEntry, Node, Reservation};
 use crate::dispatch::registry::Registry;
 use crate::driver::command::Command;
 use crate::driver::metrics::Recording;
 use crate::driver::resolvers::Health;
-use crate::net::stream::Way;
+use crate::net::stream::PeerRoute;
 use crate::platform::addresses;
 use crate::platform::pause::PauseWatch;
 use crate::platform::sleep::SleepClock;
@@ -75,18 +75,18 @@ use self::history::Beginnings;
 use self::links::Links;
 use self::publish::Publishing;
 use self::unanswered::Unanswered;
-use self::wake::{Done, News, Purpose, Wake};
+use self::wake::{Done, LinkEvent, Purpose, Wake};
 
 pub(crate) use self::shared::SharedCore;
 pub(crate) use self::start::{Plan, Secret, start, stretch};
 pub(crate) use self::wake::{Arrival, Opened};
-pub(crate) use crate::net::dial::{Failed, Want, reach};
+pub(crate) use crate::net::dial::{DialError, Want, reach};
 
-/// Commands that wait for the driver; further callers wait for a place (a guess: a wake's
+/// Commands that wait for the driver; further callers wait for room (a guess: a wake's
 /// worth).
 const COMMANDS_MAX: usize = 256;
 
-/// News that wait for the driver; readers wait for a place. Their bytes are bounded by the
+/// Link events that wait for the driver; readers wait for room. Their bytes are bounded by the
 /// transport's permits, which travel with them.
 const INBOX_MAX: usize = 1024;
 
@@ -116,7 +116,7 @@ struct Driver {
     private: bool,
     reservation: Reservation,
     entry: Arc<MeshEntry>,
-    facts: Arc<Facts>,
+    info: Arc<MeshInfo>,
     registry: Arc<Registry>,
     commands: mpsc::Receiver<Command>,
     // The last handle is gone.
@@ -130,7 +130,7 @@ struct Driver {
     next_link: u64,
     // Taken from the core and not yet carried out.
     orders: VecDeque<Output>,
-    // Facts that arose while orders were carried out.
+    // Inputs that arose while orders were carried out.
     pending: VecDeque<Input>,
     jobs: VecDeque<Job>,
     publishing: Publishing,
@@ -140,10 +140,10 @@ struct Driver {
     // Direct messages on their way, by the core's token; the core limits them.
     directs: HashMap<u64, oneshot::Sender<Result<(), DirectError>>>,
     // Members that are being reached for a stream, in the same way.
-    ways: HashMap<u64, (NodeId, oneshot::Sender<Result<Way, DirectFailure>>)>,
+    routes: HashMap<u64, (NodeId, oneshot::Sender<Result<PeerRoute, DirectFailure>>)>,
     // Questions how many have a message, in the same way.
     counts: HashMap<u64, oneshot::Sender<Result<Reached, DeliveryError>>>,
-    standing: watch::Sender<Standing>,
+    readiness: watch::Sender<Readiness>,
     addresses: Vec<SocketAddr>,
     // Registrations last as long as the sender.
     announced: Option<watch::Sender<Announcement>>,
@@ -187,7 +187,7 @@ impl Driver {
             }
             self.take(wake);
             for _ in 1..TAKEN_PER_WAKE {
-                // Beyond what this wake will carry out, news wait where their bytes are
+                // Beyond what this wake will carry out, link events wait where their bytes are
                 // bounded, and their senders with them.
                 if self.jobs.len() >= JOBS_PER_WAKE {
                     break;
@@ -276,10 +276,10 @@ impl Driver {
 
     fn take(&mut self, wake: Wake) {
         match wake {
-            Wake::Command(command) => self.obey(command),
+            Wake::Command(command) => self.handle_command(command),
             Wake::Abandoned => self.abandoned = true,
             Wake::Arrival(Arrival::Opened(opened)) => self.opened(*opened),
-            Wake::Arrival(Arrival::Link { link, news }) => self.news(link, news),
+            Wake::Arrival(Arrival::Link { link, event }) => self.handle_link_event(link, event),
             Wake::Done(Ok((id, done))) => {
                 self.purposes.remove(&id);
                 self.done(done);
@@ -340,11 +340,11 @@ impl Driver {
         self.doubt_password(connection);
     }
 
-    fn news(&mut self, link: LinkId, news: News) {
+    fn handle_link_event(&mut self, link: LinkId, event: LinkEvent) {
         // Timelines rely on a frame never being dated before its arrival.
         self.core.wake();
-        match news {
-            News::Control { frames, permit } => {
+        match event {
+            LinkEvent::Control { frames, permit } => {
                 // Others are about to be told where these are.
                 if frames.iter().any(|frame| matches!(frame, ControlFrame::Introduce(_))) {
                     self.links.find_moved(&mut self.pending);
@@ -355,19 +355,19 @@ impl Driver {
                 }
                 drop(permit);
             }
-            News::Data { frames, permit } => {
+            LinkEvent::Data { frames, permit } => {
                 for frame in frames {
                     self.feed(Input::Data { link, frame });
                 }
                 drop(permit);
             }
-            News::Volatile(frame) => self.feed(Input::Data { link, frame: *frame }),
-            News::LaneFinished => self.feed(Input::LaneFinished { link }),
-            News::Drained(lane) => {
+            LinkEvent::Volatile(frame) => self.feed(Input::Data { link, frame: *frame }),
+            LinkEvent::LaneFinished => self.feed(Input::LaneFinished { link }),
+            LinkEvent::Drained(lane) => {
                 self.links.drained(link, lane, &mut self.pending);
                 self.drain();
             }
-            News::Closed(loss) => self.closed(link, loss),
+            LinkEvent::Closed(loss) => self.closed(link, loss),
         }
     }
 
@@ -484,7 +484,7 @@ impl Driver {
     /// with the same identity and the same port.
     async fn end(mut self) {
         if let Some(anchors) = self.changed_anchors() {
-            self.node.keep_anchors(self.facts.mesh, anchors).await;
+            self.node.keep_anchors(self.info.mesh, anchors).await;
         }
         self.anchors_kept().await;
         self.recording.end(&self.stats());
@@ -498,7 +498,7 @@ impl Driver {
         }
         self.registry.close();
         drop(reservation);
-        self.standing.send_modify(|standing| standing.online = false);
+        self.readiness.send_modify(|readiness| readiness.online = false);
         let until = leaving
             .map_or_else(|| Instant::now() + LEAVE_CLOSING, |since| since + self.leave_timeout + GOODBYE_MAX);
         if self.private {
@@ -507,9 +507,9 @@ impl Driver {
         let owns_port = node.state().owns_port;
         drop(node);
         if self.private && owns_port && leaving.is_some() {
-            let _ = timeout_at(until, addresses::is_free(self.facts.local_address)).await;
+            let _ = timeout_at(until, addresses::is_free(self.info.local_address)).await;
         }
-        drop(self.standing);
+        drop(self.readiness);
         // What was retained, and the way to publish.
         drop(self.core);
         drop(self.commands);

@@ -21,7 +21,7 @@ impl Driver {
         if self.leaving.is_some() {
             return;
         }
-        tracing::info!(?paused, mesh = %self.facts.mesh_name, "resumed after a pause");
+        tracing::info!(?paused, mesh = %self.info.mesh_name, "resumed after a pause");
         self.registry.event(MeshEvent::Paused { lasted: paused });
         let found = self.look_around();
         self.announce(found.as_deref());
@@ -33,7 +33,7 @@ impl Driver {
         if self.leaving.is_some() {
             return;
         }
-        tracing::info!(mesh = %self.facts.mesh_name, "the network changed");
+        tracing::info!(mesh = %self.info.mesh_name, "the network changed");
         let addresses = self.look_around().unwrap_or_default();
         self.announce(Some(&addresses));
         self.registry.event(MeshEvent::NetworkChanged { addresses });
@@ -42,7 +42,7 @@ impl Driver {
             (state.local_address, state.owns_port)
         };
         if owns_port && addresses::is_lost(address, &addresses::of_machine()) {
-            tracing::warn!(%address, mesh = %self.facts.mesh_name, "the address this node listens at is gone");
+            tracing::warn!(%address, mesh = %self.info.mesh_name, "the address this node listens at is gone");
             self.registry.event(MeshEvent::ListenAddressLost { address });
         }
         self.feed(Input::NetworkChanged);

@@ -16,7 +16,7 @@ use super::{Driver, wake};
 use crate::api::channel::Reached;
 use crate::driver::invite::wall_ms;
 use crate::net::dial::dial;
-use crate::net::stream::Way;
+use crate::net::stream::PeerRoute;
 use crate::types::events::MeshEvent;
 use crate::types::incomplete::Incomplete;
 use crate::types::message::{Direct, Gap, Incoming, IncomingDirect, Message};
@@ -55,7 +55,7 @@ impl Driver {
             Output::VerifyMember { job, record } => self.jobs.push_back(Job::VerifyMember { job, record }),
             Output::Deliver(delivery) => self.deliver(delivery),
             Output::History { token, past } => self.tell_history(token, past),
-            Output::Event(event) => self.tell(event),
+            Output::Event(event) => self.emit(event),
         }
     }
 
@@ -93,14 +93,18 @@ impl Driver {
     }
 
     /// How a member is reached, for a stream of the application's own.
-    pub(super) fn tell_way(&self, member: NodeId, reply: oneshot::Sender<Result<Way, DirectFailure>>) {
-        let way = self.core.with(|core, now| core.way_for_stream(now, member)).map(|candidate| Way {
+    pub(super) fn reply_with_route(
+        &self,
+        member: NodeId,
+        reply: oneshot::Sender<Result<PeerRoute, DirectFailure>>,
+    ) {
+        let route = self.core.with(|core, now| core.way_for_stream(now, member)).map(|candidate| PeerRoute {
             node: self.node.state().clone(),
             mesh: self.entry.clone(),
             candidate,
         });
         // A caller that no longer waits does not want to know.
-        let _ = reply.send(way);
+        let _ = reply.send(route);
     }
 
     /// The name a member shows; empty while it is not known here.
@@ -108,14 +112,14 @@ impl Driver {
         self.core.name_of(node).unwrap_or_default()
     }
 
-    fn tell(&mut self, event: Event) {
+    fn emit(&mut self, event: Event) {
         let event = match event {
             Event::Online => {
-                self.standing.send_modify(|standing| standing.online = true);
+                self.readiness.send_modify(|readiness| readiness.online = true);
                 MeshEvent::Online
             }
             Event::Offline => {
-                self.standing.send_modify(|standing| standing.online = false);
+                self.readiness.send_modify(|readiness| readiness.online = false);
                 MeshEvent::Offline
             }
             Event::NeighborUp { node, address } => MeshEvent::NeighborUp { node, address },
@@ -140,7 +144,7 @@ impl Driver {
                 }
             }
             Event::MembersKnown { members, complete } => {
-                self.standing.send_modify(|standing| standing.members_known = true);
+                self.readiness.send_modify(|readiness| readiness.members_known = true);
                 MeshEvent::MembersKnown { size: MeshSize { members, complete } }
             }
             Event::MemberDown { node, name, loss } => MeshEvent::MemberDown { node, name, reason: loss },
@@ -158,13 +162,13 @@ impl Driver {
             }
             Event::Committed { channel, through } => return self.core.committed(&channel, through),
             Event::Uncommitted { channel, first, last } => {
-                self.standing.send_modify(|standing| standing.left_behind.add_uncommitted(first, last));
+                self.readiness.send_modify(|readiness| readiness.left_behind.add_uncommitted(first, last));
                 MeshEvent::Uncommitted { channel, first, last }
             }
             Event::HandoffFailed(range) => {
                 let (StreamId { origin: from, epoch, channel }, first, last) =
                     (range.stream().clone(), range.first(), range.last());
-                self.standing.send_modify(|standing| standing.left_behind.add_unplaced(first, last));
+                self.readiness.send_modify(|readiness| readiness.left_behind.add_unplaced(first, last));
                 MeshEvent::HandoffFailed { channel, from, epoch, first, last }
             }
             Event::Incomplete { channel, reason } => {
@@ -180,9 +184,9 @@ impl Driver {
                 return self.registry.direct(IncomingDirect::Direct(direct));
             }
             Event::DirectDone { token, result } => {
-                if let Some((member, reply)) = self.ways.remove(&token) {
+                if let Some((member, reply)) = self.routes.remove(&token) {
                     match result {
-                        Ok(()) => self.tell_way(member, reply),
+                        Ok(()) => self.reply_with_route(member, reply),
                         Err(error) => _ = reply.send(Err(error)),
                     }
                 } else if let Some(reply) = self.directs.remove(&token) {

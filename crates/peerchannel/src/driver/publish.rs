@@ -1,4 +1,4 @@
-//! Publishers of one mesh: who waits for a place, and who waits to be committed.
+//! Publishers of one mesh: who waits for the core, and who waits to be committed.
 
 use std::collections::VecDeque;
 
@@ -11,8 +11,8 @@ use peerchannel_wire::{
 };
 
 use super::shared::SharedCore;
-use crate::api::mesh::{Facts, PUBLISHERS_MAX};
-use crate::driver::command::{Accepted, Patience, PublishLane, PublishOrder};
+use crate::api::mesh::{MeshInfo, PUBLISHERS_MAX};
+use crate::driver::command::{Accepted, PublishLane, PublishOrder, WhenBusy};
 use crate::types::error::PublishError;
 
 /// What a volatile message has beside key and payload at most, generously: below, its size
@@ -27,7 +27,7 @@ pub(super) struct Publishing {
     background: Waiting,
 }
 
-// At most twice as many as a mesh has places for publishers: half of them may have given up.
+// At most twice as many as a mesh has permits for publishers: half of them may have given up.
 #[derive(Default)]
 struct Waiting(VecDeque<PublishOrder>);
 
@@ -36,13 +36,13 @@ impl Publishing {
     pub(super) fn publish(
         &mut self,
         core: &SharedCore,
-        facts: &Facts,
+        info: &MeshInfo,
         datagram_limit: usize,
         order: PublishOrder,
     ) {
         let reliable = matches!(order.lane, PublishLane::Reliable { .. });
         if !reliable {
-            let result = core.with(|core, now| aside(core, now, facts, datagram_limit, &order));
+            let result = core.with(|core, now| publish_best_effort(core, now, info, datagram_limit, &order));
             // A caller that no longer waits does not want to know.
             let _ = order.reply.send(result);
             return;
@@ -52,7 +52,7 @@ impl Publishing {
             if let Some(order) = attempt(core, order) {
                 waiting.add(order);
             }
-        } else if order.patience == Patience::Wait {
+        } else if order.when_busy == WhenBusy::Wait {
             waiting.add(order);
         } else {
             // Others wait: it would have to wait behind them.
@@ -82,7 +82,7 @@ impl Publishing {
 }
 
 impl Waiting {
-    /// A caller that gives up frees its place, but not its order: those must not pile up.
+    /// A caller that gives up releases its permit, but not its order: those must not pile up.
     fn add(&mut self, order: PublishOrder) {
         if self.0.len() >= 2 * PUBLISHERS_MAX {
             self.0.retain(|order| !order.reply.is_closed());
@@ -108,7 +108,7 @@ fn attempt(core: &SharedCore, order: PublishOrder) -> Option<PublishOrder> {
     }
     let key = if let PublishLane::Reliable { key } = &order.lane { key.clone() } else { Bytes::new() };
     match core.publish(&order.channel, key, order.payload.clone()) {
-        Err(Rejection::Busy) if order.patience == Patience::Wait => return Some(order),
+        Err(Rejection::Busy) if order.when_busy == WhenBusy::Wait => return Some(order),
         result => {
             let _ = order.reply.send(result.map_err(Into::into));
         }
@@ -117,10 +117,10 @@ fn attempt(core: &SharedCore, order: PublishOrder) -> Option<PublishOrder> {
 }
 
 /// Publishes outside the reliable sequence, where nothing waits.
-fn aside(
+fn publish_best_effort(
     core: &mut Node,
     now: Time,
-    facts: &Facts,
+    info: &MeshInfo,
     datagram_limit: usize,
     order: &PublishOrder,
 ) -> Result<Accepted, PublishError> {
@@ -129,7 +129,7 @@ fn aside(
         PublishLane::Reliable { key } => core.publish_keyed(now, channel, key.clone(), payload)?,
         PublishLane::Local { hops } => core.publish_local(now, channel, payload, *hops)?,
         PublishLane::Volatile { key, lifetime } => {
-            check_datagram(facts, datagram_limit, channel, key, &payload)?;
+            check_datagram(info, datagram_limit, channel, key, &payload)?;
             core.publish_volatile(now, channel, key.clone(), payload, *lifetime)?
         }
     };
@@ -138,7 +138,7 @@ fn aside(
 
 /// "Larger than a datagram = an error at the call" (docs/protocol.md section 4).
 fn check_datagram(
-    facts: &Facts,
+    info: &MeshInfo,
     limit: usize,
     channel: &ChannelName,
     key: &Bytes,
@@ -151,7 +151,7 @@ fn check_datagram(
     if content > limit {
         return Err(PublishError::DatagramTooLarge { size: content, limit });
     }
-    let stream = StreamId { origin: facts.node, epoch: *facts.epoch.borrow(), channel: channel.clone() };
+    let stream = StreamId { origin: info.node, epoch: *info.epoch.borrow(), channel: channel.clone() };
     let number = Sequence::new(SEQUENCE_MAX).unwrap_or(Sequence::ZERO);
     let (key, payload) = (key.clone(), payload.clone());
     let content = AsideContent { stream, number, published_ms: u64::MAX, key, payload };
@@ -180,7 +180,7 @@ mod tests {
                     channel,
                     payload,
                     lane: PublishLane::Reliable { key: Bytes::new() },
-                    patience: Patience::Wait,
+                    when_busy: WhenBusy::Wait,
                     reply,
                 },
                 answer,

@@ -12,7 +12,7 @@ impl Driver {
     pub(super) fn raise_epoch(&mut self, known: Epoch) {
         let storing = self.purposes.values().any(|purpose| matches!(purpose, Purpose::StoreEpoch));
         let Some(least) = Epoch::new(known.get() + 1).filter(|_| !storing) else { return };
-        let (node, mesh) = (self.node.clone(), self.facts.mesh);
+        let (node, mesh) = (self.node.clone(), self.info.mesh);
         self.spawn(Purpose::StoreEpoch, async move {
             Done::EpochStored(node.next_epoch(mesh, least.get()).await.unwrap_or_else(|error| {
                 // The mesh will tell the next run as it told this one.
@@ -31,7 +31,7 @@ impl Driver {
             }
         };
         if self.core.rejoin(epoch, certificate) {
-            let previous = self.facts.epoch.send_replace(epoch);
+            let previous = self.info.epoch.send_replace(epoch);
             self.registry.event(MeshEvent::Rejoined { previous, epoch });
             self.drain();
         }

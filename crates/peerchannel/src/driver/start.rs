@@ -22,7 +22,7 @@ use super::publish::Publishing;
 use super::shared::SharedCore;
 use super::unanswered::Unanswered;
 use super::{COMMANDS_MAX, Driver, INBOX_MAX};
-use crate::api::mesh::{Facts, Mesh, Standing};
+use crate::api::mesh::{Mesh, MeshInfo, Readiness};
 use crate::api::node::{MeshEntry, Node, Reservation, blocking};
 use crate::dispatch::registry::Registry;
 use crate::driver::certificate_files::{CertificateFiles, Delegate, Loaded};
@@ -167,7 +167,7 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
         registrars.spawn(registrar.instrument(span.clone()));
     }
 
-    let facts = Arc::new(Facts {
+    let info = Arc::new(MeshInfo {
         mesh_name: plan.mesh,
         mesh,
         kind,
@@ -179,7 +179,7 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
     });
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
     let (inbox_in, inbox) = mpsc::channel(INBOX_MAX);
-    let (standing, has_standing) = watch::channel(Standing::default());
+    let (readiness, readiness_receiver) = watch::channel(Readiness::default());
     reservation.open(MeshEntry {
         admission: admission.clone(),
         inbox: inbox_in.clone(),
@@ -194,7 +194,7 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
         private: plan.private,
         reservation,
         entry,
-        facts: facts.clone(),
+        info: info.clone(),
         registry: registry.clone(),
         commands,
         abandoned: false,
@@ -212,9 +212,9 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
         publish_ready: false,
         unanswered: Unanswered::default(),
         directs: HashMap::new(),
-        ways: HashMap::new(),
+        routes: HashMap::new(),
         counts: HashMap::new(),
-        standing,
+        readiness,
         addresses,
         announced: Some(announced),
         network: state.network.subscribe(),
@@ -228,7 +228,7 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
         password_change: None,
         filter_panics,
         filter_panics_told: 0,
-        recording: Recording::new(&facts),
+        recording: Recording::new(&info),
         role: plan.role,
         consumers: super::Consumers::default(),
         leave_timeout,
@@ -238,7 +238,7 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
     tracing::info!(parent: &span, event = "joined", epoch = epoch.get(), "joined");
     // Ends with the last handle or by leaving; ends everything it owns before.
     tokio::spawn(driver.run().instrument(span));
-    Ok(Mesh::new(facts, commands_in, publisher, registry, has_standing))
+    Ok(Mesh::new(info, commands_in, publisher, registry, readiness_receiver))
 }
 
 /// Takes about 0.2 s and 64 MiB, off the executor.

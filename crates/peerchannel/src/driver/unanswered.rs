@@ -7,17 +7,17 @@ use peerchannel_wire::NodeId;
 
 use crate::types::events::MeshEvent;
 
-/// Places that are remembered as told: as many as the core keeps candidates. Beyond, all are
+/// Dial targets that are remembered as told: as many as the core keeps candidates. Beyond, all are
 /// forgotten, and may be told again.
 const TOLD_MAX: usize = 256;
 
 /// Where a node was looked for.
-type Place = (Option<NodeId>, Option<SocketAddr>);
+type DialTarget = (Option<NodeId>, Option<SocketAddr>);
 
 /// What was told of dials in vain.
 #[derive(Debug, Default)]
 pub(super) struct Unanswered {
-    told: BTreeMap<Place, String>,
+    told: BTreeMap<DialTarget, String>,
 }
 
 impl Unanswered {
@@ -25,14 +25,14 @@ impl Unanswered {
     pub(super) fn is_news(&mut self, event: &MeshEvent) -> bool {
         match event {
             MeshEvent::Unreachable { node, address, detail } => {
-                let place = (*node, *address);
-                if self.told.get(&place) == Some(detail) {
+                let target = (*node, *address);
+                if self.told.get(&target) == Some(detail) {
                     return false;
                 }
-                if self.told.len() >= TOLD_MAX && !self.told.contains_key(&place) {
+                if self.told.len() >= TOLD_MAX && !self.told.contains_key(&target) {
                     self.told.clear();
                 }
-                self.told.insert(place, detail.clone());
+                self.told.insert(target, detail.clone());
             }
             // Somebody is there.
             MeshEvent::NeighborUp { node, address } => self.forget(Some(*node), Some(*address)),
@@ -45,8 +45,8 @@ impl Unanswered {
 
     fn forget(&mut self, node: Option<NodeId>, address: Option<SocketAddr>) {
         let answers =
-            |told: &Place| told.0.is_some() && told.0 == node || told.1.is_some() && told.1 == address;
-        self.told.retain(|place, _| !answers(place));
+            |told: &DialTarget| told.0.is_some() && told.0 == node || told.1.is_some() && told.1 == address;
+        self.told.retain(|target, _| !answers(target));
     }
 }
 

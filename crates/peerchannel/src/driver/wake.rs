@@ -16,7 +16,7 @@ pub(crate) enum Wake {
     Command(Command),
     /// The last handle was dropped.
     Abandoned,
-    /// A link, or an admission, has news.
+    /// A peer was admitted, or something happened on a link.
     Arrival(Arrival),
     /// A handle has published: the core has orders.
     Published,
@@ -42,13 +42,13 @@ pub(crate) enum Wake {
 pub(crate) enum Arrival {
     /// A peer was admitted.
     Opened(Box<Opened>),
-    /// A link has news.
-    Link { link: LinkId, news: News },
+    /// Something happened on a link.
+    Link { link: LinkId, event: LinkEvent },
 }
 
-/// News of a link. Frames come with the transport's permit, which bounds the bytes in the
+/// An event on a link. Frames come with the transport's permit, which bounds the bytes in the
 /// inbox: it is dropped when the core has the frames.
-pub(crate) enum News {
+pub(crate) enum LinkEvent {
     Control {
         frames: Vec<ControlFrame>,
         permit: InFlight,

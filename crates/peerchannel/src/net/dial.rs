@@ -35,19 +35,19 @@ const STAGGER: Duration = Duration::from_millis(250);
 const REUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Why a dial failed, and where it was tried last.
-pub(crate) struct Failed {
+pub(crate) struct DialError {
     address: Option<SocketAddr>,
     failure: DialFailure,
 }
 
-impl Failed {
+impl DialError {
     /// Whether nobody was there, or somebody else.
     pub(crate) const fn is_silence(&self) -> bool {
         matches!(self.failure, DialFailure::Unreachable(_) | DialFailure::WrongNode(_))
     }
 }
 
-impl fmt::Display for Failed {
+impl fmt::Display for DialError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(address) = self.address {
             write!(f, "{address}: ")?;
@@ -101,7 +101,7 @@ pub(crate) async fn dial(
             }
             Done::Dialed(Box::new(Opened::new(Some(dial), control, features, usage)))
         }
-        Err(Failed { address, failure }) => Done::DialFailed { dial, address, failure },
+        Err(DialError { address, failure }) => Done::DialFailed { dial, address, failure },
     }
 }
 
@@ -111,10 +111,10 @@ pub(crate) async fn reach(
     admission: &Admission,
     candidate: &Candidate,
     want: Want,
-) -> Result<(ControlStream, Features, Use), Failed> {
+) -> Result<(ControlStream, Features, Use), DialError> {
     if candidate.node == Some(node.id) {
         let address = candidate.addresses.first().copied();
-        return Err(Failed { address, failure: DialFailure::Oneself });
+        return Err(DialError { address, failure: DialFailure::Oneself });
     }
     if let Some((connection, usage)) = candidate.node.and_then(|peer| node.pool.get(peer))
         && let Some(ended) = reuse(node, admission, &connection, want).await
@@ -125,7 +125,7 @@ pub(crate) async fn reach(
     let address = Some(connection.remote_address());
     if connection.peer() == node.id {
         node.clones.ask(node, &connection, admission.mesh()).await;
-        return Err(Failed { address, failure: DialFailure::Oneself });
+        return Err(DialError { address, failure: DialFailure::Oneself });
     }
     // Dialed by address alone, it may turn out to be somebody we are connected to.
     // The new connection waits meanwhile: the known one may be of a process that is gone.
@@ -139,7 +139,7 @@ pub(crate) async fn reach(
     let Some(usage) = node.pool.add(connection.clone()) else {
         connection.close(CloseReason::Busy);
         let failure = DialFailure::Unreachable("too many connections to that node".to_owned());
-        return Err(Failed { address, failure });
+        return Err(DialError { address, failure });
     };
     node.spawn(admit::serve(node.clone(), connection.clone(), usage.uses().clone()));
     let ended = be_admitted(node, admission, &connection, want).await;
@@ -165,7 +165,7 @@ fn finish(
     ended: Result<(ControlStream, Features), Ended>,
     connection: &Connection,
     usage: Use,
-) -> Result<(ControlStream, Features, Use), Failed> {
+) -> Result<(ControlStream, Features, Use), DialError> {
     let failure = match ended {
         Ok((control, features)) => return Ok((control, features, usage)),
         Err(Ended::Lost(why)) => DialFailure::Unreachable(why),
@@ -177,11 +177,11 @@ fn finish(
             DialFailure::Refused { reason, retry_after }
         }
     };
-    Err(Failed { address: Some(connection.remote_address()), failure })
+    Err(DialError { address: Some(connection.remote_address()), failure })
 }
 
 /// Tries the addresses, each a little after the one before, and takes the first that answers.
-async fn connect(node: &Arc<NodeState>, candidate: &Candidate) -> Result<Connection, Failed> {
+async fn connect(node: &Arc<NodeState>, candidate: &Candidate) -> Result<Connection, DialError> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     let mut addresses = addresses::on_links(&candidate.addresses).into_iter().peekable();
     // At most one per address of the candidate; those that still run end with the set.
@@ -192,7 +192,7 @@ async fn connect(node: &Arc<NodeState>, candidate: &Candidate) -> Result<Connect
         Some(_) => no_answer(),
         None => "it has no address".to_owned(),
     };
-    let mut failed = Failed { address, failure: DialFailure::Unreachable(why) };
+    let mut failed = DialError { address, failure: DialFailure::Unreachable(why) };
     while addresses.peek().is_some() || !attempts.is_empty() {
         if let Some(address) = addresses.next() {
             let (node, expected) = (node.clone(), candidate.node);
@@ -228,7 +228,7 @@ fn no_answer() -> String {
 }
 
 /// The failure to report of two: who answered wrongly says more than who did not answer.
-fn graver(before: Failed, address: SocketAddr, error: ConnectError) -> Failed {
+fn graver(before: DialError, address: SocketAddr, error: ConnectError) -> DialError {
     if matches!(before.failure, DialFailure::WrongNode(_)) {
         return before;
     }
@@ -238,7 +238,7 @@ fn graver(before: Failed, address: SocketAddr, error: ConnectError) -> Failed {
         ConnectError::NoAnswer { .. } => DialFailure::Unreachable(no_answer()),
         other => DialFailure::Unreachable(other.to_string()),
     };
-    Failed { address: Some(address), failure }
+    DialError { address: Some(address), failure }
 }
 
 /// How an admission on a connection ended in vain.

@@ -25,7 +25,7 @@ use crate::api::request::Arrived;
 use crate::api::request::REQUEST_MAX;
 use crate::dispatch::registry::Registry;
 use crate::net::pool::Use;
-use crate::net::stream::{BUSY, MemberStream, NOBODY, Reached, TAKEN, frame};
+use crate::net::stream::{AdmittedStream, BUSY, MemberStream, NOBODY, TAKEN, frame};
 use crate::types::error::RequestError;
 use crate::types::log_target;
 
@@ -45,11 +45,11 @@ const TRANSFER_WITHIN: Duration = Duration::from_secs(30);
 
 /// Asks, and waits for the reply.
 pub(crate) async fn ask(
-    reached: Reached,
+    admitted: AdmittedStream,
     channel: &ChannelName,
     payload: Bytes,
 ) -> Result<Bytes, RequestError> {
-    let (mut control, features, usage) = reached;
+    let (mut control, features, usage) = admitted;
     if !features.contains(Features::BYTE_STREAMS) {
         control.reject(CloseReason::Unused);
         return Err(RequestError::Unsupported);
@@ -83,7 +83,7 @@ pub(crate) async fn ask(
 /// Gives a request of an admitted member to the application, or refuses it.
 pub(crate) async fn take(registry: &Registry, channel: &ChannelName, control: ControlStream, usage: Use) {
     let Ok(stream) = MemberStream::new(control, usage) else { return };
-    // One that comes too slowly is dropped, and its place free again.
+    // One that comes too slowly is dropped, and its permit free again.
     match timeout(TRANSFER_WITHIN, receive(registry, channel, stream)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(
@@ -99,13 +99,13 @@ async fn receive(registry: &Registry, channel: &ChannelName, mut stream: MemberS
         return Err(io::ErrorKind::InvalidData.into());
     }
     let Some(answering) = registry.answering(channel) else { return refuse(stream, NOBODY).await };
-    let Some(place) = answering.place(stream.member(), length) else {
+    let Some(permit) = answering.permit(stream.member(), length) else {
         registry.requests_refused.fetch_add(1, Ordering::Relaxed);
         return refuse(stream, BUSY).await;
     };
     let payload = read_exactly(&mut stream, length).await?;
     stream.write_all(TAKEN).await?;
-    answering.hand_over(Arrived { stream, place, payload });
+    answering.hand_over(Arrived { stream, permit, payload });
     Ok(())
 }
 

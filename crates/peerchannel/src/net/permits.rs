@@ -17,16 +17,16 @@ const BYTES_MAX: usize = 32 * crate::REQUEST_MAX;
 /// Of these, those of one member.
 const BYTES_FROM_ONE_MAX: usize = BYTES_MAX / 2;
 
-// A place is taken when a request is announced: one member alone must not keep the others out.
+// A permit is taken when a request is announced: one member alone must not keep the others out.
 const _: () = assert!(FROM_ONE_MAX < REQUESTS_MAX && BYTES_FROM_ONE_MAX < BYTES_MAX);
 
-/// The places of one channel.
+/// The permits of one channel.
 #[derive(Debug, Default)]
-pub(crate) struct Places(Mutex<Taken>);
+pub(crate) struct Permits(Mutex<Taken>);
 
 #[derive(Debug, Default)]
 struct Taken {
-    // Invariants: the sums of what is held by a `Place`, of all members and of each.
+    // Invariants: the sums of what is held by a `Permit`, of all members and of each.
     all: Sum,
     from: HashMap<NodeId, Sum>,
 }
@@ -51,22 +51,22 @@ impl Sum {
 
 /// Room for one request until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
-    places: Arc<Places>,
+pub(crate) struct Permit {
+    permits: Arc<Permits>,
     from: NodeId,
     bytes: usize,
 }
 
-impl Places {
+impl Permits {
     /// Room for a request of a member, if there is some.
-    pub(crate) fn take(self: &Arc<Self>, from: NodeId, bytes: usize) -> Option<Place> {
+    pub(crate) fn take(self: &Arc<Self>, from: NodeId, bytes: usize) -> Option<Permit> {
         let mut taken = self.lock();
         let all = taken.all.with(bytes, Sum { requests: REQUESTS_MAX, bytes: BYTES_MAX })?;
         let one = taken.from.get(&from).copied().unwrap_or_default();
         let one = one.with(bytes, Sum { requests: FROM_ONE_MAX, bytes: BYTES_FROM_ONE_MAX })?;
         taken.all = all;
         taken.from.insert(from, one);
-        Some(Place { places: self.clone(), from, bytes })
+        Some(Permit { permits: self.clone(), from, bytes })
     }
 
     fn lock(&self) -> MutexGuard<'_, Taken> {
@@ -74,9 +74,9 @@ impl Places {
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let mut taken = self.places.lock();
+        let mut taken = self.permits.lock();
         taken.all = taken.all.without(self.bytes);
         if let Some(one) = taken.from.get_mut(&self.from) {
             *one = one.without(self.bytes);
@@ -91,19 +91,19 @@ impl Drop for Place {
 mod tests {
     use super::*;
 
-    /// Takes places until there are none, and tells how many there were.
-    fn fill(places: &Arc<Places>, from: impl Fn(usize) -> u8, bytes: usize) -> Vec<Place> {
-        (0..).map_while(|n| places.take(NodeId::from_bytes([from(n); 32]), bytes)).collect()
+    /// Takes permits until there are none, and tells how many there were.
+    fn fill(permits: &Arc<Permits>, from: impl Fn(usize) -> u8, bytes: usize) -> Vec<Permit> {
+        (0..).map_while(|n| permits.take(NodeId::from_bytes([from(n); 32]), bytes)).collect()
     }
 
     #[test]
-    fn places_are_bounded_in_number_in_bytes_and_for_each_member() {
+    fn permits_are_bounded_in_number_in_bytes_and_for_each_member() {
         let check = |from: fn(usize) -> u8, bytes, expected| {
-            let places = Arc::default();
-            assert_eq!(fill(&places, from, bytes).len(), expected);
+            let permits = Arc::default();
+            assert_eq!(fill(&permits, from, bytes).len(), expected);
             // Those were dropped: there is as much room as before.
-            assert_eq!(fill(&places, from, bytes).len(), expected);
-            assert!(places.lock().from.is_empty());
+            assert_eq!(fill(&permits, from, bytes).len(), expected);
+            assert!(permits.lock().from.is_empty());
         };
         check(|_| 1, 0, FROM_ONE_MAX);
         check(|n| u8::try_from(n).unwrap(), 0, REQUESTS_MAX);
@@ -114,9 +114,9 @@ mod tests {
     #[test]
     fn a_member_that_asks_too_much_keeps_nobody_out() {
         for bytes in [0, crate::REQUEST_MAX] {
-            let places = Arc::default();
-            let _greedy = fill(&places, |_| 1, bytes);
-            assert!(places.take(NodeId::from_bytes([2; 32]), bytes).is_some());
+            let permits = Arc::default();
+            let _greedy = fill(&permits, |_| 1, bytes);
+            assert!(permits.take(NodeId::from_bytes([2; 32]), bytes).is_some());
         }
     }
 }

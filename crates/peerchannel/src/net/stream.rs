@@ -19,7 +19,7 @@ use crate::api::mesh::Mesh;
 use crate::api::node::{MeshEntry, NodeState};
 use crate::api::request;
 use crate::dispatch::registry::Registry;
-use crate::driver::{Failed, Want, reach};
+use crate::driver::{DialError, Want, reach};
 use crate::net::pool::Use;
 use crate::types::error::StreamError;
 
@@ -139,32 +139,35 @@ impl fmt::Debug for Streams {
 }
 
 /// What waits for the application, and who takes it.
-pub(crate) type Taker = mpsc::Sender<MemberStream>;
+pub(crate) type StreamListener = mpsc::Sender<MemberStream>;
 
-pub(crate) fn taker() -> (Taker, mpsc::Receiver<MemberStream>) {
+pub(crate) fn taker() -> (StreamListener, mpsc::Receiver<MemberStream>) {
     mpsc::channel(WAITING_MAX)
 }
 
 /// How to reach a member: what the driver knows of it.
-pub(crate) struct Way {
+pub(crate) struct PeerRoute {
     pub(crate) node: Arc<NodeState>,
     pub(crate) mesh: Arc<MeshEntry>,
     pub(crate) candidate: Candidate,
 }
 
 /// A control stream to a member that admitted this node.
-pub(crate) type Reached = (ControlStream, Features, Use);
+pub(crate) type AdmittedStream = (ControlStream, Features, Use);
 
-impl Way {
+impl PeerRoute {
     /// Goes there.
-    pub(crate) async fn connect(&self) -> Result<Reached, Failed> {
+    pub(crate) async fn connect(&self) -> Result<AdmittedStream, DialError> {
         reach(&self.node, &self.mesh.admission, &self.candidate, Want::Bytes).await
     }
 }
 
 /// Opens a stream and waits until the other application has it.
-pub(crate) async fn open(reached: Reached, channel: &ChannelName) -> Result<MemberStream, StreamError> {
-    let (mut control, features, usage) = reached;
+pub(crate) async fn open(
+    admitted: AdmittedStream,
+    channel: &ChannelName,
+) -> Result<MemberStream, StreamError> {
+    let (mut control, features, usage) = admitted;
     if !features.contains(Features::BYTE_STREAMS) {
         control.reject(CloseReason::Unused);
         return Err(StreamError::Unsupported);
@@ -207,17 +210,17 @@ pub(crate) async fn take(registry: &Registry, mut control: ControlStream, usage:
         return request::take(registry, &channel, control, usage).await;
     }
     let taker = registry.taker(&channel);
-    let (answer, place) = match taker.map(mpsc::Sender::try_reserve_owned) {
-        Some(Ok(place)) => (TAKEN, Some(place)),
+    let (answer, permit) = match taker.map(mpsc::Sender::try_reserve_owned) {
+        Some(Ok(permit)) => (TAKEN, Some(permit)),
         Some(Err(mpsc::error::TrySendError::Full(_))) => (BUSY, None),
         Some(Err(mpsc::error::TrySendError::Closed(_))) | None => (NOBODY, None),
     };
     // A peer whose flow control lets not even this through gets no stream.
     let Ok(Ok(())) = timeout(TAKEN_WITHIN, control.send(Bytes::from_static(answer))).await else { return };
-    match place {
-        Some(place) => {
+    match permit {
+        Some(permit) => {
             if let Ok(stream) = MemberStream::new(control, usage) {
-                place.send(stream);
+                permit.send(stream);
             }
         }
         None => control.finish(CloseReason::Refused).await,

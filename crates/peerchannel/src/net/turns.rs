@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::permits::FROM_ONE_MAX;
 
-/// Requests to one member at a time: half of what it takes of one, as its place for a request is free
+/// Requests to one member at a time: half of what it takes of one, as its permit for a request is free
 /// only a moment after the reply was read here.
 const ASKED_MAX: usize = FROM_ONE_MAX / 2;
 

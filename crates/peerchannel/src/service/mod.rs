@@ -41,7 +41,7 @@ use crate::api::channel::{Channel, Published};
 use crate::api::mesh::Mesh;
 use crate::api::request::{IncomingRequest, Request, RequestAll, RequestAny, Requests};
 use crate::api::subscription::Subscription;
-use crate::service::names::Patience;
+use crate::service::names::NameLookup;
 use crate::types::error::PublishError;
 use crate::types::incomplete::Incomplete;
 use crate::types::message::{Author, Gap, Incoming};
@@ -283,11 +283,11 @@ pub fn serve<S: Service>(channel: &Channel, service: S) -> impl Future<Output = 
 
 /// One after the other, which keeps their order.
 async fn be_told<S: Service>(service: &S, mut told: Subscription, mesh: &Mesh) {
-    let mut patience = Patience::new();
+    let mut lookup = NameLookup::new();
     while let Some(incoming) = told.next().await {
         let call = match incoming {
             Incoming::Message(message) => {
-                let name = patience.name_of(mesh, message.from).await;
+                let name = lookup.name_of(mesh, message.from).await;
                 Call::new(Caller { node: message.from, name }, message.payload)
             }
             Incoming::Gap(gap) => Err(Missed::Gap(gap)),
@@ -321,7 +321,7 @@ async fn be_asked<S: Service>(service: &Arc<S>, mut asked: Requests, mesh: &Mesh
 
 async fn answer<S: Service>(service: Arc<S>, mut request: IncomingRequest, mesh: Mesh) {
     // Whoever is not known yet keeps nobody waiting but itself.
-    let name = Patience::new().name_of(&mesh, request.from).await;
+    let name = NameLookup::new().name_of(&mesh, request.from).await;
     let caller = Caller { node: request.from, name };
     let handled = match Call::new(caller, std::mem::take(&mut request.payload)) {
         Ok(call) => tokio::select! {

@@ -12,7 +12,7 @@ use crate::api::mesh::Mesh;
 
 /// The longest wait: so long after its first link a node knows the members (docs/protocol.md
 /// section 5.3).
-const PATIENCE_MAX: Duration = Duration::from_secs(5);
+const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Of all time, this part may be waited.
 const SHARE: u32 = 10;
@@ -22,15 +22,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// How long names may still be waited for.
 #[derive(Debug)]
-pub(crate) struct Patience {
+pub(crate) struct NameLookup {
     left: Duration,
     // When that was so.
     at: Instant,
 }
 
-impl Patience {
+impl NameLookup {
     pub(crate) fn new() -> Self {
-        Self { left: PATIENCE_MAX, at: Instant::now() }
+        Self { left: WAIT_MAX, at: Instant::now() }
     }
 
     /// The name a node shows; empty if it is not known in time. Cancel safe.
@@ -40,7 +40,7 @@ impl Patience {
 
     async fn wait_for<T>(&mut self, look: impl Fn() -> Option<T>) -> Option<T> {
         let begun = Instant::now();
-        self.left = PATIENCE_MAX.min(self.left + (begun - self.at) / SHARE);
+        self.left = WAIT_MAX.min(self.left + (begun - self.at) / SHARE);
         self.at = begun;
         loop {
             let found = look();
@@ -61,22 +61,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_stays_unknown_takes_a_tenth_of_the_time_at_most() {
-        let mut patience = Patience::new();
+        let mut lookup = NameLookup::new();
         let begun = Instant::now();
         for _ in 0..1000 {
-            assert_eq!(patience.wait_for(|| None::<()>).await, None);
+            assert_eq!(lookup.wait_for(|| None::<()>).await, None);
             sleep(Duration::from_millis(100)).await;
         }
         let waited = begun.elapsed() - Duration::from_secs(100);
-        assert!((PATIENCE_MAX..PATIENCE_MAX + Duration::from_secs(21)).contains(&waited), "{waited:?}");
+        assert!((WAIT_MAX..WAIT_MAX + Duration::from_secs(21)).contains(&waited), "{waited:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_name_that_comes_late_is_waited_for() {
-        let mut patience = Patience::new();
+        let mut lookup = NameLookup::new();
         let begun = Instant::now();
         let late = Duration::from_millis(300);
-        assert!(patience.wait_for(|| (begun.elapsed() >= late).then_some(())).await.is_some());
+        assert!(lookup.wait_for(|| (begun.elapsed() >= late).then_some(())).await.is_some());
         assert_eq!(begun.elapsed(), late);
     }
 }

@@ -347,11 +347,11 @@ impl fmt::Display for MeshEvent {
                 write!(f, "left before anybody acknowledged messages {first} to {last} in {channel}")
             }
             Self::Refused { node, address, reason } => {
-                let place = Place { node: *node, address: *address };
+                let target = DialTarget { node: *node, address: *address };
                 match reason.is_by_this_node() {
-                    Some(true) => write!(f, "this node does not take {place}: {reason}"),
-                    Some(false) => write!(f, "{place} refused this node: {reason}"),
-                    None => write!(f, "no admission at {place}: {reason}"),
+                    Some(true) => write!(f, "this node does not take {target}: {reason}"),
+                    Some(false) => write!(f, "{target} refused this node: {reason}"),
+                    None => write!(f, "no admission at {target}: {reason}"),
                 }
             }
             Self::TurnedAway { node, address, reason, others } => {
@@ -379,7 +379,7 @@ impl fmt::Display for MeshEvent {
             }
             Self::TicketRevoked => f.write_str("a ticket of this node was taken back"),
             Self::Unreachable { node, address, detail } => {
-                write!(f, "{} cannot be reached: {detail}", Place { node: *node, address: *address })
+                write!(f, "{} cannot be reached: {detail}", DialTarget { node: *node, address: *address })
             }
             Self::ResolverFailed { resolver, error } => {
                 // Most errors begin with the resolver's name.
@@ -429,12 +429,12 @@ impl fmt::Display for MeshEvent {
     }
 }
 
-struct Place {
+struct DialTarget {
     node: Option<NodeId>,
     address: Option<SocketAddr>,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for DialTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.node, self.address) {
             (Some(node), Some(address)) => write!(f, "{} at {address}", node.short()),

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::REQUEST_MAX;
 use crate::api::mesh::Mesh;
 use crate::net::exchange;
-use crate::net::permits::{Place, Places, REQUESTS_MAX};
+use crate::net::permits::{Permit, Permits, REQUESTS_MAX};
 use crate::net::stream::MemberStream;
 use crate::types::error::ReplyError;
 
@@ -28,7 +28,7 @@ pub struct IncomingRequest {
     /// What it asks.
     pub payload: Bytes,
     stream: MemberStream,
-    _place: Place,
+    _permit: Permit,
 }
 
 impl IncomingRequest {
@@ -101,12 +101,12 @@ impl Stream for Requests {
     type Item = IncomingRequest;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<IncomingRequest>> {
-        let Some(Arrived { stream, place, payload }) = ready!(self.arrived.poll_recv(context)) else {
+        let Some(Arrived { stream, permit, payload }) = ready!(self.arrived.poll_recv(context)) else {
             return Poll::Ready(None);
         };
         let from = stream.member();
         let name = self.mesh.name_of(from).unwrap_or_default();
-        Poll::Ready(Some(IncomingRequest { from, name, payload, stream, _place: place }))
+        Poll::Ready(Some(IncomingRequest { from, name, payload, stream, _permit: permit }))
     }
 }
 
@@ -116,36 +116,36 @@ impl fmt::Debug for Requests {
     }
 }
 
-/// A request that has its place.
+/// A request that has its permit.
 #[derive(Debug)]
 pub(crate) struct Arrived {
     pub(crate) stream: MemberStream,
-    pub(crate) place: Place,
+    pub(crate) permit: Permit,
     pub(crate) payload: Bytes,
 }
 
 /// Who answers the requests of a channel.
 #[derive(Debug, Clone)]
-pub(crate) struct Answering {
+pub(crate) struct RequestListener {
     arrived: mpsc::Sender<Arrived>,
-    places: Arc<Places>,
+    permits: Arc<Permits>,
 }
 
-pub(crate) fn answering() -> (Answering, mpsc::Receiver<Arrived>) {
+pub(crate) fn answering() -> (RequestListener, mpsc::Receiver<Arrived>) {
     let (sender, arrived) = mpsc::channel(REQUESTS_MAX);
-    (Answering { arrived: sender, places: Arc::default() }, arrived)
+    (RequestListener { arrived: sender, permits: Arc::default() }, arrived)
 }
 
-impl Answering {
+impl RequestListener {
     pub(crate) fn is_open(&self) -> bool {
         !self.arrived.is_closed()
     }
 
-    pub(crate) fn place(&self, from: NodeId, bytes: usize) -> Option<Place> {
-        self.places.take(from, bytes)
+    pub(crate) fn permit(&self, from: NodeId, bytes: usize) -> Option<Permit> {
+        self.permits.take(from, bytes)
     }
 
-    /// Whoever has a place fits into the queue: there are as many. Without a reader any more, the
+    /// Whoever has a permit fits into the queue: there are as many. Without a reader any more, the
     /// stream ends with the request, which tells the other side.
     pub(crate) fn hand_over(&self, arrived: Arrived) {
         let _ = self.arrived.try_send(arrived);

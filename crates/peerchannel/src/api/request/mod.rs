@@ -2,7 +2,7 @@
 //!
 //! A [`Request`] goes to one member, a [`RequestAny`] to whoever answers first, a [`RequestAll`] to
 //! everybody. The other end takes them from [`Channel::requests`](crate::Channel::requests), as many
-//! at a time as [`Places`](crate::net::permits::Places) has. Each travels on a byte stream of its own
+//! at a time as there are permits. Each travels on a byte stream of its own
 //! (`exchange.rs`; docs/protocol.md section 5.9): a long answer holds up no other, whoever is slow
 //! slows down nobody else, and who does not wait any more is known by the end of the stream.
 
@@ -25,7 +25,7 @@ pub use incoming::{IncomingRequest, Requests};
 
 pub(crate) use crate::net::exchange::{ENQUIRY, take};
 pub(crate) use crate::net::turns::Turns;
-pub(crate) use incoming::{Answering, Arrived, answering};
+pub(crate) use incoming::{Arrived, RequestListener, answering};
 
 use crate::api::approach::approach;
 use crate::api::channel::Channel;
