@@ -83,31 +83,31 @@ mod platform;
 pub mod service;
 mod types;
 
-pub use api::channel::{Channel, Published, Reached, Sent};
+pub use api::channel::{Channel, Published, Sent};
 pub use api::join::Join;
 pub use api::mesh::Mesh;
 pub use api::node::{Node, NodeOptions};
 pub use api::publisher::Publisher;
-pub use api::request::{
-    IncomingRequest, REQUEST_MAX, Replies, Reply, Request, RequestAll, RequestAny, Requests,
-};
+pub use api::request::{IncomingRequest, Replies, Reply, Request, RequestAll, RequestAny, Requests};
+pub use api::streams::Streams;
 pub use api::subscription::{Directs, Events, Subscribed, Subscription};
 pub use api::typed::{TypedChannel, TypedIncoming, TypedSubscription};
-pub use driver::certificate_files::{CertificateFileError, CertificateFiles};
-pub use net::stream::{MemberStream, Streams};
+pub use driver::certificate_files::CertificateFiles;
+pub use net::exchange::REQUEST_MAX;
+pub use net::stream::MemberStream;
 pub use platform::contacts::{Contacts, ContactsError};
 pub use types::config::Config;
 pub use types::error::{
-    BanError, ChangePasswordError, CommitError, DeliveryError, DirectError, Error, HistoryError, InviteError,
-    JoinError, Left, MetadataError, PublishError, ReloadError, ReplyError, RequestError, Result, RevokeError,
-    StartError, StreamError,
+    BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DirectError, Error,
+    HistoryError, InviteError, JoinError, Left, MetadataError, PublishError, ReloadError, ReplyError,
+    RequestError, Result, RevokeError, StartError, StreamError,
 };
 pub use types::events::{MeshEvent, neighbor_loss_text};
 pub use types::incomplete::Incomplete;
 pub use types::leave::LeaveError;
 pub use types::message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Printable};
 pub use types::refusal::{CertificateRefusal, Refusal, TicketRefusal};
-pub use types::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, ResolverInfo, Status};
+pub use types::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, Status};
 
 pub use bytes::Bytes;
 pub use peerchannel_mesh::{

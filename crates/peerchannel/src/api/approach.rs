@@ -6,17 +6,17 @@ use std::time::Duration;
 use peerchannel_wire::NodeId;
 use tokio::time::sleep;
 
-use crate::api::mesh::Mesh;
 use crate::driver::command::Command;
-use crate::net::stream::{AdmittedStream, PeerRoute};
+use crate::driver::handle::DriverHandle;
+use crate::net::dial::{AdmittedStream, PeerRoute};
 use crate::types::error::StreamError;
 
 /// A member that does not answer so soon may be behind a router: as for direct messages.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 /// A control stream to a member, over the connection there is or a new one.
-pub(crate) async fn approach(mesh: &Mesh, member: NodeId) -> Result<AdmittedStream, StreamError> {
-    let route = async |silent| mesh.ask(|reply| Command::Reach { member, silent, reply }).await;
+pub(crate) async fn approach(driver: &DriverHandle, member: NodeId) -> Result<AdmittedStream, StreamError> {
+    let route = async |silent| driver.ask(|reply| Command::Reach { member, silent, reply }).await;
     let told: PeerRoute = route(false).await??;
     let mut dialed = pin!(told.connect());
     let mut introduced = pin!(async {

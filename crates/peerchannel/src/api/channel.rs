@@ -7,41 +7,37 @@ use bytes::Bytes;
 use peerchannel_mesh::{Filter, Priority, PublishError as Rejection, VOLATILE_LIFETIME};
 use peerchannel_wire::{ChannelName, Epoch, NameError, NodeId, Sequence};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::coop::consume_budget;
 
-use crate::api::approach::approach;
-use crate::api::mesh::Mesh;
-use crate::api::publisher::Publisher;
-use crate::api::request::{Question, Request, RequestAll, RequestAny, Requests, answering};
-use crate::api::subscription::Subscription;
-use crate::driver::command::{Accepted, Command, PublishLane, PublishOrder, WhenBusy};
-use crate::net::stream::{self, MemberStream, Streams};
+use super::approach::approach;
+use super::publisher::Publisher;
+use super::request::{Question, Request, RequestAll, RequestAny, Requests};
+use super::streams::Streams;
+use super::subscription::Subscription;
+use crate::driver::command::{Accepted, Command, Commitment, PublishLane, WhenBusy};
+use crate::driver::handle::DriverHandle;
+use crate::net::stream;
+use crate::net::stream::MemberStream;
 use crate::types::error::{CommitError, DeliveryError, Left, PublishError, StreamError};
 use crate::types::incomplete::Incomplete;
+use crate::types::status::Reached;
 
 /// A named path inside a mesh. Cheap to clone; counts as a handle of the mesh.
 ///
 /// Channels need no set-up: whoever publishes or subscribes under a name uses it. Names are
 /// 1 to 127 bytes of UTF-8, case-sensitive. A channel of a name that cannot be used fails at
 /// every publish, and its subscriptions yield the cause as [`Incomplete`] and end.
-/// [`Mesh::try_channel`] checks the name first.
-#[derive(Debug, Clone)]
+/// [`Mesh::try_channel`](crate::Mesh::try_channel) checks the name first.
+#[derive(Clone)]
 pub struct Channel {
-    mesh: Mesh,
+    driver: DriverHandle,
     name: Result<ChannelName, NameError>,
     // Bytes of the largest message that is published or taken by this handle.
     largest: usize,
 }
 
-/// How far the own messages of a channel are committed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Commitment {
-    pub(crate) through: Sequence,
-}
-
 impl Channel {
-    pub(crate) const fn new(mesh: Mesh, name: Result<ChannelName, NameError>) -> Self {
-        Self { mesh, name, largest: usize::MAX }
+    pub(crate) const fn new(driver: DriverHandle, name: Result<ChannelName, NameError>) -> Self {
+        Self { driver, name, largest: usize::MAX }
     }
 
     /// Limits the messages of this handle to so many bytes each: it publishes no larger ones, and
@@ -71,8 +67,8 @@ impl Channel {
     }
 
     /// Sets the propagation filter of this channel, for all of this node. It decides as that of the
-    /// mesh does ([`Mesh::set_filter`]), beside which it has its say: a message is delivered here
-    /// only if both say so, and passed on only if both say so.
+    /// mesh does ([`Mesh::set_filter`](crate::Mesh::set_filter)), beside which it has its say: a message
+    /// is delivered here only if both say so, and passed on only if both say so.
     ///
     /// Returns when it is in use.
     ///
@@ -110,7 +106,7 @@ impl Channel {
 
     async fn replace_filter(&self, filter: Option<Box<dyn Filter>>) -> Result<(), Left> {
         match &self.name {
-            Ok(name) => self.mesh.replace_filter(Some(name.clone()), filter).await,
+            Ok(name) => self.driver.replace_filter(Some(name.clone()), filter).await,
             // Nothing is ever published there.
             Err(_) => Ok(()),
         }
@@ -139,7 +135,7 @@ impl Channel {
         match &self.name {
             Ok(name) => {
                 let channel = name.clone();
-                self.mesh.ask(|reply| Command::SetPriority { channel, priority, reply }).await
+                self.driver.ask(|reply| Command::SetPriority { channel, priority, reply }).await
             }
             // Nothing is ever published there.
             Err(_) => Ok(()),
@@ -153,7 +149,7 @@ impl Channel {
     /// [`Left`].
     pub async fn take_custody(&self) -> Result<(), Left> {
         let Ok(name) = &self.name else { return Ok(()) };
-        self.mesh.command(Command::TakeCustody(name.clone())).await
+        self.driver.command(Command::TakeCustody(name.clone())).await
     }
 
     /// The channel's name.
@@ -285,12 +281,12 @@ impl Channel {
     ///
     /// [`Subscription::history`] lets it begin earlier.
     pub fn subscribe(&self) -> Subscription {
-        let registry = self.mesh.registry();
+        let registry = self.driver.registry();
         let receiver = match &self.name {
             Ok(name) => registry.messages(Some(name), self.largest),
             Err(error) => registry.failed(Incomplete::invalid_channel(error.clone())),
         };
-        Subscription::new(receiver, self.mesh.clone(), Some(self.name.clone()))
+        Subscription::new(receiver, self.driver.clone(), Some(self.name.clone()))
     }
 
     /// Opens a stream of bytes to one member: for a file, a call, a protocol of the application's
@@ -318,18 +314,17 @@ impl Channel {
     /// ```
     pub async fn open_stream(&self, member: NodeId) -> Result<MemberStream, StreamError> {
         let channel = self.name.clone()?;
-        stream::open(approach(&self.mesh, member).await?, &channel).await
+        stream::open(approach(&self.driver, member).await?, &channel).await
     }
 
     /// Takes the streams that others open to this node in this channel. Nobody can open one
     /// before; a later call takes over from an earlier one.
     pub fn streams(&self) -> Streams {
-        let registry = self.mesh.registry();
         let opened = match &self.name {
-            Ok(name) => registry.streams(name),
-            Err(_) => stream::taker().1,
+            Ok(name) => self.driver.listeners().accept_streams(name),
+            Err(_) => ended(),
         };
-        Streams::new(opened, self.mesh.clone())
+        Streams::new(opened, self.driver.clone())
     }
 
     /// Asks one member, and returns its reply: at most 1 MiB each way, within 10 s unless
@@ -395,16 +390,15 @@ impl Channel {
     /// Takes the requests of others in this channel. Nobody answers them before; a later call takes
     /// over from an earlier one. See [`request`](Self::request) for an example.
     pub fn requests(&self) -> Requests {
-        let registry = self.mesh.registry();
         let arrived = match &self.name {
-            Ok(name) => registry.requests(name),
-            Err(_) => answering().1,
+            Ok(name) => self.driver.listeners().accept_requests(name),
+            Err(_) => ended(),
         };
-        Requests::new(arrived, self.mesh.clone())
+        Requests::new(arrived, self.driver.clone())
     }
 
-    pub(crate) const fn mesh(&self) -> &Mesh {
-        &self.mesh
+    pub(crate) const fn driver(&self) -> &DriverHandle {
+        &self.driver
     }
 
     fn published(&self, accepted: Accepted) -> Published {
@@ -414,7 +408,7 @@ impl Channel {
             channel: accepted.published.stream.channel,
             position: accepted.position,
             commitment: accepted.commitment,
-            commands: self.mesh.weak_commands(),
+            commands: self.driver.weak_commands(),
         }
     }
 
@@ -428,24 +422,20 @@ impl Channel {
         if payload.len() > self.largest {
             return Err(Rejection::TooLarge { size: payload.len(), limit: self.largest }.into());
         }
-        if let PublishLane::Reliable { key } = &lane {
-            // A loop of publishing must leave its thread to others now and then.
-            consume_budget().await;
-            if let Some(result) = self.mesh.publish_now(&channel, key, &payload) {
-                return result;
-            }
-        }
-        // Held until the answer is here: it bounds how many publishers the driver keeps
-        // waiting, and hands out places in the order of the calls.
-        let _permit = match when_busy {
-            WhenBusy::Wait => self.mesh.publish_permit(&channel).await?,
-            WhenBusy::Fail => self.mesh.try_publish_permit(&channel).ok_or(Rejection::Busy)?,
-        };
-        let (reply, answer) = oneshot::channel();
-        let order = PublishOrder { channel, payload, lane, when_busy, reply };
-        self.mesh.command(Command::Publish(order)).await?;
-        answer.await.map_err(|_| Left)?
+        self.driver.publish(channel, payload, lane, when_busy).await
     }
+}
+
+impl fmt::Debug for Channel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { driver, name, largest } = self;
+        f.debug_struct("Channel").field("mesh", driver).field("name", name).field("largest", largest).finish()
+    }
+}
+
+/// A receiver that yields nothing, for a channel whose name is invalid.
+fn ended<T>() -> mpsc::Receiver<T> {
+    mpsc::channel(1).1
 }
 
 /// An accepted message of this node.
@@ -523,32 +513,6 @@ impl Published {
         commands.send(command).await.map_err(|_| Left)?;
         drop(commands);
         answer.await.map_err(|_| Left)?
-    }
-}
-
-/// How many members have a message. `Display` says `reached 3 of 5`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Reached {
-    /// Members whose nodes have it, the publisher not counted: never more than really do, if all
-    /// of them are honest. Zero while the message is not committed.
-    pub members: usize,
-    /// Members that should, the publisher not counted: those that take part since before it was
-    /// asked for. An estimate in a mesh of more than `members_max`.
-    pub of: usize,
-}
-
-impl Reached {
-    /// Whether every other member has it, and there is at least one: `reached 0 of 0` is not success.
-    #[must_use]
-    pub const fn is_everybody(&self) -> bool {
-        self.members > 0 && self.members >= self.of
-    }
-}
-
-impl fmt::Display for Reached {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "reached {} of {}", self.members, self.of)
     }
 }
 

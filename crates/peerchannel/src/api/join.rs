@@ -14,11 +14,12 @@ use peerchannel_transport::DatagramSocket;
 use peerchannel_wire::{Features, GrantTerms, MemberName, MeshName};
 use zeroize::Zeroizing;
 
-use crate::api::mesh::Mesh;
-use crate::api::node::{Node, NodeOptions};
+use super::mesh::Mesh;
+use super::node::NodeOptions;
 use crate::driver::certificate_files::CertificateFiles;
 use crate::driver::resolvers::{CheckedChoice, ResolverChoice};
 use crate::driver::{self, Secret};
+use crate::net::node::LocalNode;
 use crate::types::config::Config;
 use crate::types::error::JoinError;
 
@@ -46,7 +47,7 @@ use crate::types::error::JoinError;
 #[must_use = "a join does nothing until it is awaited"]
 pub struct Join {
     mesh: String,
-    node: Option<Node>,
+    node: Option<LocalNode>,
     options: NodeOptions,
     // The first option given that only a node of one's own can take.
     option_of_node: Option<&'static str>,
@@ -64,7 +65,7 @@ pub struct Join {
 }
 
 impl Join {
-    pub(crate) fn new(mesh: String, node: Option<Node>) -> Self {
+    pub(crate) fn new(mesh: String, node: Option<LocalNode>) -> Self {
         Self {
             mesh,
             node,
@@ -281,7 +282,7 @@ impl Join {
         let node = match (self.node, self.option_of_node) {
             (Some(_), Some(option)) => return Err(JoinError::OptionOfNode { option }),
             (Some(node), None) => node,
-            (None, _) => self.options.start().await?,
+            (None, _) => self.options.start().await?.local,
         };
         let (filter, config, certificate, rule) = (self.filter, self.config, self.certificate, self.rule);
         let plan = driver::Plan {
@@ -297,7 +298,7 @@ impl Join {
             private,
             role: self.role,
         };
-        driver::start(node, plan).await
+        driver::start(node, plan).await.map(Mesh::new)
     }
 
     /// What this node knows of the mesh's password; `None` if it has none.

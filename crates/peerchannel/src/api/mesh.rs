@@ -3,7 +3,6 @@
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,27 +11,22 @@ use peerchannel_security::Password;
 use peerchannel_wire::{
     ChannelName, CredentialKind, Epoch, MemberName, MeshId, MeshName, NameError, NodeId, Revocation, Ticket,
 };
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot, watch};
+use tokio::sync::oneshot;
 
-use crate::api::channel::Channel;
-use crate::api::join::Join;
-use crate::api::request::Turns;
-use crate::api::subscription::{Directs, Events, Subscription};
-use crate::api::typed::TypedChannel;
-use crate::dispatch::registry::Registry;
-use crate::driver::command::{Accepted, Command};
+use super::channel::Channel;
+use super::join::Join;
+use super::subscription::{Directs, Events, Subscription};
+use super::typed::TypedChannel;
+use crate::driver;
+use crate::driver::command::Command;
+use crate::driver::handle::DriverHandle;
+use crate::driver::info::MeshInfo;
 use crate::driver::invite::Invitation;
-use crate::driver::{self, SharedCore};
 use crate::types::error::{
-    BanError, ChangePasswordError, DirectError, InviteError, Left, MetadataError, PublishError, ReloadError,
-    RevokeError,
+    BanError, ChangePasswordError, DirectError, InviteError, Left, MetadataError, ReloadError, RevokeError,
 };
 use crate::types::leave::LeaveError;
 use crate::types::status::{Ban, MemberInfo, MeshSize, MeshStats, Status};
-
-/// Most publishers that wait for the mesh at a time; further ones wait for a place among
-/// them. Each holds one payload, which is the caller's own memory (a guess).
-pub(crate) const PUBLISHERS_MAX: usize = 1024;
 
 /// A joined mesh: this node is a member until it leaves.
 ///
@@ -41,46 +35,7 @@ pub(crate) const PUBLISHERS_MAX: usize = 1024;
 /// goodbye.
 #[derive(Clone)]
 pub struct Mesh {
-    inner: Arc<Inner>,
-}
-
-/// What does not change while a mesh is joined.
-#[derive(Debug)]
-pub(crate) struct MeshInfo {
-    pub(crate) mesh_name: MeshName,
-    pub(crate) mesh: MeshId,
-    pub(crate) kind: CredentialKind,
-    /// Passwords that are easy to guess are accepted.
-    pub(crate) weak_password: bool,
-    pub(crate) node: NodeId,
-    pub(crate) name: MemberName,
-    /// The exception: a rejoin raises it.
-    pub(crate) epoch: watch::Sender<Epoch>,
-    pub(crate) local_address: SocketAddr,
-}
-
-/// What one can wait for.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Readiness {
-    /// There is a neighbor.
-    pub(crate) online: bool,
-    /// The first neighbor told of the members it knows.
-    pub(crate) members_known: bool,
-    /// What no custodian had taken when the mesh was left.
-    pub(crate) left_behind: LeaveError,
-}
-
-pub(crate) struct Inner {
-    info: Arc<MeshInfo>,
-    commands: mpsc::Sender<Command>,
-    // Weak: what a mesh retains is freed when it is left, whoever still has a handle.
-    core: Weak<SharedCore>,
-    registry: Arc<Registry>,
-    readiness: watch::Receiver<Readiness>,
-    publishers: Semaphore,
-    /// The places of those who publish in the background: nobody waits behind them.
-    background: Semaphore,
-    turns: Turns,
+    driver: DriverHandle,
 }
 
 impl Mesh {
@@ -101,17 +56,8 @@ impl Mesh {
         Join::new(name.into(), None)
     }
 
-    pub(crate) fn new(
-        info: Arc<MeshInfo>,
-        commands: mpsc::Sender<Command>,
-        core: Weak<SharedCore>,
-        registry: Arc<Registry>,
-        readiness: watch::Receiver<Readiness>,
-    ) -> Self {
-        let [publishers, background] = [PUBLISHERS_MAX; 2].map(Semaphore::new);
-        let turns = Turns::default();
-        let inner = Inner { info, commands, core, registry, readiness, publishers, background, turns };
-        Self { inner: Arc::new(inner) }
+    pub(super) const fn new(driver: DriverHandle) -> Self {
+        Self { driver }
     }
 
     /// A channel of this mesh, by its name: 1 to 127 bytes of UTF-8, case-sensitive. Nothing
@@ -120,7 +66,7 @@ impl Mesh {
     /// program.
     #[must_use]
     pub fn channel(&self, name: impl AsRef<str>) -> Channel {
-        Channel::new(self.clone(), ChannelName::new(name.as_ref()))
+        Channel::new(self.driver.clone(), ChannelName::new(name.as_ref()))
     }
 
     /// A channel of this mesh, its name checked.
@@ -128,7 +74,7 @@ impl Mesh {
     /// # Errors
     /// [`NameError`] says what is wrong with the name.
     pub fn try_channel(&self, name: impl AsRef<str>) -> Result<Channel, NameError> {
-        Ok(Channel::new(self.clone(), Ok(ChannelName::new(name.as_ref())?)))
+        Ok(Channel::new(self.driver.clone(), Ok(ChannelName::new(name.as_ref())?)))
     }
 
     /// A channel of protobuf messages of one type.
@@ -139,18 +85,18 @@ impl Mesh {
 
     /// Subscribes to the messages of every channel; see [`Channel::subscribe`].
     pub fn subscribe_all(&self) -> Subscription {
-        Subscription::new(self.inner.registry.messages(None, usize::MAX), self.clone(), None)
+        Subscription::new(self.driver.registry().messages(None, usize::MAX), self.driver.clone(), None)
     }
 
     /// Subscribes to what happens in the mesh. The first subscription begins with the join,
     /// later ones with the call.
     pub fn events(&self) -> Events {
-        Events::new(self.inner.registry.events(), self.clone(), None)
+        Events::new(self.driver.registry().events(), self.driver.clone(), None)
     }
 
     /// Subscribes to direct messages to this node.
     pub fn directs(&self) -> Directs {
-        Directs::new(self.inner.registry.directs(), self.clone(), None)
+        Directs::new(self.driver.registry().directs(), self.driver.clone(), None)
     }
 
     /// Sends a message of at most 32 KiB to one member alone and waits until its node
@@ -161,19 +107,8 @@ impl Mesh {
     /// [`DirectError`] says whether it may have arrived all the same.
     pub async fn send_direct(&self, to: NodeId, payload: impl Into<Bytes> + Send) -> Result<(), DirectError> {
         let (reply, answer) = oneshot::channel();
-        self.command(Command::Direct { to, payload: payload.into(), reply }).await?;
+        self.driver.command(Command::Direct { to, payload: payload.into(), reply }).await?;
         answer.await.map_err(|_| Left)?
-    }
-
-    /// Whose turn it is to ask a member.
-    pub(crate) fn turns(&self) -> &Turns {
-        &self.inner.turns
-    }
-
-    /// The name a node shows; `None` while it may still be told. Empty if it will not be.
-    pub(crate) fn name_of(&self, node: NodeId) -> Option<MemberName> {
-        let Some(core) = self.inner.core.upgrade() else { return Some(MemberName::default()) };
-        core.name_of(node).or_else(|| (!core.members_complete()).then(MemberName::default))
     }
 
     /// Sets the propagation filter: it decides about every message, once, whether it is
@@ -188,7 +123,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn set_filter(&self, filter: impl Filter + 'static) -> Result<(), Left> {
-        self.replace_filter(None, Some(Box::new(filter))).await
+        self.driver.replace_filter(None, Some(Box::new(filter))).await
     }
 
     /// Removes the propagation filter. Cancel safe: it is done or not begun.
@@ -196,17 +131,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn clear_filter(&self) -> Result<(), Left> {
-        self.replace_filter(None, None).await
-    }
-
-    /// That of one channel, or without one of the mesh. An answer is awaited, since messages are
-    /// published without asking the driver.
-    pub(crate) async fn replace_filter(
-        &self,
-        channel: Option<ChannelName>,
-        filter: Option<Box<dyn Filter>>,
-    ) -> Result<(), Left> {
-        self.ask(|reply| Command::SetFilter { channel, filter, reply }).await
+        self.driver.replace_filter(None, None).await
     }
 
     /// Asks the resolvers and tries to have one more link, as after a change of network.
@@ -216,7 +141,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn refresh(&self) -> Result<(), Left> {
-        self.command(Command::Refresh).await
+        self.driver.command(Command::Refresh).await
     }
 
     /// Reads the files with certificates now, rather than within the next 2 s: see
@@ -230,7 +155,7 @@ impl Mesh {
     /// # Errors
     /// [`ReloadError`]; what was read before still counts.
     pub async fn reload_certificates(&self) -> Result<(), ReloadError> {
-        match self.ask(Command::Reloader).await? {
+        match self.driver.ask(Command::Reloader).await? {
             Some(reloader) => Ok(reloader.reload().await?),
             None => Ok(()),
         }
@@ -252,7 +177,7 @@ impl Mesh {
     /// # Errors
     /// [`BanError`], and nothing changes. At most 1024 nodes are banned at a time.
     pub async fn ban(&self, node: NodeId, lasts: Duration) -> Result<(), BanError> {
-        Ok(self.ask(|reply| Command::Ban { node, lasts, reply }).await??)
+        Ok(self.driver.ask(|reply| Command::Ban { node, lasts, reply }).await??)
     }
 
     /// Ends a ban. Says whether there was one. Cancel safe: it is done or not begun.
@@ -260,7 +185,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn unban(&self, node: NodeId) -> Result<bool, Left> {
-        self.ask(|reply| Command::Unban { node, reply }).await
+        self.driver.ask(|reply| Command::Unban { node, reply }).await
     }
 
     /// Whom this node has banned. Cancel safe.
@@ -268,7 +193,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn bans(&self) -> Result<Vec<Ban>, Left> {
-        self.ask(Command::Bans).await
+        self.driver.ask(Command::Bans).await
     }
 
     /// Changes the mesh's password without leaving the mesh. Every member does so for itself, within
@@ -291,7 +216,7 @@ impl Mesh {
         password: impl AsRef<str> + Send,
         overlap: Duration,
     ) -> Result<(), ChangePasswordError> {
-        let MeshInfo { kind, weak_password, mesh_name, .. } = &*self.inner.info;
+        let MeshInfo { kind, weak_password, mesh_name, .. } = self.driver.info();
         if !matches!(kind, CredentialKind::Password | CredentialKind::PasswordAndCertificate) {
             return Err(ChangePasswordError::NoPassword);
         }
@@ -300,7 +225,7 @@ impl Mesh {
             password.check_strength()?;
         }
         let password = driver::stretch(password, mesh_name.clone(), *kind).await??;
-        Ok(self.ask(|reply| Command::ChangePassword { password, overlap, reply }).await?)
+        Ok(self.driver.ask(|reply| Command::ChangePassword { password, overlap, reply }).await?)
     }
 
     /// Takes a break from the mesh without leaving it: says goodbye to every neighbor and looks
@@ -316,7 +241,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn suspend(&self) -> Result<(), Left> {
-        self.command(Command::Suspend).await
+        self.driver.command(Command::Suspend).await
     }
 
     /// Ends a break. What the others published meanwhile is recovered as far as somebody still
@@ -329,7 +254,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn resume(&self) -> Result<(), Left> {
-        self.command(Command::Resume).await
+        self.driver.command(Command::Resume).await
     }
 
     /// Says something of this node to every member, in place of what was said before: a role,
@@ -344,7 +269,7 @@ impl Mesh {
     /// [`MetadataError`], and nothing changes.
     pub async fn set_metadata(&self, metadata: impl Into<Bytes> + Send) -> Result<(), MetadataError> {
         let metadata = metadata.into();
-        Ok(self.ask(|reply| Command::SetMetadata { metadata, reply }).await??)
+        Ok(self.driver.ask(|reply| Command::SetMetadata { metadata, reply }).await??)
     }
 
     /// Who takes part, as far as this node knows, itself included; with those that recently
@@ -355,7 +280,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn members(&self) -> Result<Vec<MemberInfo>, Left> {
-        self.ask(Command::Members).await
+        self.driver.ask(Command::Members).await
     }
 
     /// How many members the mesh has, and whether [`members`](Self::members) tells of each.
@@ -365,7 +290,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn size(&self) -> Result<MeshSize, Left> {
-        self.ask(Command::Size).await
+        self.driver.ask(Command::Size).await
     }
 
     /// How this node stands in the mesh: links, addresses, resolvers. Cancel safe.
@@ -373,7 +298,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn status(&self) -> Result<Status, Left> {
-        self.ask(Command::Status).await
+        self.driver.ask(Command::Status).await
     }
 
     /// What was counted since the mesh was joined. Cancel safe.
@@ -381,13 +306,13 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn stats(&self) -> Result<MeshStats, Left> {
-        self.ask(Command::Stats).await
+        self.driver.ask(Command::Stats).await
     }
 
     /// Whether this node has a neighbor.
     #[must_use]
     pub fn is_online(&self) -> bool {
-        self.inner.readiness.borrow().online
+        self.driver.readiness().online
     }
 
     /// Waits until this node has a neighbor. Cancel safe.
@@ -395,7 +320,7 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn wait_online(&self) -> Result<(), Left> {
-        self.wait_for(|readiness| readiness.online).await
+        self.driver.wait_for(|readiness| readiness.online).await
     }
 
     /// Waits until a neighbor told this node who takes part, and says it: the
@@ -404,13 +329,8 @@ impl Mesh {
     /// # Errors
     /// [`Left`].
     pub async fn wait_members(&self) -> Result<Vec<MemberInfo>, Left> {
-        self.wait_for(|readiness| readiness.members_known).await?;
+        self.driver.wait_for(|readiness| readiness.members_known).await?;
         self.members().await
-    }
-
-    async fn wait_for(&self, holds: impl Fn(&Readiness) -> bool) -> Result<(), Left> {
-        let mut readiness = self.inner.readiness.clone();
-        readiness.wait_for(holds).await.map(|_| ()).map_err(|_| Left)
     }
 
     /// A ticket: a text with this mesh's name and addresses of nodes in it, signed by this
@@ -421,7 +341,7 @@ impl Mesh {
     /// [`InviteError`] if nobody could be dialed.
     pub async fn invite(&self, lifetime: Option<Duration>) -> Result<String, InviteError> {
         let invitation = Invitation::Find(lifetime);
-        self.ask(|reply| Command::Invite { invitation, reply }).await?
+        self.driver.ask(|reply| Command::Invite { invitation, reply }).await?
     }
 
     /// A ticket that lets newcomers into a mesh with a password who do not know that:
@@ -444,7 +364,7 @@ impl Mesh {
         uses: Option<NonZeroU32>,
     ) -> Result<String, InviteError> {
         let invitation = Invitation::Join { lifetime, uses };
-        self.ask(|reply| Command::Invite { invitation, reply }).await?
+        self.driver.ask(|reply| Command::Invite { invitation, reply }).await?
     }
 
     /// Takes a ticket back that admits. All members are told, whoever made it; one that is cut off
@@ -456,7 +376,7 @@ impl Mesh {
     pub async fn revoke_ticket(&self, ticket: &str) -> Result<(), RevokeError> {
         let (terms, _) = ticket.trim().parse::<Ticket>()?.grant().ok_or(RevokeError::AdmitsNobody)?;
         let revocation = Revocation { grant: terms.id, expires_ms: terms.expires_ms };
-        Ok(self.ask(|reply| Command::Revoke { revocation, reply }).await?)
+        Ok(self.driver.ask(|reply| Command::Revoke { revocation, reply }).await?)
     }
 
     /// Leaves the mesh within 2 s. Up to one second (`leave_timeout`) goes to finding a custodian for
@@ -465,8 +385,8 @@ impl Mesh {
     /// future does not stop the leaving.
     pub async fn leave(&self) {
         // A mesh that is left already has nobody to take the command.
-        let _ = self.command(Command::Leave(None)).await;
-        self.inner.commands.closed().await;
+        let _ = self.driver.command(Command::Leave(None)).await;
+        self.driver.stopped().await;
     }
 
     /// Like [`leave`](Self::leave), but looks for a custodian for up to `timeout`, even if no other
@@ -475,112 +395,51 @@ impl Mesh {
     /// # Errors
     /// [`LeaveError`] if no custodian took some messages. The mesh is left all the same.
     pub async fn leave_within(&self, timeout: Duration) -> Result<(), LeaveError> {
-        let _ = self.command(Command::Leave(Some(timeout.min(peerchannel_mesh::TIME_MAX)))).await;
-        self.inner.commands.closed().await;
-        self.inner.readiness.borrow().left_behind.into_result()
+        let _ = self.driver.command(Command::Leave(Some(timeout.min(peerchannel_mesh::TIME_MAX)))).await;
+        self.driver.stopped().await;
+        self.driver.readiness().left_behind.into_result()
     }
 
     /// The mesh's name.
     #[must_use]
     pub fn mesh_name(&self) -> &MeshName {
-        &self.inner.info.mesh_name
+        &self.driver.info().mesh_name
     }
 
     /// The mesh's id: of its name and its kind of credential.
     #[must_use]
     pub fn mesh_id(&self) -> MeshId {
-        self.inner.info.mesh
+        self.driver.info().mesh
     }
 
     /// This node's id.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
-        self.inner.info.node
+        self.driver.info().node
     }
 
     /// The name this node shows in the mesh.
     #[must_use]
     pub fn name(&self) -> &MemberName {
-        &self.inner.info.name
+        &self.driver.info().name
     }
 
     /// This node's join of the mesh. It rises with [`MeshEvent::Rejoined`](crate::MeshEvent::Rejoined).
     #[must_use]
     pub fn epoch(&self) -> Epoch {
-        *self.inner.info.epoch.borrow()
+        *self.driver.info().epoch.borrow()
     }
 
     /// The UDP address this node listens at.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
-        self.inner.info.local_address
-    }
-
-    pub(crate) fn registry(&self) -> &Registry {
-        &self.inner.registry
-    }
-
-    pub(crate) async fn command(&self, command: Command) -> Result<(), Left> {
-        self.inner.commands.send(command).await.map_err(|_| Left)
-    }
-
-    /// For those who may ask but do not take part.
-    pub(crate) fn weak_commands(&self) -> mpsc::WeakSender<Command> {
-        self.inner.commands.downgrade()
-    }
-
-    /// Publishes a reliable message if that is possible without waiting: nobody else waits, and
-    /// the mesh takes it. `None`: not now.
-    pub(crate) fn publish_now(
-        &self,
-        channel: &ChannelName,
-        key: &Bytes,
-        payload: &Bytes,
-    ) -> Option<Result<Accepted, PublishError>> {
-        let waits = |permits: &Semaphore| permits.available_permits() < PUBLISHERS_MAX;
-        if waits(&self.inner.publishers) || (waits(&self.inner.background) && self.is_background(channel)) {
-            return None;
-        }
-        let Some(core) = self.inner.core.upgrade() else { return Some(Err(Left.into())) };
-        match core.publish_now(channel, key.clone(), payload.clone()) {
-            Err(peerchannel_mesh::PublishError::Busy) => None,
-            result => Some(result.map_err(Into::into)),
-        }
-    }
-
-    fn is_background(&self, channel: &ChannelName) -> bool {
-        self.inner.core.upgrade().is_some_and(|core| core.is_background(channel))
-    }
-
-    fn permits(&self, channel: &ChannelName) -> &Semaphore {
-        if self.is_background(channel) { &self.inner.background } else { &self.inner.publishers }
-    }
-
-    /// A place among those who wait to publish in a channel.
-    pub(crate) async fn publish_permit(&self, channel: &ChannelName) -> Result<SemaphorePermit<'_>, Left> {
-        // Never closed: the error cannot occur.
-        self.permits(channel).acquire().await.map_err(|_| Left)
-    }
-
-    /// For publishers that do not wait.
-    pub(crate) fn try_publish_permit(&self, channel: &ChannelName) -> Option<SemaphorePermit<'_>> {
-        self.permits(channel).try_acquire().ok()
-    }
-
-    pub(crate) async fn ask<T>(
-        &self,
-        question: impl FnOnce(oneshot::Sender<T>) -> Command,
-    ) -> Result<T, Left> {
-        let (reply, answer) = oneshot::channel();
-        self.command(question(reply)).await?;
-        answer.await.map_err(|_| Left)
+        self.driver.info().local_address
     }
 }
 
 impl std::fmt::Debug for Mesh {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let info = &self.inner.info;
-        write!(f, "Mesh({}, {}@{})", info.mesh_name, info.node.short(), self.epoch().get())
+        self.driver.fmt(f)
     }
 }
 

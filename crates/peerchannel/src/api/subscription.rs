@@ -10,9 +10,9 @@ use futures_core::Stream;
 use peerchannel_mesh::{History, Reader};
 use peerchannel_wire::{ChannelName, Cursor, NameError};
 
-use crate::api::mesh::Mesh;
 use crate::dispatch::queue::QueueReceiver;
 use crate::driver::command::{Begun, Command};
+use crate::driver::handle::DriverHandle;
 use crate::types::error::HistoryError;
 use crate::types::events::MeshEvent;
 use crate::types::message::{Incoming, IncomingDirect};
@@ -28,7 +28,7 @@ use crate::types::message::{Incoming, IncomingDirect};
 pub struct Subscribed<T> {
     receiver: QueueReceiver<T>,
     // Keeps the mesh joined.
-    mesh: Mesh,
+    driver: DriverHandle,
     // Whose messages it yields; `None`: not those of one channel.
     channel: Option<Result<ChannelName, NameError>>,
     // Only of one that began with history.
@@ -58,10 +58,10 @@ struct Progress {
 impl<T> Subscribed<T> {
     pub(crate) const fn new(
         receiver: QueueReceiver<T>,
-        mesh: Mesh,
+        driver: DriverHandle,
         channel: Option<Result<ChannelName, NameError>>,
     ) -> Self {
-        Self { receiver, mesh, channel, progress: None }
+        Self { receiver, driver, channel, progress: None }
     }
 
     /// Waits for the next item; `None` when the mesh was left and everything was read.
@@ -120,7 +120,7 @@ impl Subscribed<Incoming> {
     /// # }
     /// ```
     pub fn lossless(self) -> Self {
-        self.mesh.registry().make_lossless(&self.receiver);
+        self.driver.registry().make_lossless(&self.receiver);
         self
     }
 
@@ -182,7 +182,7 @@ impl Subscribed<Incoming> {
     /// # Errors
     /// [`HistoryError`].
     pub async fn history(self, history: History) -> Result<Self, HistoryError> {
-        let Self { receiver: before, mesh, channel, .. } = self;
+        let Self { receiver: before, driver, channel, .. } = self;
         let (largest, lossless) = (before.largest(), before.is_lossless());
         let name = channel.clone().ok_or(HistoryError::AllChannels)??;
         let from = match &history {
@@ -195,8 +195,8 @@ impl Subscribed<Incoming> {
         };
         let latest = history == History::Latest;
         let begin = |reply| Command::History { channel: name, largest, lossless, history, reply };
-        let Begun { receiver, start } = mesh.ask(begin).await?;
-        Ok(Self { receiver, mesh, channel, progress: Some(Progress { start, reader: None, from, latest }) })
+        let Begun { receiver, start } = driver.ask(begin).await?;
+        Ok(Self { receiver, driver, channel, progress: Some(Progress { start, reader: None, from, latest }) })
     }
 
     /// How far it was read: what to store to go on from here by [`History::From`].

@@ -2,5 +2,6 @@
 
 pub(crate) mod backlog;
 pub(crate) mod feed;
+pub(crate) mod items;
 pub(crate) mod queue;
 pub(crate) mod registry;

@@ -13,6 +13,8 @@ use std::task::{Context, Poll, Waker};
 use peerchannel_mesh::Reader;
 use tokio::sync::Notify;
 
+use crate::types::config::Config;
+
 /// What can wait in a subscription's queue.
 pub(crate) trait Queued: Send + 'static {
     /// The item that tells the reader how many were dropped.
@@ -50,6 +52,10 @@ pub(crate) struct QueueLimits {
 }
 
 impl QueueLimits {
+    pub(crate) const fn new(config: &Config) -> Self {
+        Self { entries: config.subscription_items, bytes: config.subscription_bytes, largest: usize::MAX }
+    }
+
     /// What an item of this size counts: one larger than the whole queue takes half of it, so that
     /// others can wait with it. A limit must not make a message undeliverable.
     const fn cost(self, size: usize) -> usize {

@@ -5,19 +5,17 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerchannel_mesh::{Interest, PastItem};
 use peerchannel_wire::{ChannelName, NodeId, Sequence, StreamId, StreamRange};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::api::request::{Arrived, RequestListener, answering};
-use crate::dispatch::feed::{Feed, Sink};
-use crate::dispatch::queue::{Beginning, QueueLimits, QueueReceiver, QueueSender, Queued, queue};
-use crate::net::stream::{MemberStream, StreamListener, taker};
+use super::feed::{Feed, Sink};
+use super::queue::{Beginning, QueueLimits, QueueReceiver, QueueSender, Queued as _, queue};
 use crate::types::events::MeshEvent;
 use crate::types::incomplete::Incomplete;
 use crate::types::message::{Incoming, IncomingDirect};
@@ -48,8 +46,6 @@ pub(crate) struct Registry {
     interest: Notify,
     // Wakes the driver when a lossless subscription fell behind or has room again.
     catch_up: Arc<Notify>,
-    // For want of a place.
-    pub(crate) requests_refused: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -60,10 +56,6 @@ struct Subscribers {
     all: Vec<Feed>,
     events: Vec<QueueSender<MeshEvent>>,
     directs: Vec<QueueSender<IncomingDirect>>,
-    // Who takes the streams of others: one for each channel, as a stream cannot be shared.
-    streams: HashMap<ChannelName, StreamListener>,
-    // Who answers their requests, likewise.
-    requests: HashMap<ChannelName, RequestListener>,
     // What happened since the join, for the first who asks.
     early_events: Option<QueueReceiver<MeshEvent>>,
     // What came soon after the join and nobody was there to hear.
@@ -83,15 +75,7 @@ impl Registry {
         };
         let interest_changed = AtomicBool::new(false);
         let subscribed = Mutex::new(subscribed);
-        let requests_refused = AtomicU64::new(0);
-        Self {
-            limits,
-            subscribed,
-            interest_changed,
-            interest: Notify::new(),
-            catch_up: Arc::default(),
-            requests_refused,
-        }
+        Self { limits, subscribed, interest_changed, interest: Notify::new(), catch_up: Arc::default() }
     }
 
     /// Messages of one channel; without a channel, those of all. Of at most `largest` bytes each.
@@ -156,38 +140,6 @@ impl Registry {
         receiver
     }
 
-    pub(crate) fn streams(&self, channel: &ChannelName) -> mpsc::Receiver<MemberStream> {
-        let (taker, streams) = taker();
-        let mut subscribed = self.lock();
-        if !subscribed.closed {
-            subscribed.streams.retain(|_, taker| !taker.is_closed());
-            subscribed.streams.insert(channel.clone(), taker);
-            self.interest_may_differ();
-        }
-        streams
-    }
-
-    /// Who takes the streams of a channel, if anybody does.
-    pub(crate) fn taker(&self, channel: &ChannelName) -> Option<StreamListener> {
-        self.lock().streams.get(channel).cloned()
-    }
-
-    pub(crate) fn requests(&self, channel: &ChannelName) -> mpsc::Receiver<Arrived> {
-        let (answering, arrived) = answering();
-        let mut subscribed = self.lock();
-        if !subscribed.closed {
-            subscribed.requests.retain(|_, answering| answering.is_open());
-            subscribed.requests.insert(channel.clone(), answering);
-            self.interest_may_differ();
-        }
-        arrived
-    }
-
-    /// Who answers the requests of a channel, if anybody does.
-    pub(crate) fn answering(&self, channel: &ChannelName) -> Option<RequestListener> {
-        self.lock().requests.get(channel).filter(|answering| answering.is_open()).cloned()
-    }
-
     /// A subscription that yields why it cannot work, and ends.
     pub(crate) fn failed(&self, why: Incomplete) -> QueueReceiver<Incoming> {
         let (sender, receiver) = queue(self.limits);
@@ -221,12 +173,9 @@ impl Registry {
         behind
     }
 
-    /// Whether anybody subscribes to messages, answers requests or accepts streams.
-    pub(crate) fn has_consumers(&self) -> bool {
-        let mut subscribed = self.lock();
-        subscribed.requests.values().any(|answering| answering.is_open())
-            || subscribed.streams.values().any(|taker| !taker.is_closed())
-            || subscribed.feeds().any(|feed| feed.is_open())
+    /// Whether anybody subscribes to messages.
+    pub(crate) fn has_subscribers(&self) -> bool {
+        self.lock().feeds().any(|feed| feed.is_open())
     }
 
     /// Tells the subscriptions that it concerns of a possible loss.
@@ -258,7 +207,8 @@ impl Registry {
         self.interest.notified().await;
     }
 
-    fn interest_may_differ(&self) {
+    /// Wakes the driver to update the node's interest and role.
+    pub(crate) fn interest_may_differ(&self) {
         self.interest_changed.store(true, Ordering::Release);
         self.interest.notify_one();
     }

@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::Driver;
 use super::wake::{Done, Purpose};
-use crate::api::node::{MeshEntry, NodeState};
 use crate::net::dial::{Proof, prove};
+use crate::net::state::{MeshEntry, NodeState};
 use crate::types::events::MeshEvent;
 
 /// What a node whose links end has to hear why, before its connection ends: the limit of a goodbye.

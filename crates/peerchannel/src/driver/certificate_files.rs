@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::Metadata;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -11,12 +10,12 @@ use peerchannel_security::{
     Authorities, CertificateError, CertificateHolder, Certification, Revocations, TrustStore, X509File,
 };
 use peerchannel_wire::{Epoch, MemberName, MeshId, NodeId};
-use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::api::node::blocking;
 use crate::dispatch::registry::Registry;
+use crate::platform::blocking::blocking;
+use crate::types::error::CertificateFileError;
 use crate::types::events::MeshEvent;
 use crate::types::log_target;
 
@@ -35,50 +34,6 @@ pub struct CertificateFiles {
     certificate: PathBuf,
     key: PathBuf,
     revocations: Vec<PathBuf>,
-}
-
-/// Why files with certificates cannot be used.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum CertificateFileError {
-    /// A file cannot be read.
-    #[error("{path}: cannot read it: {error}")]
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        error: io::Error,
-    },
-    /// What is in a file is not what belongs there.
-    #[error("{path}: {error}")]
-    Unusable {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        error: CertificateError,
-    },
-    /// The certificate was replaced by one for somebody else.
-    #[error(
-        "{path}: it is for {found:?}, and this node joined as {joined:?}: leave the mesh and join it again"
-    )]
-    OtherHolder {
-        /// The file.
-        path: PathBuf,
-        /// The name in it.
-        found: String,
-        /// The name this node has in the mesh.
-        joined: String,
-    },
-}
-
-impl CertificateFileError {
-    fn path(&self) -> &Path {
-        match self {
-            Self::Unreadable { path, .. } | Self::Unusable { path, .. } | Self::OtherHolder { path, .. } => {
-                path
-            }
-        }
-    }
 }
 
 /// What was read of the files, to join.

@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Driver;
-use crate::driver::certificate_files::Reloader;
-use crate::driver::invite::unix_time;
+use super::certificate_files::Reloader;
+use crate::platform::clock::unix_time;
 use crate::types::events::MeshEvent;
 use crate::types::refusal::CertificateRefusal;
 

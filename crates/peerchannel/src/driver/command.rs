@@ -9,14 +9,13 @@ use peerchannel_security::StretchedPassword;
 use peerchannel_wire::{ChannelName, NodeId, Revocation, Sequence};
 use tokio::sync::{oneshot, watch};
 
-use crate::api::channel::{Commitment, Reached};
+use super::certificate_files::Reloader;
+use super::invite::Invitation;
 use crate::dispatch::queue::QueueReceiver;
-use crate::driver::certificate_files::Reloader;
-use crate::driver::invite::Invitation;
-use crate::net::stream::PeerRoute;
+use crate::net::dial::PeerRoute;
 use crate::types::error::{DeliveryError, DirectError, InviteError, PublishError};
 use crate::types::message::Incoming;
-use crate::types::status::{Ban, MemberInfo, MeshSize, MeshStats, Status};
+use crate::types::status::{Ban, MemberInfo, MeshSize, MeshStats, Reached, Status};
 
 /// An order or a question of a handle.
 pub(crate) enum Command {
@@ -136,4 +135,10 @@ pub(crate) struct Accepted {
     pub(crate) position: Sequence,
     /// How far the channel's own messages are committed; `None` outside the reliable lane.
     pub(crate) commitment: Option<watch::Receiver<Commitment>>,
+}
+
+/// How far the own messages of a channel are committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Commitment {
+    pub(crate) through: Sequence,
 }

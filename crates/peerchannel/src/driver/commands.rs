@@ -176,7 +176,7 @@ impl Driver {
             queue_bytes: self.links.queue_bytes(),
             datagrams_dropped: self.links.datagrams_dropped,
             filter_panics: self.filter_panics.load(Ordering::Relaxed),
-            requests_refused: self.registry.requests_refused.load(Ordering::Relaxed),
+            requests_refused: self.listeners.requests_refused(),
         }
     }
 }

@@ -2,13 +2,14 @@
 //! without the password what lets them in.
 
 use std::num::NonZeroU32;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use peerchannel_security::{Admission, Identity};
 use peerchannel_wire::limits::TICKET_NODES_MAX;
 use peerchannel_wire::{GrantId, GrantTerms, MemberStatus, NodeAddress, TicketFacts};
 
-use crate::api::mesh::MeshInfo;
+use super::info::MeshInfo;
+use crate::platform::clock::{millis, wall_ms};
 use crate::types::error::InviteError;
 use crate::types::status::{MemberInfo, Status};
 
@@ -64,18 +65,4 @@ fn nodes(info: &MeshInfo, status: &Status, members: &[MemberInfo]) -> Vec<NodeAd
     // Others first: the node that makes a ticket may be gone in a moment.
     let others = NODES_MAX - usize::from(own.is_some());
     known.take(others).chain(own).collect()
-}
-
-/// Milliseconds since 1970; 0 where the clock is before that.
-pub(crate) fn wall_ms() -> u64 {
-    millis(unix_time())
-}
-
-/// The time since 1970; 0 where the clock is before that.
-pub(crate) fn unix_time() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -15,7 +15,8 @@ use peerchannel_wire::{
 };
 use tokio::sync::mpsc;
 
-use super::wake::{Arrival, Done, LinkEvent, core_lane};
+use super::wake::{Done, core_lane};
+use crate::net::inbox::{Arrival, LinkEvent};
 use crate::net::pool::Use;
 
 /// What the definition of a stream adds to a frame.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use metrics::{Counter, Gauge, Unit};
 use tokio::time::Instant;
 
-use crate::api::mesh::MeshInfo;
+use super::info::MeshInfo;
 use crate::types::log_target;
 use crate::types::status::MeshStats;
 

@@ -20,7 +20,9 @@ pub(crate) mod command;
 mod commands;
 mod crypto;
 pub(crate) mod filter;
+pub(crate) mod handle;
 mod history;
+pub(crate) mod info;
 pub(crate) mod invite;
 mod links;
 pub(crate) mod metrics;
@@ -32,7 +34,7 @@ pub(crate) mod resolvers;
 mod shared;
 mod start;
 mod unanswered;
-pub(crate) mod wake;
+mod wake;
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -52,35 +54,35 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::Instrument as _;
 
-use crate::api::channel::Reached;
-use crate::api::mesh::{MeshInfo, Readiness};
-use crate::api::node::{MeshEntry, Node, Reservation};
+use self::access::PasswordChange;
+use self::anchors::Anchors;
+use self::catch_up::Consumers;
+use self::certificates::Certificates;
+use self::command::Command;
+use self::crypto::Job;
+use self::history::Beginnings;
+use self::info::{MeshInfo, Readiness};
+use self::links::Links;
+use self::metrics::Recording;
+use self::publish::Publishing;
+use self::resolvers::Health;
+use self::shared::SharedCore;
+use self::unanswered::Unanswered;
+use self::wake::{Done, Purpose, Wake};
 use crate::dispatch::registry::Registry;
-use crate::driver::command::Command;
-use crate::driver::metrics::Recording;
-use crate::driver::resolvers::Health;
-use crate::net::stream::PeerRoute;
+use crate::net::dial::PeerRoute;
+use crate::net::inbox::{Arrival, LinkEvent, Opened};
+use crate::net::listeners::Listeners;
+use crate::net::node::LocalNode;
+use crate::net::state::{MeshEntry, Reservation};
 use crate::platform::addresses;
 use crate::platform::pause::PauseWatch;
 use crate::platform::sleep::SleepClock;
 use crate::types::error::{DeliveryError, DirectError};
 use crate::types::events::MeshEvent;
+use crate::types::status::Reached;
 
-use self::access::PasswordChange;
-use self::anchors::Anchors;
-use self::catch_up::Consumers;
-use self::certificates::Certificates;
-use self::crypto::Job;
-use self::history::Beginnings;
-use self::links::Links;
-use self::publish::Publishing;
-use self::unanswered::Unanswered;
-use self::wake::{Done, LinkEvent, Purpose, Wake};
-
-pub(crate) use self::shared::SharedCore;
 pub(crate) use self::start::{Plan, Secret, start, stretch};
-pub(crate) use self::wake::{Arrival, Opened};
-pub(crate) use crate::net::dial::{DialError, Want, reach};
 
 /// Commands that wait for the driver; further callers wait for room (a guess: a wake's
 /// worth).
@@ -111,13 +113,14 @@ const UNREGISTER_MAX: Duration = Duration::from_secs(1);
 /// One mesh in one process.
 struct Driver {
     core: Arc<SharedCore>,
-    node: Node,
+    node: LocalNode,
     // The node was made for this mesh alone and closes with it.
     private: bool,
     reservation: Reservation,
     entry: Arc<MeshEntry>,
     info: Arc<MeshInfo>,
     registry: Arc<Registry>,
+    listeners: Arc<Listeners>,
     commands: mpsc::Receiver<Command>,
     // The last handle is gone.
     abandoned: bool,
@@ -429,7 +432,8 @@ impl Driver {
     fn heed_interest(&mut self) {
         if self.registry.take_interest_change() {
             let interest = self.registry.interest();
-            let subscribes = self.role == Role::Auto && self.registry.has_consumers();
+            let subscribes =
+                self.role == Role::Auto && (self.listeners.any_open() || self.registry.has_subscribers());
             self.core.with(|core, now| {
                 core.set_interest(now, interest);
                 core.set_role(now, if subscribes { Role::Custodian } else { self.role });
@@ -496,6 +500,7 @@ impl Driver {
         if self.left || leaving.is_some() {
             self.registry.event(MeshEvent::Left);
         }
+        self.listeners.close();
         self.registry.close();
         drop(reservation);
         self.readiness.send_modify(|readiness| readiness.online = false);

@@ -13,15 +13,13 @@ use tracing::field::display;
 use super::crypto::{Job, KeyJob};
 use super::wake::{Done, Purpose};
 use super::{Driver, wake};
-use crate::api::channel::Reached;
-use crate::driver::invite::wall_ms;
-use crate::net::dial::dial;
-use crate::net::stream::PeerRoute;
+use crate::net::dial::{DialError, PeerRoute, dial};
+use crate::platform::clock::wall_ms;
 use crate::types::events::MeshEvent;
 use crate::types::incomplete::Incomplete;
 use crate::types::message::{Direct, Gap, Incoming, IncomingDirect, Message};
 use crate::types::refusal::Refusal;
-use crate::types::status::MeshSize;
+use crate::types::status::{MeshSize, Reached};
 
 /// How long the resolvers together may take: above their own limits, so that their reasons
 /// are seen.
@@ -37,7 +35,14 @@ impl Driver {
                 let node = candidate.node.map(|node| display(node.short()));
                 tracing::debug!(event = "dialing", node, addresses = ?candidate.addresses, "dialing");
                 let (node, entry) = (self.node.state().clone(), self.entry.clone());
-                self.spawn(Purpose::Dial(id), dial(node, entry, id, candidate));
+                self.spawn(Purpose::Dial(id), async move {
+                    match dial(&node, &entry, id, &candidate).await {
+                        Ok(opened) => Done::Dialed(Box::new(opened)),
+                        Err(DialError { address, failure }) => {
+                            Done::DialFailed { dial: id, address, failure }
+                        }
+                    }
+                });
             }
             Output::Knock(address) => self.node.state().endpoint.knock(address),
             Output::Establish { link, number } => self.links.establish(link, number),

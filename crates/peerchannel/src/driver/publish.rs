@@ -10,10 +10,14 @@ use peerchannel_wire::{
     encode_datagram,
 };
 
+use super::command::{Accepted, PublishLane, PublishOrder, WhenBusy};
+use super::info::MeshInfo;
 use super::shared::SharedCore;
-use crate::api::mesh::{MeshInfo, PUBLISHERS_MAX};
-use crate::driver::command::{Accepted, PublishLane, PublishOrder, WhenBusy};
 use crate::types::error::PublishError;
+
+/// Most publishers that wait for the mesh at a time; further ones wait for a permit. Each holds one
+/// payload, which is the caller's own memory (a guess).
+pub(super) const PUBLISHERS_MAX: usize = 1024;
 
 /// What a volatile message has beside key and payload at most, generously: below, its size
 /// need not be computed.

@@ -13,7 +13,7 @@ use peerchannel_wire::{GrantTerms, MeshName, Ticket};
 use tokio::sync::watch;
 
 use crate::dispatch::registry::Registry;
-use crate::driver::invite::wall_ms;
+use crate::platform::clock::wall_ms;
 use crate::types::error::JoinError;
 use crate::types::events::MeshEvent;
 use crate::types::log_target;

@@ -13,12 +13,11 @@ use peerchannel_mesh::{Node, Priority, PublishError as Rejection, Published, Tim
 use peerchannel_wire::{ChannelName, Epoch, MemberCertificate, MemberName, NodeId, Sequence};
 use tokio::sync::{Notify, watch};
 
-use crate::api::channel::Commitment;
-use crate::driver::command::Accepted;
+use super::command::{Accepted, Commitment};
 use crate::platform::clock::Clock;
 
 /// The core, and what a publisher needs beside it.
-pub(crate) struct SharedCore {
+pub(super) struct SharedCore {
     state: Mutex<State>,
     clock: Clock,
     // A handle published: the driver has orders to carry out.
@@ -57,22 +56,22 @@ impl SharedCore {
     }
 
     /// The name a node shows, if it is known.
-    pub(crate) fn name_of(&self, node: NodeId) -> Option<MemberName> {
+    pub(super) fn name_of(&self, node: NodeId) -> Option<MemberName> {
         self.with(|core, _| core.name_of(node).cloned())
     }
 
     /// Whether what is published in a channel waits for all else.
-    pub(crate) fn is_background(&self, channel: &ChannelName) -> bool {
+    pub(super) fn is_background(&self, channel: &ChannelName) -> bool {
         self.with(|core, _| core.priority(channel)) == Priority::Background
     }
 
     /// Whether every member becomes known here, rather than a sample of them.
-    pub(crate) fn members_complete(&self) -> bool {
+    pub(super) fn members_complete(&self) -> bool {
         self.with(|core, _| core.members_complete())
     }
 
     /// Publishes for a handle, which must not be kept waiting by the driver.
-    pub(crate) fn publish_now(
+    pub(super) fn publish_now(
         &self,
         channel: &ChannelName,
         key: Bytes,

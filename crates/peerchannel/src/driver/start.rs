@@ -16,24 +16,28 @@ use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
 use super::anchors::Anchors;
+use super::certificate_files::{CertificateFiles, Delegate, Loaded};
 use super::certificates::Certificates;
+use super::filter::Guarded;
+use super::handle::{DriverHandle, Shared};
+use super::info::{MeshInfo, Readiness};
 use super::links::Links;
+use super::metrics::Recording;
 use super::publish::Publishing;
+use super::resolvers::{CheckedChoice, Health};
 use super::shared::SharedCore;
 use super::unanswered::Unanswered;
 use super::{COMMANDS_MAX, Driver, INBOX_MAX};
-use crate::api::mesh::{Mesh, MeshInfo, Readiness};
-use crate::api::node::{MeshEntry, Node, Reservation, blocking};
+use crate::dispatch::queue::QueueLimits;
 use crate::dispatch::registry::Registry;
-use crate::driver::certificate_files::{CertificateFiles, Delegate, Loaded};
-use crate::driver::filter::Guarded;
-use crate::driver::invite::wall_ms;
-use crate::driver::metrics::Recording;
-use crate::driver::resolvers::{CheckedChoice, Health};
+use crate::net::listeners::Listeners;
+use crate::net::node::LocalNode;
+use crate::net::state::{MeshEntry, Reservation};
 use crate::platform::addresses;
-use crate::platform::clock::Clock;
+use crate::platform::blocking::blocking;
+use crate::platform::clock::{Clock, wall_ms};
 use crate::types::config::Config;
-use crate::types::error::JoinError;
+use crate::types::error::{JoinError, StartError};
 
 /// A join with its options checked.
 pub(crate) struct Plan {
@@ -65,7 +69,7 @@ pub(crate) enum Secret {
 /// Joins: from here on the node is in the mesh and looks for others.
 ///
 /// Dropping the future joins nothing; an epoch may be used up.
-pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError> {
+pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinError> {
     let kind = match (&plan.password, &plan.certificate) {
         (None, None) => CredentialKind::Open,
         (Some(_), None) => CredentialKind::Password,
@@ -73,12 +77,13 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
         (Some(_), Some(_)) => CredentialKind::PasswordAndCertificate,
     };
     let mesh = mesh_id(&plan.mesh, kind);
-    let reservation = Reservation::new(&node, mesh, &plan.mesh)?;
-    let registry = Arc::new(Registry::new(plan.config.queue_limits()));
+    let reservation = Reservation::new(node.state().clone(), mesh, &plan.mesh)?;
+    let registry = Arc::new(Registry::new(QueueLimits::new(&plan.config)));
+    let listeners = Arc::new(Listeners::new(registry.clone()));
     let (password, ticket) = match plan.password {
         Some(Secret::Password(password)) => {
             let stretched = stretch(password, plan.mesh.clone(), kind).await;
-            (Some(stretched.map_err(crate::types::error::StartError::from)??), None)
+            (Some(stretched.map_err(StartError::from)??), None)
         }
         Some(Secret::Ticket(terms, secret)) => (None, Some((terms, secret))),
         None => (None, None),
@@ -98,7 +103,7 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
         }
     }
     let epoch = node.next_epoch(mesh, 0).await?;
-    let delegate = Delegate { mesh, node: node.node_id(), epoch, name: plan.name.clone() };
+    let delegate = Delegate { mesh, node: node.state().id, epoch, name: plan.name.clone() };
     let reloader = match loaded.zip(plan.certificate) {
         Some((loaded, files)) => Some(loaded.delegate(files, delegate, registry.clone())?),
         None => None,
@@ -184,10 +189,23 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
         admission: admission.clone(),
         inbox: inbox_in.clone(),
         registry: registry.clone(),
+        listeners: listeners.clone(),
     });
-    let entry = Arc::new(MeshEntry { admission, inbox: inbox_in, registry: registry.clone() });
+    let entry = Arc::new(MeshEntry {
+        admission,
+        inbox: inbox_in,
+        registry: registry.clone(),
+        listeners: listeners.clone(),
+    });
     let core = Arc::new(SharedCore::new(core, clock));
-    let publisher = Arc::downgrade(&core);
+    let handle = DriverHandle::new(Shared {
+        info: info.clone(),
+        commands: commands_in,
+        core: Arc::downgrade(&core),
+        registry: registry.clone(),
+        listeners: listeners.clone(),
+        readiness: readiness_receiver,
+    });
     let driver = Driver {
         core,
         node,
@@ -195,7 +213,8 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
         reservation,
         entry,
         info: info.clone(),
-        registry: registry.clone(),
+        registry,
+        listeners,
         commands,
         abandoned: false,
         inbox,
@@ -238,7 +257,7 @@ pub(crate) async fn start(node: Node, mut plan: Plan) -> Result<Mesh, JoinError>
     tracing::info!(parent: &span, event = "joined", epoch = epoch.get(), "joined");
     // Ends with the last handle or by leaving; ends everything it owns before.
     tokio::spawn(driver.run().instrument(span));
-    Ok(Mesh::new(info, commands_in, publisher, registry, readiness_receiver))
+    Ok(handle)
 }
 
 /// Takes about 0.2 s and 64 MiB, off the executor.

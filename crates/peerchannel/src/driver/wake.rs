@@ -1,17 +1,15 @@
 //! Everything that can wake a driver.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use peerchannel_mesh::{Candidate, DialFailure, DialId, Lane, LinkId, LinkLoss};
-use peerchannel_transport::{ControlStream, InFlight, Link, LinkReader};
-use peerchannel_wire::{ControlFrame, DataFrame, Epoch, Features, NodeId};
+use peerchannel_mesh::{Candidate, DialFailure, DialId, Lane, LinkId};
+use peerchannel_wire::{Epoch, NodeId};
 
-use crate::driver::command::Command;
-use crate::net::pool::Use;
+use super::command::Command;
+use crate::net::inbox::{Arrival, Opened};
 
 /// Why the driver woke up.
-pub(crate) enum Wake {
+pub(super) enum Wake {
     /// A handle wants something.
     Command(Command),
     /// The last handle was dropped.
@@ -38,56 +36,9 @@ pub(crate) enum Wake {
     Deadline,
 }
 
-/// What others put into the driver's inbox.
-pub(crate) enum Arrival {
-    /// A peer was admitted.
-    Opened(Box<Opened>),
-    /// Something happened on a link.
-    Link { link: LinkId, event: LinkEvent },
-}
-
-/// An event on a link. Frames come with the transport's permit, which bounds the bytes in the
-/// inbox: it is dropped when the core has the frames.
-pub(crate) enum LinkEvent {
-    Control {
-        frames: Vec<ControlFrame>,
-        permit: InFlight,
-    },
-    Data {
-        frames: Vec<DataFrame>,
-        permit: InFlight,
-    },
-    Volatile(Box<DataFrame>),
-    LaneFinished,
-    Drained(peerchannel_transport::Lane),
-    /// The link is over.
-    Closed(LinkLoss),
-}
-
-/// An admitted control stream, made a link.
-pub(crate) struct Opened {
-    pub(crate) dial: Option<DialId>,
-    pub(crate) link: Link,
-    pub(crate) reader: LinkReader,
-    pub(crate) peer: NodeId,
-    pub(crate) address: SocketAddr,
-    pub(crate) rtt: Duration,
-    pub(crate) features: Features,
-    pub(crate) usage: Use,
-}
-
-impl Opened {
-    pub(crate) fn new(dial: Option<DialId>, control: ControlStream, features: Features, usage: Use) -> Self {
-        let connection = control.connection();
-        let (peer, address, rtt) = (connection.peer(), connection.remote_address(), connection.rtt());
-        let (link, reader) = control.into_link();
-        Self { dial, link, reader, peer, address, rtt, features, usage }
-    }
-}
-
 /// What a task of the driver is for, to tell the core should it end without a result.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Purpose {
+pub(super) enum Purpose {
     Dial(DialId),
     Resolve,
     Read(LinkId),
@@ -97,7 +48,7 @@ pub(crate) enum Purpose {
 }
 
 /// How a task of the driver ended.
-pub(crate) enum Done {
+pub(super) enum Done {
     Dialed(Box<Opened>),
     DialFailed {
         dial: DialId,
@@ -117,7 +68,7 @@ pub(crate) enum Done {
 }
 
 /// The core's name for a lane of the transport.
-pub(crate) const fn core_lane(lane: peerchannel_transport::Lane) -> Lane {
+pub(super) const fn core_lane(lane: peerchannel_transport::Lane) -> Lane {
     match lane {
         peerchannel_transport::Lane::Control => Lane::Control,
         peerchannel_transport::Lane::Interactive => Lane::Data,
@@ -126,6 +77,6 @@ pub(crate) const fn core_lane(lane: peerchannel_transport::Lane) -> Lane {
 }
 
 /// The core's name for a place a resolver found.
-pub(crate) fn candidate(found: peerchannel_resolver::Found) -> Candidate {
+pub(super) fn candidate(found: peerchannel_resolver::Found) -> Candidate {
     Candidate { node: found.node, addresses: found.addresses }
 }

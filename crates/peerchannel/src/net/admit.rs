@@ -18,12 +18,12 @@ use peerchannel_wire::{AdmissionFrame, Features, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::api::node::NodeState;
-use crate::driver::invite::unix_time;
-use crate::driver::{Arrival, Opened};
-use crate::net::clones::CloneProbe;
-use crate::net::pool::{Use, Uses};
-use crate::net::stream;
+use super::clones::CloneProbe;
+use super::inbox::{Arrival, Opened};
+use super::pool::{Use, Uses};
+use super::state::NodeState;
+use super::stream;
+use crate::platform::clock::unix_time;
 use crate::types::events::MeshEvent;
 use crate::types::log_target;
 use crate::types::refusal::Refusal;
@@ -168,7 +168,7 @@ async fn hand_over(node: &NodeState, admitted: &Admitted, control: ControlStream
     // Left in this very moment: the peer sees the stream end and looks elsewhere.
     let Some(entry) = node.mesh(&admitted.mesh) else { return control.reject(CloseReason::Abandoned) };
     if admitted.features == Features::BYTE_STREAMS {
-        return stream::take(&entry.registry, control, usage).await;
+        return stream::take(&entry.listeners, control, usage).await;
     }
     let opened = Box::new(Opened::new(None, control, admitted.features, usage));
     // The driver takes what it is given; if it has ended, the link ends with the value.

@@ -11,7 +11,7 @@ use peerchannel_transport::{CloseReason, Connection, ControlStream};
 use peerchannel_wire::MeshId;
 use tokio::time::{Instant, timeout};
 
-use crate::api::node::NodeState;
+use super::state::NodeState;
 use crate::types::events::MeshEvent;
 
 /// Starts a probe. No protobuf message starts with a zero byte.

@@ -14,12 +14,12 @@ use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, CredentialKind, Feature
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::api::node::{MeshEntry, NodeState};
-use crate::driver::invite::unix_time;
-use crate::driver::wake::{Done, Opened};
-use crate::net::admit;
-use crate::net::pool::Use;
+use super::admit;
+use super::inbox::Opened;
+use super::pool::Use;
+use super::state::{MeshEntry, NodeState};
 use crate::platform::addresses;
+use crate::platform::clock::unix_time;
 use crate::types::log_target;
 use crate::types::refusal::Refusal;
 
@@ -36,8 +36,8 @@ const REUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Why a dial failed, and where it was tried last.
 pub(crate) struct DialError {
-    address: Option<SocketAddr>,
-    failure: DialFailure,
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) failure: DialFailure,
 }
 
 impl DialError {
@@ -68,7 +68,7 @@ impl fmt::Display for DialError {
 
 /// What a control stream is opened for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Want {
+enum Want {
     /// A link of the mesh.
     Link,
     /// A stream of an application's bytes: nothing else is offered, which says so.
@@ -85,33 +85,47 @@ impl Want {
     }
 }
 
-/// Carries out one order to dial.
-pub(crate) async fn dial(
-    node: Arc<NodeState>,
-    mesh: Arc<MeshEntry>,
-    dial: DialId,
-    candidate: Candidate,
-) -> Done {
-    match reach(&node, &mesh.admission, &candidate, Want::Link).await {
-        Ok((control, features, usage)) => {
-            let peer = control.connection().peer();
-            // In an open mesh the peer has proved nothing that would make it known.
-            if mesh.admission.kind() != CredentialKind::Open {
-                node.gate().admitted(node.now(), peer, *mesh.admission.mesh());
-            }
-            Done::Dialed(Box::new(Opened::new(Some(dial), control, features, usage)))
-        }
-        Err(DialError { address, failure }) => Done::DialFailed { dial, address, failure },
+/// A control stream to a node that admitted this one, the features that both support, and the use of
+/// its connection.
+pub(crate) type AdmittedStream = (ControlStream, Features, Use);
+
+/// How to reach a member for a byte stream or a request.
+pub(crate) struct PeerRoute {
+    pub(crate) node: Arc<NodeState>,
+    pub(crate) mesh: Arc<MeshEntry>,
+    pub(crate) candidate: Candidate,
+}
+
+impl PeerRoute {
+    /// Connects, or reuses a connection, and runs admission.
+    pub(crate) async fn connect(&self) -> Result<AdmittedStream, DialError> {
+        reach(&self.node, &self.mesh.admission, &self.candidate, Want::Bytes).await
     }
 }
 
+/// Opens a link of the mesh to a candidate.
+pub(crate) async fn dial(
+    node: &Arc<NodeState>,
+    mesh: &MeshEntry,
+    dial: DialId,
+    candidate: &Candidate,
+) -> Result<Opened, DialError> {
+    let (control, features, usage) = reach(node, &mesh.admission, candidate, Want::Link).await?;
+    let peer = control.connection().peer();
+    // In an open mesh the peer has proved nothing that would make it known.
+    if mesh.admission.kind() != CredentialKind::Open {
+        node.gate().admitted(node.now(), peer, *mesh.admission.mesh());
+    }
+    Ok(Opened::new(Some(dial), control, features, usage))
+}
+
 /// A control stream to a node that admitted this one.
-pub(crate) async fn reach(
+async fn reach(
     node: &Arc<NodeState>,
     admission: &Admission,
     candidate: &Candidate,
     want: Want,
-) -> Result<(ControlStream, Features, Use), DialError> {
+) -> Result<AdmittedStream, DialError> {
     if candidate.node == Some(node.id) {
         let address = candidate.addresses.first().copied();
         return Err(DialError { address, failure: DialFailure::Oneself });
@@ -165,7 +179,7 @@ fn finish(
     ended: Result<(ControlStream, Features), Ended>,
     connection: &Connection,
     usage: Use,
-) -> Result<(ControlStream, Features, Use), DialError> {
+) -> Result<AdmittedStream, DialError> {
     let failure = match ended {
         Ok((control, features)) => return Ok((control, features, usage)),
         Err(Ended::Lost(why)) => DialFailure::Unreachable(why),

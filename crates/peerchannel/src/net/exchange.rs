@@ -12,7 +12,6 @@
 //! waits for the reply.
 
 use std::io;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,16 +20,19 @@ use peerchannel_wire::{ChannelName, Features};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use crate::api::request::Arrived;
-use crate::api::request::REQUEST_MAX;
-use crate::dispatch::registry::Registry;
-use crate::net::pool::Use;
-use crate::net::stream::{AdmittedStream, BUSY, MemberStream, NOBODY, TAKEN, frame};
+use super::dial::AdmittedStream;
+use super::listeners::{Arrived, Listeners};
+use super::pool::Use;
+use super::stream::{BUSY, MemberStream, NOBODY, TAKEN, frame};
 use crate::types::error::RequestError;
 use crate::types::log_target;
 
+/// The longest request and the longest reply, in bytes: what is longer is for a
+/// [byte stream](crate::Channel::open_stream).
+pub const REQUEST_MAX: usize = 1 << 20;
+
 /// What the first frame of a request begins with, and no name of a channel does: ASCII's ENQ.
-pub(crate) const ENQUIRY: u8 = 5;
+pub(super) const ENQUIRY: u8 = 5;
 
 /// How the answer goes on after `TAKEN`.
 const REPLIED: u8 = 0;
@@ -81,10 +83,10 @@ pub(crate) async fn ask(
 }
 
 /// Gives a request of an admitted member to the application, or refuses it.
-pub(crate) async fn take(registry: &Registry, channel: &ChannelName, control: ControlStream, usage: Use) {
+pub(super) async fn take(listeners: &Listeners, channel: &ChannelName, control: ControlStream, usage: Use) {
     let Ok(stream) = MemberStream::new(control, usage) else { return };
     // One that comes too slowly is dropped, and its permit free again.
-    match timeout(TRANSFER_WITHIN, receive(registry, channel, stream)).await {
+    match timeout(TRANSFER_WITHIN, receive(listeners, channel, stream)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(
             target: log_target::REQUEST_EXCHANGE, %error, "a request did not arrive"
@@ -93,19 +95,19 @@ pub(crate) async fn take(registry: &Registry, channel: &ChannelName, control: Co
     }
 }
 
-async fn receive(registry: &Registry, channel: &ChannelName, mut stream: MemberStream) -> io::Result<()> {
+async fn receive(listeners: &Listeners, channel: &ChannelName, mut stream: MemberStream) -> io::Result<()> {
     let length = stream.read_u32().await? as usize;
     if length > REQUEST_MAX {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    let Some(answering) = registry.answering(channel) else { return refuse(stream, NOBODY).await };
-    let Some(permit) = answering.permit(stream.member(), length) else {
-        registry.requests_refused.fetch_add(1, Ordering::Relaxed);
+    let Some(listener) = listeners.request_listener(channel) else { return refuse(stream, NOBODY).await };
+    let Some(permit) = listener.permit(stream.member(), length) else {
+        listeners.count_refused_request();
         return refuse(stream, BUSY).await;
     };
     let payload = read_exactly(&mut stream, length).await?;
     stream.write_all(TAKEN).await?;
-    answering.hand_over(Arrived { stream, permit, payload });
+    listener.hand_over(Arrived { stream, permit, payload });
     Ok(())
 }
 

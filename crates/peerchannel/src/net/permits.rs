@@ -5,14 +5,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerchannel_wire::NodeId;
 
+use super::exchange::REQUEST_MAX;
+
 /// Requests of a channel that wait for the application or are being answered (a guess).
-pub(crate) const REQUESTS_MAX: usize = 64;
+pub(super) const REQUESTS_MAX: usize = 64;
 
 /// Of these, those of one member: half of the streams that its connection may have.
-pub(crate) const FROM_ONE_MAX: usize = 16;
+pub(super) const FROM_ONE_MAX: usize = 16;
 
 /// Bytes of these requests: twice what may wait in a subscription.
-const BYTES_MAX: usize = 32 * crate::REQUEST_MAX;
+const BYTES_MAX: usize = 32 * REQUEST_MAX;
 
 /// Of these, those of one member.
 const BYTES_FROM_ONE_MAX: usize = BYTES_MAX / 2;
@@ -22,7 +24,7 @@ const _: () = assert!(FROM_ONE_MAX < REQUESTS_MAX && BYTES_FROM_ONE_MAX < BYTES_
 
 /// The permits of one channel.
 #[derive(Debug, Default)]
-pub(crate) struct Permits(Mutex<Taken>);
+pub(super) struct Permits(Mutex<Taken>);
 
 #[derive(Debug, Default)]
 struct Taken {
@@ -59,7 +61,7 @@ pub(crate) struct Permit {
 
 impl Permits {
     /// Room for a request of a member, if there is some.
-    pub(crate) fn take(self: &Arc<Self>, from: NodeId, bytes: usize) -> Option<Permit> {
+    pub(super) fn take(self: &Arc<Self>, from: NodeId, bytes: usize) -> Option<Permit> {
         let mut taken = self.lock();
         let all = taken.all.with(bytes, Sum { requests: REQUESTS_MAX, bytes: BYTES_MAX })?;
         let one = taken.from.get(&from).copied().unwrap_or_default();
@@ -107,13 +109,13 @@ mod tests {
         };
         check(|_| 1, 0, FROM_ONE_MAX);
         check(|n| u8::try_from(n).unwrap(), 0, REQUESTS_MAX);
-        check(|_| 1, crate::REQUEST_MAX, FROM_ONE_MAX);
-        check(|n| u8::try_from(n).unwrap(), crate::REQUEST_MAX, 32);
+        check(|_| 1, REQUEST_MAX, FROM_ONE_MAX);
+        check(|n| u8::try_from(n).unwrap(), REQUEST_MAX, 32);
     }
 
     #[test]
     fn a_member_that_asks_too_much_keeps_nobody_out() {
-        for bytes in [0, crate::REQUEST_MAX] {
+        for bytes in [0, REQUEST_MAX] {
             let permits = Arc::default();
             let _greedy = fill(&permits, |_| 1, bytes);
             assert!(permits.take(NodeId::from_bytes([2; 32]), bytes).is_some());

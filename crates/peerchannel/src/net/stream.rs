@@ -3,38 +3,29 @@
 use std::fmt;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures_core::Stream;
-use peerchannel_mesh::Candidate;
 use peerchannel_transport::{ByteStream, CloseReason, ControlStream, StreamError as ControlError};
 use peerchannel_wire::{ChannelName, Features, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::api::mesh::Mesh;
-use crate::api::node::{MeshEntry, NodeState};
-use crate::api::request;
-use crate::dispatch::registry::Registry;
-use crate::driver::{DialError, Want, reach};
-use crate::net::pool::Use;
+use super::dial::AdmittedStream;
+use super::exchange;
+use super::listeners::Listeners;
+use super::pool::Use;
 use crate::types::error::StreamError;
-
-/// Streams of others that may wait for the application to take them; further ones are refused
-/// as busy. An opened stream holds up to its receive window, 1 MiB.
-const WAITING_MAX: usize = 16;
 
 /// How long the other application may take to take a stream. Its node answers by itself.
 const TAKEN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The answer to the channel's name. Empty: the stream is taken, and bytes follow. Else its one byte
 /// says why not. A reset would overtake the end of the admission.
-pub(crate) const TAKEN: &[u8] = &[0];
-pub(crate) const NOBODY: &[u8] = &[1, 0];
-pub(crate) const BUSY: &[u8] = &[1, 1];
+pub(super) const TAKEN: &[u8] = &[0];
+pub(super) const NOBODY: &[u8] = &[1, 0];
+pub(super) const BUSY: &[u8] = &[1, 1];
 
 /// Bytes both ways between this node and one other member, encrypted and in order, with flow
 /// control of their own: whoever reads slowly slows down the other end and nobody else.
@@ -50,7 +41,7 @@ pub struct MemberStream {
 }
 
 impl MemberStream {
-    pub(crate) fn new(control: ControlStream, usage: Use) -> Result<Self, ControlError> {
+    pub(super) fn new(control: ControlStream, usage: Use) -> Result<Self, ControlError> {
         Ok(Self { bytes: control.into_bytes()?, _usage: usage })
     }
 
@@ -104,64 +95,6 @@ impl fmt::Debug for MemberStream {
     }
 }
 
-/// Streams that others open to this node. Counts as a handle of the mesh.
-#[must_use = "streams are refused once it is dropped"]
-pub struct Streams {
-    opened: mpsc::Receiver<MemberStream>,
-    // Keeps the mesh joined.
-    _mesh: Mesh,
-}
-
-impl Streams {
-    pub(crate) const fn new(opened: mpsc::Receiver<MemberStream>, mesh: Mesh) -> Self {
-        Self { opened, _mesh: mesh }
-    }
-
-    /// Waits for the next stream; `None` when the mesh was left, or the channel's
-    /// streams were asked for again. Cancel safe.
-    pub async fn next(&mut self) -> Option<MemberStream> {
-        self.opened.recv().await
-    }
-}
-
-impl Stream for Streams {
-    type Item = MemberStream;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<MemberStream>> {
-        self.opened.poll_recv(context)
-    }
-}
-
-impl fmt::Debug for Streams {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Streams").finish_non_exhaustive()
-    }
-}
-
-/// What waits for the application, and who takes it.
-pub(crate) type StreamListener = mpsc::Sender<MemberStream>;
-
-pub(crate) fn taker() -> (StreamListener, mpsc::Receiver<MemberStream>) {
-    mpsc::channel(WAITING_MAX)
-}
-
-/// How to reach a member: what the driver knows of it.
-pub(crate) struct PeerRoute {
-    pub(crate) node: Arc<NodeState>,
-    pub(crate) mesh: Arc<MeshEntry>,
-    pub(crate) candidate: Candidate,
-}
-
-/// A control stream to a member that admitted this node.
-pub(crate) type AdmittedStream = (ControlStream, Features, Use);
-
-impl PeerRoute {
-    /// Goes there.
-    pub(crate) async fn connect(&self) -> Result<AdmittedStream, DialError> {
-        reach(&self.node, &self.mesh.admission, &self.candidate, Want::Bytes).await
-    }
-}
-
 /// Opens a stream and waits until the other application has it.
 pub(crate) async fn open(
     admitted: AdmittedStream,
@@ -188,7 +121,7 @@ pub(crate) async fn open(
 }
 
 /// A name as a frame.
-pub(crate) fn frame(text: impl AsRef<[u8]>) -> Bytes {
+pub(super) fn frame(text: impl AsRef<[u8]>) -> Bytes {
     let text = text.as_ref();
     let mut frame = Vec::with_capacity(2 + text.len());
     prost::encoding::encode_varint(text.len() as u64, &mut frame);
@@ -197,9 +130,9 @@ pub(crate) fn frame(text: impl AsRef<[u8]>) -> Bytes {
 }
 
 /// Gives a stream or a request of an admitted member to the application, or refuses it.
-pub(crate) async fn take(registry: &Registry, mut control: ControlStream, usage: Use) {
+pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usage: Use) {
     let Ok(Ok(Some(name))) = timeout(TAKEN_WITHIN, control.recv()).await else { return };
-    let (asks, name) = match name.strip_prefix(&[request::ENQUIRY]) {
+    let (asks, name) = match name.strip_prefix(&[exchange::ENQUIRY]) {
         Some(name) => (true, name),
         None => (false, &*name),
     };
@@ -207,10 +140,10 @@ pub(crate) async fn take(registry: &Registry, mut control: ControlStream, usage:
         return control.reject(CloseReason::ProtocolViolation);
     };
     if asks {
-        return request::take(registry, &channel, control, usage).await;
+        return exchange::take(listeners, &channel, control, usage).await;
     }
-    let taker = registry.taker(&channel);
-    let (answer, permit) = match taker.map(mpsc::Sender::try_reserve_owned) {
+    let listener = listeners.stream_listener(&channel);
+    let (answer, permit) = match listener.map(mpsc::Sender::try_reserve_owned) {
         Some(Ok(permit)) => (TAKEN, Some(permit)),
         Some(Err(mpsc::error::TrySendError::Full(_))) => (BUSY, None),
         Some(Err(mpsc::error::TrySendError::Closed(_))) | None => (NOBODY, None),

@@ -1,4 +1,6 @@
-//! Time as the driver and the core see it.
+//! The core's monotonic clock, and the wall clock.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel_mesh::Time;
 use tokio::time::Instant;
@@ -20,4 +22,19 @@ impl Clock {
     pub(crate) fn instant(&self, time: Time) -> Instant {
         self.start + time.since(Time::ZERO)
     }
+}
+
+/// Milliseconds since 1970; 0 where the clock is before that.
+pub(crate) fn wall_ms() -> u64 {
+    millis(unix_time())
+}
+
+/// The time since 1970; 0 where the clock is before that.
+pub(crate) fn unix_time() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Whole milliseconds, saturating.
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod anchors;
+pub(crate) mod blocking;
 pub(crate) mod clock;
 pub(crate) mod contacts;
 pub(crate) mod network;

@@ -37,11 +37,11 @@ use prost::Message as _;
 use thiserror::Error;
 use tokio::task::JoinSet;
 
+use self::names::NameLookup;
 use crate::api::channel::{Channel, Published};
-use crate::api::mesh::Mesh;
 use crate::api::request::{IncomingRequest, Request, RequestAll, RequestAny, Requests};
 use crate::api::subscription::Subscription;
-use crate::service::names::NameLookup;
+use crate::driver::handle::DriverHandle;
 use crate::types::error::PublishError;
 use crate::types::incomplete::Incomplete;
 use crate::types::message::{Author, Gap, Incoming};
@@ -274,20 +274,20 @@ pub fn reply(message: &impl prost::Message) -> Bytes {
 ///
 /// One service for each channel: a later one takes over its requests.
 pub fn serve<S: Service>(channel: &Channel, service: S) -> impl Future<Output = ()> + Send + use<S> {
-    let (told, asked, mesh) = (channel.subscribe(), channel.requests(), channel.mesh().clone());
+    let (told, asked, driver) = (channel.subscribe(), channel.requests(), channel.driver().clone());
     let service = Arc::new(service);
     async move {
-        tokio::join!(be_told(&*service, told, &mesh), be_asked(&service, asked, &mesh));
+        tokio::join!(be_told(&*service, told, &driver), be_asked(&service, asked, &driver));
     }
 }
 
 /// One after the other, which keeps their order.
-async fn be_told<S: Service>(service: &S, mut told: Subscription, mesh: &Mesh) {
+async fn be_told<S: Service>(service: &S, mut told: Subscription, driver: &DriverHandle) {
     let mut lookup = NameLookup::new();
     while let Some(incoming) = told.next().await {
         let call = match incoming {
             Incoming::Message(message) => {
-                let name = lookup.name_of(mesh, message.from).await;
+                let name = lookup.name_of(driver, message.from).await;
                 Call::new(Caller { node: message.from, name }, message.payload)
             }
             Incoming::Gap(gap) => Err(Missed::Gap(gap)),
@@ -305,12 +305,12 @@ async fn be_told<S: Service>(service: &S, mut told: Subscription, mesh: &Mesh) {
 }
 
 /// Side by side: as many as a channel has requests at a time.
-async fn be_asked<S: Service>(service: &Arc<S>, mut asked: Requests, mesh: &Mesh) {
+async fn be_asked<S: Service>(service: &Arc<S>, mut asked: Requests, driver: &DriverHandle) {
     let mut answers = JoinSet::new();
     loop {
         tokio::select! {
             request = asked.next() => match request {
-                Some(request) => drop(answers.spawn(answer(service.clone(), request, mesh.clone()))),
+                Some(request) => drop(answers.spawn(answer(service.clone(), request, driver.clone()))),
                 None => break,
             },
             Some(_) = answers.join_next() => {}
@@ -319,9 +319,9 @@ async fn be_asked<S: Service>(service: &Arc<S>, mut asked: Requests, mesh: &Mesh
     while answers.join_next().await.is_some() {}
 }
 
-async fn answer<S: Service>(service: Arc<S>, mut request: IncomingRequest, mesh: Mesh) {
+async fn answer<S: Service>(service: Arc<S>, mut request: IncomingRequest, driver: DriverHandle) {
     // Whoever is not known yet keeps nobody waiting but itself.
-    let name = NameLookup::new().name_of(&mesh, request.from).await;
+    let name = NameLookup::new().name_of(&driver, request.from).await;
     let caller = Caller { node: request.from, name };
     let handled = match Call::new(caller, std::mem::take(&mut request.payload)) {
         Ok(call) => tokio::select! {

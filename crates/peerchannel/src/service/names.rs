@@ -8,7 +8,7 @@ use std::time::Duration;
 use peerchannel_wire::{MemberName, NodeId};
 use tokio::time::{Instant, sleep};
 
-use crate::api::mesh::Mesh;
+use crate::driver::handle::DriverHandle;
 
 /// The longest wait: so long after its first link a node knows the members (docs/protocol.md
 /// section 5.3).
@@ -34,8 +34,8 @@ impl NameLookup {
     }
 
     /// The name a node shows; empty if it is not known in time. Cancel safe.
-    pub(crate) async fn name_of(&mut self, mesh: &Mesh, node: NodeId) -> MemberName {
-        self.wait_for(|| mesh.name_of(node)).await.unwrap_or_default()
+    pub(crate) async fn name_of(&mut self, driver: &DriverHandle, node: NodeId) -> MemberName {
+        self.wait_for(|| driver.name_of(node)).await.unwrap_or_default()
     }
 
     async fn wait_for<T>(&mut self, look: impl Fn() -> Option<T>) -> Option<T> {

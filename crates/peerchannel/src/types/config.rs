@@ -2,8 +2,6 @@
 
 use peerchannel_mesh::ConfigError;
 
-use crate::dispatch::queue::QueueLimits;
-
 /// How a node behaves in one mesh: the mesh's own settings, and what subscriptions may hold.
 /// `Config::default()` is right for most.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,9 +46,5 @@ impl Config {
         at_least_one("subscription_bytes", self.subscription_bytes)?;
         at_least_one("subscription_items", self.subscription_items)?;
         self.mesh.validate()
-    }
-
-    pub(crate) const fn queue_limits(&self) -> QueueLimits {
-        QueueLimits { entries: self.subscription_items, bytes: self.subscription_bytes, largest: usize::MAX }
     }
 }

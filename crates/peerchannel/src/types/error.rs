@@ -3,6 +3,7 @@
 use std::error::Error as _;
 use std::fmt;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use peerchannel_mesh::{ConfigError, MetadataTooLong};
@@ -11,8 +12,8 @@ use peerchannel_transport::BindError;
 use peerchannel_wire::{NameError, ParseTicketError, TicketError};
 use thiserror::Error;
 
-use crate::driver::certificate_files::CertificateFileError;
-use crate::types::message::Printable;
+use super::leave::LeaveError;
+use super::message::Printable;
 
 /// Any error of this crate, for `fn main() -> peerchannel::Result<()>`.
 ///
@@ -74,7 +75,7 @@ pub enum Error {
     Io(#[from] std::io::Error),
     /// Leaving with messages that no custodian took.
     #[error(transparent)]
-    Leave(#[from] crate::types::leave::LeaveError),
+    Leave(#[from] LeaveError),
 }
 
 impl fmt::Debug for Error {
@@ -469,6 +470,50 @@ pub enum ChangePasswordError {
     /// The mesh was left.
     #[error(transparent)]
     Left(#[from] Left),
+}
+
+/// Why files with certificates cannot be used.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum CertificateFileError {
+    /// A file cannot be read.
+    #[error("{path}: cannot read it: {error}")]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        error: std::io::Error,
+    },
+    /// What is in a file is not what belongs there.
+    #[error("{path}: {error}")]
+    Unusable {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        error: CertificateError,
+    },
+    /// The certificate was replaced by one for somebody else.
+    #[error(
+        "{path}: it is for {found:?}, and this node joined as {joined:?}: leave the mesh and join it again"
+    )]
+    OtherHolder {
+        /// The file.
+        path: PathBuf,
+        /// The name in it.
+        found: String,
+        /// The name this node has in the mesh.
+        joined: String,
+    },
+}
+
+impl CertificateFileError {
+    pub(crate) fn path(&self) -> &Path {
+        match self {
+            Self::Unreadable { path, .. } | Self::Unusable { path, .. } | Self::OtherHolder { path, .. } => {
+                path
+            }
+        }
+    }
 }
 
 /// Why the files with certificates were not read anew. What was read before still counts.

@@ -10,10 +10,9 @@ use peerchannel_mesh::{DialFailure, LinkLoss, MemberLoss, NeighborLoss};
 use peerchannel_security::RefusedBy;
 use peerchannel_wire::{ChannelName, DisconnectReason, Epoch, MemberName, NodeId, Sequence};
 
-use crate::dispatch::queue::Queued;
-use crate::types::message::{Author, Printable};
-use crate::types::refusal::{CertificateRefusal, Refusal};
-use crate::types::status::MeshSize;
+use super::message::{Author, Printable};
+use super::refusal::{CertificateRefusal, Refusal};
+use super::status::MeshSize;
 
 /// Something that happened in a mesh. `Display` is one line for people.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -442,23 +441,5 @@ impl fmt::Display for DialTarget {
             (None, Some(address)) => write!(f, "{address}"),
             (None, None) => f.write_str("a node"),
         }
-    }
-}
-
-impl Queued for MeshEvent {
-    fn lagged(missed: u64) -> Self {
-        Self::Lagged(missed)
-    }
-
-    fn size(&self) -> usize {
-        let beyond = match self {
-            Self::MemberChanged { metadata, .. } => metadata.len(),
-            _ => 0,
-        };
-        size_of::<Self>() + beyond
-    }
-
-    fn stands_for(&self) -> u64 {
-        if let Self::Lagged(missed) = self { *missed } else { 1 }
     }
 }

@@ -5,14 +5,10 @@ use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use peerchannel_mesh::{Delivery, DeliveryLane, GapReason, Reader};
+use peerchannel_mesh::{Delivery, DeliveryLane, GapReason};
 use peerchannel_wire::{ChannelName, Epoch, MemberName, NodeId, Sequence, StreamId};
 
-use crate::dispatch::queue::Queued;
-use crate::types::incomplete::Incomplete;
-
-/// What a queued item costs beside its payload: the struct, its queue slot, shared names.
-const ITEM_OVERHEAD: usize = 256;
+use super::incomplete::Incomplete;
 
 /// By which way a message came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -153,7 +149,7 @@ impl Gap {
     }
 
     /// One message that is not handed on.
-    fn of(message: Message, reason: GapReason) -> Self {
+    pub(crate) fn of(message: Message, reason: GapReason) -> Self {
         let Message { channel, from, name, epoch, sequence, history, .. } = message;
         Self { channel, from, name, epoch, first: sequence, last: sequence, reason, history, hearsay: false }
     }
@@ -215,51 +211,6 @@ impl fmt::Display for Incoming {
     }
 }
 
-impl Queued for Incoming {
-    fn lagged(missed: u64) -> Self {
-        Self::Lagged(missed)
-    }
-
-    fn size(&self) -> usize {
-        ITEM_OVERHEAD
-            + match self {
-                Self::Message(message) => message.payload.len() + message.key.len(),
-                Self::Gap(_) | Self::Lagged(_) | Self::Incomplete(_) => 0,
-            }
-    }
-
-    fn stands_for(&self) -> u64 {
-        match self {
-            Self::Message(_) | Self::Incomplete(_) => 1,
-            Self::Gap(gap) => gap.count(),
-            Self::Lagged(missed) => *missed,
-        }
-    }
-
-    fn within(self, largest: usize) -> Option<Self> {
-        match self {
-            // Those of the other lanes are numbered apart, and promised to nobody.
-            Self::Message(message) if message.payload.len() > largest => {
-                (message.lane == Lane::Reliable).then(|| Self::Gap(Gap::of(message, GapReason::TooLarge)))
-            }
-            item => Some(item),
-        }
-    }
-
-    fn read(&self, reader: &mut Reader) -> bool {
-        match self {
-            Self::Message(message) if message.lane == Lane::Reliable && message.sequence > Sequence::ZERO => {
-                let published = message.published.duration_since(UNIX_EPOCH).unwrap_or_default();
-                let published_ms = u64::try_from(published.as_millis()).unwrap_or(u64::MAX);
-                // What a subscription begins with comes once, whatever else counts as read.
-                reader.read(message.from, message.epoch, message.sequence, published_ms) || message.history
-            }
-            Self::Gap(gap) => gap.hearsay || reader.skip(gap.from, gap.epoch, gap.last) || gap.history,
-            Self::Message(_) | Self::Lagged(_) | Self::Incomplete(_) => true,
-        }
-    }
-}
-
 /// A message to this member alone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -291,24 +242,6 @@ impl fmt::Display for IncomingDirect {
             }
             Self::Lagged(missed) => write!(f, "[{} missed: read too slowly]", Count(*missed)),
         }
-    }
-}
-
-impl Queued for IncomingDirect {
-    fn lagged(missed: u64) -> Self {
-        Self::Lagged(missed)
-    }
-
-    fn size(&self) -> usize {
-        ITEM_OVERHEAD
-            + match self {
-                Self::Direct(direct) => direct.payload.len(),
-                Self::Lagged(_) => 0,
-            }
-    }
-
-    fn stands_for(&self) -> u64 {
-        if let Self::Lagged(missed) = self { *missed } else { 1 }
     }
 }
 

@@ -1,5 +1,6 @@
 //! What a node says about itself and its mesh when asked.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -129,4 +130,30 @@ pub struct Ban {
     pub node: NodeId,
     /// For how long yet.
     pub left: Duration,
+}
+
+/// How many members have a message. `Display` says `reached 3 of 5`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reached {
+    /// Members whose nodes have it, the publisher not counted: never more than really do, if all
+    /// of them are honest. Zero while the message is not committed.
+    pub members: usize,
+    /// Members that should, the publisher not counted: those that take part since before it was
+    /// asked for. An estimate in a mesh of more than `members_max`.
+    pub of: usize,
+}
+
+impl Reached {
+    /// Whether every other member has it, and there is at least one: `reached 0 of 0` is not success.
+    #[must_use]
+    pub const fn is_everybody(&self) -> bool {
+        self.members > 0 && self.members >= self.of
+    }
+}
+
+impl fmt::Display for Reached {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "reached {} of {}", self.members, self.of)
+    }
 }

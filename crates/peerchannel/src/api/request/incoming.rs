@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -11,10 +10,11 @@ use peerchannel_wire::{MemberName, NodeId};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 
-use super::REQUEST_MAX;
-use crate::api::mesh::Mesh;
+use crate::driver::handle::DriverHandle;
 use crate::net::exchange;
-use crate::net::permits::{Permit, Permits, REQUESTS_MAX};
+use crate::net::exchange::REQUEST_MAX;
+use crate::net::listeners::Arrived;
+use crate::net::permits::Permit;
 use crate::net::stream::MemberStream;
 use crate::types::error::ReplyError;
 
@@ -79,12 +79,12 @@ impl fmt::Debug for IncomingRequest {
 #[must_use = "requests are refused once it is dropped"]
 pub struct Requests {
     arrived: mpsc::Receiver<Arrived>,
-    mesh: Mesh,
+    driver: DriverHandle,
 }
 
 impl Requests {
-    pub(crate) const fn new(arrived: mpsc::Receiver<Arrived>, mesh: Mesh) -> Self {
-        Self { arrived, mesh }
+    pub(crate) const fn new(arrived: mpsc::Receiver<Arrived>, driver: DriverHandle) -> Self {
+        Self { arrived, driver }
     }
 
     /// Waits for the next request; `None` when the mesh was left, or the channel's requests were
@@ -105,7 +105,7 @@ impl Stream for Requests {
             return Poll::Ready(None);
         };
         let from = stream.member();
-        let name = self.mesh.name_of(from).unwrap_or_default();
+        let name = self.driver.name_of(from).unwrap_or_default();
         Poll::Ready(Some(IncomingRequest { from, name, payload, stream, _permit: permit }))
     }
 }
@@ -113,41 +113,5 @@ impl Stream for Requests {
 impl fmt::Debug for Requests {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Requests").finish_non_exhaustive()
-    }
-}
-
-/// A request that has its permit.
-#[derive(Debug)]
-pub(crate) struct Arrived {
-    pub(crate) stream: MemberStream,
-    pub(crate) permit: Permit,
-    pub(crate) payload: Bytes,
-}
-
-/// Who answers the requests of a channel.
-#[derive(Debug, Clone)]
-pub(crate) struct RequestListener {
-    arrived: mpsc::Sender<Arrived>,
-    permits: Arc<Permits>,
-}
-
-pub(crate) fn answering() -> (RequestListener, mpsc::Receiver<Arrived>) {
-    let (sender, arrived) = mpsc::channel(REQUESTS_MAX);
-    (RequestListener { arrived: sender, permits: Arc::default() }, arrived)
-}
-
-impl RequestListener {
-    pub(crate) fn is_open(&self) -> bool {
-        !self.arrived.is_closed()
-    }
-
-    pub(crate) fn permit(&self, from: NodeId, bytes: usize) -> Option<Permit> {
-        self.permits.take(from, bytes)
-    }
-
-    /// Whoever has a permit fits into the queue: there are as many. Without a reader any more, the
-    /// stream ends with the request, which tells the other side.
-    pub(crate) fn hand_over(&self, arrived: Arrived) {
-        let _ = self.arrived.try_send(arrived);
     }
 }

@@ -19,23 +19,18 @@ use peerchannel_wire::{MemberStatus, NodeId};
 use rand::seq::SliceRandom as _;
 use tokio::time::timeout;
 
+use super::approach::approach;
+use super::channel::Channel;
+use crate::driver::command::Command;
+use crate::net::exchange;
+use crate::net::exchange::REQUEST_MAX;
+use crate::types::error::{Left, RequestError};
+use crate::types::log_target;
+use crate::types::status::MemberInfo;
+
 pub use all::{Replies, RequestAll};
 pub use any::RequestAny;
 pub use incoming::{IncomingRequest, Requests};
-
-pub(crate) use crate::net::exchange::{ENQUIRY, take};
-pub(crate) use crate::net::turns::Turns;
-pub(crate) use incoming::{Arrived, RequestListener, answering};
-
-use crate::api::approach::approach;
-use crate::api::channel::Channel;
-use crate::net::exchange;
-use crate::types::error::{Left, RequestError};
-use crate::types::log_target;
-
-/// The longest request and the longest reply, in bytes: what is longer is for a
-/// [byte stream](crate::Channel::open_stream).
-pub const REQUEST_MAX: usize = 1 << 20;
 
 /// How long a request may take unless told otherwise (a guess: a person gives up about then).
 const WITHIN: Duration = Duration::from_secs(10);
@@ -116,13 +111,13 @@ impl<T> Question<T> {
     /// Asks one member, within the time for everything.
     async fn ask(&self, member: NodeId) -> Result<T, RequestError> {
         let channel = self.channel.name().map_err(Clone::clone)?;
-        let mesh = self.channel.mesh();
+        let driver = self.channel.driver();
         if self.payload.len() > REQUEST_MAX {
             return Err(RequestError::TooLarge { size: self.payload.len(), limit: REQUEST_MAX });
         }
         let exchange = async {
-            let _turn = mesh.turns().take(member).await;
-            exchange::ask(approach(mesh, member).await?, channel, self.payload.clone()).await
+            let _turn = driver.turns().take(member).await;
+            exchange::ask(approach(driver, member).await?, channel, self.payload.clone()).await
         };
         let reply =
             timeout(self.within, exchange).await.map_err(|_| RequestError::TimedOut(self.within))??;
@@ -131,10 +126,9 @@ impl<T> Question<T> {
 
     /// The other members that take part, as far as they are known here, in random order.
     async fn others(&self) -> Result<Vec<NodeId>, Left> {
-        let members = self.channel.mesh().members().await?;
-        let there = |member: &&crate::MemberInfo| {
-            member.status == MemberStatus::Alive && !member.suspended && !member.own
-        };
+        let members = self.channel.driver().ask(Command::Members).await?;
+        let there =
+            |member: &&MemberInfo| member.status == MemberStatus::Alive && !member.suspended && !member.own;
         let mut others: Vec<NodeId> = members.iter().filter(there).map(|member| member.node).collect();
         others.shuffle(&mut rand::rng());
         Ok(others)

@@ -1,0 +1,180 @@
+//! The way into a running driver, shared by all public handles of a mesh.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use peerchannel_mesh::{Filter, PublishError as Rejection};
+use peerchannel_wire::{ChannelName, MemberName, NodeId};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::task::coop::consume_budget;
+
+use super::command::{Accepted, Command, PublishLane, PublishOrder, WhenBusy};
+use super::info::{MeshInfo, Readiness};
+use super::publish::PUBLISHERS_MAX;
+use super::shared::SharedCore;
+use crate::dispatch::registry::Registry;
+use crate::net::listeners::Listeners;
+use crate::net::turns::Turns;
+use crate::types::error::{Left, PublishError};
+
+/// A counted reference to a driver, which stops when the last clone is dropped.
+#[derive(Clone)]
+pub(crate) struct DriverHandle {
+    inner: Arc<Inner>,
+}
+
+/// What a driver shares with its handles.
+pub(super) struct Shared {
+    pub(super) info: Arc<MeshInfo>,
+    pub(super) commands: mpsc::Sender<Command>,
+    /// Weak, so that leaving frees the retained messages even while handles exist.
+    pub(super) core: Weak<SharedCore>,
+    pub(super) registry: Arc<Registry>,
+    pub(super) listeners: Arc<Listeners>,
+    pub(super) readiness: watch::Receiver<Readiness>,
+}
+
+struct Inner {
+    shared: Shared,
+    publishers: Semaphore,
+    /// Background channels have their own permits, so that no other publisher queues behind them.
+    background: Semaphore,
+    turns: Turns,
+}
+
+impl DriverHandle {
+    pub(super) fn new(shared: Shared) -> Self {
+        let [publishers, background] = [PUBLISHERS_MAX; 2].map(Semaphore::new);
+        Self { inner: Arc::new(Inner { shared, publishers, background, turns: Turns::default() }) }
+    }
+
+    /// Queues a command. Cancel safe.
+    pub(crate) async fn command(&self, command: Command) -> Result<(), Left> {
+        self.shared().commands.send(command).await.map_err(|_| Left)
+    }
+
+    /// Queues a command and waits for its reply. Dropping the future does not withdraw a queued command.
+    pub(crate) async fn ask<T>(
+        &self,
+        question: impl FnOnce(oneshot::Sender<T>) -> Command,
+    ) -> Result<T, Left> {
+        let (reply, answer) = oneshot::channel();
+        self.command(question(reply)).await?;
+        answer.await.map_err(|_| Left)
+    }
+
+    /// Replaces the filter of a channel, or that of the mesh. Waits for the driver's reply, because a
+    /// later publish may bypass the command queue.
+    pub(crate) async fn replace_filter(
+        &self,
+        channel: Option<ChannelName>,
+        filter: Option<Box<dyn Filter>>,
+    ) -> Result<(), Left> {
+        self.ask(|reply| Command::SetFilter { channel, filter, reply }).await
+    }
+
+    /// Publishes a message: directly into the core if possible, otherwise through the driver.
+    pub(crate) async fn publish(
+        &self,
+        channel: ChannelName,
+        payload: Bytes,
+        lane: PublishLane,
+        when_busy: WhenBusy,
+    ) -> Result<Accepted, PublishError> {
+        if let PublishLane::Reliable { key } = &lane {
+            // A publishing loop must yield to other tasks now and then.
+            consume_budget().await;
+            if let Some(result) = self.publish_now(&channel, key, &payload) {
+                return result;
+            }
+        }
+        // Held until the reply arrives. It bounds the publishers that wait in the driver, and the fair
+        // semaphore keeps them in call order.
+        let permits =
+            if self.is_background(&channel) { &self.inner.background } else { &self.inner.publishers };
+        let _permit = match when_busy {
+            // The semaphore is never closed.
+            WhenBusy::Wait => permits.acquire().await.map_err(|_| Left)?,
+            WhenBusy::Fail => permits.try_acquire().map_err(|_| Rejection::Busy)?,
+        };
+        self.ask(|reply| Command::Publish(PublishOrder { channel, payload, lane, when_busy, reply })).await?
+    }
+
+    /// Publishes a reliable message unless another publisher is waiting or the core is busy.
+    fn publish_now(
+        &self,
+        channel: &ChannelName,
+        key: &Bytes,
+        payload: &Bytes,
+    ) -> Option<Result<Accepted, PublishError>> {
+        let waits = |permits: &Semaphore| permits.available_permits() < PUBLISHERS_MAX;
+        if waits(&self.inner.publishers) || (waits(&self.inner.background) && self.is_background(channel)) {
+            return None;
+        }
+        let Some(core) = self.shared().core.upgrade() else { return Some(Err(Left.into())) };
+        match core.publish_now(channel, key.clone(), payload.clone()) {
+            Err(Rejection::Busy) => None,
+            result => Some(result.map_err(Into::into)),
+        }
+    }
+
+    fn is_background(&self, channel: &ChannelName) -> bool {
+        self.shared().core.upgrade().is_some_and(|core| core.is_background(channel))
+    }
+
+    /// Waits until a condition holds. Cancel safe.
+    pub(crate) async fn wait_for(&self, holds: impl Fn(&Readiness) -> bool) -> Result<(), Left> {
+        let mut readiness = self.shared().readiness.clone();
+        readiness.wait_for(holds).await.map(|_| ()).map_err(|_| Left)
+    }
+
+    /// Waits until the driver has stopped and released the node. Cancel safe.
+    pub(crate) async fn stopped(&self) {
+        self.shared().commands.closed().await;
+    }
+
+    /// A command sender that does not keep the mesh joined.
+    pub(crate) fn weak_commands(&self) -> mpsc::WeakSender<Command> {
+        self.shared().commands.downgrade()
+    }
+
+    /// The name of a member: `None` while it may still arrive, empty if it will not.
+    pub(crate) fn name_of(&self, node: NodeId) -> Option<MemberName> {
+        let Some(core) = self.shared().core.upgrade() else { return Some(MemberName::default()) };
+        core.name_of(node).or_else(|| (!core.members_complete()).then(MemberName::default))
+    }
+
+    pub(crate) fn readiness(&self) -> Readiness {
+        *self.shared().readiness.borrow()
+    }
+
+    pub(crate) fn info(&self) -> &MeshInfo {
+        &self.shared().info
+    }
+
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.shared().registry
+    }
+
+    pub(crate) fn listeners(&self) -> &Listeners {
+        &self.shared().listeners
+    }
+
+    pub(crate) fn turns(&self) -> &Turns {
+        &self.inner.turns
+    }
+
+    fn shared(&self) -> &Shared {
+        &self.inner.shared
+    }
+}
+
+/// This is the public `Debug` output of `Mesh`, and part of that of `Channel`.
+impl fmt::Debug for DriverHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let info = self.info();
+        let epoch = info.epoch.borrow().get();
+        write!(f, "Mesh({}, {}@{epoch})", info.mesh_name, info.node.short())
+    }
+}

@@ -1,0 +1,57 @@
+//! What admission tasks and link readers send to the driver of a mesh.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use peerchannel_mesh::{DialId, LinkId, LinkLoss};
+use peerchannel_transport::{ControlStream, InFlight, Link, LinkReader};
+use peerchannel_wire::{ControlFrame, DataFrame, Features, NodeId};
+
+use super::pool::Use;
+
+/// What others put into the driver's inbox.
+pub(crate) enum Arrival {
+    /// A peer was admitted.
+    Opened(Box<Opened>),
+    /// Something happened on a link.
+    Link { link: LinkId, event: LinkEvent },
+}
+
+/// An event on a link. Frames come with the transport's permit, which bounds the bytes in the
+/// inbox: it is dropped when the core has the frames.
+pub(crate) enum LinkEvent {
+    Control {
+        frames: Vec<ControlFrame>,
+        permit: InFlight,
+    },
+    Data {
+        frames: Vec<DataFrame>,
+        permit: InFlight,
+    },
+    Volatile(Box<DataFrame>),
+    LaneFinished,
+    Drained(peerchannel_transport::Lane),
+    /// The link is over.
+    Closed(LinkLoss),
+}
+
+/// An admitted control stream, made a link.
+pub(crate) struct Opened {
+    pub(crate) dial: Option<DialId>,
+    pub(crate) link: Link,
+    pub(crate) reader: LinkReader,
+    pub(crate) peer: NodeId,
+    pub(crate) address: SocketAddr,
+    pub(crate) rtt: Duration,
+    pub(crate) features: Features,
+    pub(crate) usage: Use,
+}
+
+impl Opened {
+    pub(super) fn new(dial: Option<DialId>, control: ControlStream, features: Features, usage: Use) -> Self {
+        let connection = control.connection();
+        let (peer, address, rtt) = (connection.peer(), connection.remote_address(), connection.rtt());
+        let (link, reader) = control.into_link();
+        Self { dial, link, reader, peer, address, rtt, features, usage }
+    }
+}

@@ -1,0 +1,131 @@
+//! Which channels of a mesh accept byte streams and requests.
+//!
+//! A stream or a request cannot be shared, so each channel has at most one listener of each kind, and a
+//! later one replaces the earlier one.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use peerchannel_wire::{ChannelName, NodeId};
+use tokio::sync::mpsc;
+
+use super::permits::{Permit, Permits, REQUESTS_MAX};
+use super::stream::MemberStream;
+use crate::dispatch::registry::Registry;
+
+/// Streams of others that may wait for the application to take them; further ones are refused
+/// as busy. An opened stream holds up to its receive window, 1 MiB.
+const WAITING_MAX: usize = 16;
+
+/// The stream and request listeners of one mesh.
+pub(crate) struct Listeners {
+    tables: Mutex<Tables>,
+    // Notified of each new listener, because listening can make this node a custodian.
+    registry: Arc<Registry>,
+    requests_refused: AtomicU64,
+}
+
+#[derive(Default)]
+struct Tables {
+    // The mesh was left: later listeners end at once.
+    closed: bool,
+    streams: HashMap<ChannelName, StreamListener>,
+    requests: HashMap<ChannelName, RequestListener>,
+}
+
+impl Listeners {
+    pub(crate) fn new(registry: Arc<Registry>) -> Self {
+        Self { tables: Mutex::default(), registry, requests_refused: AtomicU64::new(0) }
+    }
+
+    /// Accepts the byte streams of a channel until the receiver is dropped.
+    pub(crate) fn accept_streams(&self, channel: &ChannelName) -> mpsc::Receiver<MemberStream> {
+        let (listener, streams) = mpsc::channel(WAITING_MAX);
+        let mut tables = self.lock();
+        if !tables.closed {
+            tables.streams.retain(|_, listener| !listener.is_closed());
+            tables.streams.insert(channel.clone(), listener);
+            self.registry.interest_may_differ();
+        }
+        streams
+    }
+
+    /// Accepts the requests of a channel until the receiver is dropped.
+    pub(crate) fn accept_requests(&self, channel: &ChannelName) -> mpsc::Receiver<Arrived> {
+        let (arrived, requests) = mpsc::channel(REQUESTS_MAX);
+        let mut tables = self.lock();
+        if !tables.closed {
+            tables.requests.retain(|_, listener| listener.is_open());
+            tables.requests.insert(channel.clone(), RequestListener { arrived, permits: Arc::default() });
+            self.registry.interest_may_differ();
+        }
+        requests
+    }
+
+    /// Ends all listeners, including those that are added later.
+    pub(crate) fn close(&self) {
+        *self.lock() = Tables { closed: true, ..Tables::default() };
+    }
+
+    pub(super) fn count_refused_request(&self) {
+        self.requests_refused.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn stream_listener(&self, channel: &ChannelName) -> Option<StreamListener> {
+        self.lock().streams.get(channel).cloned()
+    }
+
+    pub(super) fn request_listener(&self, channel: &ChannelName) -> Option<RequestListener> {
+        self.lock().requests.get(channel).filter(|listener| listener.is_open()).cloned()
+    }
+
+    /// Whether the application accepts streams or requests in any channel.
+    pub(crate) fn any_open(&self) -> bool {
+        let tables = self.lock();
+        tables.requests.values().any(RequestListener::is_open)
+            || tables.streams.values().any(|listener| !listener.is_closed())
+    }
+
+    /// How many requests were refused because no permit was free.
+    pub(crate) fn requests_refused(&self) -> u64 {
+        self.requests_refused.load(Ordering::Relaxed)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Tables> {
+        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+type StreamListener = mpsc::Sender<MemberStream>;
+
+/// The sending end of a channel's request queue.
+#[derive(Clone)]
+pub(super) struct RequestListener {
+    arrived: mpsc::Sender<Arrived>,
+    permits: Arc<Permits>,
+}
+
+impl RequestListener {
+    pub(super) fn permit(&self, from: NodeId, bytes: usize) -> Option<Permit> {
+        self.permits.take(from, bytes)
+    }
+
+    /// Queues a request. The queue has a slot for every permit, so this fails only if the receiver is
+    /// gone. The request is then dropped, and the caller sees its stream end.
+    pub(super) fn hand_over(&self, arrived: Arrived) {
+        let _ = self.arrived.try_send(arrived);
+    }
+
+    fn is_open(&self) -> bool {
+        !self.arrived.is_closed()
+    }
+}
+
+/// A request that was received in full.
+pub(crate) struct Arrived {
+    pub(crate) stream: MemberStream,
+    pub(crate) permit: Permit,
+    pub(crate) payload: Bytes,
+}

@@ -1,0 +1,107 @@
+//! Ownership of a running node: its background tasks and its identity file.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use peerchannel_mesh::Candidate;
+use peerchannel_security::EpochSource;
+use peerchannel_wire::{Epoch, MeshId};
+
+use super::admit;
+use super::state::{NodeSetup, NodeState};
+use crate::platform::blocking::blocking;
+use crate::platform::clock::wall_ms;
+use crate::platform::{anchors, network};
+use crate::types::error::StartError;
+
+/// A shared owner of a running node. The public `Node` and every driver hold one.
+#[derive(Clone)]
+pub(crate) struct LocalNode {
+    owner: Arc<Owner>,
+}
+
+/// Ends the node's tasks when the last handle is gone; they themselves hold the state only.
+struct Owner {
+    state: Arc<NodeState>,
+    /// Whether the identity has a file.
+    has_file: bool,
+    /// Held while that file is written and synced: only for tasks that may block.
+    epochs: Arc<Mutex<EpochSource>>,
+}
+
+impl LocalNode {
+    /// Starts to accept connections and to watch the network.
+    pub(crate) fn start(setup: NodeSetup, epochs: EpochSource) -> Self {
+        let state = Arc::new(NodeState::new(setup));
+        state.spawn(admit::accept_connections(state.clone()));
+        // A socket of the caller's has the caller's idea of a network.
+        if state.owns_port && network::matters(state.local_address) {
+            state.spawn(network::watch(state.network.clone()));
+        }
+        let has_file = epochs.file().is_some();
+        Self { owner: Arc::new(Owner { state, has_file, epochs: Arc::new(Mutex::new(epochs)) }) }
+    }
+
+    /// Stops the node's tasks, then closes its connections and its port.
+    pub(crate) async fn close(&self) {
+        self.owner.state.shut_down_tasks().await;
+        self.owner.state.endpoint.close().await;
+    }
+
+    pub(crate) fn state(&self) -> &Arc<NodeState> {
+        &self.owner.state
+    }
+
+    /// The epoch of a new join: stored before it is given out. Writes and syncs a small file
+    /// where the identity has one.
+    pub(crate) async fn next_epoch(&self, mesh: MeshId, at_least: u64) -> Result<Epoch, StartError> {
+        let epochs = self.owner.epochs.clone();
+        let epoch = blocking(move || {
+            let (mut epochs, now) = (epochs.lock().unwrap_or_else(PoisonError::into_inner), wall_ms());
+            epochs.next_epoch(&mesh, now.max(at_least)).and_then(|epoch| {
+                match epoch.get().saturating_sub(now) {
+                    0 | 1 => Ok(epoch),
+                    // Ahead of the clock, two restores of one image would otherwise reuse an epoch, and the
+                    // messages of the second would look like duplicates. The step shrinks as the clock catches up.
+                    ahead => epochs
+                        .next_epoch(&mesh, epoch.get() + rand::random_range(0..=(ahead / 1000).min(1 << 16))),
+                }
+            })
+        });
+        Ok(epoch.await??)
+    }
+
+    /// Whether the identity has a file, so that anchors can be kept.
+    pub(crate) fn has_file(&self) -> bool {
+        self.owner.has_file
+    }
+
+    /// The anchors of an earlier run in a mesh.
+    pub(crate) async fn anchors(&self, mesh: MeshId) -> Vec<Candidate> {
+        let node = self.clone();
+        let load = move || node.lock_epochs().file().map(|file| anchors::load(file, &mesh));
+        blocking(load).await.ok().flatten().unwrap_or_default()
+    }
+
+    /// Keeps the anchors of a mesh for a later run. What was begun is done even if the future is
+    /// dropped.
+    pub(crate) async fn keep_anchors(&self, mesh: MeshId, anchors: Vec<Candidate>) {
+        let node = self.clone();
+        let store = move || {
+            if let Some(file) = node.lock_epochs().file() {
+                anchors::store(file, &mesh, &anchors);
+            }
+        };
+        // A runtime that ends meanwhile leaves the anchors of before.
+        let _ = blocking(store).await;
+    }
+
+    fn lock_epochs(&self) -> MutexGuard<'_, EpochSource> {
+        self.owner.epochs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.state.abort_tasks();
+    }
+}

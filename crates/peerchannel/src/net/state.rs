@@ -1,0 +1,150 @@
+//! The state that a node's tasks and drivers share: endpoint, connections and joined meshes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerchannel_security::{Admission, Gate, Identity, Offer};
+use peerchannel_transport::Endpoint;
+use peerchannel_wire::{MeshId, MeshName, NodeId};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::clones::CloneProbe;
+use super::inbox::Arrival;
+use super::listeners::Listeners;
+use super::pool::Pool;
+use crate::dispatch::registry::Registry;
+use crate::types::error::JoinError;
+
+/// What a node is started with.
+pub(crate) struct NodeSetup {
+    pub(crate) identity: Identity,
+    pub(crate) endpoint: Endpoint,
+    /// The endpoint bound a port of this machine; the application did not supply the socket.
+    pub(crate) owns_port: bool,
+    pub(crate) offer: Offer,
+    pub(crate) advertise: Vec<SocketAddr>,
+}
+
+/// What a node's tasks and drivers share.
+pub(crate) struct NodeState {
+    pub(crate) id: NodeId,
+    pub(super) offer: Offer,
+    pub(crate) identity: Identity,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) local_address: SocketAddr,
+    // The local address is a port of this machine, and not a socket that was given.
+    pub(crate) owns_port: bool,
+    pub(crate) advertise: Vec<SocketAddr>,
+    meshes: Mutex<BTreeMap<MeshId, Arc<MeshEntry>>>,
+    // Meshes being joined or joined: one join of each at a time.
+    reserved: Mutex<BTreeSet<MeshId>>,
+    gate: Mutex<Gate>,
+    started: Instant,
+    pub(crate) pool: Pool,
+    pub(super) clones: CloneProbe,
+    // Counts the changes of the machine's network.
+    pub(crate) network: watch::Sender<u64>,
+    // One per connection, and those that accept connections and
+    // watch the network.
+    tasks: Mutex<JoinSet<()>>,
+}
+
+/// A joined mesh as admission sees it.
+pub(crate) struct MeshEntry {
+    pub(crate) admission: Admission,
+    pub(crate) inbox: mpsc::Sender<Arrival>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) listeners: Arc<Listeners>,
+}
+
+impl NodeState {
+    pub(super) fn new(setup: NodeSetup) -> Self {
+        let NodeSetup { identity, endpoint, owns_port, offer, advertise } = setup;
+        Self {
+            id: identity.node_id(),
+            offer,
+            identity,
+            local_address: endpoint.local_address(),
+            endpoint,
+            owns_port,
+            advertise,
+            meshes: Mutex::default(),
+            reserved: Mutex::default(),
+            gate: Mutex::new(Gate::new()),
+            started: Instant::now(),
+            pool: Pool::default(),
+            clones: CloneProbe::new(),
+            network: watch::Sender::new(0),
+            tasks: Mutex::default(),
+        }
+    }
+
+    /// Runs a task for as long as the node lives.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = self.lock(&self.tasks);
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(task);
+    }
+
+    pub(super) fn abort_tasks(&self) {
+        self.lock(&self.tasks).abort_all();
+    }
+
+    /// Aborts the tasks and waits until they have ended.
+    pub(super) async fn shut_down_tasks(&self) {
+        let mut tasks = std::mem::take(&mut *self.lock(&self.tasks));
+        tasks.shutdown().await;
+    }
+
+    /// Time since the node started: the clock of admission.
+    pub(crate) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    pub(crate) fn gate(&self) -> MutexGuard<'_, Gate> {
+        self.lock(&self.gate)
+    }
+
+    pub(crate) fn mesh(&self, mesh: &MeshId) -> Option<Arc<MeshEntry>> {
+        self.lock(&self.meshes).get(mesh).cloned()
+    }
+
+    pub(crate) fn meshes(&self) -> Vec<Arc<MeshEntry>> {
+        self.lock(&self.meshes).values().cloned().collect()
+    }
+
+    fn lock<'a, T>(&self, mutex: &'a Mutex<T>) -> MutexGuard<'a, T> {
+        mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The right to join a mesh over a node, until it is dropped.
+pub(crate) struct Reservation {
+    state: Arc<NodeState>,
+    mesh: MeshId,
+}
+
+impl Reservation {
+    pub(crate) fn new(state: Arc<NodeState>, mesh: MeshId, name: &MeshName) -> Result<Self, JoinError> {
+        if !state.lock(&state.reserved).insert(mesh) {
+            return Err(JoinError::AlreadyJoined { mesh: name.as_str().to_owned() });
+        }
+        Ok(Self { state, mesh })
+    }
+
+    /// From here on peers are admitted to the mesh.
+    pub(crate) fn open(&self, entry: MeshEntry) {
+        self.state.lock(&self.state.meshes).insert(self.mesh, Arc::new(entry));
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.state.lock(&self.state.meshes).remove(&self.mesh);
+        self.state.lock(&self.state.reserved).remove(&self.mesh);
+    }
+}
