@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use super::mesh::Mesh;
 use super::node::NodeOptions;
 use crate::driver::certificate_files::CertificateFiles;
-use crate::driver::resolvers::{CheckedChoice, ResolverChoice};
+use crate::driver::discovery::{CheckedChoice, ResolverChoice};
 use crate::driver::{self, Secret};
 use crate::net::node::LocalNode;
 use crate::types::config::Config;

@@ -63,11 +63,7 @@ impl Driver {
         if !self.entry.admission.replace_password(password) {
             return self.shorten_overlap(overlap);
         }
-        if let Some(secret) = &self.resolver_secret {
-            secret.send_replace(resolver_secret);
-            // Registrations move to where those look who have the new one.
-            self.announce(None);
-        }
+        self.discovery.replace_secret(resolver_secret);
         let far = Duration::from_secs(365 * 24 * 3600);
         self.password_change = Some(PasswordChange::Overlaps(Instant::now() + overlap.min(far)));
         tracing::info!(mesh = %self.info.mesh_name, ?overlap, "the password changed");

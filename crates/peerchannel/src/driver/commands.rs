@@ -23,24 +23,11 @@ impl Driver {
                 let sequence = self.core.sequence_at(&channel, sequence);
                 let counted =
                     self.core.with(|core, now| core.count_members_with(now, &channel, sequence, within));
-                match counted {
-                    Ok(token) => {
-                        self.counts.insert(token, reply);
-                    }
-                    Err(error) => {
-                        let _ = reply.send(Err(error.into()));
-                    }
-                }
+                self.replies.await_count(counted, reply);
             }
             Command::Direct { to, payload, reply } => {
-                match self.core.with(|core, now| core.send_direct(now, to, payload)) {
-                    Ok(token) => {
-                        self.directs.insert(token, reply);
-                    }
-                    Err(error) => {
-                        let _ = reply.send(Err(error.into()));
-                    }
-                }
+                let sent = self.core.with(|core, now| core.send_direct(now, to, payload));
+                self.replies.await_direct(sent, reply);
             }
             Command::Reach { member, silent, reply } => {
                 let route = self.core.with(|core, now| match core.way_for_stream(now, member) {
@@ -49,9 +36,7 @@ impl Driver {
                 });
                 match route {
                     Ok(None) => self.reply_with_route(member, reply),
-                    Ok(Some(token)) => {
-                        self.routes.insert(token, (member, reply));
-                    }
+                    Ok(Some(token)) => self.replies.await_route(token, member, reply),
                     Err(error) => {
                         let _ = reply.send(Err(error));
                     }
@@ -163,7 +148,7 @@ impl Driver {
             local_address: self.info.local_address,
             advertised: self.addresses.clone(),
             neighbors: self.core.with(|core, _| core.neighbors().map(info).collect()),
-            resolvers: self.health.report(),
+            resolvers: self.discovery.status(),
         }
     }
 

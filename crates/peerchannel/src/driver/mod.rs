@@ -19,6 +19,7 @@ mod certificates;
 pub(crate) mod command;
 mod commands;
 mod crypto;
+pub(crate) mod discovery;
 pub(crate) mod filter;
 pub(crate) mod handle;
 mod history;
@@ -30,7 +31,7 @@ mod moved;
 mod outputs;
 mod publish;
 mod rejoin;
-pub(crate) mod resolvers;
+mod replies;
 mod shared;
 mod start;
 mod unanswered;
@@ -42,14 +43,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use peerchannel_mesh::{
-    DialFailure, DirectError as DirectFailure, Input, LinkId, LinkLoss, LinkOpened, Output, Role,
-};
-use peerchannel_resolver::{Announcement, CompositeResolver, MeshKey, Resolver as _};
-use peerchannel_security::ResolverSecret;
+use peerchannel_mesh::{DialFailure, Input, LinkId, LinkLoss, LinkOpened, Output, Role};
 use peerchannel_transport::CloseReason;
-use peerchannel_wire::{ControlFrame, NodeId};
-use tokio::sync::{mpsc, oneshot, watch};
+use peerchannel_wire::ControlFrame;
+use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::Instrument as _;
@@ -60,17 +57,17 @@ use self::catch_up::Consumers;
 use self::certificates::Certificates;
 use self::command::Command;
 use self::crypto::Job;
+use self::discovery::Discovery;
 use self::history::Beginnings;
 use self::info::{MeshInfo, Readiness};
 use self::links::Links;
 use self::metrics::Recording;
 use self::publish::Publishing;
-use self::resolvers::Health;
+use self::replies::PendingReplies;
 use self::shared::SharedCore;
 use self::unanswered::Unanswered;
 use self::wake::{Done, Purpose, Wake};
 use crate::dispatch::registry::Registry;
-use crate::net::dial::PeerRoute;
 use crate::net::inbox::{Arrival, LinkEvent, Opened};
 use crate::net::listeners::Listeners;
 use crate::net::node::LocalNode;
@@ -78,9 +75,7 @@ use crate::net::state::{MeshEntry, Reservation};
 use crate::platform::addresses;
 use crate::platform::pause::PauseWatch;
 use crate::platform::sleep::SleepClock;
-use crate::types::error::{DeliveryError, DirectError};
 use crate::types::events::MeshEvent;
-use crate::types::status::Reached;
 
 pub(crate) use self::start::{Plan, Secret, start, stretch};
 
@@ -140,27 +135,15 @@ struct Driver {
     beginnings: Beginnings,
     publish_ready: bool,
     unanswered: Unanswered,
-    // Direct messages on their way, by the core's token; the core limits them.
-    directs: HashMap<u64, oneshot::Sender<Result<(), DirectError>>>,
-    // Members that are being reached for a stream, in the same way.
-    routes: HashMap<u64, (NodeId, oneshot::Sender<Result<PeerRoute, DirectFailure>>)>,
-    // Questions how many have a message, in the same way.
-    counts: HashMap<u64, oneshot::Sender<Result<Reached, DeliveryError>>>,
+    replies: PendingReplies,
     readiness: watch::Sender<Readiness>,
     addresses: Vec<SocketAddr>,
-    // Registrations last as long as the sender.
-    announced: Option<watch::Sender<Announcement>>,
     network: watch::Receiver<u64>,
-    registrars: JoinSet<()>,
-    resolver: Arc<CompositeResolver>,
-    key: MeshKey,
-    health: Arc<Health>,
+    discovery: Discovery,
     // Only where the identity has a file.
     anchors: Option<Anchors>,
     // Only where the mesh asks for them.
     certificates: Option<Certificates>,
-    // Where the mesh has a password: what resolvers make of it.
-    resolver_secret: Option<watch::Sender<ResolverSecret>>,
     password_change: Option<PasswordChange>,
     filter_panics: Arc<AtomicU64>,
     filter_panics_told: u64,
@@ -218,7 +201,7 @@ impl Driver {
 
     fn is_over(&self) -> bool {
         let Some(since) = self.leaving else { return self.abandoned || self.left };
-        let registered = !self.registrars.is_empty() && since.elapsed() < UNREGISTER_MAX;
+        let registered = self.discovery.has_registrars() && since.elapsed() < UNREGISTER_MAX;
         (self.left && !registered) || since.elapsed() >= self.leave_timeout + GOODBYE_MAX - LEAVE_CLOSING
     }
 
@@ -232,7 +215,7 @@ impl Driver {
             Some(arrival) = self.inbox.recv() => Wake::Arrival(arrival),
             () = self.core.published() => Wake::Published,
             Some(done) = self.tasks.join_next_with_id() => Wake::Done(done),
-            Some(_) = self.registrars.join_next() => Wake::RegistrarDone,
+            Some(()) = self.discovery.registrar_ended() => Wake::RegistrarDone,
             // The node's state has the sender.
             Ok(()) = self.network.changed() => Wake::NetworkChanged,
             () = Certificates::changed(&mut self.certificates) => Wake::CertificatesChanged,
@@ -321,7 +304,7 @@ impl Driver {
             self.keep_anchors();
             self.anchors = None;
             // Ends the registrations, while the core says goodbye.
-            self.announced = None;
+            self.discovery.unregister();
             self.leave_timeout = timeout.unwrap_or(self.leave_timeout);
             self.core.with(|core, now| match timeout {
                 Some(timeout) => core.leave_within(now, timeout),
@@ -386,7 +369,7 @@ impl Driver {
                 self.feed(Input::DialFailed { dial, address, failure });
             }
             Done::Resolved(candidates) => {
-                let allowed = self.resolver.can_share_referrals();
+                let allowed = self.discovery.can_share_referrals();
                 self.core.with(|core, _| core.allow_referrals(allowed));
                 self.feed(Input::Resolved(candidates));
             }
@@ -492,9 +475,9 @@ impl Driver {
         }
         self.anchors_kept().await;
         self.recording.end(&self.stats());
-        let Self { mut tasks, mut registrars, links, node, entry, reservation, leaving, .. } = self;
+        let Self { mut tasks, links, node, entry, reservation, leaving, .. } = self;
         tasks.shutdown().await;
-        registrars.shutdown().await;
+        self.discovery.shut_down().await;
         drop((links, entry));
         // A neighbor that does not hear the goodbye must not keep the owner from hearing it.
         if self.left || leaving.is_some() {

@@ -24,7 +24,7 @@ impl Driver {
         tracing::info!(?paused, mesh = %self.info.mesh_name, "resumed after a pause");
         self.registry.event(MeshEvent::Paused { lasted: paused });
         let found = self.look_around();
-        self.announce(found.as_deref());
+        self.discovery.announce(found.as_deref());
         self.feed(Input::Resumed { paused });
     }
 
@@ -35,7 +35,7 @@ impl Driver {
         }
         tracing::info!(mesh = %self.info.mesh_name, "the network changed");
         let addresses = self.look_around().unwrap_or_default();
-        self.announce(Some(&addresses));
+        self.discovery.announce(Some(&addresses));
         self.registry.event(MeshEvent::NetworkChanged { addresses });
         let (address, owns_port) = {
             let state = self.node.state();
@@ -63,16 +63,5 @@ impl Driver {
             self.feed(Input::AddressesChanged(addresses.clone()));
         }
         Some(addresses)
-    }
-
-    /// Tells the resolvers to look after their registrations, of other addresses if there are.
-    pub(super) fn announce(&self, addresses: Option<&[SocketAddr]>) {
-        let Some(announced) = &self.announced else { return };
-        announced.send_modify(|announcement| {
-            if let Some(addresses) = addresses {
-                announcement.addresses = addresses.to_vec();
-            }
-            announcement.wakes += 1;
-        });
     }
 }

@@ -1,18 +1,14 @@
 //! Carrying out the core's orders, and handing on what it tells.
 
-use std::time::Duration;
-
-use peerchannel_mesh::{CloseCause, Delivery, DirectError as DirectFailure, Event, Output};
-use peerchannel_resolver::Resolver as _;
+use peerchannel_mesh::{CloseCause, Delivery, Event, Output};
 use peerchannel_transport::CloseReason;
 use peerchannel_wire::{MemberName, NodeId, StreamId};
-use tokio::sync::oneshot;
-use tokio::time::timeout;
 use tracing::field::display;
 
+use super::Driver;
 use super::crypto::{Job, KeyJob};
+use super::replies::RouteReply;
 use super::wake::{Done, Purpose};
-use super::{Driver, wake};
 use crate::net::dial::{DialError, PeerRoute, dial};
 use crate::platform::clock::wall_ms;
 use crate::types::events::MeshEvent;
@@ -20,13 +16,6 @@ use crate::types::incomplete::Incomplete;
 use crate::types::message::{Direct, Gap, Incoming, IncomingDirect, Message};
 use crate::types::refusal::Refusal;
 use crate::types::status::{MeshSize, Reached};
-
-/// How long the resolvers together may take: above their own limits, so that their reasons
-/// are seen.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Nodes asked of the resolvers at a time: twice the neighbors a node wants.
-const RESOLVE_MAX: usize = 16;
 
 impl Driver {
     pub(super) fn carry_out(&mut self, output: Output) {
@@ -50,7 +39,10 @@ impl Driver {
             Output::Data { link, frame } => self.links.data(link, &frame, &mut self.pending),
             Output::Finish { link, farewell } => self.links.finish(link, farewell),
             Output::Close { link, cause } => self.links.close(link, close_reason(cause)),
-            Output::Resolve => self.resolve(),
+            Output::Resolve => {
+                let lookup = self.discovery.resolve();
+                self.spawn(Purpose::Resolve, async move { Done::Resolved(lookup.await) });
+            }
             Output::Sign { job, transcript } => {
                 self.jobs.push_back(Job::Simple(KeyJob::Sign { job, transcript }));
             }
@@ -87,22 +79,8 @@ impl Driver {
         self.registry.deliver(&stream.channel, messages);
     }
 
-    fn resolve(&mut self) {
-        let (resolver, key) = (self.resolver.clone(), self.key);
-        self.spawn(Purpose::Resolve, async move {
-            let found = timeout(RESOLVE_TIMEOUT, resolver.resolve(key, RESOLVE_MAX)).await;
-            // Failures are told as events where they arise.
-            let found = found.ok().and_then(Result::ok).unwrap_or_default();
-            Done::Resolved(found.into_iter().map(wake::candidate).collect())
-        });
-    }
-
     /// How a member is reached, for a stream of the application's own.
-    pub(super) fn reply_with_route(
-        &self,
-        member: NodeId,
-        reply: oneshot::Sender<Result<PeerRoute, DirectFailure>>,
-    ) {
+    pub(super) fn reply_with_route(&self, member: NodeId, reply: RouteReply) {
         let route = self.core.with(|core, now| core.way_for_stream(now, member)).map(|candidate| PeerRoute {
             node: self.node.state().clone(),
             mesh: self.entry.clone(),
@@ -189,22 +167,13 @@ impl Driver {
                 return self.registry.direct(IncomingDirect::Direct(direct));
             }
             Event::DirectDone { token, result } => {
-                if let Some((member, reply)) = self.routes.remove(&token) {
-                    match result {
-                        Ok(()) => self.reply_with_route(member, reply),
-                        Err(error) => _ = reply.send(Err(error)),
-                    }
-                } else if let Some(reply) = self.directs.remove(&token) {
-                    // A caller that no longer waits does not want to know.
-                    let _ = reply.send(result.map_err(Into::into));
+                if let Some((member, reply)) = self.replies.direct_done(token, result) {
+                    self.reply_with_route(member, reply);
                 }
                 return;
             }
             Event::Reached { token, members, of } => {
-                if let Some(reply) = self.counts.remove(&token) {
-                    let _ = reply.send(Ok(Reached { members, of }));
-                }
-                return;
+                return self.replies.counted(token, Reached { members, of });
             }
             Event::GrantRevoked(revocation) => {
                 let admission = &self.entry.admission;

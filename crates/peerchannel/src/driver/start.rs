@@ -5,10 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use peerchannel_mesh::{Filter, Me, Role};
-use peerchannel_resolver::{Announcement, CompositeResolver, MeshKey, Registration, keep_registered};
-use peerchannel_security::{
-    Admission, AdmissionRule, Password, StretchError, StretchedPassword, mesh_id, resolver_key,
-};
+use peerchannel_security::{Admission, AdmissionRule, Password, StretchError, StretchedPassword, mesh_id};
 use peerchannel_wire::{CredentialKind, GrantTerms, MemberName, MeshName};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -18,13 +15,14 @@ use zeroize::Zeroizing;
 use super::anchors::Anchors;
 use super::certificate_files::{CertificateFiles, Delegate, Loaded};
 use super::certificates::Certificates;
+use super::discovery::{CheckedChoice, Credentials, Discovery};
 use super::filter::Guarded;
 use super::handle::{DriverHandle, Shared};
 use super::info::{MeshInfo, Readiness};
 use super::links::Links;
 use super::metrics::Recording;
 use super::publish::Publishing;
-use super::resolvers::{CheckedChoice, Health};
+use super::replies::PendingReplies;
 use super::shared::SharedCore;
 use super::unanswered::Unanswered;
 use super::{COMMANDS_MAX, Driver, INBOX_MAX};
@@ -89,7 +87,6 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         None => (None, None),
     };
     plan.resolvers.iter().try_for_each(|choice| choice.check_names(plan.certificate.is_some()))?;
-    let secret = password.as_ref().map(|password| watch::Sender::new(password.resolver_secret()));
     // Everything that may be wrong with it comes before an epoch is used up.
     let loaded = match &plan.certificate {
         Some(files) => Some(files.load().await?),
@@ -109,12 +106,12 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         None => None,
     };
     let certification = reloader.as_ref().map(|reloader| reloader.certification().clone());
-    let health = Health::new(registry.clone());
-    let mut resolvers = Vec::new();
-    for choice in plan.resolvers {
-        let opened = choice.open(&node.state().identity, certification.as_ref(), secret.as_ref())?;
-        resolvers.push(health.watch(opened));
-    }
+    let credentials = Credentials {
+        identity: &node.state().identity,
+        certification: certification.as_ref(),
+        secret: password.as_ref().map(StretchedPassword::resolver_secret),
+    };
+    let mut discovery = Discovery::open(&mesh, plan.resolvers, credentials, registry.clone())?;
     let mut admission = match (password, certification) {
         (None, None) => match ticket {
             Some((terms, secret)) => Admission::ticket(&plan.mesh, terms, *secret),
@@ -155,22 +152,13 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         None
     };
     let filter_panics = Arc::new(AtomicU64::new(0));
-    core.resolve_in_parts(resolvers.iter().any(|resolver| resolver.answers_in_parts()));
-    core.allow_referrals(resolvers.iter().all(|resolver| resolver.can_share_referrals()));
+    core.resolve_in_parts(discovery.answers_in_parts());
+    core.allow_referrals(discovery.can_share_referrals());
     core.set_filter(plan.filter.map(|filter| Guarded::boxed(filter, &filter_panics)));
 
     // At the gravest level, so that whatever is logged says of which mesh it is.
     let span = tracing::error_span!("mesh", mesh = %plan.mesh, node = %state.id.short());
-    let key = MeshKey::from_bytes(resolver_key(&mesh));
-    let (announced, heard) = watch::channel(Announcement { addresses: addresses.clone(), wakes: 0 });
-    let registration = Registration { mesh: key, node: state.id, addresses: addresses.clone() };
-    let mut registrars = JoinSet::new();
-    for resolver in &resolvers {
-        // The resolver's health tells how it goes.
-        let told = |_, _: &_| {};
-        let registrar = keep_registered(resolver.clone(), registration.clone(), heard.clone(), told);
-        registrars.spawn(registrar.instrument(span.clone()));
-    }
+    discovery.register(state.id, &addresses, &span);
 
     let info = Arc::new(MeshInfo {
         mesh_name: plan.mesh,
@@ -230,20 +218,13 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         beginnings: super::Beginnings::default(),
         publish_ready: false,
         unanswered: Unanswered::default(),
-        directs: HashMap::new(),
-        routes: HashMap::new(),
-        counts: HashMap::new(),
+        replies: PendingReplies::default(),
         readiness,
         addresses,
-        announced: Some(announced),
         network: state.network.subscribe(),
-        registrars,
-        resolver: Arc::new(CompositeResolver::new(resolvers)),
-        key,
-        health,
+        discovery,
         anchors,
         certificates,
-        resolver_secret: secret,
         password_change: None,
         filter_panics,
         filter_panics_told: 0,

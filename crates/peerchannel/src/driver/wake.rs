@@ -75,8 +75,3 @@ pub(super) const fn core_lane(lane: peerchannel_transport::Lane) -> Lane {
         peerchannel_transport::Lane::Bulk => Lane::Bulk,
     }
 }
-
-/// The core's name for a place a resolver found.
-pub(super) fn candidate(found: peerchannel_resolver::Found) -> Candidate {
-    Candidate { node: found.node, addresses: found.addresses }
-}

@@ -1,0 +1,138 @@
+//! Validates the application's choice of resolvers and constructs them.
+
+use std::sync::Arc;
+
+use peerchannel_resolver::{
+    DirectoryProof, LanOptions, LanResolver, ParseResolverUriError, Resolver, ResolverUri, ServiceAddress,
+    ServiceResolver, StaticResolver, TicketResolver, parse_resolver_uri,
+};
+use peerchannel_security::{Certification, Identity, ResolverSecret, verify};
+use peerchannel_wire::{GrantTerms, MeshName, Ticket};
+use tokio::sync::watch;
+
+use crate::platform::clock::wall_ms;
+use crate::types::error::JoinError;
+
+/// A resolver as the user chose it.
+pub(crate) enum ResolverChoice {
+    Uri(String),
+    Ticket(String),
+    Custom(Arc<dyn Resolver>),
+}
+
+/// A choice that was understood and can be used for the mesh.
+pub(crate) enum CheckedChoice {
+    Uri(ResolverUri),
+    Custom(Arc<dyn Resolver>),
+}
+
+impl ResolverChoice {
+    /// Checks everything that can be wrong with a choice, for this mesh.
+    pub(crate) fn check(self, mesh: &MeshName) -> Result<CheckedChoice, JoinError> {
+        let uri = match self {
+            Self::Custom(resolver) => return Ok(CheckedChoice::Custom(resolver)),
+            Self::Ticket(text) => ResolverUri::Ticket(Box::new(text.trim().parse()?)),
+            Self::Uri(text) => match parse_resolver_uri(&text) {
+                Ok(uri) => uri,
+                Err(ParseResolverUriError::Ticket(error)) => return Err(error.into()),
+                Err(error) => return Err(JoinError::Resolver { resolver: text, why: error.to_string() }),
+            },
+        };
+        if let ResolverUri::Ticket(ticket) = &uri {
+            check_ticket(ticket, mesh)?;
+        }
+        Ok(CheckedChoice::Uri(uri))
+    }
+}
+
+impl CheckedChoice {
+    /// What admits the holder of a ticket, if it does.
+    pub(crate) fn grant(&self) -> Option<(GrantTerms, [u8; 32])> {
+        match self {
+            Self::Uri(ResolverUri::Ticket(ticket)) => ticket.grant(),
+            _ => None,
+        }
+    }
+
+    /// Checks that a directory which is known by a name can prove it in this mesh.
+    pub(crate) fn check_names(&self, has_authorities: bool) -> Result<(), JoinError> {
+        let named = |address: &ServiceAddress| matches!(address.proof, Some(DirectoryProof::Name(_)));
+        match self {
+            Self::Uri(uri @ ResolverUri::Service(addresses))
+                if !has_authorities && addresses.iter().any(named) =>
+            {
+                let why = "what stands before the @ is no node key, which has 64 hex digits. A directory is \
+                           known by a name only where the mesh has authorities for certificates"
+                    .to_owned();
+                Err(JoinError::Resolver { resolver: uri.to_string(), why })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether it writes where everybody can look, so that guesses of the password can be tried
+    /// without asking a member.
+    pub(crate) const fn is_public(&self) -> bool {
+        matches!(self, Self::Uri(ResolverUri::Dht(_)))
+    }
+
+    /// Makes the resolver; `secret` is what the members have in common, if anything, and
+    /// `certification` who judges certificates. Nothing is asked of the network yet.
+    pub(super) fn open(
+        self,
+        identity: &Identity,
+        certification: Option<&Certification>,
+        #[cfg_attr(not(feature = "dht"), expect(unused_variables))] secret: Option<
+            &watch::Sender<ResolverSecret>,
+        >,
+    ) -> Result<Arc<dyn Resolver>, JoinError> {
+        let uri = match self {
+            Self::Custom(resolver) => return Ok(resolver),
+            Self::Uri(uri) => uri,
+        };
+        Ok(match uri {
+            ResolverUri::Lan => Arc::new(LanResolver::new(LanOptions::default())),
+            ResolverUri::Static(hosts) => Arc::new(StaticResolver::new(hosts)),
+            ResolverUri::None => Arc::new(StaticResolver::new([])),
+            ResolverUri::Ticket(ticket) => Arc::new(TicketResolver::new(*ticket)),
+            ResolverUri::Service(addresses) => {
+                let directory = ServiceResolver::new(identity.clone(), addresses);
+                Arc::new(match certification {
+                    Some(certification) => directory.with_certification(certification.clone()),
+                    None => directory,
+                })
+            }
+            #[cfg(feature = "dns")]
+            ResolverUri::Dns(name) => Arc::new(peerchannel_resolver::DnsResolver::new(name)),
+            #[cfg(feature = "dht")]
+            ResolverUri::Dht(bootstrap) => {
+                let dht = peerchannel_resolver::DhtResolver::new(bootstrap);
+                Arc::new(if let Some(secret) = secret {
+                    dht.with_changing_secret(secret.subscribe())
+                } else {
+                    dht
+                })
+            }
+            other => {
+                let why = "this program was built without it, see the features of the crate `peerchannel`"
+                    .to_owned();
+                return Err(JoinError::Resolver { resolver: other.to_string(), why });
+            }
+        })
+    }
+}
+
+fn check_ticket(ticket: &Ticket, mesh: &MeshName) -> Result<(), JoinError> {
+    let facts = ticket.facts();
+    if facts.mesh != *mesh {
+        let (ticket, mesh) = (facts.mesh.as_str().to_owned(), mesh.as_str().to_owned());
+        return Err(JoinError::TicketOfOtherMesh { ticket, mesh });
+    }
+    if ticket.is_expired(wall_ms()) {
+        return Err(JoinError::TicketExpired);
+    }
+    if !verify(&facts.inviter, ticket.transcript().as_bytes(), ticket.signature()) {
+        return Err(JoinError::TicketForged);
+    }
+    Ok(())
+}

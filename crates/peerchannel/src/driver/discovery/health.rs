@@ -1,0 +1,148 @@
+//! Tracks whether each resolver answers, and reports changes as events.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use peerchannel_resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError};
+
+use crate::dispatch::registry::Registry;
+use crate::types::events::MeshEvent;
+use crate::types::log_target;
+use crate::types::status::ResolverInfo;
+
+/// How the resolvers of one mesh fare. Changes are told as events, once each.
+pub(super) struct Health {
+    registry: Arc<Registry>,
+    resolvers: Mutex<Vec<ResolverInfo>>,
+}
+
+impl Health {
+    pub(super) fn new(registry: Arc<Registry>) -> Arc<Self> {
+        Arc::new(Self { registry, resolvers: Mutex::default() })
+    }
+
+    /// The resolver, watched from here on.
+    pub(super) fn watch(self: &Arc<Self>, resolver: Arc<dyn Resolver>) -> Arc<dyn Resolver> {
+        let mut resolvers = self.resolvers.lock().unwrap_or_else(PoisonError::into_inner);
+        resolvers.push(ResolverInfo { resolver: resolver.describe(), error: None, found: None });
+        Arc::new(Watched { resolver, index: resolvers.len() - 1, health: self.clone() })
+    }
+
+    pub(super) fn report(&self) -> Vec<ResolverInfo> {
+        self.resolvers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn note_found(&self, index: usize, count: usize) {
+        if let Some(info) = self.resolvers.lock().unwrap_or_else(PoisonError::into_inner).get_mut(index) {
+            info.found = Some(count);
+        }
+    }
+
+    fn note<T>(&self, index: usize, result: &Result<T, ResolverError>) {
+        // An unknown registration is an answer: it is made again.
+        let (error, is_grave) = match result {
+            Ok(_) | Err(ResolverError::NotFound) => (None, false),
+            // Somebody else answers in the directory's place.
+            Err(error @ (ResolverError::WrongDirectory { .. } | ResolverError::Unproven { .. })) => {
+                (Some(error.to_string()), true)
+            }
+            Err(error) => (Some(error.to_string()), false),
+        };
+        let mut resolvers = self.resolvers.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(info) = resolvers.get_mut(index) else { return };
+        let event = match (&info.error, &error) {
+            (Some(_), None) => Some(MeshEvent::ResolverRecovered { resolver: info.resolver.clone() }),
+            // One that is down is so in changing words: unreachable, then silent, then refused.
+            (before, Some(error)) if before.is_none() || (is_grave && before.as_ref() != Some(error)) => {
+                Some(MeshEvent::ResolverFailed { resolver: info.resolver.clone(), error: error.clone() })
+            }
+            _ => None,
+        };
+        info.error = error;
+        drop(resolvers);
+        if let Some(event) = event {
+            self.registry.event(event);
+        }
+    }
+}
+
+/// A resolver whose answers are noted.
+struct Watched {
+    resolver: Arc<dyn Resolver>,
+    index: usize,
+    health: Arc<Health>,
+}
+
+impl Watched {
+    async fn noted<T>(&self, call: BoxFuture<'_, Result<T, ResolverError>>) -> Result<T, ResolverError> {
+        let result = call.await;
+        self.health.note(self.index, &result);
+        result
+    }
+}
+
+impl fmt::Debug for Watched {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.resolver.fmt(f)
+    }
+}
+
+impl Resolver for Watched {
+    fn resolve(&self, mesh: MeshKey, max: usize) -> BoxFuture<'_, Result<Vec<Found>, ResolverError>> {
+        Box::pin(async move {
+            let found = self.noted(self.resolver.resolve(mesh, max)).await?;
+            tracing::debug!(
+                target: log_target::RESOLVERS,
+                event = "resolved", resolver = self.describe(), found = found.len(), "resolved"
+            );
+            self.health.note_found(self.index, found.len());
+            Ok(found)
+        })
+    }
+
+    fn describe(&self) -> String {
+        self.resolver.describe()
+    }
+
+    fn register<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
+        Box::pin(async move {
+            let lease = self.noted(self.resolver.register(registration)).await?;
+            tracing::debug!(
+                target: log_target::RESOLVERS, event = "registered", resolver = self.describe(), "registered"
+            );
+            Ok(lease)
+        })
+    }
+
+    fn refresh<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
+        Box::pin(self.noted(self.resolver.refresh(registration)))
+    }
+
+    fn update<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
+        Box::pin(self.noted(self.resolver.update(registration)))
+    }
+
+    fn unregister<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<(), ResolverError>> {
+        Box::pin(async move {
+            // Done at once where nothing is registered: that says nothing about the resolver.
+            let taken_back = self.resolver.unregister(registration).await;
+            if taken_back.is_err() {
+                self.health.note(self.index, &taken_back);
+            }
+            taken_back?;
+            tracing::debug!(
+                target: log_target::RESOLVERS,
+                event = "unregistered", resolver = self.describe(), "unregistered"
+            );
+            Ok(())
+        })
+    }
+
+    fn can_share_referrals(&self) -> bool {
+        self.resolver.can_share_referrals()
+    }
+
+    fn answers_in_parts(&self) -> bool {
+        self.resolver.answers_in_parts()
+    }
+}

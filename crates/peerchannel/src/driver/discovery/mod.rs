@@ -1,0 +1,158 @@
+//! Peer discovery for one mesh: resolver lookups, and this node's registrations with the resolvers.
+//!
+//! The core decides when to look up peers. Registrations run on their own, one task per resolver, from
+//! [`Discovery::register`] until [`Discovery::unregister`] or [`Discovery::shut_down`].
+
+mod choice;
+mod health;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel_mesh::Candidate;
+use peerchannel_resolver::{
+    Announcement, CompositeResolver, MeshKey, Registration, Resolver as _, keep_registered,
+};
+use peerchannel_security::{Certification, Identity, ResolverSecret, resolver_key};
+use peerchannel_wire::{MeshId, NodeId};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tracing::{Instrument as _, Span};
+
+use self::health::Health;
+use crate::dispatch::registry::Registry;
+use crate::types::error::JoinError;
+use crate::types::status::ResolverInfo;
+
+pub(crate) use self::choice::{CheckedChoice, ResolverChoice};
+
+/// How long the resolvers together may take: above their own limits, so that their reasons
+/// are seen.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Nodes asked of the resolvers at a time: twice the neighbors a node wants.
+const RESOLVE_MAX: usize = 16;
+
+/// What resolvers use to authenticate this node and their answers.
+pub(super) struct Credentials<'a> {
+    pub(super) identity: &'a Identity,
+    /// Set if the mesh uses certificates.
+    pub(super) certification: Option<&'a Certification>,
+    /// Set if this node knows the mesh's password.
+    pub(super) secret: Option<ResolverSecret>,
+}
+
+/// The resolvers of one mesh.
+pub(super) struct Discovery {
+    resolver: Arc<CompositeResolver>,
+    key: MeshKey,
+    health: Arc<Health>,
+    secret: Option<watch::Sender<ResolverSecret>>,
+    // The registrars unregister and end when this sender is dropped.
+    announcement: Option<watch::Sender<Announcement>>,
+    registrars: JoinSet<()>,
+}
+
+impl Discovery {
+    /// Constructs the resolvers without using the network.
+    pub(super) fn open(
+        mesh: &MeshId,
+        choices: Vec<CheckedChoice>,
+        credentials: Credentials<'_>,
+        registry: Arc<Registry>,
+    ) -> Result<Self, JoinError> {
+        let Credentials { identity, certification, secret } = credentials;
+        let secret = secret.map(watch::Sender::new);
+        let health = Health::new(registry);
+        let mut resolvers = Vec::new();
+        for choice in choices {
+            resolvers.push(health.watch(choice.open(identity, certification, secret.as_ref())?));
+        }
+        Ok(Self {
+            resolver: Arc::new(CompositeResolver::new(resolvers)),
+            key: MeshKey::from_bytes(resolver_key(mesh)),
+            health,
+            secret,
+            announcement: None,
+            registrars: JoinSet::new(),
+        })
+    }
+
+    /// Starts the tasks that keep this node registered. They log within `span`.
+    pub(super) fn register(&mut self, node: NodeId, addresses: &[SocketAddr], span: &Span) {
+        let (sender, receiver) = watch::channel(Announcement { addresses: addresses.to_vec(), wakes: 0 });
+        let registration = Registration { mesh: self.key, node, addresses: addresses.to_vec() };
+        for resolver in self.resolver.parts() {
+            // `Health` already reports each outcome.
+            let ignore = |_, _: &_| {};
+            let registrar = keep_registered(resolver.clone(), registration.clone(), receiver.clone(), ignore);
+            self.registrars.spawn(registrar.instrument(span.clone()));
+        }
+        self.announcement = Some(sender);
+    }
+
+    /// Refreshes the registrations now, with new addresses if any are given.
+    pub(super) fn announce(&self, addresses: Option<&[SocketAddr]>) {
+        let Some(announcement) = &self.announcement else { return };
+        announcement.send_modify(|announcement| {
+            if let Some(addresses) = addresses {
+                announcement.addresses = addresses.to_vec();
+            }
+            announcement.wakes += 1;
+        });
+    }
+
+    /// Moves the registrations to where nodes with the new password look for them.
+    pub(super) fn replace_secret(&self, new: ResolverSecret) {
+        if let Some(secret) = &self.secret {
+            secret.send_replace(new);
+            self.announce(None);
+        }
+    }
+
+    /// A lookup to run as a task. A failed lookup finds nobody; `Health` reports the error.
+    pub(super) fn resolve(&self) -> impl Future<Output = Vec<Candidate>> + Send + use<> {
+        let (resolver, key) = (self.resolver.clone(), self.key);
+        async move {
+            let found = timeout(RESOLVE_TIMEOUT, resolver.resolve(key, RESOLVE_MAX)).await;
+            let found = found.ok().and_then(Result::ok).unwrap_or_default();
+            found
+                .into_iter()
+                .map(|found| Candidate { node: found.node, addresses: found.addresses })
+                .collect()
+        }
+    }
+
+    /// Starts to withdraw the registrations.
+    pub(super) fn unregister(&mut self) {
+        self.announcement = None;
+    }
+
+    /// Waits until a registration task ends; `None` at once if there is none. Cancel safe.
+    pub(super) async fn registrar_ended(&mut self) -> Option<()> {
+        self.registrars.join_next().await.map(drop)
+    }
+
+    /// Aborts the registration tasks. Registrations that were not withdrawn expire with their lease.
+    pub(super) async fn shut_down(&mut self) {
+        self.registrars.shutdown().await;
+    }
+
+    pub(super) fn has_registrars(&self) -> bool {
+        !self.registrars.is_empty()
+    }
+
+    pub(super) fn can_share_referrals(&self) -> bool {
+        self.resolver.can_share_referrals()
+    }
+
+    pub(super) fn answers_in_parts(&self) -> bool {
+        self.resolver.answers_in_parts()
+    }
+
+    pub(super) fn status(&self) -> Vec<ResolverInfo> {
+        self.health.report()
+    }
+}

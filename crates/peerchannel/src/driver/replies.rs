@@ -1,0 +1,76 @@
+//! Callers that wait for an operation of the core to complete, keyed by the core's token.
+//!
+//! The core limits how many operations run at a time, which bounds these maps. Send errors are ignored
+//! throughout: they only mean that the caller stopped waiting.
+
+use std::collections::HashMap;
+
+use peerchannel_mesh::{DirectError as DirectFailure, TooManyCounts};
+use peerchannel_wire::NodeId;
+use tokio::sync::oneshot;
+
+use crate::net::dial::PeerRoute;
+use crate::types::error::{DeliveryError, DirectError};
+use crate::types::status::Reached;
+
+type DirectReply = oneshot::Sender<Result<(), DirectError>>;
+type CountReply = oneshot::Sender<Result<Reached, DeliveryError>>;
+pub(super) type RouteReply = oneshot::Sender<Result<PeerRoute, DirectFailure>>;
+
+/// The reply channels of operations in progress.
+#[derive(Default)]
+pub(super) struct PendingReplies {
+    // Direct messages and hole punching share one sequence of tokens.
+    directs: HashMap<u64, DirectReply>,
+    routes: HashMap<u64, (NodeId, RouteReply)>,
+    counts: HashMap<u64, CountReply>,
+}
+
+impl PendingReplies {
+    /// Replies when a direct message is acknowledged or fails, or at once if the core rejected it.
+    pub(super) fn await_direct(&mut self, token: Result<u64, DirectFailure>, reply: DirectReply) {
+        match token {
+            Ok(token) => _ = self.directs.insert(token, reply),
+            Err(error) => _ = reply.send(Err(error.into())),
+        }
+    }
+
+    /// Holds a reply until hole punching to `member` ends.
+    pub(super) fn await_route(&mut self, token: u64, member: NodeId, reply: RouteReply) {
+        self.routes.insert(token, (member, reply));
+    }
+
+    /// Replies when a delivery count completes, or at once if the core rejected it.
+    pub(super) fn await_count(&mut self, token: Result<u64, TooManyCounts>, reply: CountReply) {
+        match token {
+            Ok(token) => _ = self.counts.insert(token, reply),
+            Err(error) => _ = reply.send(Err(error.into())),
+        }
+    }
+
+    /// Completes a direct message or hole punching. If the latter succeeded, returns the member and the
+    /// reply channel, because the route must be read from the core.
+    #[must_use]
+    pub(super) fn direct_done(
+        &mut self,
+        token: u64,
+        result: Result<(), DirectFailure>,
+    ) -> Option<(NodeId, RouteReply)> {
+        if let Some((member, reply)) = self.routes.remove(&token) {
+            match result {
+                Ok(()) => return Some((member, reply)),
+                Err(error) => _ = reply.send(Err(error)),
+            }
+        } else if let Some(reply) = self.directs.remove(&token) {
+            let _ = reply.send(result.map_err(Into::into));
+        }
+        None
+    }
+
+    /// Completes a delivery count.
+    pub(super) fn counted(&mut self, token: u64, reached: Reached) {
+        if let Some(reply) = self.counts.remove(&token) {
+            let _ = reply.send(Ok(reached));
+        }
+    }
+}
