@@ -75,39 +75,37 @@
 //! orders over QUIC (`peerchannel-transport`, `peerchannel-security`, `peerchannel-resolver`),
 //! and never awaits a neighbor.
 
-mod api;
-mod dispatch;
-mod driver;
-mod net;
-mod platform;
-pub mod service;
+// The layers, lowest first. Each imports only those before it, which `cargo xtask tidy` checks.
 mod types;
 
-pub use api::channel::{Channel, Published, Sent};
-pub use api::join::Join;
-pub use api::mesh::Mesh;
-pub use api::node::{Node, NodeOptions};
-pub use api::publisher::Publisher;
-pub use api::request::{IncomingRequest, Replies, Reply, Request, RequestAll, RequestAny, Requests};
-pub use api::streams::Streams;
-pub use api::subscription::{Directs, Events, Subscribed, Subscription};
-pub use api::typed::{TypedChannel, TypedIncoming, TypedSubscription};
-pub use driver::certificate_files::CertificateFiles;
-pub use net::exchange::REQUEST_MAX;
-pub use net::stream::MemberStream;
-pub use platform::contacts::{Contacts, ContactsError};
-pub use types::config::Config;
-pub use types::error::{
-    BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DirectError, Error,
-    HistoryError, InviteError, JoinError, Left, MetadataError, PublishError, ReloadError, ReplyError,
-    RequestError, Result, RevokeError, StartError, StreamError,
+mod platform;
+
+mod dispatch;
+
+mod net;
+
+mod driver;
+
+mod api;
+
+pub mod service;
+
+pub use api::{
+    Channel, Directs, Events, IncomingRequest, Join, Mesh, Node, NodeOptions, Published, Publisher, Replies,
+    Reply, Request, RequestAll, RequestAny, Requests, Sent, Streams, Subscribed, Subscription, TypedChannel,
+    TypedIncoming, TypedSubscription,
 };
-pub use types::events::{MeshEvent, neighbor_loss_text};
-pub use types::incomplete::Incomplete;
-pub use types::leave::LeaveError;
-pub use types::message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Printable};
-pub use types::refusal::{CertificateRefusal, Refusal, TicketRefusal};
-pub use types::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, Status};
+pub use driver::CertificateFiles;
+pub use net::{MemberStream, REQUEST_MAX};
+pub use platform::{Contacts, ContactsError};
+pub use types::{
+    Ban, BanError, CertificateFileError, CertificateRefusal, ChangePasswordError, CommitError, Config,
+    DeliveryError, Direct, DirectError, Error, Gap, HistoryError, Incoming, IncomingDirect, Incomplete,
+    InviteError, JoinError, Lane, LeaveError, Left, MemberInfo, MeshEvent, MeshSize, MeshStats, Message,
+    MetadataError, NeighborInfo, Printable, PublishError, Reached, Refusal, ReloadError, ReplyError,
+    RequestError, ResolverInfo, Result, RevokeError, StartError, Status, StreamError, TicketRefusal,
+    neighbor_loss_text,
+};
 
 pub use bytes::Bytes;
 pub use peerchannel_mesh::{

@@ -6,10 +6,9 @@ use std::time::Duration;
 use peerchannel_wire::NodeId;
 use tokio::time::sleep;
 
-use crate::driver::command::Command;
-use crate::driver::handle::DriverHandle;
-use crate::net::dial::{AdmittedStream, PeerRoute};
-use crate::types::error::StreamError;
+use crate::driver::{Command, DriverHandle};
+use crate::net::{AdmittedStream, PeerRoute};
+use crate::types::StreamError;
 
 /// A member that does not answer so soon may be behind a router: as for direct messages.
 const HEAD_START: Duration = Duration::from_secs(1);

@@ -13,13 +13,9 @@ use super::publisher::Publisher;
 use super::request::{Question, Request, RequestAll, RequestAny, Requests};
 use super::streams::Streams;
 use super::subscription::Subscription;
-use crate::driver::command::{Accepted, Command, Commitment, PublishLane, WhenBusy};
-use crate::driver::handle::DriverHandle;
-use crate::net::stream;
-use crate::net::stream::MemberStream;
-use crate::types::error::{CommitError, DeliveryError, Left, PublishError, StreamError};
-use crate::types::incomplete::Incomplete;
-use crate::types::status::Reached;
+use crate::driver::{Accepted, Command, Commitment, DriverHandle, PublishLane, WhenBusy};
+use crate::net::{MemberStream, stream};
+use crate::types::{CommitError, DeliveryError, Incomplete, Left, PublishError, Reached, StreamError};
 
 /// A named path inside a mesh. Cheap to clone; counts as a handle of the mesh.
 ///

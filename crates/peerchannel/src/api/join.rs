@@ -16,12 +16,9 @@ use zeroize::Zeroizing;
 
 use super::mesh::Mesh;
 use super::node::NodeOptions;
-use crate::driver::certificate_files::CertificateFiles;
-use crate::driver::discovery::{CheckedChoice, ResolverChoice};
-use crate::driver::{self, Secret};
-use crate::net::node::LocalNode;
-use crate::types::config::Config;
-use crate::types::error::JoinError;
+use crate::driver::{self, CertificateFiles, CheckedChoice, ResolverChoice, Secret};
+use crate::net::LocalNode;
+use crate::types::{Config, JoinError};
 
 /// How to join a mesh: options, then `.await`.
 ///

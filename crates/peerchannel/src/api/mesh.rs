@@ -17,16 +17,11 @@ use super::channel::Channel;
 use super::join::Join;
 use super::subscription::{Directs, Events, Subscription};
 use super::typed::TypedChannel;
-use crate::driver;
-use crate::driver::command::Command;
-use crate::driver::handle::DriverHandle;
-use crate::driver::info::MeshInfo;
-use crate::driver::invite::Invitation;
-use crate::types::error::{
-    BanError, ChangePasswordError, DirectError, InviteError, Left, MetadataError, ReloadError, RevokeError,
+use crate::driver::{self, Command, DriverHandle, Invitation, MeshInfo};
+use crate::types::{
+    Ban, BanError, ChangePasswordError, DirectError, InviteError, LeaveError, Left, MemberInfo, MeshSize,
+    MeshStats, MetadataError, ReloadError, RevokeError, Status,
 };
-use crate::types::leave::LeaveError;
-use crate::types::status::{Ban, MemberInfo, MeshSize, MeshStats, Status};
 
 /// A joined mesh: this node is a member until it leaves.
 ///

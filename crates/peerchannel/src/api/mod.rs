@@ -1,12 +1,30 @@
-//! The public handles.
+//! The public handles and builders: [`Node`], [`Mesh`], [`Channel`], subscriptions and requests.
+//!
+//! This layer validates arguments and turns calls into driver commands or network exchanges. It owns only
+//! per-handle state, such as a subscription's cursor.
+//!
+//! # Invariants
+//! * Every handle that keeps a mesh joined holds a [`DriverHandle`](crate::driver::DriverHandle).
+//!   [`Published`] holds only a weak sender.
+//! * The core is reached only through that handle.
 
-pub(crate) mod approach;
-pub(crate) mod channel;
-pub(crate) mod join;
-pub(crate) mod mesh;
-pub(crate) mod node;
-pub(crate) mod publisher;
-pub(crate) mod request;
-pub(crate) mod streams;
-pub(crate) mod subscription;
-pub(crate) mod typed;
+mod approach;
+mod channel;
+mod join;
+mod mesh;
+mod node;
+mod publisher;
+mod request;
+mod streams;
+mod subscription;
+mod typed;
+
+pub use self::channel::{Channel, Published, Sent};
+pub use self::join::Join;
+pub use self::mesh::Mesh;
+pub use self::node::{Node, NodeOptions};
+pub use self::publisher::Publisher;
+pub use self::request::{IncomingRequest, Replies, Reply, Request, RequestAll, RequestAny, Requests};
+pub use self::streams::Streams;
+pub use self::subscription::{Directs, Events, Subscribed, Subscription};
+pub use self::typed::{TypedChannel, TypedIncoming, TypedSubscription};

@@ -11,10 +11,9 @@ use peerchannel_transport::{DatagramSocket, Endpoint, EndpointConfig};
 use peerchannel_wire::{Features, NodeId, is_dialable};
 
 use super::join::Join;
-use crate::net::node::LocalNode;
-use crate::net::state::NodeSetup;
-use crate::platform::blocking::blocking;
-use crate::types::error::StartError;
+use crate::net::{LocalNode, NodeSetup};
+use crate::platform::blocking;
+use crate::types::StartError;
 
 /// How long closing waits until everyone was told: some round trips. It would wait for dials
 /// that nobody answers, too, and a process that is told to end does so within 2 s.

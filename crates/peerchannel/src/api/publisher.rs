@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::{ChannelName, NameError};
 
-use crate::api::channel::{Channel, Published, Sent};
-use crate::types::error::PublishError;
+use super::channel::{Channel, Published, Sent};
+use crate::types::PublishError;
 
 /// A handle of a channel that can publish and nothing else. Cheap to clone; counts as a handle of
 /// the mesh.

@@ -7,8 +7,8 @@ use std::task::{Context, Poll};
 use futures_core::Stream;
 use tokio::sync::mpsc;
 
-use crate::driver::handle::DriverHandle;
-use crate::net::stream::MemberStream;
+use crate::driver::DriverHandle;
+use crate::net::MemberStream;
 
 /// Streams that others open to this node. Counts as a handle of the mesh.
 #[must_use = "streams are refused once it is dropped"]

@@ -10,12 +10,9 @@ use futures_core::Stream;
 use peerchannel_mesh::{History, Reader};
 use peerchannel_wire::{ChannelName, Cursor, NameError};
 
-use crate::dispatch::queue::QueueReceiver;
-use crate::driver::command::{Begun, Command};
-use crate::driver::handle::DriverHandle;
-use crate::types::error::HistoryError;
-use crate::types::events::MeshEvent;
-use crate::types::message::{Incoming, IncomingDirect};
+use crate::dispatch::QueueReceiver;
+use crate::driver::{Begun, Command, DriverHandle};
+use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
 
 /// Items of one mesh as they come: messages, events or direct messages.
 ///

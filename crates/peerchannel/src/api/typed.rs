@@ -10,11 +10,9 @@ use futures_core::Stream;
 use peerchannel_mesh::History;
 use peerchannel_wire::Cursor;
 
-use crate::api::channel::{Channel, Published};
-use crate::api::subscription::Subscription;
-use crate::types::error::{HistoryError, PublishError};
-use crate::types::incomplete::Incomplete;
-use crate::types::message::{Gap, Incoming, Message};
+use super::channel::{Channel, Published};
+use super::subscription::Subscription;
+use crate::types::{Gap, HistoryError, Incoming, Incomplete, Message, PublishError};
 
 /// A channel whose messages are protobuf messages of one type.
 ///

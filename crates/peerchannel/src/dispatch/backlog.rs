@@ -8,8 +8,8 @@ use std::collections::{HashMap, VecDeque};
 use peerchannel_mesh::{GapReason, PastItem};
 use peerchannel_wire::{MemberName, Sequence, StreamId, StreamRange};
 
-use crate::dispatch::queue::Queued as _;
-use crate::types::message::{Gap, Incoming, Lane, Message};
+use super::queue::Queued as _;
+use crate::types::{Gap, Incoming, Lane, Message};
 
 /// Most entries, about 18 MiB. A range is at least one batch, and default retention holds fewer.
 const ENTRIES_MAX: usize = 1 << 18;

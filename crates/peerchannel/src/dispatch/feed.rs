@@ -3,9 +3,9 @@
 use peerchannel_mesh::PastItem;
 use peerchannel_wire::{Sequence, StreamId, StreamRange};
 
-use crate::dispatch::backlog::{Backlog, all_gone};
-use crate::dispatch::queue::{QueueSender, Queued};
-use crate::types::message::Incoming;
+use super::backlog::{Backlog, all_gone};
+use super::queue::{QueueSender, Queued};
+use crate::types::Incoming;
 
 /// What the registry delivers into.
 pub(crate) trait Sink<T> {

@@ -6,8 +6,7 @@ use peerchannel_mesh::{GapReason, Reader};
 use peerchannel_wire::Sequence;
 
 use super::queue::Queued;
-use crate::types::events::MeshEvent;
-use crate::types::message::{Gap, Incoming, IncomingDirect, Lane};
+use crate::types::{Gap, Incoming, IncomingDirect, Lane, MeshEvent};
 
 /// What a queued item costs beside its payload: the struct, its queue slot, shared names.
 const ITEM_OVERHEAD: usize = 256;

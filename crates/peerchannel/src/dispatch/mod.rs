@@ -1,7 +1,18 @@
-//! Delivery to subscriptions.
+//! Delivery of messages and events to the subscriptions in this process.
+//!
+//! The [`Registry`] of a mesh owns the sending end of every subscription queue, and the backlog of each
+//! lossless subscription.
+//!
+//! # Invariants
+//! * Delivery never waits for the application, and no lock is held across an await.
+//! * Every queue and backlog is bounded. A reader is told how many items were dropped.
+//! * Items leave a subscription in the order in which they were delivered to it.
 
-pub(crate) mod backlog;
-pub(crate) mod feed;
-pub(crate) mod items;
-pub(crate) mod queue;
-pub(crate) mod registry;
+mod backlog;
+mod feed;
+mod items;
+mod queue;
+mod registry;
+
+pub(crate) use self::queue::{Beginning, QueueLimits, QueueReceiver};
+pub(crate) use self::registry::Registry;

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 use peerchannel_mesh::Reader;
 use tokio::sync::Notify;
 
-use crate::types::config::Config;
+use crate::types::Config;
 
 /// What can wait in a subscription's queue.
 pub(crate) trait Queued: Send + 'static {

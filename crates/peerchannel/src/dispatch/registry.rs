@@ -16,10 +16,7 @@ use tokio::time::Instant;
 
 use super::feed::{Feed, Sink};
 use super::queue::{Beginning, QueueLimits, QueueReceiver, QueueSender, Queued as _, queue};
-use crate::types::events::MeshEvent;
-use crate::types::incomplete::Incomplete;
-use crate::types::message::{Incoming, IncomingDirect};
-use crate::types::refusal::Refusal;
+use crate::types::{Incoming, IncomingDirect, Incomplete, MeshEvent, Refusal};
 
 /// Events of the first subscription that may wait: those of a program that never asks for
 /// events must not cost much memory (a guess).

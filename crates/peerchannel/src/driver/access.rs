@@ -11,9 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::Driver;
 use super::wake::{Done, Purpose};
-use crate::net::dial::{Proof, prove};
-use crate::net::state::{MeshEntry, NodeState};
-use crate::types::events::MeshEvent;
+use crate::net::{MeshEntry, NodeState, Proof, prove};
+use crate::types::MeshEvent;
 
 /// What a node whose links end has to hear why, before its connection ends: the limit of a goodbye.
 const GOODBYE: Duration = Duration::from_secs(2);

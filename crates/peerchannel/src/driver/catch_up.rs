@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use peerchannel_mesh::{Node, Time};
 use peerchannel_wire::{Sequence, StreamId};
 
-use crate::dispatch::registry::Registry;
+use crate::dispatch::Registry;
 
 /// The position of the slowest subscription in each stream, as the core knows it.
 #[derive(Debug, Default)]

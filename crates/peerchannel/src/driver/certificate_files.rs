@@ -13,11 +13,9 @@ use peerchannel_wire::{Epoch, MemberName, MeshId, NodeId};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::dispatch::registry::Registry;
-use crate::platform::blocking::blocking;
-use crate::types::error::CertificateFileError;
-use crate::types::events::MeshEvent;
-use crate::types::log_target;
+use crate::dispatch::Registry;
+use crate::platform::blocking;
+use crate::types::{CertificateFileError, MeshEvent, log_target};
 
 /// How often the files are looked at: what was revoked is to have no effect within seconds, and
 /// looking costs next to nothing.

@@ -15,9 +15,8 @@ use tokio::time::Instant;
 
 use super::Driver;
 use super::certificate_files::Reloader;
-use crate::platform::clock::unix_time;
-use crate::types::events::MeshEvent;
-use crate::types::refusal::CertificateRefusal;
+use crate::platform::unix_time;
+use crate::types::{CertificateRefusal, MeshEvent};
 
 /// Members judged anew per wake, beside all other work: about 5 ms (a guess).
 const JUDGED_PER_WAKE: usize = 32;

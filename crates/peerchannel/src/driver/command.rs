@@ -11,11 +11,12 @@ use tokio::sync::{oneshot, watch};
 
 use super::certificate_files::Reloader;
 use super::invite::Invitation;
-use crate::dispatch::queue::QueueReceiver;
-use crate::net::dial::PeerRoute;
-use crate::types::error::{DeliveryError, DirectError, InviteError, PublishError};
-use crate::types::message::Incoming;
-use crate::types::status::{Ban, MemberInfo, MeshSize, MeshStats, Reached, Status};
+use crate::dispatch::QueueReceiver;
+use crate::net::PeerRoute;
+use crate::types::{
+    Ban, DeliveryError, DirectError, Incoming, InviteError, MemberInfo, MeshSize, MeshStats, PublishError,
+    Reached, Status,
+};
 
 /// An order or a question of a handle.
 pub(crate) enum Command {

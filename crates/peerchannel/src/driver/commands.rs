@@ -2,11 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Driver;
-use crate::driver::command::Command;
-use crate::driver::filter::Guarded;
-use crate::driver::invite;
-use crate::types::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status};
+use super::command::Command;
+use super::filter::Guarded;
+use super::{Driver, invite};
+use crate::types::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status};
 
 impl Driver {
     pub(super) fn handle_command(&mut self, command: Command) {

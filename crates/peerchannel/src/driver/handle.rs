@@ -13,10 +13,9 @@ use super::command::{Accepted, Command, PublishLane, PublishOrder, WhenBusy};
 use super::info::{MeshInfo, Readiness};
 use super::publish::PUBLISHERS_MAX;
 use super::shared::SharedCore;
-use crate::dispatch::registry::Registry;
-use crate::net::listeners::Listeners;
-use crate::net::turns::Turns;
-use crate::types::error::{Left, PublishError};
+use crate::dispatch::Registry;
+use crate::net::{Listeners, Turns};
+use crate::types::{Left, PublishError};
 
 /// A counted reference to a driver, which stops when the last clone is dropped.
 #[derive(Clone)]

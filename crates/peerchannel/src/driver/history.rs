@@ -8,10 +8,9 @@ use peerchannel_wire::ChannelName;
 use tokio::sync::oneshot;
 
 use super::Driver;
-use crate::dispatch::queue::Beginning;
-use crate::driver::command::Begun;
-use crate::types::incomplete::Incomplete;
-use crate::types::message::{Gap, Incoming, Message};
+use super::command::Begun;
+use crate::dispatch::Beginning;
+use crate::types::{Gap, Incoming, Incomplete, Message};
 
 /// Those that wait, by the core's numbers. The application makes them more, nobody else.
 #[derive(Debug, Default)]

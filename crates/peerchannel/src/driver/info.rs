@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use peerchannel_wire::{CredentialKind, Epoch, MemberName, MeshId, MeshName, NodeId};
 use tokio::sync::watch;
 
-use crate::types::leave::LeaveError;
+use crate::types::LeaveError;
 
 /// What does not change while a mesh is joined.
 #[derive(Debug)]

@@ -9,9 +9,8 @@ use peerchannel_wire::limits::TICKET_NODES_MAX;
 use peerchannel_wire::{GrantId, GrantTerms, MemberStatus, NodeAddress, TicketFacts};
 
 use super::info::MeshInfo;
-use crate::platform::clock::{millis, wall_ms};
-use crate::types::error::InviteError;
-use crate::types::status::{MemberInfo, Status};
+use crate::platform::{millis, wall_ms};
+use crate::types::{InviteError, MemberInfo, Status};
 
 /// Most nodes a ticket of ours names: a few are enough, and the text stays short.
 const NODES_MAX: usize = 4;

@@ -16,8 +16,7 @@ use peerchannel_wire::{
 use tokio::sync::mpsc;
 
 use super::wake::{Done, core_lane};
-use crate::net::inbox::{Arrival, LinkEvent};
-use crate::net::pool::Use;
+use crate::net::{Arrival, LinkEvent, Use};
 
 /// What the definition of a stream adds to a frame.
 const HEAD_MAX: usize = CHANNEL_NAME_MAX + 128;

@@ -10,8 +10,7 @@ use metrics::{Counter, Gauge, Unit};
 use tokio::time::Instant;
 
 use super::info::MeshInfo;
-use crate::types::log_target;
-use crate::types::status::MeshStats;
+use crate::types::{MeshStats, log_target};
 
 /// How old the numbers may be: a third of what Prometheus asks at by default.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -10,23 +10,32 @@
 //! It wakes up, reads the clock, takes what is there (so many at most), carries out the
 //! core's orders, does the signature work that arose, and sleeps until the next deadline.
 //! It decides nothing about the mesh: an `if` about neighbors or messages belongs in the core.
+//!
+//! This layer owns the core, the links and the helper tasks of a mesh, its resolvers and its certificate
+//! files. [`start()`] returns a [`DriverHandle`], which is the only way in for the layers above.
+//!
+//! # Invariants
+//! * The time that the core sees never goes back, and its lock is never held across an await.
+//! * Every dial and lookup that the core orders gets an answer, even if its task panics.
+//! * The driver holds no [`DriverHandle`], so it stops when the last one is dropped.
+//! * The command channel closes last. A caller that waited for it can rejoin on the same port.
 
 mod access;
 mod anchors;
 mod catch_up;
-pub(crate) mod certificate_files;
+mod certificate_files;
 mod certificates;
-pub(crate) mod command;
+mod command;
 mod commands;
 mod crypto;
-pub(crate) mod discovery;
-pub(crate) mod filter;
-pub(crate) mod handle;
+mod discovery;
+mod filter;
+mod handle;
 mod history;
-pub(crate) mod info;
-pub(crate) mod invite;
+mod info;
+mod invite;
 mod links;
-pub(crate) mod metrics;
+mod metrics;
 mod moved;
 mod outputs;
 mod publish;
@@ -55,11 +64,10 @@ use self::access::PasswordChange;
 use self::anchors::Anchors;
 use self::catch_up::Consumers;
 use self::certificates::Certificates;
-use self::command::Command;
 use self::crypto::Job;
 use self::discovery::Discovery;
 use self::history::Beginnings;
-use self::info::{MeshInfo, Readiness};
+use self::info::Readiness;
 use self::links::Links;
 use self::metrics::Recording;
 use self::publish::Publishing;
@@ -67,16 +75,18 @@ use self::replies::PendingReplies;
 use self::shared::SharedCore;
 use self::unanswered::Unanswered;
 use self::wake::{Done, Purpose, Wake};
-use crate::dispatch::registry::Registry;
-use crate::net::inbox::{Arrival, LinkEvent, Opened};
-use crate::net::listeners::Listeners;
-use crate::net::node::LocalNode;
-use crate::net::state::{MeshEntry, Reservation};
-use crate::platform::addresses;
-use crate::platform::pause::PauseWatch;
-use crate::platform::sleep::SleepClock;
-use crate::types::events::MeshEvent;
+use crate::dispatch::Registry;
+use crate::net::{Arrival, LinkEvent, Listeners, LocalNode, MeshEntry, Opened, Reservation};
+use crate::platform::{PauseWatch, SleepClock, addresses};
+use crate::types::MeshEvent;
 
+pub use self::certificate_files::CertificateFiles;
+
+pub(crate) use self::command::{Accepted, Begun, Command, Commitment, PublishLane, WhenBusy};
+pub(crate) use self::discovery::{CheckedChoice, ResolverChoice};
+pub(crate) use self::handle::DriverHandle;
+pub(crate) use self::info::MeshInfo;
+pub(crate) use self::invite::Invitation;
 pub(crate) use self::start::{Plan, Secret, start, stretch};
 
 /// Commands that wait for the driver; further callers wait for room (a guess: a wake's

@@ -13,7 +13,7 @@ use peerchannel_mesh::Input;
 
 use super::Driver;
 use crate::platform::addresses;
-use crate::types::events::MeshEvent;
+use crate::types::MeshEvent;
 
 impl Driver {
     /// The driver did not run for a while.

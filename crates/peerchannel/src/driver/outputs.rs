@@ -9,13 +9,11 @@ use super::Driver;
 use super::crypto::{Job, KeyJob};
 use super::replies::RouteReply;
 use super::wake::{Done, Purpose};
-use crate::net::dial::{DialError, PeerRoute, dial};
-use crate::platform::clock::wall_ms;
-use crate::types::events::MeshEvent;
-use crate::types::incomplete::Incomplete;
-use crate::types::message::{Direct, Gap, Incoming, IncomingDirect, Message};
-use crate::types::refusal::Refusal;
-use crate::types::status::{MeshSize, Reached};
+use crate::net::{DialError, PeerRoute, dial};
+use crate::platform::wall_ms;
+use crate::types::{
+    Direct, Gap, Incoming, IncomingDirect, Incomplete, MeshEvent, MeshSize, Message, Reached, Refusal,
+};
 
 impl Driver {
     pub(super) fn carry_out(&mut self, output: Output) {

@@ -13,7 +13,7 @@ use peerchannel_wire::{
 use super::command::{Accepted, PublishLane, PublishOrder, WhenBusy};
 use super::info::MeshInfo;
 use super::shared::SharedCore;
-use crate::types::error::PublishError;
+use crate::types::PublishError;
 
 /// Most publishers that wait for the mesh at a time; further ones wait for a permit. Each holds one
 /// payload, which is the caller's own memory (a guess).

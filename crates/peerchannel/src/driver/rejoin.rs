@@ -5,7 +5,7 @@ use peerchannel_wire::Epoch;
 use super::Driver;
 use super::certificates::Certificates;
 use super::wake::{Done, Purpose};
-use crate::types::events::MeshEvent;
+use crate::types::MeshEvent;
 
 impl Driver {
     /// Starts to store an epoch above `known`, unless that is under way.

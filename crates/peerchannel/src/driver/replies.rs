@@ -9,9 +9,8 @@ use peerchannel_mesh::{DirectError as DirectFailure, TooManyCounts};
 use peerchannel_wire::NodeId;
 use tokio::sync::oneshot;
 
-use crate::net::dial::PeerRoute;
-use crate::types::error::{DeliveryError, DirectError};
-use crate::types::status::Reached;
+use crate::net::PeerRoute;
+use crate::types::{DeliveryError, DirectError, Reached};
 
 type DirectReply = oneshot::Sender<Result<(), DirectError>>;
 type CountReply = oneshot::Sender<Result<Reached, DeliveryError>>;

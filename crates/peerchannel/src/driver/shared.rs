@@ -14,7 +14,7 @@ use peerchannel_wire::{ChannelName, Epoch, MemberCertificate, MemberName, NodeId
 use tokio::sync::{Notify, watch};
 
 use super::command::{Accepted, Commitment};
-use crate::platform::clock::Clock;
+use crate::platform::Clock;
 
 /// The core, and what a publisher needs beside it.
 pub(super) struct SharedCore {

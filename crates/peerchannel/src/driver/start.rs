@@ -26,16 +26,10 @@ use super::replies::PendingReplies;
 use super::shared::SharedCore;
 use super::unanswered::Unanswered;
 use super::{COMMANDS_MAX, Driver, INBOX_MAX};
-use crate::dispatch::queue::QueueLimits;
-use crate::dispatch::registry::Registry;
-use crate::net::listeners::Listeners;
-use crate::net::node::LocalNode;
-use crate::net::state::{MeshEntry, Reservation};
-use crate::platform::addresses;
-use crate::platform::blocking::blocking;
-use crate::platform::clock::{Clock, wall_ms};
-use crate::types::config::Config;
-use crate::types::error::{JoinError, StartError};
+use crate::dispatch::{QueueLimits, Registry};
+use crate::net::{Listeners, LocalNode, MeshEntry, Reservation};
+use crate::platform::{Clock, addresses, blocking, wall_ms};
+use crate::types::{Config, JoinError, StartError};
 
 /// A join with its options checked.
 pub(crate) struct Plan {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use peerchannel_wire::NodeId;
 
-use crate::types::events::MeshEvent;
+use crate::types::MeshEvent;
 
 /// Dial targets that are remembered as told: as many as the core keeps candidates. Beyond, all are
 /// forgotten, and may be told again.
@@ -53,7 +53,7 @@ impl Unanswered {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::refusal::Refusal;
+    use crate::types::Refusal;
 
     fn at(port: u16) -> Option<SocketAddr> {
         Some(SocketAddr::from(([192, 0, 2, 1], port)))

@@ -6,7 +6,7 @@ use peerchannel_mesh::{Candidate, DialFailure, DialId, Lane, LinkId};
 use peerchannel_wire::{Epoch, NodeId};
 
 use super::command::Command;
-use crate::net::inbox::{Arrival, Opened};
+use crate::net::{Arrival, Opened};
 
 /// Why the driver woke up.
 pub(super) enum Wake {

@@ -23,10 +23,8 @@ use super::inbox::{Arrival, Opened};
 use super::pool::{Use, Uses};
 use super::state::NodeState;
 use super::stream;
-use crate::platform::clock::unix_time;
-use crate::types::events::MeshEvent;
-use crate::types::log_target;
-use crate::types::refusal::Refusal;
+use crate::platform::unix_time;
+use crate::types::{MeshEvent, Refusal, log_target};
 
 /// Most connections served at a time, whoever opened them: 64 neighbors in each of a few
 /// meshes, and as many strangers. A connection costs about 36 KB (measured).

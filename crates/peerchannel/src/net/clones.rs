@@ -12,7 +12,7 @@ use peerchannel_wire::MeshId;
 use tokio::time::{Instant, timeout};
 
 use super::state::NodeState;
-use crate::types::events::MeshEvent;
+use crate::types::MeshEvent;
 
 /// Starts a probe. No protobuf message starts with a zero byte.
 const MAGIC: &[u8; 6] = b"\0clone";

@@ -18,10 +18,8 @@ use super::admit;
 use super::inbox::Opened;
 use super::pool::Use;
 use super::state::{MeshEntry, NodeState};
-use crate::platform::addresses;
-use crate::platform::clock::unix_time;
-use crate::types::log_target;
-use crate::types::refusal::Refusal;
+use crate::platform::{addresses, unix_time};
+use crate::types::{Refusal, log_target};
 
 /// How long all addresses of a candidate together may take (the transport's own limit for one
 /// handshake is the same).

@@ -24,8 +24,7 @@ use super::dial::AdmittedStream;
 use super::listeners::{Arrived, Listeners};
 use super::pool::Use;
 use super::stream::{BUSY, MemberStream, NOBODY, TAKEN, frame};
-use crate::types::error::RequestError;
-use crate::types::log_target;
+use crate::types::{RequestError, log_target};
 
 /// The longest request and the longest reply, in bytes: what is longer is for a
 /// [byte stream](crate::Channel::open_stream).

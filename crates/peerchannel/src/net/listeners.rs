@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::permits::{Permit, Permits, REQUESTS_MAX};
 use super::stream::MemberStream;
-use crate::dispatch::registry::Registry;
+use crate::dispatch::Registry;
 
 /// Streams of others that may wait for the application to take them; further ones are refused
 /// as busy. An opened stream holds up to its receive window, 1 MiB.

@@ -1,14 +1,36 @@
-//! Connections, admission, streams and requests.
+//! Connections to other nodes: admission, dialing, byte streams and requests.
+//!
+//! [`LocalNode`] owns the QUIC endpoint, the connection pool and the tasks that serve them, for all meshes
+//! of a node. An admitted link goes to the inbox of its mesh as an [`Arrival`]. Byte streams and requests
+//! go to the mesh's [`Listeners`] and bypass the driver.
+//!
+//! # Invariants
+//! * Until a peer is admitted, only admission frames and the clone probe are read from it.
+//! * Connections, waiting streams and requests are bounded. A peer over a limit is refused.
+//! * Tasks hold [`NodeState`] but never a [`LocalNode`], so dropping the last one aborts them.
+//! * This layer never calls the mesh core.
 
-pub(crate) mod admit;
-pub(crate) mod clones;
-pub(crate) mod dial;
+mod admit;
+mod clones;
+mod dial;
 pub(crate) mod exchange;
-pub(crate) mod inbox;
-pub(crate) mod listeners;
-pub(crate) mod node;
-pub(crate) mod permits;
-pub(crate) mod pool;
-pub(crate) mod state;
+mod inbox;
+mod listeners;
+mod node;
+mod permits;
+mod pool;
+mod state;
 pub(crate) mod stream;
-pub(crate) mod turns;
+mod turns;
+
+pub use self::exchange::REQUEST_MAX;
+pub use self::stream::MemberStream;
+
+pub(crate) use self::dial::{AdmittedStream, DialError, PeerRoute, Proof, dial, prove};
+pub(crate) use self::inbox::{Arrival, LinkEvent, Opened};
+pub(crate) use self::listeners::{Arrived, Listeners};
+pub(crate) use self::node::LocalNode;
+pub(crate) use self::permits::Permit;
+pub(crate) use self::pool::Use;
+pub(crate) use self::state::{MeshEntry, NodeSetup, NodeState, Reservation};
+pub(crate) use self::turns::Turns;

@@ -8,10 +8,8 @@ use peerchannel_wire::{Epoch, MeshId};
 
 use super::admit;
 use super::state::{NodeSetup, NodeState};
-use crate::platform::blocking::blocking;
-use crate::platform::clock::wall_ms;
-use crate::platform::{anchors, network};
-use crate::types::error::StartError;
+use crate::platform::{anchors, blocking, network, wall_ms};
+use crate::types::StartError;
 
 /// A shared owner of a running node. The public `Node` and every driver hold one.
 #[derive(Clone)]

@@ -16,8 +16,8 @@ use super::clones::CloneProbe;
 use super::inbox::Arrival;
 use super::listeners::Listeners;
 use super::pool::Pool;
-use crate::dispatch::registry::Registry;
-use crate::types::error::JoinError;
+use crate::dispatch::Registry;
+use crate::types::JoinError;
 
 /// What a node is started with.
 pub(crate) struct NodeSetup {

@@ -16,7 +16,7 @@ use super::dial::AdmittedStream;
 use super::exchange;
 use super::listeners::Listeners;
 use super::pool::Use;
-use crate::types::error::StreamError;
+use crate::types::StreamError;
 
 /// How long the other application may take to take a stream. Its node answers by itself.
 const TAKEN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);

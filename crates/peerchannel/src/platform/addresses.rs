@@ -4,7 +4,6 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::time::Duration;
 
 use if_addrs::Interface;
-
 use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 
 use crate::types::log_target;

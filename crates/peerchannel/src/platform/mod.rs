@@ -1,10 +1,21 @@
-//! Clocks, network interfaces and files.
+//! The host machine: clocks, network interfaces and small files.
+//!
+//! This layer owns the interface watcher, the detection of pauses and sleep, and the anchor and contact
+//! file formats. It only reports what it observes; the driver decides how a mesh reacts. File access
+//! blocks, so async code runs it through [`blocking()`].
 
 pub(crate) mod addresses;
 pub(crate) mod anchors;
-pub(crate) mod blocking;
-pub(crate) mod clock;
-pub(crate) mod contacts;
+mod blocking;
+mod clock;
+mod contacts;
 pub(crate) mod network;
-pub(crate) mod pause;
-pub(crate) mod sleep;
+mod pause;
+mod sleep;
+
+pub use self::contacts::{Contacts, ContactsError};
+
+pub(crate) use self::blocking::blocking;
+pub(crate) use self::clock::{Clock, millis, unix_time, wall_ms};
+pub(crate) use self::pause::PauseWatch;
+pub(crate) use self::sleep::SleepClock;

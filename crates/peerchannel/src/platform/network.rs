@@ -15,7 +15,7 @@ use if_watch::tokio::IfWatcher;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::platform::addresses;
+use super::addresses;
 use crate::types::log_target;
 
 /// Changes come in bursts: an address goes, another comes, a third is assigned. This long

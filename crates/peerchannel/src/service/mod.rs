@@ -38,13 +38,11 @@ use thiserror::Error;
 use tokio::task::JoinSet;
 
 use self::names::NameLookup;
-use crate::api::channel::{Channel, Published};
-use crate::api::request::{IncomingRequest, Request, RequestAll, RequestAny, Requests};
-use crate::api::subscription::Subscription;
-use crate::driver::handle::DriverHandle;
-use crate::types::error::PublishError;
-use crate::types::incomplete::Incomplete;
-use crate::types::message::{Author, Gap, Incoming};
+use crate::api::{
+    Channel, IncomingRequest, Published, Request, RequestAll, RequestAny, Requests, Subscription,
+};
+use crate::driver::DriverHandle;
+use crate::types::{Author, Gap, Incoming, Incomplete, PublishError};
 
 /// Includes what `peerchannel-build` made of a protobuf package, in a module of its own:
 ///

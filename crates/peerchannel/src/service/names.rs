@@ -8,7 +8,7 @@ use std::time::Duration;
 use peerchannel_wire::{MemberName, NodeId};
 use tokio::time::{Instant, sleep};
 
-use crate::driver::handle::DriverHandle;
+use crate::driver::DriverHandle;
 
 /// The longest wait: so long after its first link a node knows the members (docs/protocol.md
 /// section 5.3).

@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use peerchannel_wire::NodeId;
 use tracing::field::display;
 
-use crate::types::events::MeshEvent;
-use crate::types::log_target;
+use super::events::MeshEvent;
+use super::log_target;
 
 impl MeshEvent {
     /// The event in a word: the field `event` of the log. It never changes.

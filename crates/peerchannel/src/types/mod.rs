@@ -1,12 +1,30 @@
-//! Public value types and errors.
+//! Plain values: configuration, messages, events, status reports and errors.
+//!
+//! This is the lowest layer, and almost everything in it is public API. It holds no shared state, does no
+//! I/O other than logging, and does not use tokio.
 
-pub(crate) mod config;
-pub(crate) mod error;
-pub(crate) mod events;
-pub(crate) mod incomplete;
-pub(crate) mod leave;
-pub(crate) mod log;
+mod config;
+mod error;
+mod events;
+mod incomplete;
+mod leave;
+mod log;
 pub(crate) mod log_target;
-pub(crate) mod message;
-pub(crate) mod refusal;
-pub(crate) mod status;
+mod message;
+mod refusal;
+mod status;
+
+pub use self::config::Config;
+pub use self::error::{
+    BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DirectError, Error,
+    HistoryError, InviteError, JoinError, Left, MetadataError, PublishError, ReloadError, ReplyError,
+    RequestError, Result, RevokeError, StartError, StreamError,
+};
+pub use self::events::{MeshEvent, neighbor_loss_text};
+pub use self::incomplete::Incomplete;
+pub use self::leave::LeaveError;
+pub use self::message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Printable};
+pub use self::refusal::{CertificateRefusal, Refusal, TicketRefusal};
+pub use self::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, Status};
+
+pub(crate) use self::message::Author;

@@ -8,7 +8,7 @@ use peerchannel_wire::NodeId;
 use tokio::time::sleep;
 
 use super::{Asked, Asking, Question, Reply};
-use crate::types::error::RequestError;
+use crate::types::RequestError;
 
 /// Members asked at a time: each may need a connection of its own (a guess).
 const AT_ONCE: usize = 32;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Asked, Asking, Question, Reply};
-use crate::types::error::RequestError;
+use crate::types::RequestError;
 
 /// After this part of the time for everything the next member is asked as well: three that are
 /// silent must not use it up (a guess).

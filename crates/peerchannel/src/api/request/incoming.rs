@@ -10,13 +10,9 @@ use peerchannel_wire::{MemberName, NodeId};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 
-use crate::driver::handle::DriverHandle;
-use crate::net::exchange;
-use crate::net::exchange::REQUEST_MAX;
-use crate::net::listeners::Arrived;
-use crate::net::permits::Permit;
-use crate::net::stream::MemberStream;
-use crate::types::error::ReplyError;
+use crate::driver::DriverHandle;
+use crate::net::{Arrived, MemberStream, Permit, REQUEST_MAX, exchange};
+use crate::types::ReplyError;
 
 /// A request of another member. Whoever asked waits until it is answered or dropped.
 #[must_use = "whoever asked is told that nobody answers when it is dropped"]

@@ -21,12 +21,9 @@ use tokio::time::timeout;
 
 use super::approach::approach;
 use super::channel::Channel;
-use crate::driver::command::Command;
-use crate::net::exchange;
-use crate::net::exchange::REQUEST_MAX;
-use crate::types::error::{Left, RequestError};
-use crate::types::log_target;
-use crate::types::status::MemberInfo;
+use crate::driver::Command;
+use crate::net::{REQUEST_MAX, exchange};
+use crate::types::{Left, MemberInfo, RequestError, log_target};
 
 pub use all::{Replies, RequestAll};
 pub use any::RequestAny;

@@ -10,8 +10,8 @@ use peerchannel_security::{Certification, Identity, ResolverSecret, verify};
 use peerchannel_wire::{GrantTerms, MeshName, Ticket};
 use tokio::sync::watch;
 
-use crate::platform::clock::wall_ms;
-use crate::types::error::JoinError;
+use crate::platform::wall_ms;
+use crate::types::JoinError;
 
 /// A resolver as the user chose it.
 pub(crate) enum ResolverChoice {

@@ -5,10 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use peerchannel_resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError};
 
-use crate::dispatch::registry::Registry;
-use crate::types::events::MeshEvent;
-use crate::types::log_target;
-use crate::types::status::ResolverInfo;
+use crate::dispatch::Registry;
+use crate::types::{MeshEvent, ResolverInfo, log_target};
 
 /// How the resolvers of one mesh fare. Changes are told as events, once each.
 pub(super) struct Health {

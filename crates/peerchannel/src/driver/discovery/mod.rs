@@ -22,9 +22,8 @@ use tokio::time::timeout;
 use tracing::{Instrument as _, Span};
 
 use self::health::Health;
-use crate::dispatch::registry::Registry;
-use crate::types::error::JoinError;
-use crate::types::status::ResolverInfo;
+use crate::dispatch::Registry;
+use crate::types::{JoinError, ResolverInfo};
 
 pub(crate) use self::choice::{CheckedChoice, ResolverChoice};
 
