@@ -1,9 +1,11 @@
 //! Rules about single files: how they begin, how long they are, which words they avoid.
 
+use syn::{Item, ItemMod, Meta};
+
 use super::{Finding, Source};
 
-/// Longest file, tests in `tests/` and generated code apart. A guess that holds up: beyond
-/// it a file is about two things.
+/// Most lines of a file before its trailing test module. Files in `tests/` and generated code are
+/// exempt. A guess that holds up: beyond it a file is about two things.
 const LINES_MAX: usize = 600;
 
 /// Words that must not appear in one kind of file. Written in two pieces where this file
@@ -83,12 +85,14 @@ pub(crate) fn check(file: &Source) -> Vec<Finding> {
     if rust && !name.contains("/examples/") && !file.text.starts_with("//!") {
         findings.push(finding(1, "file head", "begin with `//!`: what this file is, in one sentence".into()));
     }
-    let lines = file.text.lines().count();
-    if rust && lines > LINES_MAX && !name.contains("/tests/") {
+    if rust
+        && !name.contains("/tests/")
+        && let Some(lines) = excessive_length(&file.text)
+    {
         findings.push(finding(
             0,
             "file size",
-            format!("{lines} lines, at most {LINES_MAX}: split it by concept"),
+            format!("{lines} lines without tests, at most {LINES_MAX}: split it by concept"),
         ));
     }
     for rule in WORDS.iter().filter(|rule| (rule.applies)(name)) {
@@ -101,6 +105,25 @@ pub(crate) fn check(file: &Source) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// The number of lines before the trailing test module, if it exceeds [`LINES_MAX`].
+fn excessive_length(text: &str) -> Option<usize> {
+    let total = Some(text.lines().count()).filter(|lines| *lines > LINES_MAX)?;
+    let lines = match syn::parse_file(text).ok().and_then(|mut file| file.items.pop()) {
+        Some(Item::Mod(tests)) if is_test_module(&tests) => tests.attrs[0].pound_token.span.start().line - 1,
+        _ => total,
+    };
+    (lines > LINES_MAX).then_some(lines)
+}
+
+/// Whether this is `#[cfg(test)] mod tests`.
+pub(super) fn is_test_module(module: &ItemMod) -> bool {
+    let is_cfg_test = |meta: &Meta| match meta {
+        Meta::List(list) => list.path.is_ident("cfg") && list.tokens.to_string() == "test",
+        _ => false,
+    };
+    module.ident == "tests" && module.attrs.iter().any(|attribute| is_cfg_test(&attribute.meta))
 }
 
 fn without_comment(line: &str) -> &str {
@@ -147,6 +170,20 @@ mod tests {
         let text = "//! A.\n".to_owned() + &"\n".repeat(LINES_MAX);
         assert!(findings("crates/wire/src/a.rs", &text).contains("file size"));
         assert_eq!(findings("crates/wire/tests/a.rs", &text), "");
+    }
+
+    #[test]
+    fn only_a_trailing_test_module_is_left_out_of_the_length() {
+        let is_too_long = |lines: usize, tail: &str| {
+            let text = "//! A.\n".to_owned() + &"\n".repeat(lines - 1) + tail;
+            findings("crates/wire/src/a.rs", &text).contains("file size")
+        };
+        let tests = "#[cfg(test)]\nmod tests {\n    fn f() {}\n}\n";
+        assert!(!is_too_long(LINES_MAX, tests));
+        assert!(is_too_long(LINES_MAX + 1, tests));
+        assert!(is_too_long(LINES_MAX, &format!("{tests}fn after() {{}}\n")));
+        assert!(is_too_long(LINES_MAX, "mod tests {}\n"));
+        assert!(is_too_long(LINES_MAX, "#[cfg(test)]\nmod fixtures {}\n"));
     }
 
     #[test]
