@@ -5,6 +5,7 @@
 
 mod api;
 mod edges;
+mod layers;
 mod links;
 mod named_tests;
 mod parity;
@@ -52,6 +53,7 @@ pub(crate) struct Source {
 pub(crate) fn run() -> Result<(), String> {
     let files = read_all(&root())?;
     let mut findings = edges::check(&process::metadata()?);
+    findings.extend(layers::check(&files));
     for file in &files {
         findings.extend(sources::check(file));
         findings.extend(api::check(file));

@@ -1,0 +1,369 @@
+//! Keeps the top-level modules of a crate in dependency order.
+//!
+//! A module may refer to itself and to the modules before it in [`CRATES`]. Paths are read from
+//! tokens rather than from a syntax tree, so `use` trees, inline paths and macro arguments are all
+//! covered, while comments and doc links are not. A path must name the module that owns the item:
+//! root re-exports, and globs or aliases of the root, are rejected because they hide that module.
+
+use proc_macro2::{Delimiter, Spacing, TokenStream, TokenTree};
+use syn::Item;
+
+use super::sources::is_test_module;
+use super::{Finding, Source};
+
+/// The layout of one crate.
+struct Layout {
+    /// The source folder, relative to the root and with a trailing slash.
+    src: &'static str,
+    /// Every top-level module, lowest first.
+    layers: &'static [&'static str],
+    /// Types that only one top-level module and `lib.rs` may mention, as `(type, module)`.
+    confined: &'static [(&'static str, &'static str)],
+    /// The most `.rs` files directly in `src`, including `lib.rs`.
+    loose_files_max: usize,
+}
+
+const CRATES: &[Layout] = &[Layout {
+    src: "crates/peerchannel/src/",
+    layers: &["types", "platform", "dispatch", "net", "driver", "api", "service", "resolver"],
+    confined: &[],
+    loose_files_max: 1,
+}];
+
+/// This file, for findings about the table.
+const TABLE: &str = "xtask/src/tidy/layers.rs";
+
+pub(crate) fn check(files: &[Source]) -> Vec<Finding> {
+    CRATES.iter().flat_map(|layout| layout.check(files)).collect()
+}
+
+impl Layout {
+    fn check(&self, files: &[Source]) -> Vec<Finding> {
+        let mut findings = self.check_table(files);
+        let mut loose_files = 0;
+        for file in files {
+            let Some(path) = file.name.strip_prefix(self.src).and_then(|name| name.strip_suffix(".rs"))
+            else {
+                continue;
+            };
+            loose_files += usize::from(!path.contains('/'));
+            // The `syntax` rule reports files that do not parse.
+            let Ok(tokens) = file.text.parse() else { continue };
+            let module = match path.strip_suffix("/mod").unwrap_or(path) {
+                "lib" => Vec::new(),
+                path => path.split('/').map(str::to_owned).collect(),
+            };
+            Scan { layout: self, file, findings: &mut findings }.tokens(tokens, &module, Scope::Code);
+        }
+        if loose_files > self.loose_files_max {
+            let max = self.loose_files_max;
+            let advice =
+                format!("{loose_files} `.rs` files, at most {max}: move some into a module's folder");
+            findings.push(Finding { file: self.src.to_owned(), line: 0, rule: "loose files", advice });
+        }
+        findings
+    }
+
+    /// Compares the table with the modules that `lib.rs` declares.
+    fn check_table(&self, files: &[Source]) -> Vec<Finding> {
+        let root = format!("{}lib.rs", self.src);
+        let parsed = files.iter().find(|file| file.name == root).map(|file| syn::parse_file(&file.text));
+        let items = parsed.and_then(Result::ok).map_or_else(Vec::new, |file| file.items);
+        let declared: Vec<_> = items
+            .iter()
+            .filter_map(|item| match item {
+                Item::Mod(module) if !is_test_module(module) => Some(&module.ident),
+                _ => None,
+            })
+            .collect();
+
+        let unlisted = declared.iter().filter(|name| self.rank(&name.to_string()).is_none());
+        let unlisted = unlisted.map(|name| Finding {
+            file: root.clone(),
+            line: name.span().start().line,
+            rule: "layer table",
+            advice: format!("add `{name}` to the table in {TABLE}"),
+        });
+        let stale = self.layers.iter().filter(|layer| !declared.iter().any(|name| name == layer));
+        let stale = stale.map(|layer| Finding {
+            file: TABLE.to_owned(),
+            line: 0,
+            rule: "layer table",
+            advice: format!("remove `{layer}`: {root} declares no such module"),
+        });
+        unlisted.chain(stale).collect()
+    }
+
+    fn rank(&self, module: &str) -> Option<usize> {
+        self.layers.iter().position(|layer| *layer == module)
+    }
+}
+
+/// The check of one file. `module` is always the path of the module that contains the tokens.
+struct Scan<'a> {
+    layout: &'a Layout,
+    file: &'a Source,
+    findings: &'a mut Vec<Finding>,
+}
+
+/// What the identifiers directly inside a group can name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Code,
+    /// The body of an enum, where they declare variants.
+    Variants,
+}
+
+impl Scope {
+    /// The scope of a group that follows these tokens.
+    fn after(before: &[TokenTree]) -> Self {
+        let mut head = before.iter().rev().take_while(|token| !matches!(token, TokenTree::Group(_)));
+        if head.any(|token| is(token, "enum")) { Self::Variants } else { Self::Code }
+    }
+}
+
+impl Scan<'_> {
+    fn tokens(&mut self, tokens: TokenStream, module: &[String], scope: Scope) {
+        let tokens: Vec<_> = tokens.into_iter().collect();
+        for (index, token) in tokens.iter().enumerate() {
+            let (before, rest) = tokens.split_at(index);
+            match (before, token) {
+                ([.., keyword, TokenTree::Ident(name)], TokenTree::Group(body)) if is(keyword, "mod") => {
+                    self.tokens(body.stream(), &[module, &[name.to_string()]].concat(), Scope::Code);
+                }
+                (_, TokenTree::Group(group)) => self.tokens(group.stream(), module, Scope::after(before)),
+                // The crate root may refer to everything. An unlisted module is reported once.
+                _ if module.first().is_none_or(|own| self.layout.rank(own).is_none()) => {}
+                _ if starts_relative_path(before, rest) => self.path(rest, module.len(), &module[0]),
+                _ if scope == Scope::Variants || ends_with_type_prefix(before) => {}
+                _ => self.confined_type(token, &module[0]),
+            }
+        }
+    }
+
+    /// Follows a path or `use` tree that starts `depth` modules below the root, inside `own`.
+    fn path(&mut self, tokens: &[TokenTree], depth: usize, own: &str) {
+        let Some((first, rest)) = tokens.split_first() else { return };
+        let depth = match first {
+            TokenTree::Group(tree) if tree.delimiter() == Delimiter::Brace => {
+                let tree: Vec<_> = tree.stream().into_iter().collect();
+                for branch in tree.split(|token| is(token, ",")) {
+                    self.path(branch, depth, own);
+                }
+                return;
+            }
+            _ if is(first, "crate") => 0,
+            _ if is(first, "super") => depth.saturating_sub(1),
+            _ if is(first, "self") => depth,
+            _ if depth == 0 => return self.root_item(first, own),
+            _ => return,
+        };
+        match after_separator(rest) {
+            Some(rest) => self.path(rest, depth, own),
+            None if depth == 0 => self.root_item(first, own),
+            None => {}
+        }
+    }
+
+    /// Checks a reference from `own` to a name in the crate root.
+    fn root_item(&mut self, name: &TokenTree, own: &str) {
+        match self.layout.rank(&name.to_string()) {
+            None => {
+                let advice = format!("`{name}` is not a listed module: name the module that owns the item");
+                self.report(name, "root import", advice);
+            }
+            rank if rank > self.layout.rank(own) => {
+                let advice = format!("`{own}` must not refer to `{name}`, which comes after it in {TABLE}");
+                self.report(name, "layer order", advice);
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn confined_type(&mut self, token: &TokenTree, own: &str) {
+        for (name, owner) in self.layout.confined {
+            if is(token, name) && own != *owner {
+                let advice = format!("only `{owner}/` and lib.rs may implement or mention `{name}`");
+                self.report(token, "confined type", advice);
+            }
+        }
+    }
+
+    fn report(&mut self, at: &TokenTree, rule: &'static str, advice: String) {
+        let line = at.span().start().line;
+        self.findings.push(Finding { file: self.file.name.clone(), line, rule, advice });
+    }
+}
+
+/// Whether `rest` starts with `crate`, `super` or `self` as the first segment of a path.
+fn starts_relative_path(before: &[TokenTree], rest: &[TokenTree]) -> bool {
+    let [first, after @ ..] = rest else { return false };
+    let is_continuation = before.last_chunk::<2>().is_some_and(|last| after_separator(last).is_some());
+    // `use crate as root`, but not the cast `self as u8`.
+    let is_alias = !is(first, "self") && after.first().is_some_and(|next| is(next, "as"));
+    ["crate", "super", "self"].iter().any(|keyword| is(first, keyword))
+        && !is_continuation
+        && (is_alias || after_separator(after).is_some())
+}
+
+/// Whether the tokens end like `Key::`, so that a variant or an associated item follows.
+fn ends_with_type_prefix(tokens: &[TokenTree]) -> bool {
+    matches!(tokens.last_chunk::<3>(), Some([TokenTree::Ident(name), separator @ ..])
+        if after_separator(separator).is_some() && name.to_string().starts_with(char::is_uppercase))
+}
+
+/// The tokens after a leading `::`.
+fn after_separator(tokens: &[TokenTree]) -> Option<&[TokenTree]> {
+    match tokens {
+        [first @ TokenTree::Punct(colon), second, rest @ ..]
+            if is(first, ":") && colon.spacing() == Spacing::Joint && is(second, ":") =>
+        {
+            Some(rest)
+        }
+        _ => None,
+    }
+}
+
+/// Whether a token is this identifier or punctuation character.
+fn is(token: &TokenTree, text: &str) -> bool {
+    match token {
+        TokenTree::Ident(ident) => ident == text,
+        TokenTree::Punct(punct) => text.chars().eq([punct.as_char()]),
+        TokenTree::Group(_) | TokenTree::Literal(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LAYOUT: Layout = Layout {
+        src: "src/",
+        layers: &["config", "links", "overlay", "node"],
+        confined: &[("Node", "node")],
+        loose_files_max: 12,
+    };
+    const LIB: &str = "mod config;\nmod links;\nmod node;\nmod overlay;\npub use node::Node;\n";
+
+    fn findings(lib: &str, files: &[(&str, &str)]) -> Vec<Finding> {
+        let source =
+            |(name, text): &(&str, &str)| Source { name: format!("src/{name}"), text: (*text).into() };
+        LAYOUT.check(&[("lib.rs", lib)].iter().chain(files).map(source).collect::<Vec<_>>())
+    }
+
+    #[track_caller]
+    fn check(name: &str, code: &str, expected: &[&str]) {
+        let rules: Vec<_> = findings(LIB, &[(name, code)]).iter().map(|finding| finding.rule).collect();
+        assert_eq!(rules, expected, "{name}: {code}");
+    }
+
+    #[test]
+    fn a_module_may_refer_to_itself_and_to_earlier_modules() {
+        check("links/dial.rs", "use crate::{config::Config, links::{self, Link}};", &[]);
+        check("links/dial.rs", "use super::{overlay, *}; use super::super::config::Config;", &[]);
+        check("links/mod.rs", "use self::overlay::A; mod tests { use super::*; }", &[]);
+        check("links/a/b.rs", "use super::super::overlay; use other::overlay::A;", &[]);
+        check("config.rs", "pub(crate) fn f(self) -> u8 { self as u8 } pub(super) struct A;", &[]);
+    }
+
+    #[test]
+    fn a_reference_to_a_later_module_is_found_in_every_form() {
+        for code in [
+            "use crate::overlay::View;",
+            "pub(crate) use crate::overlay as other;",
+            "use crate::{config::Config, {overlay::{View, shuffle}}};",
+            "use {std::fmt, crate::overlay::View};",
+            "use super::super::overlay::View;",
+            "use self::super::{Link, super::overlay::View};",
+            "fn f(view: crate::overlay::View) {}",
+            "fn f() { Vec::<crate::overlay::View>::new(); }",
+            "fn f() { assert!(matches!(a, crate::overlay::View { .. })); }",
+            "macro_rules! m { () => { $crate::overlay::shuffle() }; }",
+            "#[cfg(test)] mod tests { use super::super::super::overlay::View; }",
+        ] {
+            check("links/dial.rs", code, &["layer order"]);
+        }
+        check("links/mod.rs", "use super::overlay::View;", &["layer order"]);
+        check("config.rs", "use super::links::Link;", &["layer order"]);
+    }
+
+    #[test]
+    fn a_finding_names_the_line_and_both_modules() {
+        let found = findings(LIB, &[("links/mod.rs", "use crate::{\n    config,\n    overlay,\n};")]);
+        let expected = "src/links/mod.rs:3: layer order: `links` must not refer to `overlay`";
+        assert!(found[0].to_string().starts_with(expected), "{found:?}");
+    }
+
+    #[test]
+    fn re_exports_globs_and_aliases_of_the_root_are_rejected() {
+        for code in [
+            "use crate::Config;",
+            "fn f() -> super::View {}",
+            "use crate::*;",
+            "use super::*;",
+            "use crate as root;",
+            "use crate::{self as root};",
+        ] {
+            check("links/mod.rs", code, &["root import"]);
+        }
+    }
+
+    #[test]
+    fn comments_doc_links_and_strings_are_exempt() {
+        let code =
+            "//! [`Node`](crate::Node)\n/// [`crate::overlay`]\nconst A: &str = \"crate::node\"; // Node";
+        check("links/mod.rs", code, &[]);
+    }
+
+    #[test]
+    fn the_table_must_list_exactly_the_declared_modules() {
+        let texts = |lib: &str| findings(lib, &[]).iter().map(Finding::to_string).collect::<Vec<_>>();
+        for module in ["mod store;", "pub mod store {}"] {
+            let expected = format!("src/lib.rs:6: layer table: add `store` to the table in {TABLE}");
+            assert_eq!(texts(&format!("{LIB}{module}")), [expected]);
+        }
+        let expected = format!("{TABLE}: layer table: remove `links`: src/lib.rs declares no such module");
+        assert_eq!(texts(&LIB.replace("mod links;", "")), [expected]);
+        assert_eq!(findings(&format!("{LIB}#[cfg(test)] mod tests {{ use super::*; }}"), &[]), []);
+    }
+
+    #[test]
+    fn an_inline_module_of_the_root_is_checked() {
+        let lib = LIB.replace("mod config;", "mod config { use crate::links::Link; }");
+        assert_eq!(findings(&lib, &[])[0].rule, "layer order");
+    }
+
+    #[test]
+    fn a_confined_type_is_found_outside_its_module() {
+        for code in [
+            "impl Node {}",
+            "impl fmt::Debug for Node {}",
+            "fn f(node: &mut Node) {}",
+            "fn f() { vec![Node::new()]; }",
+        ] {
+            check("overlay/shuffle.rs", code, &["confined type"]);
+            check("node/view.rs", code, &[]);
+        }
+        check("overlay/mod.rs", "use crate::node::Node as Core;", &["layer order", "confined type"]);
+        check("overlay/mod.rs", "fn f(node: NodeId) {}", &[]);
+    }
+
+    #[test]
+    fn a_variant_may_share_the_name_of_a_confined_type() {
+        check("overlay/mod.rs", "enum Key<T> { A, Node(T) } fn f() { Key::Node(1); Self::Node(2); }", &[]);
+        check("overlay/mod.rs", "enum Key { Core(Node) }", &["confined type"]);
+        check("overlay/mod.rs", "enum Key {} struct A { core: Node }", &["confined type"]);
+    }
+
+    #[test]
+    fn too_many_loose_files_are_found() {
+        let rules = |beside_lib: usize| {
+            let names: Vec<_> = (0..beside_lib).map(|index| format!("m{index}.rs")).collect();
+            let mut files = vec![("links/mod.rs", ""), ("notes.md", "")];
+            files.extend(names.iter().map(|name| (name.as_str(), "")));
+            findings(LIB, &files).iter().map(|finding| finding.rule).collect::<Vec<_>>()
+        };
+        assert!(rules(11).is_empty());
+        assert_eq!(rules(12), ["loose files"]);
+    }
+}
