@@ -23,12 +23,44 @@ struct Layout {
     loose_files_max: usize,
 }
 
-const CRATES: &[Layout] = &[Layout {
-    src: "crates/peerchannel/src/",
-    layers: &["types", "platform", "dispatch", "net", "driver", "api", "service", "resolver"],
-    confined: &[],
-    loose_files_max: 1,
-}];
+const CRATES: &[Layout] = &[
+    Layout {
+        src: "crates/peerchannel/src/",
+        layers: &["types", "platform", "dispatch", "net", "driver", "api", "service", "resolver"],
+        confined: &[],
+        loose_files_max: 1,
+    },
+    Layout {
+        src: "crates/mesh/src/",
+        layers: &[
+            // Public value types.
+            "time",
+            "config",
+            "me",
+            "stats",
+            "incomplete",
+            "input",
+            "output",
+            "publish_error",
+            // Components.
+            "context",
+            "links",
+            "store",
+            "membership",
+            "policy",
+            "overlay",
+            "broadcast",
+            "epochs",
+            "best_effort",
+            "publish",
+            "history",
+            "direct",
+            "node",
+        ],
+        confined: &[("Node", "node")],
+        loose_files_max: 12,
+    },
+];
 
 /// This file, for findings about the table.
 const TABLE: &str = "xtask/src/tidy/layers.rs";
