@@ -1,6 +1,6 @@
 //! Whole meshes under random trouble: what holds for every seed.
 //!
-//! A failing seed is printed; `PEERCHANNEL_SEED=n cargo test -p peerchannel-mesh --test meshes churn`
+//! A failing seed is printed; `PEERCHANNEL_SEED=n cargo test -p peerchannel-mesh --test mesh churn`
 //! replays it alone.
 
 use std::collections::BTreeMap;
