@@ -3,10 +3,10 @@
 //! A process spends most of its time on the network: for 1,000 messages a second some twenty times as
 //! much as in the core. So where the core takes no more than twenty times as long for what a neighbor
 //! says, the process has at most twice the work.
-#![allow(clippy::disallowed_types, reason = "it measures real time")]
+#![cfg(unix)]
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::stage::{SECOND, Stage, id};
 use bytes::Bytes;
@@ -36,6 +36,11 @@ const SECONDS: usize = 10;
 
 /// How much longer the core may take for them than for a thousand messages a second.
 const LIMIT: f64 = 20.0;
+
+/// The CPU time of this thread, which other load on the machine does not add to.
+fn cpu_time() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap()
+}
 
 fn stream(origin: u16) -> StreamId {
     StreamId { origin: id(origin), epoch: Epoch::new(1).unwrap(), channel: ChannelName::new("c").unwrap() }
@@ -79,9 +84,9 @@ fn effort(make: &dyn Fn(u64) -> ControlFrame) -> (Duration, u64) {
                 return (took, sent);
             }
             let (frame, link) = (make(sent), stage.link(LIAR));
-            let began = Instant::now();
+            let began = cpu_time();
             stage.input(Input::Control { link, frame });
-            took += began.elapsed();
+            took += cpu_time() - began;
             sent += 1;
         }
         stage.run_for(SECOND);
@@ -93,10 +98,10 @@ fn effort(make: &dyn Fn(u64) -> ControlFrame) -> (Duration, u64) {
 fn nothing_that_a_neighbor_says_takes_the_processor_for_long() {
     let ms = |took: Duration| took.as_secs_f64() * 1000.0;
     let mut stage = busy();
-    let began = Instant::now();
+    let began = cpu_time();
     let messages = (FRAMES * SECONDS) as u64;
     (0..messages).for_each(|number| says(&mut stage, ORIGINS.start, 2 + number));
-    let usual = ms(began.elapsed());
+    let usual = ms(cpu_time() - began);
     println!("{messages:>6} {:<30}{usual:>8.1} ms", "messages");
 
     let agree = DigestContent::Fingerprint(Fingerprint::of([]));
@@ -140,13 +145,9 @@ fn nothing_that_a_neighbor_says_takes_the_processor_for_long() {
         ("pings", &ControlFrame::Ping),
     ];
     for (what, make) in kinds {
-        // What else the machine does makes it longer, never shorter.
-        let is_short = (0..3).any(|_| {
-            let (took, sent) = effort(make);
-            let share = ms(took) / usual;
-            println!("{sent:>6} {what:<30}{:>8.1} ms: {share:.1} times that", ms(took));
-            share <= LIMIT
-        });
-        assert!(is_short, "{what}: more than {LIMIT} times as long as {messages} messages");
+        let (took, sent) = effort(make);
+        let share = ms(took) / usual;
+        println!("{sent:>6} {what:<30}{:>8.1} ms: {share:.1} times that", ms(took));
+        assert!(share <= LIMIT, "{what}: more than {LIMIT} times as long as {messages} messages");
     }
 }
