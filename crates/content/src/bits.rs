@@ -111,4 +111,28 @@ mod tests {
         let left: Vec<u64> = Bits::all(200).without(&bits).collect();
         assert_eq!((left.len(), left[0], left[193]), (194, 1, 198));
     }
+
+    #[test]
+    fn encoding_is_lowest_bit_first_and_padded_to_eight_bytes() {
+        let check = |len, pieces: &[u64], bytes: &[u8]| {
+            let mut bits = Bits::none(len);
+            pieces.iter().for_each(|index| _ = bits.insert(*index));
+            assert_eq!(bits.to_bytes(), bytes);
+            assert_eq!(Bits::from_bytes(bytes, len), bits);
+        };
+        check(0, &[], &[]);
+        check(10, &[0, 7, 9], &[0x81, 0x02, 0, 0, 0, 0, 0, 0]);
+        check(64, &[63], &[0, 0, 0, 0, 0, 0, 0, 0x80]);
+        check(65, &[33], &[0, 0, 0, 0, 0x02, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(Bits::all(10).to_bytes(), [0xff, 0x03, 0, 0, 0, 0, 0, 0][..]);
+    }
+
+    #[test]
+    fn short_input_leaves_the_remaining_pieces_missing() {
+        let mut bits = Bits::from_bytes(&[0xff], 70);
+        assert_eq!((bits.count(), bits.is_full(), bits.to_bytes().len()), (8, false, 16));
+        assert!(bits.insert(69) && !bits.insert(u64::MAX) && !bits.contains(u64::MAX));
+        bits.remove(u64::MAX);
+        assert!(bits.without(&Bits::default()).eq((0..8).chain([69])));
+    }
 }

@@ -65,4 +65,13 @@ mod tests {
         assert_eq!(slab.get_mut(b), Some(&mut 'b'));
         assert_eq!(slab.places(), 0..2);
     }
+
+    /// Links are visited in key order, so transcripts depend on which key is reused.
+    #[test]
+    fn the_last_freed_key_is_reused_first() {
+        let mut slab = Slab::default();
+        assert_eq!([(); 4].map(|()| slab.insert(())), [0, 1, 2, 3]);
+        assert_eq!([2, 0, 0, 3, 9].map(|key| slab.take(key).is_some()), [true, true, false, true, false]);
+        assert_eq!([(); 4].map(|()| slab.insert(())), [3, 0, 2, 4]);
+    }
 }

@@ -212,6 +212,22 @@ mod tests {
         }
     }
 
+    #[test]
+    fn encoding_is_lowest_bit_first_without_trailing_zeros() {
+        let mut set: ChunkSet = [0, 7, 9, 33, 200].into_iter().collect();
+        set.remove(200);
+        assert_eq!(set.to_bytes(), [0x81, 0x02, 0, 0, 0x02][..]);
+        assert_eq!(ChunkSet::from_bytes(&[0x81, 0x02, 0, 0, 0x02, 0, 0, 0, 0]), Ok(set));
+        assert!(ChunkSet::default().to_bytes().is_empty());
+        assert!(ChunkSet::from_bytes(&[0; 9]).unwrap().is_empty());
+    }
+
+    #[test]
+    fn decoding_is_limited_to_the_largest_message() {
+        assert_eq!(ChunkSet::from_bytes(&[0xff; CHUNKS_MAX / 8]), Ok(ChunkSet::first_of(CHUNKS_MAX)));
+        assert!(ChunkSet::from_bytes(&[0; CHUNKS_MAX / 8 + 1]).is_err());
+    }
+
     proptest! {
         /// The naive one is a set of numbers.
         #[test]
@@ -236,6 +252,8 @@ mod tests {
             for index in &others {
                 prop_assert_eq!(less.remove(*index), some.contains(index));
             }
+            let left = some.difference(&others).count();
+            prop_assert_eq!((less.len(), less.is_empty()), (left, left == 0));
             prop_assert_eq!(less, one.without(&other));
         }
     }

@@ -228,6 +228,27 @@ mod tests {
         assert_eq!(decoder.next_frame(), Err(DecodeError::BadLength));
     }
 
+    #[test]
+    fn length_prefixes_are_protobuf_varints() {
+        let check = |length: usize, prefix: &[u8]| {
+            assert_eq!(&framed(&vec![0; length])[..prefix.len()], prefix);
+            assert_eq!(split_length(prefix, length), Ok(Some((prefix.len(), length))));
+            assert_eq!(split_length(&prefix[..prefix.len() - 1], length), Ok(None));
+        };
+        check(0, &[0]);
+        check(127, &[0x7f]);
+        check(128, &[0x80, 0x01]);
+        check(16_383, &[0xff, 0x7f]);
+        check(16_384, &[0x80, 0x80, 0x01]);
+        check(1 << 21, &[0x80, 0x80, 0x80, 0x01]);
+    }
+
+    #[test]
+    fn a_padded_length_prefix_is_accepted_up_to_four_bytes() {
+        assert_eq!(split_length(&[0x85, 0x80, 0x80, 0], 100), Ok(Some((4, 5))));
+        assert_eq!(split_length(&[0x85, 0x80, 0x80, 0x80, 0], 100), Err(DecodeError::BadLength));
+    }
+
     proptest! {
         #[test]
         fn frames_survive_any_cut(

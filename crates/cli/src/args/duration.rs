@@ -144,4 +144,17 @@ mod tests {
             assert!(parse_duration(bad).is_err(), "{bad}");
         }
     }
+
+    #[test]
+    fn released_spellings_keep_their_meaning() {
+        let check =
+            |text: &str, ms| assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        check(".5s", 500);
+        check("5.s", 5000);
+        check("0.25", 250);
+        check(" 2 m ", 120_000);
+        check("0.001h", 3600);
+        check("0.3330000000000001s", 333);
+        assert!(parse_duration("1 5s").is_err());
+    }
 }

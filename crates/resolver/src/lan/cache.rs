@@ -94,4 +94,18 @@ mod tests {
         assert_eq!((cache.instances.len(), cache.arrivals.len()), (INSTANCES_MAX, INSTANCES_MAX));
         assert_eq!(cache.found(tag(2)), [at(2)]);
     }
+
+    #[test]
+    fn announcing_again_does_not_postpone_eviction() {
+        let mut cache = Cache::default();
+        cache.insert("first", tag(2), at(1));
+        cache.insert("second", tag(2), at(2));
+        for i in 2..INSTANCES_MAX {
+            cache.insert(&i.to_string(), tag(1), at(1));
+        }
+        cache.insert("first", tag(2), at(3));
+        assert_eq!(cache.found(tag(2)).len(), 2);
+        cache.insert("last", tag(1), at(1));
+        assert_eq!(cache.found(tag(2)), [at(2)]);
+    }
 }

@@ -123,4 +123,15 @@ mod tests {
         assert_eq!(editor.take(), "€");
         assert_eq!(editor.parts(), ("", 0));
     }
+
+    #[test]
+    fn the_line_is_limited_in_bytes() {
+        let mut editor = Editor::default();
+        (0..BYTES_MAX).for_each(|_| editor.insert('€'));
+        assert_eq!(editor.parts().1, BYTES_MAX - 1);
+        editor.insert('a');
+        editor.insert('b');
+        let line = editor.take();
+        assert!(line.len() == BYTES_MAX && line.ends_with("€a"));
+    }
 }
