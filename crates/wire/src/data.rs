@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message as _;
+use prost::encoding::encode_varint;
 
 use crate::aside::{Aside, AsideKind};
 use crate::batch::Batch;
 use crate::error::DecodeError;
-use crate::frame::{encode_framed, framed_len, put_varint};
+use crate::frame::{encode_framed, framed_len};
 use crate::generated as proto;
 use crate::id::LinkNumber;
 use crate::large::{Chunk, Large};
@@ -290,14 +291,14 @@ const DATA_CHUNK_TAG: u32 = 21 << 3 | 2;
 fn around(kind: u32, fields: &impl prost::Message, body: &Bytes) -> EncodedFrame {
     let mut inner = BytesMut::with_capacity(fields.encoded_len() + 8);
     fields.encode_raw(&mut inner);
-    put_varint(&mut inner, u64::from(BODY_TAG));
-    put_varint(&mut inner, body.len() as u64);
+    encode_varint(u64::from(BODY_TAG), &mut inner);
+    encode_varint(body.len() as u64, &mut inner);
     let length = inner.len() + body.len();
     let mut oneof = BytesMut::with_capacity(8);
-    put_varint(&mut oneof, u64::from(kind));
-    put_varint(&mut oneof, length as u64);
+    encode_varint(u64::from(kind), &mut oneof);
+    encode_varint(length as u64, &mut oneof);
     let mut head = BytesMut::with_capacity(oneof.len() + inner.len() + 4);
-    put_varint(&mut head, (oneof.len() + length) as u64);
+    encode_varint((oneof.len() + length) as u64, &mut head);
     head.extend_from_slice(&oneof);
     head.extend_from_slice(&inner);
     EncodedFrame { head: head.freeze(), body: body.clone() }
@@ -378,7 +379,7 @@ pub fn encode_datagram(link: LinkNumber, volatile: &Volatile) -> Bytes {
         proto::Volatile { remaining_ms: volatile.remaining_ms, hops: volatile.hops, content, signature };
     let frame = proto::DataFrame { kind: Some(proto::data_frame::Kind::Volatile(message)) };
     let mut buffer = BytesMut::with_capacity(frame.encoded_len() + 5);
-    put_varint(&mut buffer, u64::from(link.0));
+    encode_varint(u64::from(link.0), &mut buffer);
     frame.encode_raw(&mut buffer);
     buffer.freeze()
 }

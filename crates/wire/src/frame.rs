@@ -4,7 +4,7 @@
 //! a peer that announces a long frame and sends nothing costs little. docs/protocol.md section 1.
 
 use bytes::{Buf, Bytes, BytesMut};
-use prost::encoding::DecodeContext;
+use prost::encoding::{DecodeContext, encode_varint};
 
 use crate::error::DecodeError;
 
@@ -101,7 +101,7 @@ impl FrameDecoder {
         let buffer = std::mem::take(&mut self.buffer);
         let Some(partial) = self.partial.take() else { return buffer.freeze() };
         let mut rest = BytesMut::with_capacity(partial.prefix + partial.body.len() + buffer.len());
-        put_varint(&mut rest, partial.length as u64);
+        encode_varint(partial.length as u64, &mut rest);
         rest.extend_from_slice(&partial.body);
         rest.extend_from_slice(&buffer);
         rest.freeze()
@@ -147,15 +147,6 @@ fn split_length(buffer: &[u8], limit: usize) -> Result<Option<(usize, usize)>, D
     if buffer.len() < LENGTH_BYTES_MAX { Ok(None) } else { Err(DecodeError::BadLength) }
 }
 
-/// A varint, as in protobuf.
-pub(crate) fn put_varint(buffer: &mut BytesMut, mut value: u64) {
-    while value >= 0x80 {
-        buffer.extend_from_slice(&[value.to_le_bytes()[0] | 0x80]);
-        value >>= 7;
-    }
-    buffer.extend_from_slice(&[value.to_le_bytes()[0]]);
-}
-
 /// Bytes of a length-prefixed message of this length.
 pub(crate) fn framed_len(length: usize) -> usize {
     prost::length_delimiter_len(length) + length
@@ -176,7 +167,7 @@ pub(crate) fn count_field(mut message: &[u8], field: u32) -> Result<usize, Decod
 pub(crate) fn encode_framed(message: &impl prost::Message) -> Bytes {
     let length = message.encoded_len();
     let mut buffer = BytesMut::with_capacity(length + LENGTH_BYTES_MAX);
-    put_varint(&mut buffer, length as u64);
+    encode_varint(length as u64, &mut buffer);
     message.encode_raw(&mut buffer);
     buffer.freeze()
 }
@@ -189,7 +180,7 @@ mod tests {
 
     fn framed(body: &[u8]) -> Vec<u8> {
         let mut buffer = BytesMut::new();
-        put_varint(&mut buffer, body.len() as u64);
+        encode_varint(body.len() as u64, &mut buffer);
         buffer.extend_from_slice(body);
         buffer.to_vec()
     }

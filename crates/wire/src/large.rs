@@ -11,11 +11,11 @@ use std::sync::Arc;
 use blake3::hazmat::{HasherExt as _, Mode, left_subtree_len, merge_subtrees_non_root, merge_subtrees_root};
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
+use prost::encoding::encode_varint;
 
 use crate::batch::{Batch, Header};
 use crate::chunks::ChunkSet;
 use crate::error::{DecodeError, limit};
-use crate::frame::put_varint;
 use crate::generated as proto;
 use crate::id::{MeshId, Sequence, Signature};
 use crate::limits::{CHUNK_BYTES, HOP_COUNT_MAX, INTERACTIVE_BODY_MAX, MESSAGE_MAX};
@@ -313,8 +313,8 @@ impl Assembly {
         let (header, signature) =
             (manifest.header.encoded.clone(), Signature::encode_optional(manifest.signature.as_ref()));
         proto::Batch { header, signature, ..Default::default() }.encode_raw(&mut head);
-        put_varint(&mut head, BODIES_TAG);
-        put_varint(&mut head, manifest.size as u64);
+        encode_varint(BODIES_TAG, &mut head);
+        encode_varint(manifest.size as u64, &mut head);
         self.body_at = head.len();
         // Zeroed memory costs nothing before it is written to.
         self.encoded = BytesMut::zeroed(head.len() + manifest.size);
