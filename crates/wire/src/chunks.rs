@@ -3,6 +3,7 @@
 //! The frames belong to [`Features::LARGE_MESSAGES`](crate::Features::LARGE_MESSAGES). Who is
 //! asked, and who is served first, is the mesh crate's affair (docs/protocol.md section 4.14).
 
+use bit_set::BitSet;
 use bytes::Bytes;
 
 use crate::error::{DecodeError, limit};
@@ -11,98 +12,78 @@ use crate::id::Sequence;
 use crate::limits::CHUNKS_MAX;
 use crate::stream::StreamId;
 
-/// Bits of a word.
-const BITS: usize = u64::BITS as usize;
-
 /// Some of the chunks of one message, by their index from 0.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ChunkSet {
-    // Invariant: the last word is not zero.
-    words: Vec<u64>,
+    bits: BitSet,
+    // Invariant: equals `bits.len()`. Cached so that `is_empty` can be `const`.
+    len: usize,
 }
 
 impl ChunkSet {
     /// The first so many chunks.
     #[must_use]
     pub fn first_of(count: usize) -> Self {
-        let mut words = vec![u64::MAX; count / BITS];
-        if !count.is_multiple_of(BITS) {
-            words.push((1 << (count % BITS)) - 1);
-        }
-        Self { words }
+        let mut bits = BitSet::from_bytes(&vec![0xff; count.div_ceil(8)]);
+        bits.truncate(count);
+        Self::from_bits(bits)
     }
 
     /// Whether it holds none.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.words.is_empty()
+        self.len == 0
     }
 
     /// How many chunks it holds.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.words.iter().map(|word| word.count_ones() as usize).sum()
+        self.len
     }
 
     /// Whether it holds this one.
     #[must_use]
     pub fn contains(&self, index: usize) -> bool {
-        self.words.get(index / BITS).is_some_and(|word| word >> (index % BITS) & 1 == 1)
+        self.bits.contains(index)
     }
 
     /// Adds the chunk with this index. Whether it was not in it.
     pub fn insert(&mut self, index: usize) -> bool {
-        if self.contains(index) {
-            return false;
-        }
-        if self.words.len() <= index / BITS {
-            self.words.resize(index / BITS + 1, 0);
-        }
-        self.words[index / BITS] |= 1 << (index % BITS);
-        true
+        let inserted = self.bits.insert(index);
+        self.len += usize::from(inserted);
+        inserted
     }
 
     /// Takes out the chunk with this index. Whether it was in it.
     pub fn remove(&mut self, index: usize) -> bool {
-        if !self.contains(index) {
-            return false;
-        }
-        self.words[index / BITS] &= !(1 << (index % BITS));
-        self.trim();
-        true
+        let removed = self.bits.remove(index);
+        self.len -= usize::from(removed);
+        removed
     }
 
     /// The lowest that is not in `other`.
     #[must_use]
     pub fn first_outside(&self, other: &Self) -> Option<usize> {
-        self.words.iter().enumerate().find_map(|(place, word)| {
-            let rest = word & !other.words.get(place).copied().unwrap_or_default();
-            (rest != 0).then(|| place * BITS + rest.trailing_zeros() as usize)
-        })
+        self.bits.difference(&other.bits).next()
     }
 
     /// Takes out what is beyond the first so many chunks.
     pub fn truncate(&mut self, count: usize) {
-        let within = Self::first_of(count);
-        self.words.truncate(within.words.len());
-        for (word, mask) in self.words.iter_mut().zip(&within.words) {
-            *word &= mask;
-        }
-        self.trim();
+        self.bits.truncate(count);
+        self.len = self.bits.len();
     }
 
     /// What is not in `other`.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
-        let rest = |(place, word): (usize, &u64)| word & !other.words.get(place).copied().unwrap_or_default();
-        let mut set = Self { words: self.words.iter().enumerate().map(rest).collect() };
-        set.trim();
-        set
+        let mut bits = self.bits.clone();
+        bits.difference_with(&other.bits);
+        Self::from_bits(bits)
     }
 
     /// Its members in order.
     pub fn iter(&self) -> impl Iterator<Item = usize> {
-        (0..self.words.len() * BITS).filter(|index| self.contains(*index))
+        self.bits.iter()
     }
 
     /// So many sets of about the same size, in order; fewer if there are fewer chunks.
@@ -114,14 +95,12 @@ impl ChunkSet {
             .collect()
     }
 
-    fn trim(&mut self) {
-        while self.words.last() == Some(&0) {
-            self.words.pop();
-        }
+    fn from_bits(bits: BitSet) -> Self {
+        Self { len: bits.len(), bits }
     }
 
     fn to_bytes(&self) -> Bytes {
-        let mut bytes: Vec<u8> = self.words.iter().flat_map(|word| word.to_le_bytes()).collect();
+        let mut bytes: Vec<u8> = self.bits.get_ref().blocks().flat_map(u32::to_le_bytes).collect();
         while bytes.last() == Some(&0) {
             bytes.pop();
         }
@@ -130,20 +109,15 @@ impl ChunkSet {
 
     fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         limit("chunks", bytes.len(), CHUNKS_MAX / 8)?;
-        let word = |part: &[u8]| part.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
-        let mut set = Self { words: bytes.chunks(BITS / 8).map(word).collect() };
-        set.trim();
-        Ok(set)
+        // The wire has the first chunk in the lowest bit; `BitSet` reads the highest bit first.
+        let reversed: Vec<u8> = bytes.iter().map(|byte| byte.reverse_bits()).collect();
+        Ok(Self::from_bits(BitSet::from_bytes(&reversed)))
     }
 }
 
 impl FromIterator<usize> for ChunkSet {
     fn from_iter<I: IntoIterator<Item = usize>>(indexes: I) -> Self {
-        let mut set = Self::default();
-        for index in indexes {
-            set.insert(index);
-        }
-        set
+        Self::from_bits(indexes.into_iter().collect())
     }
 }
 
