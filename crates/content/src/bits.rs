@@ -1,27 +1,25 @@
-//! Which pieces of an object there are: a bit each.
+//! The set of pieces that a node has of an object, and its encoding on the wire and on disk.
 
+use bit_set::BitSet;
 use bytes::Bytes;
 
-/// A set of pieces, out of a known number.
+/// A set of piece indexes below a fixed length.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Bits {
-    words: Vec<u64>,
-    // Pieces there can be.
+    set: BitSet,
+    // Pieces in the object. At most `PIECES_MAX`, so every index fits in `usize`.
     len: u64,
-    // Invariant: how many are in the set.
+    // Invariant: equals `set.len()`, which takes linear time.
     count: u64,
 }
 
 impl Bits {
     pub(crate) fn none(len: u64) -> Self {
-        let words = usize::try_from(len.div_ceil(64)).unwrap_or(0);
-        Self { words: vec![0; words], len, count: 0 }
+        Self::from_bytes(&[], len)
     }
 
     pub(crate) fn all(len: u64) -> Self {
-        let mut bits = Self::none(len);
-        (0..len).for_each(|index| _ = bits.insert(index));
-        bits
+        Self::from_bytes(&vec![0xff; len.div_ceil(8) as usize], len)
     }
 
     pub(crate) const fn count(&self) -> u64 {
@@ -33,56 +31,38 @@ impl Bits {
     }
 
     pub(crate) fn contains(&self, index: u64) -> bool {
-        self.word(index).is_some_and(|(word, bit)| self.words[word] & bit != 0)
+        index < self.len && self.set.contains(index as usize)
     }
 
-    /// Adds one; tells whether it is new. Beyond the end there is none.
+    /// Adds a piece and returns whether it is new. Indexes beyond the end are ignored.
     pub(crate) fn insert(&mut self, index: u64) -> bool {
-        let Some((word, bit)) = self.word(index) else { return false };
-        let new = self.words[word] & bit == 0;
-        self.words[word] |= bit;
+        let new = index < self.len && self.set.insert(index as usize);
         self.count += u64::from(new);
         new
     }
 
     pub(crate) fn remove(&mut self, index: u64) {
-        if let Some((word, bit)) = self.word(index)
-            && self.words[word] & bit != 0
-        {
-            self.words[word] &= !bit;
-            self.count -= 1;
-        }
+        self.count -= u64::from(index < self.len && self.set.remove(index as usize));
     }
 
-    /// Those that are in this set and not in the other, in order.
+    /// The pieces that are in this set and not in `other`, in ascending order.
     pub(crate) fn without<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = u64> + 'a {
-        let others = other.words.iter().copied().chain(std::iter::repeat(0));
-        let words =
-            (0u64..).zip(self.words.iter().zip(others)).filter(|(_, (own, others))| *own & !others != 0);
-        words.flat_map(|(place, (own, others))| {
-            let left = own & !others;
-            (0..64).filter(move |bit| left >> bit & 1 == 1).map(move |bit| place * 64 + bit)
-        })
+        self.set.difference(&other.set).map(|index| index as u64)
     }
 
-    /// Eight pieces a byte, the first in its lowest bit.
+    /// Eight pieces per byte, lowest bit first, padded to a multiple of eight bytes.
     pub(crate) fn to_bytes(&self) -> Bytes {
-        self.words.iter().flat_map(|word| word.to_le_bytes()).collect()
+        let bytes = self.set.get_ref().blocks().flat_map(u32::to_le_bytes);
+        bytes.chain(std::iter::repeat(0)).take(self.len.div_ceil(64) as usize * 8).collect()
     }
 
-    /// Reads [`to_bytes`](Self::to_bytes). What is missing is not in the set, and what lies beyond
-    /// the end is left out.
+    /// Decodes [`to_bytes`](Self::to_bytes). Missing bytes count as zero; bits beyond `len` are ignored.
     pub(crate) fn from_bytes(bytes: &[u8], len: u64) -> Self {
-        let mut bits = Self::none(len);
-        for (at, byte) in (0u64..).zip(bytes) {
-            (0..8).filter(|bit| byte >> bit & 1 == 1).for_each(|bit| _ = bits.insert(at * 8 + bit));
-        }
-        bits
-    }
-
-    fn word(&self, index: u64) -> Option<(usize, u64)> {
-        let word = usize::try_from(index / 64).ok()?;
-        (index < self.len).then_some((word, 1 << (index % 64)))
+        // `BitSet` reads the highest bit first.
+        let reversed = bytes.iter().take(len.div_ceil(8) as usize).map(|byte| byte.reverse_bits());
+        let mut set = BitSet::from_bytes(&reversed.collect::<Vec<_>>());
+        set.truncate(len as usize);
+        Self { count: set.len() as u64, set, len }
     }
 }
 
