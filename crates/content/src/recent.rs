@@ -1,37 +1,34 @@
-//! A bounded set that forgets its least recently used items.
+//! A bounded set that evicts its least recently used item.
 
-use std::collections::BTreeSet;
+use std::hash::{Hash, RandomState};
+use std::num::NonZeroUsize;
 
-/// Items per generation: eight times the files that a member relays, so that an offer that is still
-/// being repeated is not forgotten.
-const GENERATION_MAX: usize = 8192;
+use lru::LruCache;
 
-/// Two generations of items. The older one is dropped when the newer one is full.
-pub(crate) struct Recent<T> {
-    new: BTreeSet<T>,
-    old: BTreeSet<T>,
-}
+/// Sixteen times the files that a member relays, so that an offer that is still being repeated is not
+/// evicted.
+const ITEMS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
 
-impl<T> Default for Recent<T> {
+/// Peers choose the items, so the hasher is the standard library's, which resists hash flooding.
+pub(crate) struct Recent<T>(LruCache<T, (), RandomState>);
+
+impl<T: Hash + Eq> Default for Recent<T> {
     fn default() -> Self {
-        Self { new: BTreeSet::new(), old: BTreeSet::new() }
+        // `with_hasher` would allocate the full capacity at once.
+        let mut cache = LruCache::unbounded_with_hasher(RandomState::new());
+        cache.resize(ITEMS_MAX);
+        Self(cache)
     }
 }
 
-impl<T: Ord> Recent<T> {
+impl<T: Hash + Eq> Recent<T> {
     pub(crate) fn insert(&mut self, item: T) {
-        if self.new.len() >= GENERATION_MAX {
-            self.old = std::mem::take(&mut self.new);
-        }
-        self.new.insert(item);
+        self.0.put(item, ());
     }
 
     /// Returns whether the item is present, and marks it as used.
     pub(crate) fn touch(&mut self, item: &T) -> bool {
-        if let Some(item) = self.old.take(item) {
-            self.insert(item);
-        }
-        self.new.contains(item)
+        self.0.promote(item)
     }
 }
 
@@ -42,10 +39,11 @@ mod tests {
     #[test]
     fn only_unused_items_are_forgotten() {
         let mut recent = Recent::default();
-        for item in 0..3 * GENERATION_MAX {
+        for item in 0..2 * ITEMS_MAX.get() {
             recent.insert(item);
             assert!(recent.touch(&0));
         }
         assert!(!recent.touch(&1));
+        assert_eq!(recent.0.len(), ITEMS_MAX.get());
     }
 }
