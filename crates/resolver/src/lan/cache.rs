@@ -1,6 +1,8 @@
 //! Who was heard on the local network, by instance name. Bounded.
 
-use std::collections::BTreeMap;
+use std::hash::RandomState;
+
+use lru::LruCache;
 
 use crate::lan::record::Tag;
 use crate::resolver::Found;
@@ -10,50 +12,42 @@ use crate::resolver::Found;
 /// network are always seen.
 pub(super) const INSTANCES_MAX: usize = 1024;
 
-/// Instances in the order they were first heard of.
-#[derive(Debug, Default)]
+/// Instances by name, evicted in order of arrival.
+#[derive(Debug)]
 pub(super) struct Cache {
-    instances: BTreeMap<String, Instance>,
-    /// The name of each arrival number; invariant: one entry per instance.
-    arrivals: BTreeMap<u64, String>,
-    next: u64,
+    // Anyone on the network chooses the names, so the hasher must resist hash flooding.
+    instances: LruCache<String, (Tag, Found), RandomState>,
 }
 
-#[derive(Debug)]
-struct Instance {
-    arrival: u64,
-    tag: Tag,
-    found: Found,
+impl Default for Cache {
+    fn default() -> Self {
+        Self { instances: LruCache::unbounded_with_hasher(RandomState::new()) }
+    }
 }
 
 impl Cache {
-    /// An instance was heard, for the first time or again.
+    /// Adds or updates an instance. An update does not postpone its eviction.
     pub(super) fn insert(&mut self, name: &str, tag: Tag, found: Found) {
-        if let Some(instance) = self.instances.get_mut(name) {
-            (instance.tag, instance.found) = (tag, found);
+        if let Some(instance) = self.instances.peek_mut(name) {
+            *instance = (tag, found);
             return;
         }
-        if self.instances.len() >= INSTANCES_MAX
-            && let Some((_, oldest)) = self.arrivals.pop_first()
-        {
-            self.instances.remove(&oldest);
+        if self.instances.len() >= INSTANCES_MAX {
+            self.instances.pop_lru();
         }
-        let arrival = self.next;
-        self.next += 1;
-        self.arrivals.insert(arrival, name.to_owned());
-        self.instances.insert(name.to_owned(), Instance { arrival, tag, found });
+        self.instances.put(name.to_owned(), (tag, found));
     }
 
     /// An instance said goodbye or was not heard for its time to live.
     pub(super) fn remove(&mut self, name: &str) {
-        if let Some(instance) = self.instances.remove(name) {
-            self.arrivals.remove(&instance.arrival);
-        }
+        self.instances.pop(name);
     }
 
-    /// The instances of one mesh.
+    /// The instances of one mesh, ordered by name.
     pub(super) fn found(&self, tag: Tag) -> Vec<Found> {
-        self.instances.values().filter(|i| i.tag == tag).map(|i| i.found.clone()).collect()
+        let mut instances: Vec<_> = self.instances.iter().filter(|(_, (other, _))| *other == tag).collect();
+        instances.sort_unstable_by_key(|(name, _)| *name);
+        instances.into_iter().map(|(_, (_, found))| found.clone()).collect()
     }
 }
 
@@ -91,7 +85,7 @@ mod tests {
             cache.insert(&i.to_string(), tag(1), at(1));
         }
         cache.insert("new", tag(2), at(2));
-        assert_eq!((cache.instances.len(), cache.arrivals.len()), (INSTANCES_MAX, INSTANCES_MAX));
+        assert_eq!(cache.instances.len(), INSTANCES_MAX);
         assert_eq!(cache.found(tag(2)), [at(2)]);
     }
 
