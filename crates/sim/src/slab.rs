@@ -1,53 +1,44 @@
-//! A vector with holes: places are reused, so that ids stay small and memory stays dense.
+//! [`slab::Slab`] with `u32` keys, which keep queued events small.
 
-/// Values by a small number that is free again once they are taken.
+/// Values by a small key that is reused once its value is taken.
 #[derive(Debug)]
-pub(crate) struct Slab<T> {
-    places: Vec<Option<T>>,
-    free: Vec<u32>,
-}
+pub(crate) struct Slab<T>(slab::Slab<T>);
 
 impl<T> Default for Slab<T> {
     fn default() -> Self {
-        Self { places: Vec::new(), free: Vec::new() }
+        Self(slab::Slab::new())
     }
 }
 
 impl<T> Slab<T> {
     pub(crate) fn insert(&mut self, value: T) -> u32 {
-        if let Some(place) = self.free.pop() {
-            self.places[place as usize] = Some(value);
-            return place;
-        }
-        let place = u32::try_from(self.places.len()).unwrap_or(u32::MAX);
-        self.places.push(Some(value));
-        place
+        narrow(self.0.insert(value))
     }
 
-    pub(crate) fn take(&mut self, place: u32) -> Option<T> {
-        let value = self.places.get_mut(place as usize)?.take();
-        if value.is_some() {
-            self.free.push(place);
-        }
-        value
+    pub(crate) fn take(&mut self, key: u32) -> Option<T> {
+        self.0.try_remove(key as usize)
     }
 
-    pub(crate) fn get(&self, place: u32) -> Option<&T> {
-        self.places.get(place as usize)?.as_ref()
+    pub(crate) fn get(&self, key: u32) -> Option<&T> {
+        self.0.get(key as usize)
     }
 
-    pub(crate) fn get_mut(&mut self, place: u32) -> Option<&mut T> {
-        self.places.get_mut(place as usize)?.as_mut()
+    pub(crate) fn get_mut(&mut self, key: u32) -> Option<&mut T> {
+        self.0.get_mut(key as usize)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
-        (0u32..).zip(&self.places).filter_map(|(place, value)| Some((place, value.as_ref()?)))
+        self.0.iter().map(|(key, value)| (narrow(key), value))
     }
 
-    /// Every place ever used, to walk over while changing what is there.
+    /// A range that contains every key in use, for iterating without borrowing the slab.
     pub(crate) fn places(&self) -> std::ops::Range<u32> {
-        0..u32::try_from(self.places.len()).unwrap_or(u32::MAX)
+        0..self.0.iter().next_back().map_or(0, |(key, _)| narrow(key) + 1)
     }
+}
+
+fn narrow(key: usize) -> u32 {
+    u32::try_from(key).expect("a simulation has fewer than 2^32 live entries")
 }
 
 #[cfg(test)]
