@@ -1,8 +1,6 @@
 //! The input line of the full-screen chat: text and a cursor.
 
-use std::ops::Range;
-
-use unicode_segmentation::UnicodeSegmentation as _;
+use tui_input::{Input, InputRequest};
 
 /// Longest line that can be typed, in bytes: a page of text.
 const BYTES_MAX: usize = 4096;
@@ -16,72 +14,43 @@ pub(super) enum Removed {
     Wide,
 }
 
-/// A line being typed.
+/// A line being typed: at most [`BYTES_MAX`] bytes, without control characters.
 #[derive(Debug, Default)]
-pub(super) struct Editor {
-    text: String,
-    // A boundary of `text` between characters; the keys move it by what is seen as one.
-    cursor: usize,
-}
+pub(super) struct Editor(Input);
 
 impl Editor {
     /// The text, and how many bytes of it are before the cursor.
     pub(super) fn parts(&self) -> (&str, usize) {
-        (&self.text, self.cursor)
+        let text = self.0.value();
+        (text, text.chars().take(self.0.cursor()).map(char::len_utf8).sum())
     }
 
-    /// Types a character. Control characters have no place in a line.
+    /// Types a character, unless it is a control character or the line is full.
     pub(super) fn insert(&mut self, character: char) {
-        if !character.is_control() && self.text.len() + character.len_utf8() <= BYTES_MAX {
-            self.text.insert(self.cursor, character);
-            self.cursor += character.len_utf8();
+        if !character.is_control() && self.0.value().len() + character.len_utf8() <= BYTES_MAX {
+            self.0.handle(InputRequest::InsertChar(character));
         }
     }
 
-    /// Takes away what stands before the cursor.
-    pub(super) fn backspace(&mut self) -> Removed {
-        let end = self.cursor;
-        self.left();
-        self.remove(self.cursor..end)
-    }
-
-    /// Takes away what stands at the cursor.
-    pub(super) fn delete(&mut self) -> Removed {
-        let length = self.text[self.cursor..].graphemes(true).next().map_or(0, str::len);
-        self.remove(self.cursor..self.cursor + length)
-    }
-
-    fn remove(&mut self, range: Range<usize>) -> Removed {
-        let plain = self.text[range.clone()].is_ascii();
-        self.text.replace_range(range, "");
-        if plain { Removed::Plain } else { Removed::Wide }
-    }
-
-    pub(super) fn left(&mut self) {
-        self.cursor -= self.text[..self.cursor].graphemes(true).next_back().map_or(0, str::len);
-    }
-
-    pub(super) fn right(&mut self) {
-        self.cursor += self.text[self.cursor..].graphemes(true).next().map_or(0, str::len);
-    }
-
-    pub(super) const fn home(&mut self) {
-        self.cursor = 0;
-    }
-
-    pub(super) const fn end(&mut self) {
-        self.cursor = self.text.len();
+    /// Moves the cursor or deletes text. Only [`insert`](Self::insert) may add text.
+    pub(super) fn edit(&mut self, request: InputRequest) -> Removed {
+        debug_assert!(!matches!(request, InputRequest::InsertChar(_) | InputRequest::Yank));
+        let non_ascii = |input: &Input| input.value().bytes().filter(|byte| !byte.is_ascii()).count();
+        let before = non_ascii(&self.0);
+        self.0.handle(request);
+        if non_ascii(&self.0) < before { Removed::Wide } else { Removed::Plain }
     }
 
     /// Takes the line, leaving none.
     pub(super) fn take(&mut self) -> String {
-        self.cursor = 0;
-        std::mem::take(&mut self.text)
+        self.0.value_and_reset()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tui_input::InputRequest::{DeleteNextChar, DeletePrevChar, GoToNextChar, GoToPrevChar};
+
     use super::*;
 
     #[test]
@@ -90,13 +59,13 @@ mod tests {
         for character in "ae\u{301}👩‍👩‍👧🇩🇪".chars() {
             editor.insert(character);
         }
-        assert_eq!(editor.backspace(), Removed::Wide);
-        assert_eq!(editor.backspace(), Removed::Wide);
+        assert_eq!(editor.edit(DeletePrevChar), Removed::Wide);
+        assert_eq!(editor.edit(DeletePrevChar), Removed::Wide);
         assert_eq!(editor.parts(), ("ae\u{301}", 4));
-        editor.left();
-        assert_eq!(editor.delete(), Removed::Wide);
-        assert_eq!(editor.backspace(), Removed::Plain);
-        assert_eq!(editor.backspace(), Removed::Plain);
+        editor.edit(GoToPrevChar);
+        assert_eq!(editor.edit(DeleteNextChar), Removed::Wide);
+        assert_eq!(editor.edit(DeletePrevChar), Removed::Plain);
+        assert_eq!(editor.edit(DeletePrevChar), Removed::Plain);
         assert_eq!(editor.parts(), ("", 0));
     }
 
@@ -106,18 +75,18 @@ mod tests {
         for character in "aé€".chars() {
             editor.insert(character);
         }
-        editor.left();
-        editor.left();
+        editor.edit(GoToPrevChar);
+        editor.edit(GoToPrevChar);
         editor.insert('x');
         assert_eq!(editor.parts(), ("axé€", 2));
-        editor.delete();
-        editor.backspace();
-        editor.backspace();
-        editor.backspace();
+        editor.edit(DeleteNextChar);
+        editor.edit(DeletePrevChar);
+        editor.edit(DeletePrevChar);
+        editor.edit(DeletePrevChar);
         assert_eq!(editor.parts(), ("€", 0));
-        editor.right();
-        editor.right();
-        editor.delete();
+        editor.edit(GoToNextChar);
+        editor.edit(GoToNextChar);
+        editor.edit(DeleteNextChar);
         assert_eq!(editor.parts(), ("€", 3));
         editor.insert('\u{1b}');
         assert_eq!(editor.take(), "€");

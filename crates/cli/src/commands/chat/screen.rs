@@ -9,6 +9,7 @@ use ratatui::backend::Backend as _;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep};
+use tui_input::InputRequest;
 
 use super::conversation::Entry;
 use super::editor::Removed;
@@ -248,15 +249,15 @@ fn press(view: &mut View, event: &Event) -> Pressed {
     match *code {
         KeyCode::Char('c' | 'd') if control => return Pressed::Quit,
         KeyCode::Char('u') if control => drop(view.editor.take()),
-        KeyCode::Char('a') if control => view.editor.home(),
-        KeyCode::Char('e') if control => view.editor.end(),
+        KeyCode::Char('a') if control => _ = view.editor.edit(InputRequest::GoToStart),
+        KeyCode::Char('e') if control => _ = view.editor.edit(InputRequest::GoToEnd),
         KeyCode::Char(character) if !control => view.editor.insert(character),
-        KeyCode::Backspace => return view.editor.backspace().into(),
-        KeyCode::Delete => return view.editor.delete().into(),
-        KeyCode::Left => view.editor.left(),
-        KeyCode::Right => view.editor.right(),
-        KeyCode::Home => view.editor.home(),
-        KeyCode::End => view.editor.end(),
+        KeyCode::Backspace => return view.editor.edit(InputRequest::DeletePrevChar).into(),
+        KeyCode::Delete => return view.editor.edit(InputRequest::DeleteNextChar).into(),
+        KeyCode::Left => _ = view.editor.edit(InputRequest::GoToPrevChar),
+        KeyCode::Right => _ = view.editor.edit(InputRequest::GoToNextChar),
+        KeyCode::Home => _ = view.editor.edit(InputRequest::GoToStart),
+        KeyCode::End => _ = view.editor.edit(InputRequest::GoToEnd),
         KeyCode::PageUp => view.conversation.scroll(10),
         KeyCode::PageDown => view.conversation.scroll(-10),
         KeyCode::Up => view.conversation.scroll(1),
