@@ -72,7 +72,6 @@ mod durable;
 mod metrics;
 #[cfg(feature = "postgres")]
 mod postgres;
-mod rate;
 mod registry;
 mod server;
 mod session;

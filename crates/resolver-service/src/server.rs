@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use peerchannel_security::{CertificateError, CertificateFault, CertificateHolder, Identity};
+use peerchannel_security::{CertificateError, CertificateFault, CertificateHolder, Identity, TokenBucket};
 use peerchannel_transport::{BindError, CloseReason, Connection, Endpoint, EndpointConfig};
 use peerchannel_wire::{Epoch, MemberCertificate, MemberName, MeshKey, NodeId, RESOLVER_ALPN};
 use thiserror::Error;
@@ -18,7 +18,6 @@ use crate::directory::{Directory, EXPIRE_EVERY, Own, Workers};
 use crate::metrics::{Counters, Metrics};
 #[cfg(feature = "postgres")]
 use crate::postgres::{Database, PostgresStore};
-use crate::rate::TokenBucket;
 use crate::registry::{Registry, RegistryConfig};
 use crate::session;
 use crate::store::{Store, StoreError};
@@ -103,6 +102,8 @@ pub(crate) struct Shared {
     pub(crate) config: ServerConfig,
     pub(crate) directory: Directory,
     pub(crate) counters: Arc<Counters>,
+    /// The origin of time for the clients' token buckets.
+    pub(crate) started: Instant,
     certificate: Mutex<Option<MemberCertificate>>,
 }
 
@@ -146,7 +147,8 @@ impl Server {
         let counters = Arc::<Counters>::default();
         let (commits, storing) = committer::start(store, counters.clone()).map_err(ServeError::Thread)?;
         let directory = Directory::Own(Own::new(registry, commits));
-        let shared = Shared { config, directory, counters, certificate: Mutex::default() };
+        let shared =
+            Shared { config, directory, counters, started: Instant::now(), certificate: Mutex::default() };
         Ok(Self::serve(identity, endpoint, shared, Workers::Thread(storing), &kept_in))
     }
 
@@ -172,7 +174,8 @@ impl Server {
         let counters = Arc::<Counters>::default();
         let (database, tasks) = Database::open(store, config.registry.clone(), counters.clone()).await?;
         let directory = Directory::Shared(database);
-        let shared = Shared { config, directory, counters, certificate: Mutex::default() };
+        let shared =
+            Shared { config, directory, counters, started: Instant::now(), certificate: Mutex::default() };
         Ok(Self::serve(identity, endpoint, shared, Workers::Tasks(tasks), &kept_in))
     }
 
@@ -261,7 +264,9 @@ struct Client {
 
 impl Client {
     fn new(config: &ServerConfig) -> Self {
-        let bucket = TokenBucket::new(config.requests_per_second, config.requests_burst, Instant::now());
+        let burst = config.requests_burst.max(1);
+        let interval = Duration::from_secs(1) / config.requests_per_second.max(1);
+        let bucket = TokenBucket::new(burst, interval * burst);
         Self { connections: 0, rate: Arc::new(Mutex::new(bucket)) }
     }
 
@@ -288,7 +293,7 @@ async fn accept(endpoint: Endpoint, shared: Arc<Shared>, mut stop: watch::Receiv
                 if shared.directory.expire(&shared.counters) {
                     ticks.reset_immediately();
                 }
-                let now = Instant::now();
+                let now = shared.started.elapsed();
                 known.retain(|_, client| client.connections > 0 || !client.rate().is_full(now));
             }
             Some(gone) = clients.join_next_with_id() => {

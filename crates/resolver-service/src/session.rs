@@ -3,15 +3,15 @@
 //! Whatever a client does, only its own connection is closed, with a reason.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use peerchannel_security::TokenBucket;
 use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError};
 use peerchannel_wire::limits::RESOLVER_FRAME_MAX;
 use peerchannel_wire::{NodeId, ResolverRefusal, ResolverRefusalKind, ResolverReply, ResolverRequest};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::rate::TokenBucket;
 use crate::server::Shared;
 
 /// A client that connects and opens no stream is dropped after this (protocol.md section 2
@@ -90,7 +90,7 @@ async fn requests(
                 return CloseReason::ProtocolViolation;
             }
         };
-        let may_ask = rate.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now());
+        let may_ask = rate.lock().unwrap_or_else(PoisonError::into_inner).take(shared.started.elapsed());
         let reply = if may_ask {
             throttled = 0;
             tokio::select! {

@@ -109,6 +109,7 @@ mod pake;
 mod password;
 mod recent;
 mod tls;
+mod token_bucket;
 mod verify;
 
 pub use admission::{
@@ -129,6 +130,7 @@ pub use password::{
     StretchedPassword,
 };
 pub use tls::{PresentedNode, Tls, TlsError, node_id_from_spki};
+pub use token_bucket::TokenBucket;
 pub use verify::verify;
 
 /// The README's program is compiled with the documentation's.

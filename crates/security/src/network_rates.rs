@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use crate::network::Prefix;
 use crate::recent::Recent;
+use crate::token_bucket::TokenBucket;
 
-/// Most networks remembered (about 300 KB). Whoever has more gains their bursts.
+/// Most networks remembered (about 450 KB). Whoever has more gains their bursts.
 const NETWORKS_MAX: usize = 4096;
 
 /// A token bucket for each network: /24 of IPv4, /48 of IPv6.
@@ -25,29 +26,28 @@ const NETWORKS_MAX: usize = 4096;
 /// ```
 #[derive(Debug)]
 pub struct NetworkRates {
-    one: Duration,
-    window: Duration,
-    // When each bucket is full again. Who is not in it has a full one.
-    full_at: Recent<Prefix, Duration>,
+    // What a network without an entry starts from.
+    full: TokenBucket,
+    buckets: Recent<Prefix, TokenBucket>,
 }
 
 impl NetworkRates {
     /// Buckets of `burst`, at least one, that fill within `window`.
     #[must_use]
     pub fn new(burst: u32, window: Duration) -> Self {
-        Self { one: window / burst.max(1), window, full_at: Recent::new(NETWORKS_MAX, window) }
+        Self { full: TokenBucket::new(burst, window), buckets: Recent::new(NETWORKS_MAX, window) }
     }
 
     /// Takes one for the network of `ip`, and says whether there was one. `now` counts from any fixed
     /// start.
     pub fn take(&mut self, now: Duration, ip: IpAddr) -> bool {
         let prefix = Prefix::of(ip);
-        let full_at = self.full_at.get(now, &prefix).copied().unwrap_or(now).max(now) + self.one;
-        let able = full_at <= now + self.window;
-        if able {
-            self.full_at.put(now, prefix, full_at);
+        let mut bucket = self.buckets.get(now, &prefix).unwrap_or(&self.full).clone();
+        let allowed = bucket.take(now);
+        if allowed {
+            self.buckets.put(now, prefix, bucket);
         }
-        able
+        allowed
     }
 }
 
