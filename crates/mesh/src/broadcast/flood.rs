@@ -246,7 +246,7 @@ impl Broadcast {
             }
             if verdict != Verdict::LocalAndRemote {
                 let (channel, node) = (stream.channel.as_str(), stream.origin);
-                tracing::trace!(event = "message_filtered", channel, node = %node.short(), ?verdict, "filtered");
+                tracing::trace!(target: "peerchannel_mesh::flood", event = "message_filtered", channel, node = %node.short(), ?verdict, "filtered");
             }
             if !verdict.propagates() {
                 inbound.bar(sequence);

@@ -5,8 +5,9 @@
 //! See docs/protocol.md section 3.12.
 //!
 //! # Invariants
-//! - An unsigned notice can raise the epoch only a bounded number of times, and to a bounded value.
-//! - A process overtakes a join that is listed as alive at most once, so clones cannot outbid each other.
+//! - An unsigned notice can raise the epoch only at a bounded rate, and to a bounded value.
+//! - A process overtakes a join that is listed as alive only at startup or to break a tie within one
+//!   epoch, so clones cannot keep outbidding each other.
 //! - No batch is signed while the node moves to the next epoch.
 
 mod notices;

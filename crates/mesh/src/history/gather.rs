@@ -484,7 +484,8 @@ impl Histories {
             env.cx.emit(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryUnanswered });
             let channel = channel.as_str();
             tracing::warn!(
-                event = "history_unanswered",
+                target: "peerchannel_mesh::history",
+                 event = "history_unanswered",
                 channel,
                 "a history request was not answered: the history may be incomplete"
             );

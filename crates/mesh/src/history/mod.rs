@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - History and live delivery meet at the cut, without a hole or a duplicate.
-//! - Every request ends in exactly one `Output::History`, within its byte limit.
+//! - Every request ends in exactly one `Output::History`, within its byte limit, unless the node leaves.
 //! - Serving keeps no state per request.
 
 mod coverage;

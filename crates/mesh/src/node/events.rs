@@ -17,7 +17,7 @@ use crate::time::Time;
 impl Node {
     /// Routes all pending events, including those that routing causes. Lower components go first.
     ///
-    /// It runs after each input, timer and API call and never inside one, so no component is re-entered.
+    /// It runs only when no call into a component is in progress, so none is re-entered.
     pub(super) fn dispatch(&mut self, now: Time) {
         loop {
             if let Some(Violation { link, what }) = self.cx.poll_violation() {

@@ -70,7 +70,7 @@ impl Node {
         self.cx.stats.violations += 1;
         let Some(link) = self.links.get(id) else { return };
         let (node, up) = (link.peer, link.is_up());
-        tracing::debug!(event = "violation", node = %node.short(), what, "a neighbor broke the protocol");
+        tracing::debug!(target: "peerchannel_mesh::disconnect", event = "violation", node = %node.short(), what, "a neighbor broke the protocol");
         self.cx.emit(Event::Misbehaved { node, what });
         if up {
             self.drop_link(now, id, DisconnectReason::ProtocolViolation);

@@ -62,7 +62,7 @@ impl Node {
                 Timer::Calls => self.publish.tend_calls(&mut publish_env!(self), now),
                 Timer::Chunks => self.broadcast.tend_chunks(&mut broadcast_env!(self), now),
                 Timer::Bans => self.end_bans(now),
-                Timer::Waiting => _ = self.publish.send_waiting(&mut publish_env!(self), now),
+                Timer::Waiting => self.publish.send_waiting(&mut publish_env!(self), now),
                 Timer::Renew => self.broadcast.renew_trees(&mut broadcast_env!(self), now),
                 Timer::Withheld => self.membership.spread_withheld(&mut membership_env!(self), now),
                 Timer::Snapshot => self.membership.members_known(&mut self.cx),

@@ -6,7 +6,7 @@
 //! probes and the probes that heal partitions. See docs/protocol.md section 3.
 //!
 //! # Invariants
-//! - A neighbor or a banned node is never dialed, and a node that is leaving or suspended dials nobody.
+//! - A neighbor or a banned node is never dialed, and a node that is suspended or closing dials nobody.
 //! - In a large mesh, some far links are this node's own choice, so inbound links cannot eclipse it.
 //! - The passive view and the reservoir have fixed limits.
 

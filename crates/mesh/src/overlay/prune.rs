@@ -99,7 +99,8 @@ impl Overlay {
                 self.neighborhood.pruning = Some(id);
                 env.links.ask_balance(env.cx, now, id);
             } else {
-                self.drop_pruned(env.cx, id);
+                // The maintenance run after the drop schedules the next prune.
+                return self.drop_pruned(env.cx, id);
             }
         }
         self.prune_soon(env, now);

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use peerchannel_wire::LinkKind;
 
 use super::*;
-use crate::context::DialPurpose;
+use crate::context::{DialPurpose, Timer};
 use crate::membership::membership_env;
 use crate::output::Output;
 use crate::time::Time;
@@ -56,4 +56,17 @@ fn a_dial_of_an_audit_stands_for_no_far_link() {
     }
     assert!(env.cx.dials.values().filter(|dial| dial.purpose == DialPurpose::Liveness).count() >= 4);
     assert_eq!(overlay.kind_wanted(env, now), LinkKind::Far);
+}
+
+#[test]
+fn link_that_is_being_pruned_does_not_count_towards_the_next_prune() {
+    let (mut overlay, mut lower) = knowing(20);
+    for n in 0..=lower.cx.config.neighbors_target {
+        lower.links.add_neighbor(&mut lower.cx, 1 + u8::try_from(n).unwrap());
+    }
+    let config = std::sync::Arc::make_mut(&mut lower.cx.config);
+    (config.neighbors_high, config.dialable_high) = (config.neighbors_target, config.neighbors_target);
+    overlay.prune(&mut overlay_env!(lower), Time::ZERO + Duration::from_secs(60));
+    assert!(matches!(overlay.poll_event(), Some(OverlayEvent::Disconnect(_))));
+    assert!(!lower.cx.timers.is_set(&Timer::Prune));
 }

@@ -59,8 +59,7 @@ impl SendBudget {
 
 impl Publisher {
     /// Implements `Node::send_waiting`.
-    pub(crate) fn send_waiting(&mut self, env: &mut Env<'_>, now: Time) -> bool {
-        let before = env.cx.outputs.len();
+    pub(crate) fn send_waiting(&mut self, env: &mut Env<'_>, now: Time) {
         for _ in 0..self.publishing.budget.waiting.len() {
             let Some(channel) = self.publishing.budget.waiting.front().cloned() else { break };
             if self.small_batch(&channel).is_some_and(|bytes| self.must_wait(env, now, bytes)) {
@@ -72,7 +71,6 @@ impl Publisher {
                 self.sign_batch(env, now, &channel);
             }
         }
-        env.cx.outputs.len() > before
     }
 
     /// Whether the next batch of a channel has to wait: for the driver, for the queues of links, or

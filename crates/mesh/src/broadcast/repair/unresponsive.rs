@@ -41,7 +41,7 @@ impl Broadcast {
         }
         if evict {
             env.cx.stats.unhelpful_dropped += 1;
-            tracing::debug!(peer = %peer.short(), "a neighbor sends no messages, asked or not");
+            tracing::debug!(target: "peerchannel_mesh::unhelpful", peer = %peer.short(), "a neighbor sends no messages, asked or not");
             self.events.push_back(BroadcastEvent::Unresponsive { link: by, peer });
         } else if env.policy.needs_fallback(env.cx, env.links, now) {
             self.leave_parent(env, now, by);

@@ -15,9 +15,10 @@ impl Node {
     /// the core knows of the queues that became high by that; without, it takes 10 ms. Tells whether
     /// there are new orders.
     pub fn send_waiting(&mut self, now: Time) -> bool {
-        let sent = self.publish.send_waiting(&mut publish_env!(self), now);
+        let before = self.cx.outputs.len();
+        self.publish.send_waiting(&mut publish_env!(self), now);
         self.dispatch(now);
-        sent
+        self.cx.outputs.len() > before
     }
 
     /// Sets whether other members may rely on this node to keep their messages. The default is
