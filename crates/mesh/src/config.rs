@@ -49,8 +49,8 @@ pub struct Config {
     /// `max_message`; when full, the latest are dropped and pulled again.
     pub hold_back_bytes: usize,
     /// Bytes of own messages that may be unacknowledged by some neighbor before `publish`
-    /// waits; other members may lack twice as many. Default 8 MiB (a guess: 80 MB/s at 100 ms); from `max_message` to half of
-    /// `retention_bytes`.
+    /// waits; other members may lack twice as many. Default 8 MiB (a guess: 80 MB/s at 100 ms); from
+    /// `max_message` to half of `retention_bytes`.
     pub publish_window_bytes: usize,
     /// Bytes of own messages that may wait for a first neighbor. Default 4 MiB (a guess); from
     /// `max_message` to half of `retention_bytes`.

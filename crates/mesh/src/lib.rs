@@ -1,33 +1,32 @@
-//! The brain of Peer Channel: a sans-IO state machine of one node in one mesh.
+//! The core of Peer Channel: a sans-IO state machine of one node in one mesh.
 //!
-//! [`Node`] decides who is a neighbor, what is new, where a message goes next, what is missing
-//! and whom to ask for it. It does nothing: no sockets, no clock, no dice, no tasks, no locks.
-//! A driver tells it what happened and carries out what it orders. The same code runs in the
-//! `peerchannel` facade over QUIC and in tests on virtual time: same seed, same run.
+//! [`Node`] chooses neighbors, suppresses duplicates, routes messages, and detects and repairs losses. It
+//! uses no sockets, clock, OS randomness, tasks or locks. A driver feeds it inputs and executes its outputs.
+//! The same code runs over QUIC in the `peerchannel` facade and on virtual time in tests, where the same
+//! seed gives the same run.
 //!
 //! # The contract
-//! 1. Make a node with [`Node::new`].
-//! 2. When something happens, call [`Node::handle`] with one [`Input`], or one of the
-//!    application's verbs ([`Node::publish`], [`Node::send_direct`], [`Node::leave`], …).
-//! 3. Then call [`Node::poll_output`] until it returns `None`, and carry out each [`Output`].
-//! 4. When all are carried out, and the queues told that became high by them, call
-//!    [`Node::send_waiting`]; if it says so, go on with 3. Without it a burst leaves more slowly.
-//! 5. Then read [`Node::poll_timeout`] and call `handle(now, Input::Timeout)` at that time.
+//! 1. Create a node with [`Node::new`].
+//! 2. When something happens, call [`Node::handle`] with one [`Input`], or call an application method
+//!    ([`Node::publish`], [`Node::send_direct`], [`Node::leave`], …).
+//! 3. Call [`Node::poll_output`] until it returns `None`, and execute each [`Output`].
+//! 4. Report the queues that those outputs raised to the high level, then call [`Node::send_waiting`].
+//!    If it returns `true`, go back to step 3. Without this step a burst is sent more slowly.
+//! 5. Read [`Node::poll_timeout`] and call `handle(now, Input::Timeout)` at that time.
 //!
-//! `now` never goes back. Spurious time-outs are harmless. Orders are facts to wait for, never
-//! to wait *on*: a driver that takes long over one neighbor must not delay the others.
+//! `now` must never decrease. Spurious timeouts are harmless. The driver must not block on an output:
+//! results come back as inputs, and a slow neighbor must not delay the others.
 //!
-//! # What it promises
-//! - **Order and once.** Messages of one stream, (origin, epoch, channel), are delivered in
-//!   sequence, each at most once. What will never come is reported as exactly one
-//!   [`Event::Gap`] per range.
-//! - **Bounds.** Every table, queue and memory that a neighbor can grow has a limit in
-//!   [`Config`] or a named constant, and says so by [`Event::Overloaded`] and [`Stats`].
-//! - **Blame.** What breaks the protocol closes the link it came by, and nothing else.
+//! # Guarantees
+//! - **Ordered, at-most-once delivery.** Messages of one stream, (origin, epoch, channel), are delivered in
+//!   sequence, each at most once. Each lost range is reported as exactly one [`Event::Gap`].
+//! - **Bounded memory.** Every table, queue and cache that a neighbor can grow has a limit in [`Config`] or
+//!   a named constant. [`Event::Overloaded`] and [`Stats`] report when one is reached.
+//! - **Fault isolation.** A protocol violation closes only the link on which it arrived.
 //!
-//! The ideas come from HyParView (links), Plumtree (pull repair), SWIM (members and their
-//! refutations), range-based set reconciliation (digests), and WCF Peer Channel (referrals,
-//! propagation filters, hop counts). `docs/protocol.md` sections 3 to 5 are normative.
+//! The design draws on HyParView (links), Plumtree (pull repair), SWIM (membership and refutation),
+//! range-based set reconciliation (digests), and WCF Peer Channel (referrals, propagation filters, hop
+//! counts). `docs/protocol.md` sections 3 to 5 are normative.
 //!
 //! # Example: two nodes and the orders between them
 //! ```

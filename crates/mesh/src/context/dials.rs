@@ -1,4 +1,4 @@
-//! Dials that the driver has not answered yet.
+//! Pending dials and their purposes.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use peerchannel_wire::{LinkKind, NodeId};
 use super::Context;
 use crate::input::DialId;
 
-/// What a node is dialed for.
+/// The purpose of a dial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DialPurpose {
     /// To become a neighbor.

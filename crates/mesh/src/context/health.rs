@@ -1,9 +1,8 @@
-//! Local health: how far this node may trust its own judgment of others.
+//! Local health: how far this node can trust its own failure detector.
 //!
-//! A node that is called late, because its machine is busy or was asleep, misses the answers
-//! of neighbors that are well. So it watches itself: deadlines met late and pings without an
-//! answer raise a score, quiet time lowers it, and everything it waits for before it accuses
-//! another takes 1 to 8 times as long (Lifeguard, Dadgar et al. 2018, section IV-A).
+//! A node that runs late, because its machine is busy or was asleep, misses replies from healthy neighbors.
+//! Late timers and unanswered pings therefore raise a score, which decays over time. The score multiplies
+//! failure detection timeouts by 1 to 8 (Lifeguard, Dadgar et al. 2018, section IV-A).
 
 use std::time::Duration;
 

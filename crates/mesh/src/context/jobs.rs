@@ -1,4 +1,4 @@
-//! Signature work that was ordered and has not been answered yet.
+//! Pending signing and verification jobs, and the limits on them.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Ranges of sequences, both ends included: what is left of some without others.
+//! Difference and union of inclusive sequence ranges.
 
 use peerchannel_wire::Sequence;
 

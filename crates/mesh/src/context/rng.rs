@@ -1,4 +1,4 @@
-//! The node's own dice: one seed, a portable generator, the same rolls everywhere.
+//! The seeded random number generator, which yields the same sequence on every platform.
 
 use std::time::Duration;
 

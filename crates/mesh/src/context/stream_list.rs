@@ -1,9 +1,8 @@
-//! Streams in the order of their ids, found by the first bytes of their origin.
+//! A sorted map keyed by stream id, indexed by the first bytes of the origin.
 //!
-//! Every copy of a message asks for its stream once. The list holds only eight bytes of each
-//! id and where the rest is, so that the search among some dozen streams stays within a few
-//! neighboring cache lines; ids that begin alike are told apart by the rest, which costs an
-//! adversary who makes them alike on purpose no more than a walk down a tree would cost.
+//! Every received copy of a message needs one lookup. The index holds only eight bytes of each id and the
+//! location of the entry, so a search among a few dozen streams touches a few adjacent cache lines. Equal
+//! prefixes fall back to the full id, so deliberate collisions cost no more than a tree lookup.
 
 use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
 

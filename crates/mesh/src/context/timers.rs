@@ -1,9 +1,8 @@
-//! Every deadline of a node in one table; the driver sees only the earliest.
+//! The timer table. The driver sees only the earliest deadline.
 //!
-//! It is asked for the earliest with every frame, and set or moved far more seldom: so the
-//! earliest is kept, and what changes looks for the next one in small arrays. Deadlines of the
-//! node have a fixed place, those of links one per link and purpose; the others, of which there
-//! may be thousands, are ordered. Several that are due at once go in the order of [`Timer`].
+//! The earliest deadline is read for every frame and changes far less often, so it is cached and recomputed
+//! from small arrays. Node timers have a fixed slot, and link timers one slot per link and purpose. The
+//! rest, possibly thousands, are kept sorted. Timers that expire together fire in the order of [`Timer`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,10 @@
-//! Allowances: how often something may be done, saved up for a burst.
+//! A token bucket: a rate limit that allows bursts.
 
 use std::time::Duration;
 
 use crate::time::Time;
 
-/// A token bucket, by the time at which it is full again. It is made full.
+/// A token bucket, stored as the time at which it is full again. It starts full.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct TokenBucket {
     full_at: Time,

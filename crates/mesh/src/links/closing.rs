@@ -74,7 +74,7 @@ impl Links {
         link.lanes_finished >= 2 && matches!(link.state, LinkState::Draining(_))
     }
 
-    /// Takes a link out of service. It stays readable until [`discard_link`](Self::discard_link).
+    /// Takes a link out of service. It stays readable until [`discard`](Self::discard).
     /// Returns `None` if it is unknown, or has to stand in for its replacement a little longer.
     pub(crate) fn close(
         &mut self,

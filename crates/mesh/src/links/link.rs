@@ -1,4 +1,4 @@
-//! Links: one entry per admitted control stream, from its first frame to its last.
+//! One link: the state of an admitted control stream, from its first frame to its last.
 //!
 //! ```text
 //!                LinkOpened
@@ -20,11 +20,11 @@
 //!                 Draining ─────────────────────────┘
 //!                    └─ both lanes finished, or after 2 s ──> closed
 //! ```
-//! A node that leaves or takes a break closes links that are not up yet without a farewell.
-//! What is neither up nor refused 10 s after it was opened is closed, and so is, in every state,
-//! what breaks. A frame that a state does not allow closes the link; in Draining control frames
-//! are void, in Finishing all frames (docs/protocol.md section 3). A duplicate that its peer
-//! dropped stays in Draining while the link that replaces it is being made.
+//! A node that leaves or suspends closes links that are not yet up without a farewell. A link that is
+//! neither up nor refused after 10 s is closed, and a transport failure closes it in any state. So does a
+//! frame that the state does not allow, except that Draining ignores control frames and Finishing ignores
+//! all frames (docs/protocol.md section 3). A duplicate link that the peer dropped stays in Draining while
+//! its replacement is set up.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,8 +1,7 @@
-//! Round-trip times, measured by this node's own pings, and what pongs tell beside them.
+//! Pings and pongs: RTT measurement, link confirmation, and the peer's coordinate and balance.
 //!
-//! A ping leaves in the same moment as a digest, so that both share a packet: every few seconds
-//! on a new link, and every minute or two from each end of an old one. The least of the recent
-//! times is the link's.
+//! A measuring ping shares a packet with a digest: every few seconds on a new link, and every minute or two
+//! from each end of an old one. The link's RTT is the minimum of the recent samples.
 
 use std::time::Duration;
 
@@ -73,7 +72,7 @@ impl Links {
         true
     }
 
-    /// What this node tells of its place in a handshake, where the other side knows the word.
+    /// What this node tells of its coordinate in a handshake, where the other side knows the word.
     pub(crate) fn place_for(&self, id: LinkId) -> Option<Coordinate> {
         self.vivaldi.told().filter(|_| self.supports(id, Features::NEIGHBORHOOD))
     }

@@ -1,4 +1,4 @@
-//! What a neighbor has said of its role and uptime.
+//! The role and uptime that a neighbor has reported.
 
 use std::time::Duration;
 

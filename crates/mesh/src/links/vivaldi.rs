@@ -1,12 +1,11 @@
-//! Where this node is in a space of round-trip times (Vivaldi, SIGCOMM 2004).
+//! Network coordinates that predict round-trip times (Vivaldi, SIGCOMM 2004).
 //!
-//! Every neighbor pulls this node's place towards its own, or pushes it away, as a spring would
-//! whose rest length is the measured round-trip time. The space is a plane with a height for
-//! the last mile, as in Serf. A coordinate only chooses whom to dial: who stays is decided by
-//! round-trip times that this node measured itself (docs/protocol.md section 3).
+//! Each neighbor acts on this node's coordinate like a spring whose rest length is the measured RTT. The
+//! space is a plane plus a height for the last mile, as in Serf. Coordinates only select whom to dial. Which
+//! links stay depends on RTTs that this node measured itself (docs/protocol.md section 3).
 //!
-//! Only `+ - * /` and square roots, which IEEE 754 rounds the same everywhere: the same seed
-//! gives the same run on every machine.
+//! The code uses only `+ - * /` and square roots, which IEEE 754 rounds identically everywhere, so the same
+//! seed gives the same run on every machine.
 
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use peerchannel_wire::limits::COORDINATE_MAX_US;
 
 use crate::context::Rng;
 
-/// How far one sample moves the place at most. Vivaldi (section 3.4) has 0.25 for raw samples;
+/// How far one sample moves the coordinate at most. Vivaldi (section 3.4) has 0.25 for raw samples;
 /// ours are the least of several, and so may pull harder (simulated: half the pings until
 /// predictions are useful).
 const GAIN: f64 = 0.5;
@@ -35,10 +34,10 @@ const GRAVITY_US: f64 = 150_000.0;
 /// Smallest height: two nodes are never at no distance (Serf: 10 µs).
 const HEIGHT_MIN_US: f64 = 10.0;
 
-/// Above this error a place is too vague to predict anything (a guess).
+/// Above this error a coordinate is too vague to predict anything (a guess).
 const TRUSTED_ERROR: u32 = 500;
 
-/// This node's place, moved by each measurement.
+/// This node's coordinate, moved by each measurement.
 #[derive(Debug)]
 pub(crate) struct Vivaldi {
     // Microseconds; always finite and within the limits of the wire.
@@ -67,7 +66,7 @@ impl Vivaldi {
         })
     }
 
-    /// The round-trip time to another place, if both are known well enough to rely on it.
+    /// The round-trip time to another coordinate, if both are known well enough to rely on it.
     pub(crate) fn predict(&self, other: &Coordinate) -> Option<Duration> {
         let trusted =
             whole(self.error * 1000.0) <= TRUSTED_ERROR.cast_signed() && other.error() <= TRUSTED_ERROR;

@@ -1,10 +1,9 @@
-//! Invariants: what is true of a node between any two calls, whatever its peers send.
+//! Checks the invariants that hold between any two calls, whatever peers send.
 //!
-//! Checked in debug builds at the end of every call that changes the node, so that each test
-//! and each simulated run is a proof attempt. A release build has none of it. What costs more
-//! than a look at each link is checked at every 64th call. The rules are those of
-//! docs/protocol.md section 3 and the limits that the constants name; a broken one is an error
-//! of this crate, never of a peer.
+//! Debug builds check them after every call that changes the node, so every test and simulation exercises
+//! them. Release builds omit them. Checks that cost more than one pass over the links run on every 64th
+//! call. The rules are those of docs/protocol.md section 3 and the named limits. A failed check is a bug in
+//! this crate, never a peer's fault.
 
 use super::Node;
 use crate::broadcast::broadcast_env;

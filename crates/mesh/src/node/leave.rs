@@ -1,4 +1,4 @@
-//! Leaving: commit, say goodbye with referrals, close.
+//! Graceful leave: commit pending messages, send farewells with referrals, and close the links.
 
 use std::time::Duration;
 

@@ -12,11 +12,11 @@ use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
-    /// Continues in a higher epoch, in answer to [`Event::EpochStale`]. A mesh with certificates
-    /// needs one that is delegated for this epoch. Carry out all earlier outputs first.
+    /// Continues in a higher epoch, in answer to [`Event::EpochStale`](crate::Event::EpochStale). A mesh
+    /// with certificates needs one that is delegated for this epoch. Carry out all earlier outputs first.
     ///
     /// Links are reopened. Uncommitted messages move to the new epoch and are numbered from 1: the
-    /// sequences of a channel go down by that of its last [`Event::Committed`].
+    /// sequences of a channel go down by that of its last [`Event::Committed`](crate::Event::Committed).
     ///
     /// Returns `false`, and changes nothing, if the epoch is not higher or the node has left.
     pub fn rejoin(&mut self, now: Time, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {

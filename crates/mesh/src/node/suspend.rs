@@ -1,4 +1,4 @@
-//! Suspending: a break from the mesh without leaving it.
+//! Suspend and resume: closing all links without leaving the mesh.
 //!
 //! ```text
 //!            suspend()            signed, spread
@@ -6,9 +6,8 @@
 //!     ^                     │ resume()                 │ resume(), leave()
 //!     └─────────────────────┴──────────────────────────┘
 //! ```
-//! A suspended node keeps its epoch, its streams and what it retains. Others keep it in their
-//! tables as suspended: it does not count as failed, nobody dials or audits it. It dials
-//! nobody, asks no resolver and sends nothing.
+//! A suspended node keeps its epoch, streams and retained messages. Other members list it as suspended, not
+//! failed, and neither dial nor probe it. It does not dial, query resolvers or send anything.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a node tells of itself when it is asked: counters, members, neighbors.
+//! Read-only views of a node: counters, members and neighbors.
 
 use std::net::SocketAddr;
 use std::time::Duration;

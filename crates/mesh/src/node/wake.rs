@@ -1,9 +1,8 @@
-//! Waking up: what a node does when it was stopped, or when its network changed.
+//! Recovery after a process pause, system sleep or network change.
 //!
-//! Its links may be dead at one end or both, its neighbors may have reported it as failed, and
-//! what it remembers of others is old. So it asks every neighbor for a sign of life at once,
-//! gives up those that do not answer, looks for others meanwhile, and accuses nobody until it
-//! knows which of its links hold.
+//! Links may be dead at either end, neighbors may have reported this node as failed, and its view of others
+//! is stale. So it pings every neighbor at once, drops those that do not answer, and dials replacements. It
+//! suspects no member until it knows which of its links still work.
 
 use std::time::Duration;
 

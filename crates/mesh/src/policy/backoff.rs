@@ -1,8 +1,8 @@
-//! Former neighbors that broke the protocol or were of no use: for a while they are no neighbors.
+//! Exponential backoff for peers that violated the protocol or were unresponsive.
 //!
-//! That is a score of one number, with decay. Whoever gives cause again is avoided for twice as long
-//! each time, and one cause is forgiven for each hour without another. Nothing good is counted, as
-//! messages would pay for forgeries then.
+//! Such a peer cannot become a neighbor for a while. Each further offense doubles that time, and each hour
+//! without one forgives one. Good behavior earns no credit, since valid messages would then offset
+//! forgeries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

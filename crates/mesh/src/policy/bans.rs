@@ -1,9 +1,8 @@
-//! Bans: nodes that this one wants nothing of for a while.
+//! Temporary bans of nodes.
 //!
-//! A ban is this node's own affair. Nobody else is told, and whoever is banned stays a member: its
-//! links with this node end, this node does not dial it, and what it publishes is passed on to others
-//! but not delivered here. Who knocks all the same is refused by admission, which is the driver's
-//! to see to (docs/protocol.md section 2.8).
+//! A ban is local: no other node is told, and the banned node stays a member. This node closes its links to
+//! it, does not dial it, and forwards its messages without delivering them. The driver must refuse its
+//! inbound connections in admission (docs/protocol.md section 2.8).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

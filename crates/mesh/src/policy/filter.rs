@@ -1,4 +1,4 @@
-//! Propagation filters: the application's say in what is delivered and passed on.
+//! Propagation filters, by which the application controls what is delivered and forwarded.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,9 +1,8 @@
-//! Revoked grants: which tickets admit nobody any more, told to all members.
+//! Revoked ticket grants, flooded to all members.
 //!
-//! Each member passes on what is news to it, and on a new link both ends tell all they know. So
-//! everybody knows a revocation as soon as it could have heard of it, and a member that was cut off
-//! honours the ticket until then (docs/protocol.md section 2.9). Whether a ticket admits is decided
-//! by admission, which is told by [`Event::GrantRevoked`].
+//! Each member forwards revocations that are new to it, and both ends of a new link exchange their full
+//! lists. A partitioned member honors the ticket until it reconnects (docs/protocol.md section 2.9).
+//! Admission decides whether a ticket is valid, and learns of revocations through [`Event::GrantRevoked`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;

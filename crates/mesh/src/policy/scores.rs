@@ -26,7 +26,7 @@ const UNANSWERED_FOR: Duration = Duration::from_secs(2);
 /// first; with a quarter of it one in eight.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// So long after a neighbor kept a message back a node is wary (a guess).
+/// How long the eager-push fallback lasts after a neighbor withheld a message (a guess).
 const FALLBACK_FOR: Duration = Duration::from_secs(60);
 
 /// So long before the latest message a neighbor must have sent one to be relied on. After half of it, it is
@@ -43,7 +43,7 @@ const HELPERS_MIN: usize = 3;
 /// What one neighbor has sent.
 #[derive(Debug, Default)]
 pub(crate) struct PeerScore {
-    /// Questions for messages that it left open.
+    /// The pulls that it left unanswered.
     pub(crate) unanswered: UnansweredPulls,
     /// When a message last came by it that was new here, or known.
     pub(crate) sent: Option<Time>,
@@ -55,7 +55,7 @@ pub(crate) struct PeerScore {
     pub(crate) evicted: bool,
 }
 
-/// Questions for messages that a neighbor left open, since it last sent a new one.
+/// The pulls that a neighbor has left unanswered since it last sent a new message.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct UnansweredPulls {
     count: u32,

@@ -24,7 +24,7 @@ use self::values::Values;
 use crate::context::StreamList;
 
 /// What a batch costs beyond [`Batch::memory_bytes`]: its map entry, reference counts and
-/// allocator headers. Measured by `tests/memory.rs`.
+/// allocator headers. Measured by `tests/mesh/memory.rs`.
 const ENTRY_OVERHEAD: usize = 160;
 
 /// The latest values of keys take at most this part of it (a guess).

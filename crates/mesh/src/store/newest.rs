@@ -1,9 +1,8 @@
-//! The order in which the messages of several streams are one history.
+//! Merges several streams into one history, newest message first.
 //!
-//! Sorted by (publish time, origin, epoch, sequence), but never against the order of a stream: a
-//! message counts as published no later than the next one of its stream, whatever its origin's
-//! clock said. Chained streams, the epochs of one origin, are ordered like one stream
-//! (docs/protocol.md section 4.11).
+//! The sort key is (publish time, origin, epoch, sequence), but stream order always holds: a message's time
+//! is capped at that of its successor, whatever the publisher's clock said. Chained streams, the epochs of
+//! one publisher, are ordered as one stream (docs/protocol.md section 4.11).
 
 use std::collections::BinaryHeap;
 

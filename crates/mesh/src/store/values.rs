@@ -1,8 +1,8 @@
-//! The latest value of each key of a channel, apart from the retention of streams: a value that
-//! seldom changes outlives what is said around it (docs/protocol.md section 4.13).
+//! The last-value cache: the latest value of each key of a channel. It is separate from stream retention, so
+//! a value that rarely changes outlives the messages around it (docs/protocol.md section 4.13).
 //!
-//! Bounded in bytes; the values that did not change for longest make room. An empty value is kept
-//! like any other, so that it wins over older ones wherever these are still known.
+//! The cache is bounded in bytes and evicts the least recently updated values. An empty value is stored like
+//! any other, as a tombstone that supersedes older values held elsewhere.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

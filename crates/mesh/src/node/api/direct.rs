@@ -10,8 +10,8 @@ use crate::output::DirectError;
 use crate::time::Time;
 
 impl Node {
-    /// Sends a message to one member. [`Event::DirectDone`] with the returned token tells
-    /// whether the member's node acknowledged it.
+    /// Sends a message to one member. [`Event::DirectDone`](crate::Event::DirectDone) with the returned
+    /// token tells whether the member's node acknowledged it.
     ///
     /// # Errors
     /// [`DirectError`]; nothing was sent then.
@@ -22,8 +22,9 @@ impl Node {
     }
 
     /// Has a member that does not answer where [`way_for_stream`](Self::way_for_stream) leads, or leads
-    /// nowhere, brought together with this node by others. [`Event::DirectDone`] with the returned token
-    /// tells when there is a link; `None`: there is one.
+    /// nowhere, brought together with this node by others.
+    /// [`Event::DirectDone`](crate::Event::DirectDone) with the returned token tells when there is a
+    /// link; `None`: there is one.
     ///
     /// # Errors
     /// [`DirectError`]: nobody can.

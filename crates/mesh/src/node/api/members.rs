@@ -17,8 +17,8 @@ impl Node {
     }
 
     /// Makes this a mesh with certificates: from here on this node's record has this one, and
-    /// records of others are judged by [`Output::VerifyMember`]. Call it right after
-    /// [`new`](Self::new), and again with a renewed certificate.
+    /// records of others are judged by [`Output::VerifyMember`](crate::Output::VerifyMember). Call it
+    /// right after [`new`](Self::new), and again with a renewed certificate.
     pub fn set_certificate(&mut self, now: Time, certificate: Arc<MemberCertificate>) {
         self.membership.set_certificate(&mut self.cx, now, certificate);
         self.dispatch(now);

@@ -33,8 +33,9 @@ impl Node {
         self.publish.add_custody_channel(&self.cx, channel);
     }
 
-    /// Counts the members that have a reliable message of this node. [`Event::Reached`] with the
-    /// returned token tells when all of them do, or what is known after `within`.
+    /// Counts the members that have a reliable message of this node.
+    /// [`Event::Reached`](crate::Event::Reached) with the returned token tells when all of them do, or
+    /// what is known after `within`.
     ///
     /// Each call costs every member some 90 bytes, and more if some lack the message; calls for
     /// several messages at a time are one.
@@ -55,7 +56,7 @@ impl Node {
     }
 
     /// Accepts a reliable message: it is numbered, kept, and sent as soon as its batch is
-    /// signed. [`Event::Committed`] tells when a custodian has it.
+    /// signed. [`Event::Committed`](crate::Event::Committed) tells when a custodian has it.
     ///
     /// Without a neighbor the message is held for the first one.
     ///

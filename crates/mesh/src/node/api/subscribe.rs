@@ -34,12 +34,13 @@ impl Node {
         self.check_invariants();
     }
 
-    /// Gathers what a subscription to a channel begins with. [`Output::History`] brings it, under
-    /// the number that this returns: the messages up to the moment at which it began, while
-    /// those after it are delivered as ever, perhaps before it.
+    /// Gathers what a subscription to a channel begins with. [`Output::History`](crate::Output::History)
+    /// brings it, under the number that this returns: the messages up to the moment at which it began,
+    /// while those after it are delivered as ever, perhaps before it.
     ///
     /// It begins at once, or when the first neighbor has told where the streams stand; and takes
-    /// a few round trips as a rule, `repair_limit` at most, and up to 270 s more while it comes at `min_rate`.
+    /// a few round trips as a rule, `repair_limit` at most, and up to 270 s more while it comes at
+    /// `min_rate`.
     ///
     /// `bytes_max`: of more, the oldest messages are left out; after a cursor and of the latest values, a
     /// gap tells of them. Each message counts 256 bytes beyond its own.
