@@ -1,12 +1,11 @@
-//! Member digests: neighbors compare their member tables, and two parts of a mesh become one.
+//! Anti-entropy for the member table, which also merges the tables after a partition.
 //!
-//! As with streams (`reconcile`), sums over ranges are compared, ranges
-//! that differ are split, and small ones are listed. What one end lacks or knows an older
-//! state of, it is sent. Where one end says *failed* and the other *alive* of the same
-//! statement, neither is right by rank: the member itself is asked, by a *doubt* that is
-//! passed on to everybody once, and its next statement settles it at both ends. So a mesh that
-//! was split, and whose halves buried each other, mends at the cost of one statement per
-//! member, and nobody is reported as failed for it again (docs/protocol.md section 5.3).
+//! As with stream digests (`broadcast::repair::digest`), neighbors compare sums over ranges, split ranges
+//! that differ, and list small ones. Each end is then sent the records that it lacks or has in an older
+//! state. If one end says *failed* and the other *alive* of the same statement, rank does not decide. A
+//! *doubt*, flooded once, asks the member itself, and its next statement settles both ends. So a partition
+//! whose sides declared each other failed heals at the cost of one statement per member, without new failure
+//! reports (docs/protocol.md section 5.3).
 
 use std::time::Duration;
 
@@ -326,8 +325,8 @@ impl Membership {
     }
 
     /// Compares a neighbor's marks with this node's. Tells whether nothing differs, and those of
-    /// this node that call failed whom the neighbor calls alive. `whole` is the range of which the marks are all it
-    /// has; it then wants to hear of what differs.
+    /// this node that call failed whom the neighbor calls alive. `whole` is the range of which the marks
+    /// are all it has; it then wants to hear of what differs.
     fn settle_marks(
         &mut self,
         env: &mut Env<'_>,

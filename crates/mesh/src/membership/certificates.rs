@@ -1,8 +1,8 @@
-//! Meshes with certificates: nobody is heard before its certificate is known, nor after it ended.
+//! Member certificates: a publisher is accepted only while its certificate is known and valid.
 //!
-//! Certificates are part of member records, and whoever checks records judges them: the core only
-//! orders it ([`Output::VerifyMember`]) and is told. It keeps what arrives of a member before its
-//! record, which is a matter of a round trip, and forgets members that are expelled
+//! Certificates are part of member records, which the driver validates on request
+//! ([`Output::VerifyMember`]). This file requests missing records, tracks expelled members, and finds peers
+//! that never showed a record. `broadcast::uncertified` buffers batches that arrive before the record
 //! (docs/protocol.md section 2.6).
 
 use std::collections::{BTreeSet, VecDeque};

@@ -1,9 +1,8 @@
-//! Members that come back soon after they were called failed.
+//! Flap damping for members that return soon after they were reported as failed.
 //!
-//! Of a crash each neighbor knows at another time, and one may know an older record of the member
-//! than the others: it calls that one failed, hears the newer record, which brings the member back,
-//! and then that this one failed too. The application is not to see it flicker: who was told to have
-//! failed is told to be back 10 s later at the earliest.
+//! Neighbors notice a crash at different times, and one may hold an older record of the member. It declares
+//! that record failed, receives the newer one, which revives the member, and then learns that this failed
+//! too. To hide this from the application, a return is reported at least 10 s after the failure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,12 +1,10 @@
-//! Gossip: how member records travel. Each link owes its neighbor the records that changed;
-//! what is owed is sent as it then stands, in paced frames.
+//! Gossip of member records: each link has a queue of changed members, flushed in paced frames.
 //!
-//! A change is sent at once where nothing was sent shortly before, else with what gathers
-//! meanwhile, the longer the more there is: a mass of changes costs few frames and a single one
-//! no delay. A record that the neighbor sends itself meanwhile is owed no longer, and a member
-//! that changes three times while it is owed is sent once. Whole tables take the same way, so
-//! that a newcomer's ten thousand records never fill its queue. Where many change at once, few
-//! neighbors are sent the records (`rumor`).
+//! A change on an idle link is sent at once. Otherwise changes are coalesced, for longer as the load grows,
+//! so a burst costs few frames and a single change no delay. The queue holds node ids and sends the current
+//! record: a member that changes three times is sent once, and one that the neighbor sends first is
+//! dequeued. Full tables use the same queue, so ten thousand records never overflow a new node's link. When
+//! many members change at once, only a few neighbors get the records (`rumor`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -43,7 +41,7 @@ pub(crate) struct GossipQueue {
     /// Doubts to be told.
     doubts: BTreeMap<NodeId, MemberMark>,
     sent: Time,
-    /// For how long what is owed gathers.
+    /// How long queued changes are coalesced.
     pause: Duration,
     /// When the last is sent, tables are compared once more.
     pub(super) compare_after: bool,

@@ -1,15 +1,14 @@
-//! The member table: who takes part, by signed records and reports about them.
+//! The member table: signed member records, and the status reported for each.
 //!
-//! Of two statements about one node the one with the higher (epoch, incarnation) wins; at the
-//! same one, *left* beats *failed* beats *alive*. Only the node itself raises its incarnation,
-//! so a false report lasts until the node hears of it (SWIM, section 4.2).
+//! Of two statements about one node, the higher (epoch, incarnation) wins. On a tie, *left* beats *failed*,
+//! which beats *alive*. Only the node itself raises its incarnation, so a false report lasts until the node
+//! hears and refutes it (SWIM, section 4.2).
 //!
-//! Up to its limit the table holds every member. Above, it holds a uniform *sample*: the
-//! members whose [place](MemberMark::place) is below a bound, the same for every node of the
-//! mesh, lowered by an eighth (one *level*) as often as it takes. Whoever keeps the same level
-//! keeps the same members, so that samples are compared, merged and flooded as whole tables
-//! are, and their number times the level's share estimates the mesh (adaptive sampling,
-//! Wegman; docs/decisions/0006). Neighbors are kept whatever their place.
+//! Up to its limit the table holds every member. Above it, the table holds a uniform *sample*: the members
+//! whose [place](MemberMark::place) is below a threshold, which drops by an eighth per *level* until they
+//! fit. Nodes at the same level keep the same members, so samples are compared, merged and flooded like full
+//! tables. The sample size and the level give an estimate of the mesh size (adaptive sampling, Wegman;
+//! docs/decisions/0006). Neighbors are always kept.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,8 +1,7 @@
-//! Presence: what a node says of itself, and what it makes of what others say of members.
+//! Verifies and applies received statements about members, and reports the changes to the application.
 //!
-//! Statements travel by `gossip`, whole tables are compared by
-//! `roster`, and who stopped answering is judged by
-//! `suspicion` (docs/protocol.md sections 3.10 and 5).
+//! `gossip` spreads statements, `anti_entropy` compares whole tables, `suspicion` detects failures, and
+//! `own_record` holds this node's own statement (docs/protocol.md sections 3.10 and 5).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,8 +31,6 @@ const ENDS_WINDOW: Duration = Duration::from_secs(60);
 const ANNOUNCE_WITHIN: Duration = Duration::from_secs(3);
 
 impl Membership {
-    // ---- what others say ---------------------------------------------------
-
     pub(crate) fn on_members(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, members: Vec<Member>) {
         for member in members {
             self.on_member_statement(env, now, from, member.record, member.status);

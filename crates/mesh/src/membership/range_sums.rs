@@ -1,9 +1,8 @@
-//! What neighbors compare of their member tables: sums over ranges of node ids.
+//! Sums over ranges of node ids, which neighbors compare in anti-entropy.
 //!
-//! Of the whole table at its own level a node keeps the sum as rows come and go, so that a
-//! comparison of tables that agree costs the same whatever their size. Other sums are taken
-//! from the rows, which keep that of their mark: nothing is hashed but what changed. Members
-//! that are gone for more than a minute are not compared (docs/protocol.md section 5.3).
+//! The sum of the whole table at this node's level is maintained incrementally, so comparing equal tables
+//! takes constant time. Other sums add up the hashes cached in the rows, so only changed rows are hashed.
+//! Members that have been gone for over a minute are excluded (docs/protocol.md section 5.3).
 
 use std::time::Duration;
 

@@ -1,18 +1,17 @@
-//! Rumors: where many members change at once, each change is told in full to a few neighbors,
-//! and to the others by its mark.
+//! Rumor mongering: when many members change at once, each record is pushed to a few neighbors, and only its
+//! mark is announced to the others.
 //!
 //! ```text
-//!   change ── few lately ──────────────> its record, to every neighbor, at once
+//!   change ── low rate ───────────────> its record, to every neighbor, at once
 //!     │
-//!     └────── many lately ─> its record, to three neighbors
+//!     └────── high rate ──> its record, to three neighbors
 //!                   │ 0.5 s later, on links this node opened    ┐ its mark, unless the
-//!                   └ 1 s later, on the other links             ┘ neighbor told of it first
+//!                   └ 1 s later, on the other links             ┘ neighbor announced it first
 //! ```
-//! In a flood of records over all links each node receives each record from nearly every
-//! neighbor; of three copies nineteen of twenty nodes get one. Who sees the mark of a member it
-//! lacks pulls the record. One end of a link waits longer, so that only one of the two tells
-//! the other. Whatever is lost on the way is found by the comparison of tables (push with three
-//! and then tell by digest: Demers et al. 1987, Plumtree; docs/protocol.md section 5.2).
+//! Flooding delivers each record from nearly every neighbor, while a fanout of three still reaches 19 of 20
+//! nodes. A node that sees the mark of a record it lacks pulls the record. One end of each link waits
+//! longer, so that only one of the two announces. Anti-entropy repairs any loss (eager push with fanout
+//! three, then lazy push: Demers et al. 1987, Plumtree; docs/protocol.md section 5.2).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

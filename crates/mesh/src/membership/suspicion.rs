@@ -1,30 +1,27 @@
-//! Suspicion: how a member is judged to have failed, and how it is saved from a false verdict.
+//! The failure detector: suspicion, indirect probes, and protection against false positives.
 //!
 //! ```text
-//!   link lost while this node was stopped ─> Excused ── if nobody else is left to know ─┐
+//!   link lost while this node was paused ──> Excused ── if no other node can tell ──────┐
 //!   a doubt of others; link lost just after a pause ─> Doubted ── at the deadline ──────┤
-//!   link lost, audit failed ────────────────────────────────────────────────────────────┤
+//!   link lost, liveness probe failed ───────────────────────────────────────────────────┤
 //!          ┌────────────────────────────────────────────────────────────────────────────┘
-//!          v           somebody has a link to it
+//!          v           a member has a link to it
 //!       Asking ───────────────────────────────────> Vouched ── 12 s, then 5 min ──> Asking
 //!          │   │ the same, the third time
 //!          │   └──────────────────────────────────> Summoned
-//!          │ nobody spoke for it in time              │
+//!          │ nobody vouched in time                   │
 //!          v                                          │
-//!        failed <───────── it says nothing ───────────┘
+//!        failed <───────── it stays silent ───────────┘
 //! ```
-//! Whatever the member says itself ends the suspicion in every state. A member that an audit missed
-//! is asked about once: whoever vouches for it ends the suspicion, too. Where this node itself stood
-//! still, all but the excused are doubted anew until it has read what came meanwhile; and a deadline
-//! that it noticed late begins another question.
+//! Any statement by the member itself clears the suspicion. After a failed liveness probe, one vouch clears
+//! it too. If this node was paused, all suspects but the excused return to Doubted until it has read its
+//! pending input. A deadline that fires late starts another probe.
 //!
-//! Whoever loses a link asks everybody: its neighbors, which ask theirs, each question once. A
-//! node with a link to the suspect, and the suspect itself, say so, and the
-//! answer takes the same way back. A link that is up only because its end has not noticed yet
-//! vouches too: that end asks when it notices, and the last one to notice finds nobody left to
-//! vouch. So a crash costs a few small floods and at most the slowest link's time-out, and a
-//! node that merely paused, or lost some of its links, is not reported (docs/protocol.md
-//! section 3.10).
+//! A node that loses a link floods a probe, which each node forwards once. The suspect and any node linked
+//! to it answer along the reverse path. A node that has not yet noticed its link is dead vouches too, but
+//! probes once it notices, and the last to notice finds nobody to vouch. So a crash costs a few small floods
+//! and at most the slowest link's timeout, and a node that only paused or lost some links is not reported
+//! (docs/protocol.md section 3.10).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

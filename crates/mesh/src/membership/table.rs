@@ -1,9 +1,8 @@
-//! The rows of the member table: in the order of node ids, close together.
+//! Storage for the member table: a vector of rows, sorted by node id.
 //!
-//! A sorted vector rather than a tree of maps: a node holds a row for each member, so that
-//! what a row costs is multiplied by the square of the mesh. A row takes 72 bytes, finding one
-//! reads a few of them, and to insert one moves at most the rest of 20,000 rows, in some ten
-//! microseconds. Sums over ranges read rows in a line.
+//! Every node holds a row per member, so a row's cost is multiplied by the square of the mesh size. A vector
+//! is more compact than a tree: a row takes 72 bytes, and a lookup reads only a few rows. An insert moves at
+//! most 20,000 rows, in tens of microseconds. Range sums are sequential scans.
 
 use std::ops::Range;
 

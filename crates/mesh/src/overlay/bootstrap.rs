@@ -1,8 +1,7 @@
-//! The first links of a node that joins: soon there, and with no more handshakes than it takes.
+//! Bootstrap: a joining node gets its first links quickly, with few handshakes.
 //!
-//! Nodes often join together, and a handshake costs more than thousands of messages. So a newcomer
-//! leaves some of the links that it wants to those who dial it, and of two members of a small mesh
-//! one dials the other.
+//! Nodes often join together, and a handshake costs more than thousands of messages. So a new node leaves
+//! some of its links to inbound dials, and in a small mesh only one node of each pair dials.
 
 use std::time::Duration;
 

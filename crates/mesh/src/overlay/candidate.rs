@@ -1,7 +1,6 @@
-//! One node that might become a neighbor: what is known of it, and when to try it again.
+//! One entry of the passive view: what is known of a candidate, and when to dial it again.
 //!
-//! An entry of the passive view; which entries there are is the table's business
-//! (`candidates`).
+//! `passive_view` decides which entries are kept.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,11 +1,10 @@
-//! Meshes with certificates: nodes of one holder crowd nobody out.
+//! The per-certificate limit, which stops one certificate holder from eclipsing a node.
 //!
-//! A certificate is good for any number of nodes, so somebody who has one, stolen perhaps, can run a
-//! thousand. Where nodes of one name, other than its own, are more than half of the neighbors that a
-//! node wants, it looks for others beside them: members that somebody else vouches for, then those that
-//! resolvers name and nobody told of, since a crowd may keep quiet about all but itself. The crowd has
-//! every place that nobody else wants, and makes room for everybody else (docs/protocol.md section 3.5).
-//! Machines that share a certificate are not kept from each other by it.
+//! A certificate is valid for any number of nodes, so a stolen one allows a Sybil attack. If nodes with one
+//! name, other than this node's own, exceed half of the neighbor target (a *crowd*), this node dials others:
+//! first members that another holder vouches for, then nodes known only from resolvers, since the crowd may
+//! refer only to itself. The crowd may fill any unused slot but yields to every other node (docs/protocol.md
+//! section 3.5). Machines that share a certificate can still link to each other.
 
 use std::borrow::Cow;
 use std::time::Duration;

@@ -1,10 +1,9 @@
-//! Far and near links: how many of each, and whom to dial for which.
+//! Far and near links: how many of each, and which candidate to dial for them.
 //!
-//! Far links go to nodes drawn uniformly from all this node ever heard of; they hold the mesh
-//! together. Near links go to the nodes with the shortest round trips; they make it fast. Half
-//! of the target is far, and at least half of those are links that this node chose itself, so
-//! that nobody who dials it can surround it (docs/protocol.md section 3.5). None of this matters
-//! below ten members, where everyone is everyone's neighbor.
+//! Far links go to a uniform sample of all known nodes and keep the mesh connected. Near links go to the
+//! nodes with the lowest RTT and reduce latency. Half of the target is far, and this node chooses at least
+//! half of those itself, so inbound links cannot eclipse it (docs/protocol.md section 3.5). None of this
+//! applies below ten members, where the mesh is a complete graph.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};

@@ -1,10 +1,9 @@
-//! The audit: no member stays in the table only because nobody is left to miss it.
+//! Liveness probes, which find failed members that no neighbor is left to report.
 //!
-//! A member whose neighbors all vanish with it has no link that breaks. So each node checks,
-//! at a slow constant rate, one random member it has no link to: by a dial, where it is known
-//! that the member can be dialed. Who does not answer is asked about, and so vouched for by its
-//! neighbors. One that cannot be dialed is asked about straight away, so rarely that the
-//! questions of the whole mesh stay a trickle: one a minute, however large it is.
+//! If a member fails together with all its neighbors, nobody sees a link break. So each node periodically
+//! checks one random member that it has no link to. It dials a member known to be dialable, and suspects it
+//! if the dial fails, so that its neighbors can vouch for it. Other members get a flooded probe directly, at
+//! a rate of one a minute for the whole mesh, whatever its size.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -109,7 +108,7 @@ impl Overlay {
         }
     }
 
-    /// Whether a member that answered an audit is welcome as a neighbor: this node has too few.
+    /// Whether a member that answered a liveness probe is welcome as a neighbor: this node has too few.
     pub(crate) fn lacks(&self, env: &Env<'_>, peer: NodeId) -> bool {
         let linked = env.links.iter().filter(|link| link.counts()).count();
         let open = self.passive.takes_referrals() && !env.links.reaches(peer);

@@ -1,8 +1,7 @@
-//! The maintainer: whom to link to, whom to drop, when to ask the resolvers.
+//! Neighbor maintenance: when to dial, and when to query the resolvers.
 //!
-//! Small meshes are complete graphs; larger ones keep every node between the low and the high
-//! limit (docs/protocol.md section 3). It never waits: each run orders dials and sets the
-//! time of the next.
+//! Small meshes are complete graphs. Larger ones keep each node's degree between the low and the high limit
+//! (docs/protocol.md section 3). Each run starts dials and schedules the next run, without waiting for them.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
-//! The passive view: nodes that might become neighbors, and when to try each again.
+//! The passive view: candidates for new links, each with its dial backoff.
 //!
-//! One table. What resolvers named is kept however often it fails; what came by hearsay
-//! (referrals, shuffles, member records) is a bounded sample in which a new one takes the place
-//! of a random old one, but never of all that worked. From HyParView (section 4.2), with
-//! last-good addresses, ages and coordinates.
+//! Entries from resolvers are kept however often they fail. Entries learned from peers (referrals, shuffles,
+//! member records) form a bounded sample with random replacement, which never evicts all of those that
+//! worked. From HyParView (section 4.2), extended with last good addresses, ages and coordinates.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -33,14 +32,14 @@ const BACKOFF_ISOLATED_MAX: Duration = Duration::from_secs(30);
 /// Pause after a refusal that will not change by itself, or after finding oneself.
 const BACKOFF_LASTING: Duration = Duration::from_secs(60);
 
-/// Failures in a row that a candidate which came by hearsay is forgiven: one more, and it is dropped.
+/// Failures in a row that a candidate which came by referral is forgiven: one more, and it is dropped.
 const FAILURES_MAX: u32 = 6;
 
 /// At so many one is dropped that never answered, while there are plenty of others: a dial that nobody
 /// answers costs more than a link.
 const FAILURES_OF_STRANGERS: u32 = 1;
 
-/// How long a node that was dropped for its failures is not taken up again by hearsay: nodes
+/// How long a node that was dropped for its failures is not taken up again by referral: nodes
 /// that cannot be dialed are told of as often as others.
 const SHUNNED_FOR: Duration = Duration::from_secs(600);
 
@@ -56,19 +55,19 @@ const TOLD_AGE_MAX: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 pub(crate) struct PassiveView {
     table: BTreeMap<CandidateKey, Entry>,
-    /// How many of them came by hearsay.
+    /// How many of them came by referral.
     heard: usize,
     heard_max: usize,
     named_max: usize,
     shunned: BTreeMap<NodeId, Time>,
     /// The node has fewer links than it may have: nobody is spared.
     needy: bool,
-    /// Whether anybody is taken in by hearsay.
+    /// Whether anybody is taken in by referral.
     by_referral: bool,
 }
 
 impl PassiveView {
-    /// Room for `heard_max` by hearsay and `named_max` that resolvers or earlier runs named.
+    /// Room for `heard_max` by referral and `named_max` that resolvers or earlier runs named.
     pub(super) fn new(heard_max: usize, named_max: usize) -> Self {
         Self {
             table: BTreeMap::new(),
@@ -102,7 +101,7 @@ impl PassiveView {
                 return;
             }
             // A new address is worth a try at once. What a resolver said is added to, never
-            // replaced, by hearsay.
+            // replaced, by a referral.
             if source > Source::Referral || !named {
                 entry.replace_addresses(addresses);
             } else {
@@ -150,7 +149,7 @@ impl PassiveView {
     /// It was last known to be there so long ago.
     pub(super) fn vouch(&mut self, node: NodeId, coordinate: Option<Coordinate>, age: Duration, now: Time) {
         if let Some(entry) = self.table.get_mut(&CandidateKey::Node(node)) {
-            // Hearsay alone says nothing of when somebody saw it.
+            // A referral alone says nothing of when somebody saw it.
             let known = entry.vouched || entry.worked;
             if !known || age < entry.age(now) {
                 (entry.seen, entry.seen_age) = (now, age);
@@ -185,7 +184,7 @@ impl PassiveView {
         debug_assert!(self.shunned.len() <= SHUNNED_MAX, "{} shunned", self.shunned.len());
     }
 
-    /// Whether one more by hearsay would push another out.
+    /// Whether one more by referral would push another out.
     pub(super) fn is_full(&self) -> bool {
         !self.by_referral || self.heard >= self.heard_max
     }

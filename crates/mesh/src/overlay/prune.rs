@@ -1,9 +1,8 @@
-//! Which neighbor goes when there are too many.
+//! Pruning: which neighbor to drop when there are too many.
 //!
-//! Above the limit one goes at once. Between the target and the limit one goes now and then, and
-//! only if its peer can do without the link too: it is asked just before. Who brings messages
-//! first stays; in a quiet mesh the farthest of the near links goes
-//! (docs/protocol.md section 3.4).
+//! Above the limit, one is dropped at once. Between the target and the limit, one is dropped periodically,
+//! and only if it confirms that it can spare the link. Neighbors that deliver messages first are kept. In an
+//! idle mesh, the near link with the highest RTT is dropped (docs/protocol.md section 3.4).
 
 use std::time::Duration;
 

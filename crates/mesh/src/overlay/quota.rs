@@ -1,9 +1,9 @@
-//! Who may become a neighbor by dialing this node.
+//! Limits on inbound links: whether to accept a `Connect`.
 //!
-//! Nearly everyone, up to the high limit. Beyond it those who say that they lack links: a node that
-//! cannot be dialed depends on those that can. A full node refuses, with referrals. For one that has
-//! no neighbor at all another makes room, but only now and then, and not just any: anyone can say
-//! that of itself (docs/protocol.md sections 3.1 and 3.4).
+//! Nearly all are accepted up to the high limit. Above it, only nodes that report too few links are, since a
+//! node that cannot be dialed depends on those that can. A full node refuses with referrals. It evicts a
+//! neighbor for an isolated node, but eviction is rate-limited and spares some neighbors, because any node
+//! can claim to be isolated (docs/protocol.md sections 3.1 and 3.4).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

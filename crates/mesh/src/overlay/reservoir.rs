@@ -1,13 +1,12 @@
-//! The reservoir: members of the past, remembered for the day the mesh falls apart.
+//! The reservoir: a sample of past members, dialed to heal partitions.
 //!
-//! A clean split is invisible to the views of its halves: each forgets the other. So a node
-//! keeps a uniform sample of all members it ever heard of, with their last good addresses,
-//! which nothing pushes out but a member's own goodbye over its link to this node, many failed
-//! dials, or another of the sample. What others say of a member, that it left or failed, bears
-//! no signature of it and changes nothing here. Those of the sample that the node does not know
-//! as alive are dialed one by one, rarely, and often while a split is suspected; who answers is
-//! linked, and the comparison of tables does the rest (docs/protocol.md section 3.11). A node
-//! that is alone dials all of them, beside its candidates.
+//! After a clean partition, each side forgets the other. So a node keeps a uniform sample of all members it
+//! ever knew, with their last good addresses. An entry is removed only by the member's own goodbye on its
+//! link to this node, many failed dials, or replacement in the sample. Third-party reports that it left or
+//! failed are not signed by it and are ignored. Entries not known to be alive are dialed one at a time:
+//! rarely, or often while a partition is suspected. One that answers becomes a neighbor, and anti-entropy
+//! merges the tables (docs/protocol.md section 3.11). An isolated node dials all entries, as well as its
+//! candidates.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

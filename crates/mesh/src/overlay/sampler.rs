@@ -1,9 +1,9 @@
-//! A uniform sample of all nodes ever heard of, however often each was named (Brahms, PODC 2008).
+//! A min-wise sampler: a uniform sample of all nodes ever seen (Brahms, PODC 2008).
 //!
-//! Each slot keeps the node whose hash under the slot's own key is least. A node that is named a
-//! thousand times is as likely to be kept as one named once, so whoever shouts loudest does not
-//! become everyone's neighbor. The keys come from this node's seed: nobody can find ids that
-//! win. Far links are chosen from here (docs/protocol.md section 3.5).
+//! Each slot keeps the node with the lowest hash under that slot's key. A node advertised a thousand times
+//! is no more likely to be kept than one advertised once, so repetition cannot bias the sample. The keys
+//! derive from this node's seed, so an attacker cannot search for winning ids. Far links are drawn from this
+//! sample (docs/protocol.md section 3.5).
 
 use peerchannel_wire::{NodeAddress, NodeId};
 

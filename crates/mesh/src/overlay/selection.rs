@@ -1,10 +1,10 @@
-//! Neighbors are chosen by what they send, where some send nothing.
+//! Score-based neighbor selection, a defense against peers that withhold messages.
 //!
-//! Where most members are one attacker's, who pass nothing on and tell of nobody but each other, a node
-//! that draws its neighbors from all members has one or two who help, and a mesh of such nodes falls apart.
-//! So for a while after a neighbor kept a message back a node is *choosy*: it tells those who send it
-//! messages of the others who do, and dials first whom they name. A neighbor that never sent any makes room
-//! for others, and one that did goes last (docs/protocol.md section 3.5).
+//! If most members are Sybils that forward nothing and refer only to each other, uniform sampling leaves a
+//! node one or two honest neighbors, and the mesh partitions. So for a while after a neighbor withheld a
+//! message, a node refers the neighbors that deliver to each other, and dials their referrals first. A
+//! neighbor that never delivered is dropped first, and one that did is dropped last (docs/protocol.md
+//! section 3.5).
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -23,13 +23,14 @@ use crate::time::Time;
 /// Nodes that are remembered because a neighbor that helps named them. When full, the oldest makes room.
 const NAMED_MAX: usize = 16;
 
-/// So long a neighbor has for its first message: it is asked for one as soon as it is compared with (a guess).
+/// So long a neighbor has for its first message: it is asked for one as soon as it is compared with (a
+/// guess).
 const TRIED_FOR: Duration = Duration::from_secs(5);
 
 /// Dials of them at a time.
 const DIALS: usize = 2;
 
-/// What is known of a neighbor's use.
+/// A neighbor's rating in score-based selection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rating {
     /// It left a question open, or never sent a message though it had its chance.
@@ -70,7 +71,7 @@ impl Overlay {
         env.links.flooding().filter(|link| env.policy.delivers(env.links, link.id)).count()
     }
 
-    /// Whether this node is choosy, and less than half of the neighbors it wants help.
+    /// Whether this node selects by score, and less than half of the neighbors it wants help.
     pub(super) fn lacks_helpers(&self, env: &Env<'_>, now: Time) -> bool {
         env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && self.helpers(env) < env.cx.config.neighbors_target / 2
@@ -146,14 +147,15 @@ impl Overlay {
         links.filter(useless).min_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
-    /// Since when a neighbor had its chance, where that counts: of those that do not help the oldest goes first.
+    /// Since when a neighbor had its chance, where that counts: of those that do not help the oldest goes
+    /// first.
     pub(crate) fn turn(&self, env: &Env<'_>, now: Time, link: &Link) -> Option<Time> {
         (env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && !env.policy.delivers(env.links, link.id))
         .then_some(link.since)
     }
 
-    /// What a neighbor is worth when there are too many.
+    /// Rates a neighbor, to choose which to drop when there are too many.
     pub(super) fn rating(&self, env: &Env<'_>, now: Time, link: &Link) -> Rating {
         if !env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
             Rating::Open

@@ -1,8 +1,7 @@
-//! Shuffles: a few nodes on a random walk, so that passive views stay fresh and mixed.
+//! Shuffles: random walks that carry a few nodes, to keep passive views fresh and mixed.
 //!
-//! Push only: where the walk ends its nodes are taken in, and nobody answers. A relay takes in
-//! two of them. From HyParView (section 4.4) and the limited push of Brahms
-//! (docs/protocol.md section 3.8).
+//! They are push-only: the last node of the walk adds the entries and does not reply. Each relay adds two of
+//! them. From HyParView (section 4.4) and the limited push of Brahms (docs/protocol.md section 3.8).
 
 use std::time::Duration;
 
@@ -80,8 +79,8 @@ impl Overlay {
         }
     }
 
-    /// Neighbors that this node dialed: others can dial them too. If it is choosy, all that help and can be
-    /// dialed.
+    /// Neighbors that this node dialed: others can dial them too. If it selects by score, all that help
+    /// and can be dialed.
     fn neighbors_to_tell(&mut self, env: &mut Env<'_>, now: Time, except: LinkId) -> Vec<ShuffledNode> {
         let by_score = env.policy.selects_by_score(env.cx, env.links, env.membership, now);
         let says =
@@ -134,7 +133,7 @@ impl Overlay {
             return env.cx.overloaded("shuffles");
         }
         env.cx.stats.shuffles_received += 1;
-        // Who is to take nobody from hearsay tells nobody of others either.
+        // Who is to take nobody from referrals tells nobody of others either.
         if !self.passive.takes_referrals() {
             return;
         }

@@ -1,16 +1,15 @@
-//! Nearer neighbors for slower ones, and now and then another far one.
+//! Link optimization: swaps slow near links for faster ones, and rotates far links.
 //!
-//! A swap uses the room between the target and the limit instead of a negotiation between four
-//! nodes, as X-BOT (SRDS 2009) has it: dial the candidate that coordinates promise most of,
-//! measure it, then drop the slowest near link if the new one is better by a fifth and the other
-//! end can spare the old one; else drop the new one. What is dropped elsewhere in consequence
-//! is left to the pruning of those who have too many.
+//! A swap uses the headroom between the target and the limit instead of the four-node negotiation of X-BOT
+//! (SRDS 2009). The node dials the candidate with the lowest predicted RTT and measures it. If the new link
+//! is 20% faster than the slowest near link, and the peer of that link can spare it, the old link is
+//! dropped. Otherwise the new one is. Nodes left with too many links prune them themselves.
 //!
 //! ```text
-//!           a candidate promises enough           it is up
+//!           a candidate is predicted faster       link up
 //!   Idle ─────────────────────────────> Dialing ────────────> Measuring
-//!    ^                                     │ failed, refused      │ three pings, or too late: one of
-//!    └─────────────────────────────────────┴──────────────────────┘ the two goes that is not needed
+//!    ^                                     │ failed, refused      │ three pings, or timeout:
+//!    └─────────────────────────────────────┴──────────────────────┘ drop the link that is not needed
 //! ```
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who is kept, who is tried, and when.
+//! Tests of eviction, candidate selection and backoff.
 
 use super::*;
 
