@@ -1,9 +1,8 @@
-//! The way of a message after it was decoded, top to bottom: seen? verify, filter, retain,
-//! forward, deliver in order.
+//! The path of a decoded message, top to bottom: deduplicate, verify, filter, retain, forward, deliver.
 //!
-//! Messages travel on every link but the one they came from; each node takes the first copy
-//! whose signature verifies (docs/protocol.md section 4). A neighbor whose queue is not low
-//! is told of them instead and pulls.
+//! A batch is pushed on the links of its route, except those it came from. Each node accepts the first copy
+//! whose signature verifies (docs/protocol.md section 4). A neighbor whose queue is not low gets an
+//! announcement instead, and pulls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -542,7 +541,8 @@ impl Broadcast {
         env.policy.note_copies(env.links, now, from, count);
     }
 
-    /// The neighbors to which a roll call goes on: those that get the messages of this origin and route from here.
+    /// The neighbors to which a roll call goes on: those that get the messages of this origin and route
+    /// from here.
     pub(crate) fn onward(
         &self,
         cx: &Context,

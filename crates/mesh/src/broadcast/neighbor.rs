@@ -21,7 +21,7 @@ pub(super) const ANNOUNCE_MAX: usize = 256;
 /// Queues, positions and rate limits of one neighbor.
 #[derive(Debug, Default)]
 pub(crate) struct Neighbor {
-    /// Since when it is asked for a message only to see whether it sends any (`wary`).
+    /// Since when it is asked for a message only to see whether it sends any (`tree::fallback`).
     pub(super) tried_out: Option<Time>,
     /// Copies that it was asked for in this way and that did not come yet.
     pub(super) copies_due: u8,

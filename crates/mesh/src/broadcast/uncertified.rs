@@ -1,6 +1,6 @@
-//! Batches that arrived before the certificate of their publisher.
+//! A bounded buffer for batches that arrived before the certificate of their publisher.
 //!
-//! The record normally follows within a round trip. What is dropped here is found again by digests.
+//! The member record normally follows within a round trip. Digests recover any batch that is dropped here.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,11 +1,10 @@
-//! Introductions: bringing two members together of whom nobody can dial the other.
+//! UDP hole punching between two members that cannot dial each other.
 //!
-//! A member behind a router without a forwarded port has links that it opened itself, and its
-//! neighbors see where it comes from. So whoever wants to talk to it asks across the mesh. The
-//! question says where the caller's neighbor sees that one, the answer where a neighbor of the wanted
-//! member sees it. The caller dials, and the wanted member sends a packet the other way: a router lets
-//! in what comes from where something was just sent to (after Ford, Srisuresh and Kegel, USENIX 2005;
-//! docs/protocol.md section 5.11).
+//! A member behind NAT has only outbound links, and its neighbors see its public address. The caller sends
+//! an introduction request across the mesh. The request carries the caller's address as its neighbor sees
+//! it, and the reply carries the target's. The caller then dials while the target sends a packet the other
+//! way, which opens its NAT mapping (after Ford, Srisuresh and Kegel, USENIX 2005; docs/protocol.md
+//! section 5.11).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

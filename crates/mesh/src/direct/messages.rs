@@ -1,4 +1,4 @@
-//! Direct messages: to one member, over an existing link or one made for it.
+//! Direct messages to one member, over an existing link or one dialed for them.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Detects restored and cloned peers, and routes epoch notices to them.
 //!
 //! A notice goes straight to the node it concerns where there is a link, and is flooded otherwise.
-//! `rejoin` decides what that node does (docs/protocol.md section 3.12).
+//! `recovery` decides what that node does (docs/protocol.md section 3.12).
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! One history that is being gathered: what of each stream is wanted, here, refused.
+//! The state of one history request: the wanted, received and refused ranges of each stream.
 //!
-//! Pure bookkeeping; whom to ask and when is in `history`.
+//! This file only keeps state. `gather` decides whom to ask and when.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,13 +1,13 @@
-//! History for subscriptions that begin late: what this node retains of a channel, completed by
-//! its neighbors (docs/protocol.md section 4.11).
+//! Gathers history for a late subscription from this node's store and those of its neighbors
+//! (docs/protocol.md section 4.11).
 //!
 //! ```text
-//!  history() ─ baseline known ─► cut ─► lists: own, neighbors' ─► pulls, one neighbor after the
-//!                                 │                               other ─► Output::History
-//!                                 └─ what lies behind it is delivered as it comes
+//!  history() ─ baseline known ─► cut ─► lists: own, neighbors' ─► pulls, one neighbor at a
+//!                                 │                               time ─► Output::History
+//!                                 └─ later messages are delivered live
 //! ```
-//! The cut is where the streams of the channel stand when it begins. It makes history and what
-//! comes one sequence, without a hole and without a duplicate.
+//! The cut is the position of the channel's streams when the request begins. It joins history and live
+//! delivery into one sequence, without a hole or a duplicate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,8 @@ pub enum History {
     Since(Duration),
     /// What came after a subscription was read up to this cursor.
     From(Cursor),
-    /// The latest value of each key ([`Node::publish_keyed`]), without those that were deleted.
+    /// The latest value of each key ([`Node::publish_keyed`](crate::Node::publish_keyed)), without those
+    /// that were deleted.
     Latest,
 }
 

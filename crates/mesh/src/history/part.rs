@@ -1,4 +1,4 @@
-//! What of one stream belongs to a history: what is wanted, here, refused.
+//! One stream's part of a history request: its wanted, received and refused ranges.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +52,8 @@ impl Part {
     pub(super) fn missing(&self) -> Vec<Span> {
         let here: Vec<Span> = self.got.values().flat_map(|got| got.bodies.iter().copied()).collect();
         match &self.values {
-            // Each alone: only a range of one message is looked for among values, which outlive their batches.
+            // Each alone: only a range of one message is looked for among values, which outlive their
+            // batches.
             Some(values) => singly(&without(values, &united(here))),
             None if self.first > self.last => Vec::new(),
             None => without(&[(self.first, self.last)], &united(here)),

@@ -1,4 +1,4 @@
-//! What a subscription has read: the source of its cursors, and its guard against duplicates.
+//! The read position of a subscription, which produces cursors and suppresses duplicates.
 
 use std::collections::BTreeMap;
 

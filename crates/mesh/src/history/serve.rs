@@ -1,7 +1,7 @@
-//! Serving history: what this node retains of a channel, for neighbors that came late.
+//! Serves the retained messages of a channel to neighbors with late subscriptions.
 //!
-//! Nothing is kept of a question: each is answered at once, and a pull by a portion that leaves
-//! the link free for what is said now. Whoever wants more asks again when it has that.
+//! Serving is stateless. Each request is answered at once, and each pull with a bounded portion, so that
+//! live traffic is not delayed. The requester pulls again for more.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Acknowledgements: sending them for the streams of neighbors, and committing own messages on theirs.
+//! Acknowledgements: sending them, committing own messages on those received, and detecting slow neighbors.
 
 use std::time::Duration;
 

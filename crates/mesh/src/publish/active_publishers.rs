@@ -1,7 +1,7 @@
-//! Origins that share what members retain.
+//! Counts the active publishers, which share each member's retention.
 //!
-//! A slower member misses nothing as long as others retain what it lacks. What they retain is one
-//! store for all origins, so that each may be ahead of the slowest by its share of it.
+//! A slow member loses nothing while others retain what it lacks. All publishers share one store, so each
+//! may run ahead of the slowest member only by its share of that store.
 
 use std::time::Duration;
 

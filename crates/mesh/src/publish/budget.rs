@@ -1,10 +1,10 @@
-//! What the core orders of its driver, and how many own messages go out at once.
+//! The send budget: how many bytes of own messages are handed to the driver at once.
 //!
-//! How full the queues of the links are shows only when the driver has carried out what was
-//! ordered. Until then no more than surely fits is ordered; the rest waits, channel by channel. So a
-//! burst reaches the neighbors at the speed of their links, and little of it has to be repaired.
+//! Link queue levels are known only after the driver has executed the outputs. Until then the core emits
+//! only what is sure to fit, and the remaining channels wait their turn. So a burst reaches the neighbors at
+//! link speed and needs little repair.
 //!
-//! Large messages and those of the background have a queue of their own, and do not wait here.
+//! Large and background messages use the bulk queue and bypass the budget.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const HIGH_MAX: Duration = Duration::from_millis(250);
 /// When what waits is looked at again, should nobody ask for it before.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-/// Own messages on their way to the driver, and those that wait.
+/// The bytes of own messages on their way to the driver, and the channels that wait for budget.
 #[derive(Debug, Default)]
 pub(crate) struct SendBudget {
     /// Bytes ordered since the driver last took its orders.

@@ -1,4 +1,4 @@
-//! This node's own streams: numbering, gathering into batches, and who acknowledged what.
+//! The state of this node's own streams: sequence numbers, batch coalescing and acknowledged positions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

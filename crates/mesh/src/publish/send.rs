@@ -1,4 +1,4 @@
-//! Publishing: accept, number, gather, sign, flood; and what neighbors acknowledge.
+//! The publish path: validate, filter, number, coalesce, sign and send.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,7 @@
-//! When a publisher has to wait: how much may be on its way, and which channels go first.
+//! The publish window and channel priorities: how much may be in flight before a publisher must wait.
 //!
-//! What is published in a channel of the background waits for everything else: here, where it has
-//! half of the window, and on every link, where it goes on the bulk lane (docs/protocol.md
-//! section 4.6).
+//! Background channels yield to all others. They get only half of the window, and use the bulk lane of every
+//! link (docs/protocol.md section 4.6).
 
 use peerchannel_wire::limits::INTERACTIVE_BODY_MAX;
 use peerchannel_wire::{ChannelName, Features};

@@ -1,15 +1,14 @@
-//! Large messages on their way to this node: what is here, and from whom the rest comes.
+//! Reassembly of large messages: the chunks received, and which neighbor sends the rest.
 //!
 //! ```text
-//!               first chunk                       its share is here
-//!  Known ─ask─► Asked ──────────► it goes on ────────────────────────► Done
+//!               first chunk                       its share is complete
+//!  Known ─ask─► Asked ──────────► sending ───────────────────────────► Done
 //!    ▲            │ "later"                                             │ asked for half of
-//!    │            ├────────► Waits ─ it has time ─► Ready, if nobody    │ what another still
-//!    │            │                                 else sends yet      │ is to send
-//!    └─ pause ── Silent ◄── nothing came for a while                    ▼
+//!    │            ├────────► Waits ─ has capacity ► Ready, if no other  │ the remaining share
+//!    │            │                                 source sends yet    │ of another source
+//!    └─ pause ── Silent ◄── timeout                                     ▼
 //! ```
-//! Only what is known and what follows from it; `large` sends the questions
-//! (docs/protocol.md section 4.14).
+//! This file only keeps state. `receive` sends the requests (docs/protocol.md section 4.14).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,7 +66,7 @@ struct Source {
 /// What to tell a neighbor: which chunks it is to send, none to stop it.
 pub(crate) type Ask = (LinkId, ChunkSet);
 
-/// A large message on its way.
+/// The reassembly of one large message.
 #[derive(Debug)]
 pub(crate) struct Reassembly {
     pub(in crate::broadcast) hops: u32,
@@ -320,7 +319,7 @@ pub(crate) struct Announcement {
     pub(in crate::broadcast) manifest: std::sync::Arc<Manifest>,
 }
 
-/// All large messages that are on their way to this node.
+/// All reassemblies in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Reassemblies {
     table: BTreeMap<MessageId, Reassembly>,

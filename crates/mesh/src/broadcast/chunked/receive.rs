@@ -1,8 +1,7 @@
-//! The way of a large message to this node: a manifest, and chunks that are passed on as they
-//! come.
+//! The receive path of a large message: a manifest, then chunks that are forwarded as they arrive.
 //!
-//! When the last chunk is here it is a batch as any other, and goes the way of those: filter,
-//! retention, order (docs/protocol.md section 4.14). What is sent to neighbors is in `supply`.
+//! Once complete, it is an ordinary batch that is filtered, retained and delivered in order
+//! (docs/protocol.md section 4.14). `upload` schedules the chunks sent to neighbors.
 
 use std::time::Duration;
 

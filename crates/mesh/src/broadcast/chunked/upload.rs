@@ -1,8 +1,8 @@
-//! Chunks of large messages that neighbors are to be sent, and who is served first.
+//! The chunk scheduler: which chunks each neighbor is to be sent, and in which order.
 //!
-//! An uplink that is shared by many brings the message to all of them late. So of a message that
-//! takes an uplink for a while, three neighbors get chunks at a time; the others are told that it
-//! comes later, and may have it from the first three before (docs/protocol.md section 4.14).
+//! Sharing an uplink among many neighbors delays the message for all of them. So a message that occupies the
+//! uplink for long is sent to three neighbors at a time. The others are told to wait, and may get it from
+//! those three sooner (docs/protocol.md section 4.14).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -57,7 +57,7 @@ struct Upload {
     since: Option<Time>,
 }
 
-/// What all neighbors are to be sent.
+/// The pending uploads to all neighbors.
 #[derive(Debug, Default)]
 pub(crate) struct UploadQueue {
     by_message: BTreeMap<MessageId, Vec<Upload>>,

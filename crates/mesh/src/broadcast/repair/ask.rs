@@ -1,4 +1,4 @@
-//! Whom to ask for missing messages, and when: not while they may still come by themselves.
+//! Pull scheduling: which neighbor to ask for missing messages, once they can no longer be in flight.
 
 use std::time::Duration;
 

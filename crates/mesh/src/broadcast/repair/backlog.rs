@@ -1,9 +1,9 @@
-//! A parent whose queue to this node is long: it pushes slowly, and tells of messages instead.
+//! Handling of a congested parent, which pushes slowly and announces messages instead.
 //!
-//! Either the parent is slow, or this node's own line. To ask other neighbors for the same would fill a
-//! slow line with copies; to wait for a slow parent would hold up everybody behind this node. So the
-//! parent is asked for what it tells of, and now and then another neighbor for one message: one that
-//! turns out to be much faster takes the parent's place (docs/protocol.md section 4.5).
+//! The bottleneck is either the parent or this node's downlink. Pulling from other neighbors would fill a
+//! slow downlink with duplicates, while waiting for a slow parent would delay the whole subtree. So the node
+//! pulls from the parent, and occasionally pulls one message from another neighbor. If that one is much
+//! faster, it becomes the parent (docs/protocol.md section 4.5).
 
 use std::time::Duration;
 

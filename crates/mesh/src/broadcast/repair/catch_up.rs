@@ -1,9 +1,9 @@
-//! Neighbors that were apart: what was said meanwhile by members that are gone since.
+//! Catch-up after an absence, for streams whose publishers have gone in the meantime.
 //!
-//! Digests leave out streams that ended, as each node forgets them in its own time. Whoever was cut
-//! off, asleep or on a break would never hear of those that ended while it was. So each end of a
-//! link to somebody who was gone tells where such streams stand; what is missed of them is then
-//! repaired like anything else, and reaches the others of that part by the flood.
+//! Digests omit ended streams, because nodes expire them at different times. A node that was partitioned,
+//! asleep or suspended would never learn of those. This file classifies a new neighbor as joining or
+//! returning, and sends a returning one the positions of ended streams, unless it supports timelines. Normal
+//! repair then fetches the messages, and the flood carries them to the rest of that partition.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Anti-entropy: neighbors compare how far every stream has come.
+//! Anti-entropy for messages: neighbors compare their stream positions.
 //!
-//! A digest is a fingerprint over the ordered list of positions. Equal fingerprints end the
-//! comparison; different ones lead to fingerprints of parts, and at last to the positions
-//! themselves (range-based set reconciliation). This, not the flood, makes delivery certain.
+//! A digest is a fingerprint of the sorted positions. Equal fingerprints end the comparison. Different ones
+//! are split into subranges, down to the positions themselves (range-based set reconciliation). Reliable
+//! delivery depends on this exchange, not on the flood.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ const PARTS: usize = 16;
 const BASELINE_LIMIT: Duration = Duration::from_secs(5);
 
 /// Streams that ended this long ago are no longer compared, since each node forgets them in its
-/// own time; who was apart is told of them (`reunion`).
+/// own time; a returning neighbor is told of them (`catch_up`).
 pub(crate) const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
 
 /// A fingerprint of all positions is used again for this long while none of them changes: at

@@ -1,8 +1,8 @@
-//! Repair: noticing that messages are missing, and giving up. `ask` asks neighbors, `serve` answers.
+//! Repair: detecting missing messages, and giving up on them. `ask` sends pulls, and `serve` answers them.
 //!
-//! A neighbor that is asked answers with the payload, `Gone` or `NotFromMe`. When all that
-//! announced a range have refused it, or nobody served it within the repair limit, the
-//! application gets an exact gap and the stream goes on (docs/protocol.md section 4).
+//! A neighbor answers a pull with the payload, `Gone` or `NotFromMe`. When every neighbor that announced a
+//! range has refused it, or the repair limit expires, the application gets an exact gap and the stream
+//! continues (docs/protocol.md section 4).
 
 use std::time::Duration;
 
@@ -38,8 +38,6 @@ const LAST_CHANCE: Duration = Duration::from_millis(2500);
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
 impl Broadcast {
-    // ---- asking ------------------------------------------------------------
-
     /// A neighbor has shown that it has messages of a stream, from the first to the last.
     pub(crate) fn note_source(
         &mut self,

@@ -1,4 +1,4 @@
-//! Serving neighbors what they ask for: the message, or why it does not come.
+//! Answers to pulls: the requested messages, or the reason why they are unavailable.
 
 use std::time::Duration;
 

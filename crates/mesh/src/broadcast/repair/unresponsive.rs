@@ -1,9 +1,9 @@
-//! Neighbors that are of no use: they tell of messages, and send none, asked or not.
+//! Reports unresponsive neighbors, which announce messages but never send them, to the peer scores.
 //!
-//! One of them costs each message a moment, until another neighbor is asked. Where an attacker has
-//! four members for every honest one, most neighbors are such, and to ask them in turn takes longer
-//! than anybody waits. So whoever leaves questions open is dropped, and for a while neither dialed nor
-//! let in: a node that is surrounded works its way out.
+//! Each one delays a message until another neighbor is asked. With four Sybils per honest member, asking
+//! them in turn takes too long. So `policy::scores` evicts a neighbor that leaves several pulls unanswered
+//! and puts it in backoff, which lets an eclipsed node recover. This file acts on the result: it requests
+//! the disconnect, changes the parent, or starts the digests that test all neighbors.
 
 use super::search::ANSWER_MIN;
 use crate::broadcast::{Broadcast, BroadcastEvent, Env};

@@ -1,4 +1,4 @@
-//! How far back this node's knowledge of the mesh reaches: its join, its absences, what it forgot.
+//! The limits of this node's knowledge of the past: its join, its absences, and the streams it expired.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The baseline of a joining node: what was published before is history to it, never a gap.
+//! The baseline of a joining node: messages published before it are history, never a gap.
 
 use std::time::Duration;
 

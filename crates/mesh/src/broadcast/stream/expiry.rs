@@ -10,8 +10,8 @@ use crate::membership::{Membership, TOMBSTONE_LIFETIME};
 use crate::time::Time;
 
 /// Streams of an epoch that is over are kept this long after their last message, for those who
-/// still miss some: they may have been apart (`reunion`). A guess: twice as long as a split that
-/// mends within seconds.
+/// still miss some: they may have been apart (`repair::catch_up`). A guess: twice as long as a partition that
+/// heals within seconds.
 pub(in crate::broadcast) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// The same where there is little room for others.
@@ -93,7 +93,8 @@ impl Broadcast {
         }
     }
 
-    /// A publisher is known to have joined in this epoch, so its streams are accepted even below a retired one.
+    /// A publisher is known to have joined in this epoch, so its streams are accepted even below a
+    /// retired one.
     pub(crate) fn readmit(&mut self, origin: NodeId, epoch: Epoch) {
         self.streams.readmit(origin, epoch);
     }

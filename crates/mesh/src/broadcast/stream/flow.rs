@@ -1,4 +1,4 @@
-//! What of a stream is on its way here, as far as can be told: asked for, it would come twice
+//! Estimates which messages of a stream are still in flight, since pulling those would duplicate them
 //! (docs/protocol.md section 4.5).
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! One stream of another origin: what is complete, what waits, who has what is missing.
+//! One remote stream: its contiguous position, hold-back buffer and repair state.
 
 use std::collections::{BTreeMap, BTreeSet};
 

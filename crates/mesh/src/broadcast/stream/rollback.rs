@@ -1,8 +1,8 @@
-//! What neighbors say of a stream without the origin's signature: how far it is, and that messages
-//! are gone. A node moves on by their word, and one of them may lie.
+//! Rollback of a stream position that a neighbor falsely advanced.
 //!
-//! A message that was published after that, under a number that was used up by then, shows it. The
-//! node goes back and takes it: nobody can silence an origin (docs/protocol.md section 4.5).
+//! Positions and claims that messages are gone carry no publisher signature, yet a node advances on them. A
+//! message published later, with a sequence that was already skipped, disproves the claim. The node then
+//! rolls back and accepts it, so no neighbor can silence a publisher (docs/protocol.md section 4.5).
 
 use peerchannel_wire::Sequence;
 

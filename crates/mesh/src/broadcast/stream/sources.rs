@@ -1,7 +1,6 @@
-//! How far each neighbor can probably serve one stream.
+//! The position up to which each neighbor can probably serve one stream.
 //!
-//! A node has about ten neighbors, and every copy of a message is noted here: a short sorted
-//! list costs one look at a few neighboring words, where a tree costs a walk.
+//! Every received copy updates it. With about ten neighbors, a short sorted vector is faster than a tree.
 
 use peerchannel_wire::Sequence;
 

@@ -1,7 +1,7 @@
-//! The table of all streams of other origins: which are followed, which rest, which are over.
+//! The table of remote streams: active, idle and retired.
 //!
-//! Neighbors name streams, and could name any number: the table is bounded, and what only was said
-//! to exist makes room for what came (docs/protocol.md section 7).
+//! Neighbors could announce any number of streams, so the table is bounded. Streams that were only announced
+//! are evicted in favor of those with verified messages (docs/protocol.md section 7).
 
 use std::collections::BTreeMap;
 

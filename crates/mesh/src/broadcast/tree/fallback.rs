@@ -1,12 +1,11 @@
-//! What a node does while neighbors keep messages back: it relies on no tree alone.
+//! The eager-push fallback, used while neighbors withhold messages.
 //!
-//! A tree grows along the fastest probes, and who passes probes on may pass on no messages. What is
-//! missed behind such a neighbor is found and asked for, but that takes a moment at each node on the
-//! way, and the moments add up. So a node that has met such neighbors (`unhelpful`) pushes small
-//! messages also to those that ever sent it any, tells all others at once what it has, and asks sooner
-//! for what it lacks. That costs copies, at worst as many as a flood over every link. Trees that carry much,
-//! where the honest are late too, and large messages are left alone. No edge of a tree is added for
-//! this: when it is over, all is as before.
+//! Trees follow the fastest probes, but a peer may forward probes and drop messages. Repair recovers those,
+//! at the cost of a delay at every hop. So when `policy::scores` reports such peers, a node also pushes
+//! small messages to every neighbor that has delivered any, announces to the others at once, and pulls
+//! sooner. It tests silent neighbors by pulling a message that it already has. The worst case costs as much
+//! as flooding every link. Large messages are exempt, and so are busy trees, where honest peers are late
+//! too. The fallback adds no tree edges, so it leaves no state behind.
 
 use peerchannel_wire::{Batch, ControlFrame, Flood, NodeId, Route, Sequence, StreamId, StreamRange};
 
@@ -25,8 +24,8 @@ const TRIES: usize = 8;
 pub(in crate::broadcast) const PUSHED_MAX: usize = 4096;
 
 impl Broadcast {
-    /// The same with respect to the messages of one origin. Where they are many, honest neighbors are late
-    /// with them, and copies would make that worse.
+    /// Whether the fallback applies to the messages of one origin. Where they are many, honest neighbors
+    /// are late with them, and copies would make that worse.
     pub(in crate::broadcast) fn needs_fallback_for(
         &self,
         env: &Env<'_>,
@@ -67,8 +66,8 @@ impl Broadcast {
     }
 
     /// A neighbor that sent no message, or none for long, says that it has one which is here already, and is
-    /// asked for it: while this node is choosy, or relies on few. Who sends it is relied on from now on, and
-    /// who sends none is soon dropped. Says whether there is nothing more to ask it.
+    /// asked for it: while this node selects by score, or relies on few. Who sends it is relied on from
+    /// now on, and who sends none is soon dropped. Says whether there is nothing more to ask it.
     pub(in crate::broadcast) fn try_out(
         &mut self,
         env: &mut Env<'_>,

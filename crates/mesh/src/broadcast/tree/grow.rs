@@ -1,10 +1,9 @@
-//! How trees grow and are mended: probes, grafts, cuts, and which route own messages take.
+//! Tree construction and repair: probes, grafts, cuts, and the route of this node's own messages.
 //!
-//! A root sends a small probe over every link. Each node takes the neighbor by which it came
-//! first as its parent and grafts itself there, so that a tree of the fastest ways stands without
-//! a payload being sent twice. A link that is lost or slow is replaced by another from whom the
-//! probe came; a copy too many cuts the link it came by (after Plumtree, SRDS 2007;
-//! docs/protocol.md section 4.4).
+//! A root floods a small probe. Each node grafts to the neighbor that delivered it first, which builds a
+//! lowest-latency tree without duplicate payloads. A lost or slow parent is replaced by another neighbor
+//! that delivered the probe. A duplicate message cuts the link on which it arrived (after Plumtree, SRDS
+//! 2007; docs/protocol.md section 4.4).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,14 +1,13 @@
-//! Interest: what neighbors keep to themselves, as nobody here or behind has a use for it.
+//! Interest-based suppression of streams that neither this node nor its subtree subscribes to.
 //!
-//! Only a leaf of a tree does without a stream, and no neighbor of its origin. So the messages
-//! are with every inner node of the tree, with whoever subscribed, and with all neighbors of the
-//! origin; and who does without has a neighbor that has them. History, repair and receipts rest
-//! on that (docs/protocol.md section 4.12).
+//! Only a leaf that is not a neighbor of the publisher opts out of a stream. So inner nodes, subscribers and
+//! the publisher's neighbors all have the messages, and every node that opts out has a neighbor that has
+//! them. History, repair and receipts depend on this (docs/protocol.md section 4.12).
 //!
 //! ```text
-//!            8 batches in vain                       Wanted, by: a subscription, somebody behind,
+//!            8 unsubscribed batches                  Wanted, by: a subscription, a child,
 //!  gets all ───────────────────► Unwanted: positions ──────────────────────────────► gets all
-//!                                                    a link to the origin, a Pull
+//!                                                    a link to the publisher, a Pull
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +56,7 @@ impl Interest {
     }
 }
 
-/// What this node does without, or did, of one stream.
+/// The suppression state of one stream: what this node skips, or has skipped.
 #[derive(Debug, Default)]
 pub(crate) struct Suppression {
     /// Neighbors that were told so, and tell positions only.
@@ -139,7 +138,7 @@ impl Broadcast {
 
     // ---- doing without -----------------------------------------------------
 
-    /// Streams that were in vain lately, and for which this is true.
+    /// Streams that count as unsubscribed, and for which this is true.
     fn done_without(&self, of: impl Fn(&StreamId, &Inbound) -> bool) -> Vec<StreamId> {
         let unsubscribed = self.streams.iter().filter(|(_, inbound)| inbound.unsubscribed > 0);
         unsubscribed
@@ -148,7 +147,7 @@ impl Broadcast {
             .collect()
     }
 
-    /// A message of a stream that is in vain came: what is missing before it is not missed.
+    /// A message of an unsubscribed stream came: what is missing before it is not missed.
     pub(in crate::broadcast) fn skip_unsubscribed(&mut self, stream: &StreamId, first: Sequence) {
         if let Some(inbound) = self.streams.get_mut(stream).filter(|inbound| inbound.is_unsubscribed()) {
             self.skipped |= first.previous() > inbound.contiguous;

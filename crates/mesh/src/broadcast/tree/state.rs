@@ -1,8 +1,7 @@
-//! A node's place in the trees along which messages are pushed: its parent, its children, and
-//! who else could be its parent.
+//! This node's state in each broadcast tree: its parent, its children and its backup parents.
 //!
-//! Only what is known, and what follows from one probe; `grow` decides what is sent
-//! (docs/protocol.md section 4.4).
+//! This file only keeps state and evaluates probes. `grow` decides what is sent (docs/protocol.md
+//! section 4.4).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

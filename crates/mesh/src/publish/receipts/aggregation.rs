@@ -1,7 +1,6 @@
-//! Roll calls under way: whom this node asked, what they answered, and who is waited for.
+//! The state of open roll calls: which neighbors were asked, their answers, and their pace.
 //!
-//! Only what is known, and what follows from it; `receipts` decides what is sent
-//! (docs/protocol.md section 4.6).
+//! This file only keeps state. `roll_call` decides what is sent (docs/protocol.md section 4.6).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -133,7 +132,7 @@ pub(crate) struct Before {
     pub(super) asked: BTreeSet<LinkId>,
 }
 
-/// All calls a node knows of.
+/// The aggregation state of all roll calls that this node knows of.
 #[derive(Debug, Default)]
 pub(crate) struct AckAggregation {
     // The oldest first; at most `CALLS_MAX`, and so the ended ones.

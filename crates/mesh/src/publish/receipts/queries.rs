@@ -1,5 +1,5 @@
-//! What an origin does with roll calls: `publish` slows down to the members that keep up, and
-//! the application learns how many have a message (docs/protocol.md section 4.6).
+//! The publisher's uses of roll calls: flow control that paces it to the members that keep up, and delivery
+//! queries that count the members that have a message (docs/protocol.md section 4.6).
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 #[error("{0} questions wait for their answer, which is the limit: ask about the last message only")]
 pub struct TooManyCounts(pub usize);
 
-/// A question of the application: how many have a message?
+/// A query of the application: how many members have a message?
 #[derive(Debug)]
 struct DeliveryQuery {
     token: u64,
@@ -75,7 +75,7 @@ impl DeliveryQuery {
     }
 }
 
-/// All of them.
+/// All pending delivery queries.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryQueries {
     next: u64,

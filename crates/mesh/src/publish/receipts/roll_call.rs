@@ -1,9 +1,9 @@
-//! Roll calls: an origin learns how far all members are, by sums and not by a word from each.
+//! Roll calls: a publisher learns the progress of all members from aggregated acknowledgements.
 //!
-//! A call goes the way the messages went. Each node answers the neighbor that asked first, for
-//! itself and for all whom it asked in turn, and tells others that it has nothing to add: so
-//! nobody is counted twice, whatever the links look like. Who does not keep up is left behind
-//! by the neighbor next to it, which knows best (docs/protocol.md section 4.6).
+//! A call follows the route of the messages. Each node answers the first neighbor that asked, for itself and
+//! its subtree, and sends the others an empty answer. So no member is counted twice, in any topology. A
+//! member that is too slow is excluded by its upstream neighbor, which can best measure it (docs/protocol.md
+//! section 4.6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
