@@ -5,7 +5,7 @@
 //! protocol decision. This folder also holds the containers that several components share.
 //!
 //! # Invariants
-//! - All randomness comes from one seeded generator, and all time from the `now` argument.
+//! - All randomness derives from one seed, and all time from the `now` argument.
 //! - Timers that expire together fire in the declaration order of `Timer`.
 //! - Outputs reach the driver in the order in which they were pushed.
 

@@ -25,7 +25,7 @@ pub(crate) type JustFailed = BTreeMap<NodeId, Epoch>;
 
 impl Membership {
     /// Whether the application is told of a change now. Asking counts as telling.
-    pub(super) fn is_to_tell(
+    pub(super) fn should_report(
         &mut self,
         cx: &mut Context,
         now: Time,

@@ -437,7 +437,7 @@ impl Members {
     }
 
     /// Whether a member takes a break, as far as is known.
-    pub(crate) fn takes_break(&self, node: NodeId) -> bool {
+    pub(crate) fn is_suspended(&self, node: NodeId) -> bool {
         let member = self.get(node).filter(|member| member.status == MemberStatus::Alive);
         member.is_some_and(|member| member.record.facts().suspended)
     }

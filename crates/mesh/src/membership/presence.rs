@@ -146,7 +146,7 @@ impl Membership {
         // Of a sample the application hears; a neighbor outside it is a neighbor, no more.
         let inside = self.members.is_inside(node);
         let was_failed = self.just_failed.contains_key(&node);
-        let told = inside && self.is_to_tell(env.cx, now, member, &change);
+        let told = inside && self.should_report(env.cx, now, member, &change);
         if self.members.level() != level {
             self.level_changed(env);
             env.cx.timers.set_by(Timer::Sample, now + SAMPLE_INTERVAL);

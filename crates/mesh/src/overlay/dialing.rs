@@ -33,7 +33,7 @@ pub(crate) const PAUSE_AFTER_GOODBYE: Duration = Duration::from_secs(10);
 const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(1);
 
 /// A member on a break is not dialed before this, by a node that has nobody else to tell it of its return.
-const PAUSE_OF_BREAK: Duration = Duration::from_secs(20);
+const PAUSE_SUSPENDED: Duration = Duration::from_secs(20);
 
 impl Overlay {
     /// A connection was admitted. `dial` is the dial that opened it, if any.
@@ -175,8 +175,11 @@ impl Overlay {
             self.on_partition_suspected(env, now);
         }
         if closed.unanswered.is_some() {
-            let rests = env.membership.members().takes_break(closed.peer);
-            self.pause_candidate(closed.peer, now + if rests { PAUSE_OF_BREAK } else { PAUSE_AFTER_SILENCE });
+            let rests = env.membership.members().is_suspended(closed.peer);
+            self.pause_candidate(
+                closed.peer,
+                now + if rests { PAUSE_SUSPENDED } else { PAUSE_AFTER_SILENCE },
+            );
         }
         self.maintain_soon(env.cx, now);
     }

@@ -55,7 +55,7 @@ pub(crate) struct Neighborhood {
     /// Whom one holder of a certificate does not vouch for is looked for apart.
     pub(super) beside: Beside,
     /// So are neighbors that help, where others keep messages back.
-    pub(super) helpers: Beside,
+    pub(super) deliverers: Beside,
     /// Nodes that delivering neighbors named, the oldest first.
     pub(super) named: VecDeque<NodeAddress>,
     /// All neighbors so far are joining too, so none has sent a baseline.
@@ -83,7 +83,7 @@ impl Neighborhood {
             swap_pause: PAUSE_FIRST,
             trials: TokenBucket::default(),
             beside: Beside::default(),
-            helpers: Beside::default(),
+            deliverers: Beside::default(),
             named: VecDeque::new(),
             awaits_baseline: false,
             rotation: None,
@@ -210,14 +210,14 @@ impl Overlay {
         let chosen = match kind {
             LinkKind::Far => self.choose_far(env, now),
             LinkKind::Near | LinkKind::Trial if env.membership.is_large(env.cx) => {
-                let rests = |node| linked && env.membership.members().takes_break(node);
+                let rests = |node| linked && env.membership.members().is_suspended(node);
                 let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || rests(node);
                 let nearest = self.passive.nearest(now, env.links.vivaldi(), skip);
                 nearest.map(|(key, _)| key)
             }
             LinkKind::Near | LinkKind::Trial => None,
         };
-        let rests = |node| linked && env.membership.members().takes_break(node);
+        let rests = |node| linked && env.membership.members().is_suspended(node);
         let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || rests(node);
         chosen.or_else(|| {
             let any = self.passive.eligible(1, now, &mut env.cx.rng, skip);
@@ -227,7 +227,7 @@ impl Overlay {
 
     /// Whether a member takes a break: of its return others tell, but who is alone has to look itself.
     pub(super) fn leaves_alone(&self, env: &Env<'_>, node: NodeId) -> bool {
-        env.membership.members().takes_break(node) && env.links.flooding().next().is_some()
+        env.membership.members().is_suspended(node) && env.links.flooding().next().is_some()
     }
 
     fn choose_far(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {

@@ -30,7 +30,7 @@ impl Overlay {
         if env.cx.is_closing() || env.cx.is_suspended() {
             return;
         }
-        let (interval, haste) = self.audit_interval(env, now);
+        let (interval, haste) = self.liveness_interval(env, now);
         let pause = env.cx.rng.jitter(interval);
         env.cx.timers.set(Timer::Liveness, now + pause);
         let unseen: Vec<NodeId> = env
@@ -82,14 +82,14 @@ impl Overlay {
 
     /// Many are gone at once: those that nobody here had a link to are missed by nobody.
     pub(super) fn probe_liveness_soon(&mut self, env: &mut Env<'_>, now: Time) {
-        let (interval, haste) = self.audit_interval(env, now);
+        let (interval, haste) = self.liveness_interval(env, now);
         // Others may fail in the next seconds: whether there is haste is seen then.
         let at = now + env.cx.rng.within(interval * haste / HASTE);
         env.cx.timers.set_by(Timer::Liveness, at);
     }
 
     /// How often this node looks at a member, and how much more often than usual that is.
-    fn audit_interval(&self, env: &Env<'_>, now: Time) -> (Duration, u32) {
+    fn liveness_interval(&self, env: &Env<'_>, now: Time) -> (Duration, u32) {
         // Of a sample, which all members check, each has its turn as often as in a small mesh.
         let everybody = env.membership.members().estimate(env.cx.me.node);
         let crowd = everybody.div_ceil(env.membership.members().alive() + 1).clamp(1, 1000);
@@ -102,7 +102,7 @@ impl Overlay {
     fn lacks_many(&self, membership: &Membership, now: Time) -> bool {
         let failed =
             || membership.members().iter().filter(|member| member.status == MemberStatus::Failed).count();
-        self.reservoir.suspects_split(now) && {
+        self.reservoir.suspects_partition(now) && {
             let failed = failed();
             failed >= 2 && failed * 4 >= failed + membership.members().alive()
         }

@@ -159,9 +159,9 @@ impl Overlay {
                 break;
             }
             // Nobody but this node's own sampler chooses its far links.
-            let helper = self.choose_helper(env, now);
-            let kind = if helper.is_some() { LinkKind::Near } else { self.kind_wanted(env, now) };
-            let key = helper.or_else(|| self.choose(env, now, kind));
+            let deliverer = self.choose_deliverer(env, now);
+            let kind = if deliverer.is_some() { LinkKind::Near } else { self.kind_wanted(env, now) };
+            let key = deliverer.or_else(|| self.choose(env, now, kind));
             let dialed = key.and_then(|key| self.dial(env, now, key, kind)).is_some();
             // Also where there is nobody to dial: else it would be due again at once.
             if self.neighborhood.top_up.is_some_and(|at| at <= now) {
@@ -185,7 +185,7 @@ impl Overlay {
             self.passive.next_hedge(now),
             self.neighborhood.top_up,
             Some(self.neighborhood.beside.at).filter(|at| *at > now),
-            Some(self.neighborhood.helpers.at).filter(|at| *at > now),
+            Some(self.neighborhood.deliverers.at).filter(|at| *at > now),
             env.policy.is_surrounded(env.links, now).then(|| now + Duration::from_millis(500)),
             self.next_shed(env, now),
             self.arrives_until(env).filter(|end| *end > now),
@@ -211,7 +211,7 @@ impl Overlay {
             self.neighborhood.top_up = None;
             return have < self.wanted(env);
         }
-        if self.wants_beside_crowd(env, now) || self.wants_helper(env, now) {
+        if self.wants_beside_crowd(env, now) || self.wants_deliverer(env, now) {
             return true;
         }
         // Those who dialed this node may be one's who keeps messages back: up to four of its own choice at a

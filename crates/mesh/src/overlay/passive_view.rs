@@ -346,7 +346,7 @@ impl PassiveView {
     }
 
     /// Whether only members told of a node.
-    pub(super) fn is_hearsay(&self, node: NodeId) -> bool {
+    pub(super) fn is_referral(&self, node: NodeId) -> bool {
         self.table.get(&CandidateKey::Node(node)).is_some_and(|entry| entry.source == Source::Referral)
     }
 

@@ -169,7 +169,7 @@ impl Overlay {
         let chosen = link.kind == LinkKind::Far && !link.opened_by_us();
         let able = self.is_replaceable(env, link) || (burdened && chosen) || came_to_heal(now, link);
         let lived = now.since(link.since) >= if burdened { LIVED_ABOVE_HIGH } else { LIVED };
-        let able = able && self.rating(env, now, link) != Rating::Helps;
+        let able = able && self.rating(env, now, link) != Rating::Delivers;
         self.lasting_links(env.links, now) > self.wanted(env) && able && lived && !link.is_healing(now)
     }
 

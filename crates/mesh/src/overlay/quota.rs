@@ -112,7 +112,7 @@ impl Overlay {
 
     /// Whether to tell those it dials that this node lacks neighbors.
     pub(crate) fn is_lacking(&self, env: &Env<'_>, now: Time) -> bool {
-        self.neighborhood.lacking || self.lacks_helpers(env, now)
+        self.neighborhood.lacking || self.lacks_deliverers(env, now)
     }
 
     /// Whether there is room for a Connect beside these neighbors: also where a crowd has taken it.

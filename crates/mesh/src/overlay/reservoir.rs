@@ -32,7 +32,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Pause while a split is suspected: ten dials, of which each finds the other half with even
 /// odds, are done in 20 s.
-const PROBE_INTERVAL_SPLIT: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL_PARTITION: Duration = Duration::from_secs(2);
 
 /// First pause after a failed dial of one member, doubled by each further one.
 const BACKOFF_FIRST: Duration = Duration::from_secs(20);
@@ -41,7 +41,7 @@ const BACKOFF_FIRST: Duration = Duration::from_secs(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(3600);
 
 /// Pause while a split is suspected: the other half may be back any moment.
-const BACKOFF_SPLIT: Duration = Duration::from_secs(20);
+const BACKOFF_PARTITION: Duration = Duration::from_secs(20);
 
 /// Failed dials in a row that a member is forgiven, over half a day: at one more it makes room for
 /// another. Those made while a split is suspected do not count.
@@ -137,7 +137,7 @@ impl Reservoir {
         // That nobody beyond a break answers says nothing about who is there.
         past.failures += u32::from(!hurry);
         let longer = 2u32.saturating_pow(past.failures.clamp(1, 16) - 1);
-        let pause = if hurry { BACKOFF_SPLIT } else { (BACKOFF_FIRST * longer).min(BACKOFF_MAX) };
+        let pause = if hurry { BACKOFF_PARTITION } else { (BACKOFF_FIRST * longer).min(BACKOFF_MAX) };
         past.not_before = now + rng.jitter(pause);
         if past.failures > FAILURES_MAX {
             self.table.remove(&key);
@@ -151,7 +151,7 @@ impl Reservoir {
         }
     }
 
-    pub(super) fn suspects_split(&self, now: Time) -> bool {
+    pub(super) fn suspects_partition(&self, now: Time) -> bool {
         now < self.suspected_until
     }
 
@@ -164,7 +164,7 @@ impl Reservoir {
         }
         let lost = self.losses.len();
         let suspicious = lost * 4 >= lost + left && (lost >= 2 || left == 0);
-        suspicious && self.suspect_split(now)
+        suspicious && self.suspect_partition(now)
     }
 
     /// A member failed while this many others are alive. Tells whether a split is suspected.
@@ -174,11 +174,11 @@ impl Reservoir {
         }
         self.failures.1 += 1;
         let lost = self.failures.1;
-        lost >= 2 && lost * 4 >= lost + left && self.suspect_split(now)
+        lost >= 2 && lost * 4 >= lost + left && self.suspect_partition(now)
     }
 
-    fn suspect_split(&mut self, now: Time) -> bool {
-        let new = !self.suspects_split(now);
+    fn suspect_partition(&mut self, now: Time) -> bool {
+        let new = !self.suspects_partition(now);
         self.suspected_until = now + SUSPECTED_FOR;
         if new {
             self.hurry(now);
@@ -188,7 +188,7 @@ impl Reservoir {
 
     fn hurry(&mut self, now: Time) {
         for past in self.table.values_mut() {
-            past.not_before = past.not_before.min(now + BACKOFF_SPLIT);
+            past.not_before = past.not_before.min(now + BACKOFF_PARTITION);
         }
     }
 
@@ -246,7 +246,7 @@ impl Overlay {
             env.cx.push_output(Output::Dial { dial, candidate });
         }
         let hurry = self.seeks_past(env.links, now);
-        let pause = env.cx.rng.jitter(if hurry { PROBE_INTERVAL_SPLIT } else { PROBE_INTERVAL });
+        let pause = env.cx.rng.jitter(if hurry { PROBE_INTERVAL_PARTITION } else { PROBE_INTERVAL });
         env.cx.timers.set(Timer::Reservoir, now + pause);
     }
 
@@ -254,20 +254,20 @@ impl Overlay {
     /// neighbor while somebody is remembered.
     pub(super) fn seeks_past(&self, links: &Links, now: Time) -> bool {
         let alone = links.flooding().next().is_none() && self.reservoir.len() > 0;
-        alone || self.reservoir.suspects_split(now)
+        alone || self.reservoir.suspects_partition(now)
     }
 
     /// The last neighbor is gone.
     pub(super) fn seek_past(&mut self, cx: &mut Context, now: Time) {
         self.reservoir.hurry(now);
-        let at = now + cx.rng.jitter(PROBE_INTERVAL_SPLIT);
+        let at = now + cx.rng.jitter(PROBE_INTERVAL_PARTITION);
         cx.timers.set_by(Timer::Reservoir, at);
     }
 
     /// Links or members went all at once: the mesh may have fallen apart.
     pub(super) fn on_partition_suspected(&mut self, env: &mut Env<'_>, now: Time) {
         env.cx.stats.splits_suspected += 1;
-        let at = now + env.cx.rng.jitter(PROBE_INTERVAL_SPLIT);
+        let at = now + env.cx.rng.jitter(PROBE_INTERVAL_PARTITION);
         env.cx.timers.set_by(Timer::Reservoir, at);
         self.resolve_soon(env.cx, now);
         self.probe_liveness_soon(env, now);
@@ -349,7 +349,7 @@ mod tests {
         reservoir.remember(&record(1), Time::ZERO);
         let (node, mut now) = (record(1).facts().node, Time::ZERO);
         for dial in 0..200 {
-            now = now + 2 * BACKOFF_SPLIT;
+            now = now + 2 * BACKOFF_PARTITION;
             assert!(reservoir.next(now, &mut rng, |_| true).is_some(), "dial {dial}");
             reservoir.failed(node, true, now, &mut rng);
         }
@@ -366,7 +366,7 @@ mod tests {
         assert!(!reservoir.lost_link(at(200), 7));
         assert!(reservoir.lost_link(at(210), 6), "two of eight");
         assert!(!reservoir.lost_link(at(211), 5), "suspected already");
-        assert!(reservoir.suspects_split(at(800)) && !reservoir.suspects_split(at(3000)));
+        assert!(reservoir.suspects_partition(at(800)) && !reservoir.suspects_partition(at(3000)));
         for n in 0..9 {
             assert!(!reservoir.lost_member(at(4000 + n), 99 - n as usize));
         }

@@ -38,13 +38,19 @@ pub(crate) enum Rating {
     /// Nothing, or this node does not mind.
     Open,
     /// It sends messages.
-    Helps,
+    Delivers,
 }
 
 impl Overlay {
     /// A neighbor that helps names others: they are dialed before all others. What it only passes on is not
     /// its word.
-    pub(super) fn learn_helpers(&mut self, env: &Env<'_>, now: Time, from: LinkId, shuffle: &Shuffle) {
+    pub(super) fn learn_recommendations(
+        &mut self,
+        env: &Env<'_>,
+        now: Time,
+        from: LinkId,
+        shuffle: &Shuffle,
+    ) {
         if !env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             || !env.policy.delivers(env.links, from)
         {
@@ -67,43 +73,43 @@ impl Overlay {
         }
     }
 
-    fn helpers(&self, env: &Env<'_>) -> usize {
+    fn deliverers(&self, env: &Env<'_>) -> usize {
         env.links.flooding().filter(|link| env.policy.delivers(env.links, link.id)).count()
     }
 
     /// Whether this node selects by score, and less than half of the neighbors it wants help.
-    pub(super) fn lacks_helpers(&self, env: &Env<'_>, now: Time) -> bool {
+    pub(super) fn lacks_deliverers(&self, env: &Env<'_>, now: Time) -> bool {
         env.policy.selects_by_score(env.cx, env.links, env.membership, now)
-            && self.helpers(env) < env.cx.config.neighbors_target / 2
+            && self.deliverers(env) < env.cx.config.neighbors_target / 2
     }
 
     /// Whether somebody is to be dialed who may help: whom a neighbor that does named at once, and anybody
     /// else now and then.
-    pub(super) fn wants_helper(&mut self, env: &mut Env<'_>, now: Time) -> bool {
-        if !self.lacks_helpers(env, now) {
-            self.neighborhood.helpers = Beside::default();
+    pub(super) fn wants_deliverer(&mut self, env: &mut Env<'_>, now: Time) -> bool {
+        if !self.lacks_deliverers(env, now) {
+            self.neighborhood.deliverers = Beside::default();
             return false;
         }
-        if self.neighborhood.named.iter().any(|address| self.may_help(env, now, address)) {
+        if self.neighborhood.named.iter().any(|address| self.may_deliver(env, now, address)) {
             return self.passive.promising(now) < DIALS;
         }
-        let helpers = self.helpers(env);
-        self.neighborhood.helpers.is_due(now, helpers, &mut env.cx.rng)
+        let deliverers = self.deliverers(env);
+        self.neighborhood.deliverers.is_due(now, deliverers, &mut env.cx.rng)
     }
 
-    fn may_help(&self, env: &Env<'_>, now: Time, address: &NodeAddress) -> bool {
+    fn may_deliver(&self, env: &Env<'_>, now: Time, address: &NodeAddress) -> bool {
         let node = address.node();
         let able = !env.policy.avoids(node) && !env.links.reaches(node) && !self.leaves_alone(env, node);
         able && self.passive.may_dial(node, now)
     }
 
     /// Whom a neighbor that helps named, to be dialed before all others.
-    pub(super) fn choose_helper(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
-        if !self.lacks_helpers(env, now) {
+    pub(super) fn choose_deliverer(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
+        if !self.lacks_deliverers(env, now) {
             return None;
         }
         let Some(index) =
-            self.neighborhood.named.iter().rposition(|address| self.may_help(env, now, address))
+            self.neighborhood.named.iter().rposition(|address| self.may_deliver(env, now, address))
         else {
             return self.choose_stranger(env, now);
         };
@@ -117,15 +123,15 @@ impl Overlay {
     /// often as they like, and resolvers name each node once: whom these named comes first.
     fn choose_stranger(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         let linked = env.links.flooding().next().is_some();
-        let rests = |node| linked && env.membership.members().takes_break(node);
+        let rests = |node| linked && env.membership.members().is_suspended(node);
         let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || rests(node);
-        let heard = |node| self.passive.is_hearsay(node);
+        let heard = |node| self.passive.is_referral(node);
         let named = self.passive.eligible(1, now, &mut env.cx.rng, |node| skip(node) || heard(node)).pop();
         let chosen = named.or_else(|| self.passive.eligible(1, now, &mut env.cx.rng, skip).pop());
         // Who gets no messages at all looks for new names even while there are old ones.
         let surrounded = env.policy.is_surrounded(env.links, now);
         if !self.resolving && (surrounded || named.is_none()) {
-            let pause = if surrounded { RESOLVE_WITHIN } else { self.neighborhood.helpers.pause };
+            let pause = if surrounded { RESOLVE_WITHIN } else { self.neighborhood.deliverers.pause };
             env.cx.timers.set_by(Timer::Resolve, now + pause.max(RESOLVE_WITHIN));
         }
         chosen
@@ -160,7 +166,7 @@ impl Overlay {
         if !env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
             Rating::Open
         } else if env.policy.delivers(env.links, link.id) {
-            Rating::Helps
+            Rating::Delivers
         } else if !link.is_healing(now)
             && (!env.policy.scores().of(link).unanswered.is_none()
                 || self.had_its_chance(env.policy, now, link))

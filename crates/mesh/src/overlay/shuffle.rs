@@ -86,10 +86,10 @@ impl Overlay {
         let says =
             |node| env.membership.members().get(node).is_some_and(|member| member.record.facts().dialable);
         let worth = |link: &&Link| {
-            let helps = by_score
+            let delivers = by_score
                 && env.policy.delivers(env.links, link.id)
                 && (link.opened_by_us() || says(link.peer));
-            link.id != except && (helps || (!by_score && link.opened_by_us()))
+            link.id != except && (delivers || (!by_score && link.opened_by_us()))
         };
         let links: Vec<LinkId> = env.links.flooding().filter(worth).map(|link| link.id).collect();
         let chosen = env.cx.rng.sample(links, if by_score { ACTIVE + PASSIVE } else { ACTIVE });
@@ -106,11 +106,11 @@ impl Overlay {
     fn shuffle_link(&mut self, env: &mut Env<'_>, now: Time, except: Option<LinkId>) -> Option<LinkId> {
         let able = |link: &&Link| Some(link.id) != except && link.features.contains(Features::NEIGHBORHOOD);
         if env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
-            let helping =
+            let delivering =
                 env.links.flooding().filter(able).filter(|link| env.policy.delivers(env.links, link.id));
-            let helping: Vec<LinkId> = helping.map(|link| link.id).collect();
-            if !helping.is_empty() {
-                return env.cx.rng.sample(helping, 1).pop();
+            let delivering: Vec<LinkId> = delivering.map(|link| link.id).collect();
+            if !delivering.is_empty() {
+                return env.cx.rng.sample(delivering, 1).pop();
             }
         }
         let far = env.links.flooding().filter(able).filter(|link| link.kind == LinkKind::Far);
@@ -138,7 +138,7 @@ impl Overlay {
             return;
         }
         if shuffle.hops_left() == HOPS - 1 {
-            self.learn_helpers(env, now, from, shuffle);
+            self.learn_recommendations(env, now, from, shuffle);
         }
         // Nothing that is passed on looks like this node's own.
         let next =

@@ -38,7 +38,7 @@ pub(crate) const DELIVERS_FOR: Duration = Duration::from_secs(120);
 pub(crate) const SELECTING_FOR: Duration = Duration::from_secs(600);
 
 /// Neighbors that are to have sent a message, so that no single one is relied on.
-const HELPERS_MIN: usize = 3;
+const DELIVERERS_MIN: usize = 3;
 
 /// What one neighbor has sent.
 #[derive(Debug, Default)]
@@ -176,10 +176,10 @@ impl Policy {
         let Some(by) = links.get(id) else { return Unanswered::default() };
         let others = || links.flooding().filter(|link| link.id != by.id).map(|link| self.scores.of(link));
         let alone = others().next().is_none();
-        let others_help = others().any(|score| score.useful > 0 && score.unanswered.is_none());
+        let others_deliver = others().any(|score| score.useful > 0 && score.unanswered.is_none());
         let soon = self.backoff.last.is_some_and(|last| now.since(last) < PAUSE);
         let score = self.scores.peers.of_mut(by);
-        let evict = score.unanswered.add(now) && !alone && (!soon || others_help);
+        let evict = score.unanswered.add(now) && !alone && (!soon || others_deliver);
         score.evicted = evict;
         let silent = score.sent.is_none();
         if silent {
@@ -223,7 +223,7 @@ impl Policy {
     /// Whether so few neighbors ever sent a message that they may be the only ones: the others are tried out.
     pub(crate) fn relies_on_few(&self, cx: &Context, links: &Links, membership: &Membership) -> bool {
         membership.is_large(cx)
-            && links.flooding().filter(|link| self.scores.of(link).sent.is_some()).count() < HELPERS_MIN
+            && links.flooding().filter(|link| self.scores.of(link).sent.is_some()).count() < DELIVERERS_MIN
     }
 
     /// Whether there are neighbors that keep messages back. A node that is itself short of processor

@@ -298,7 +298,7 @@ impl Broadcast {
                 // It takes from here what came from there.
                 branch.add_child(from);
                 branch.parent = None;
-                mend(&mut grafts, *tree, branch, &neighbors);
+                regraft(&mut grafts, *tree, branch, &neighbors);
             }
             branch.add_child(from);
         }
@@ -318,7 +318,7 @@ impl Broadcast {
         for tree in trees {
             let branch = self.trees.entry(*tree, now);
             if branch.cut(from) {
-                mend(&mut grafts, *tree, branch, &neighbors);
+                regraft(&mut grafts, *tree, branch, &neighbors);
             }
             if branch.round == 0 {
                 branch.declined.push(from);
@@ -333,7 +333,7 @@ impl Broadcast {
         let mut grafts = Grafts::new();
         for (tree, branch) in self.trees.iter_mut() {
             if branch.cut(id) {
-                mend(&mut grafts, *tree, branch, &neighbors);
+                regraft(&mut grafts, *tree, branch, &neighbors);
             }
         }
         self.graft_all(env, now, grafts);
@@ -497,7 +497,7 @@ impl Broadcast {
 /// Asks the next best neighbor for the messages of a tree whose parent is lost. If each of them may
 /// depend on this node, all are asked: who had its parent here looks for another then, the first that
 /// brings a message becomes the parent, and copies cut the others.
-fn mend(grafts: &mut Grafts, tree: Tree, branch: &mut TreeState, neighbors: &[LinkId]) {
+fn regraft(grafts: &mut Grafts, tree: Tree, branch: &mut TreeState, neighbors: &[LinkId]) {
     if let Some(next) = branch.change_parent() {
         return grafts.entry(next).or_default().push(tree);
     }
