@@ -295,6 +295,7 @@ pub(crate) fn start(
         registration: Mutex::new(None),
         unread: Mutex::new(None),
         farewell: watch::Sender::new(Farewell::default()),
+        control_started: watch::Sender::new(false),
         meter: Meter::below(&connection.registry().meter),
         losses: connection.losses(),
     });
@@ -337,6 +338,8 @@ pub(crate) struct LinkShared {
     // now would look to it as if the link were closed before it has the goodbye.
     unread: Mutex<Option<Unread>>,
     pub(crate) farewell: watch::Sender<Farewell>,
+    // Whether QUIC has taken the first frames of the control lane.
+    pub(crate) control_started: watch::Sender<bool>,
     pub(crate) meter: Meter,
     pub(crate) losses: Losses,
 }

@@ -95,6 +95,10 @@ async fn data(link: &Arc<LinkShared>, quic: &quinn::Connection, header: LaneHead
     let written = async {
         out.write(&mut [header.encode()]).await?;
         out.pump(lane).await?;
+        // The end of the link also ends the queue. A FIN would then claim that the lane is complete.
+        if let Some(lost) = link.lost() {
+            return Err(lost);
+        }
         out.end();
         link.farewell.send_modify(|farewell| farewell.ended += 1);
         out.finish().await
@@ -104,6 +108,17 @@ async fn data(link: &Arc<LinkShared>, quic: &quinn::Connection, header: LaneHead
         Err(lost) => return lost,
     }
     pending().await
+}
+
+/// Waits until QUIC has taken the link's first control frame, if one is queued.
+///
+/// That frame is the acceptor's Welcome. The dialer reads no data lane until it has it, so data that
+/// used up the connection's flow control credit first would block the Welcome for good. Stream
+/// priorities do not prevent this: credit is spent when a write is accepted, not when it is sent.
+async fn first_control_write(link: &LinkShared) {
+    if link.queue(Lane::Control).queued_bytes() > 0 {
+        let _ = link.control_started.subscribe().wait_for(|started| *started).await;
+    }
 }
 
 /// A stream of ours that is reset with the link's reason unless it ended well.
@@ -122,8 +137,15 @@ impl OutStream {
     async fn pump(&mut self, lane: Lane) -> Result<(), LinkLost> {
         let link = self.link.clone();
         let queue = link.queue(lane);
+        let mut is_first = true;
         while let Some(mut batch) = queue.next().await {
+            if is_first && lane != Lane::Control {
+                first_control_write(&link).await;
+            }
             self.write(&mut batch.pieces).await?;
+            if std::mem::take(&mut is_first) && lane == Lane::Control {
+                link.control_started.send_replace(true);
+            }
             link.meter.count(|c| {
                 c.frames_sent.add(batch.frames as u64);
                 c.bytes_sent.add(batch.bytes as u64);

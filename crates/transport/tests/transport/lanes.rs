@@ -359,3 +359,23 @@ async fn datagrams_find_their_link() {
     assert_eq!((a.stats().datagrams_sent, b.stats().datagrams_received), (2, 1));
     assert_eq!(pair.b.stats().traffic.datagrams_dropped, 1);
 }
+
+/// The dialer reads no data lane before it has the Welcome. On one thread the data writers, which
+/// `establish` spawns, run before the control writer.
+#[tokio::test]
+async fn a_burst_on_a_new_link_leaves_flow_control_credit_for_the_welcome() {
+    let pair = pair().await;
+    let (a, b) = control(&pair.at_a, &pair.at_b).await;
+    let number = a.number();
+    let ((dialer, mut at_dialer), (acceptor, _at_acceptor)) = (a.into_link(), b.into_link());
+    tokio::task::yield_now().await;
+    acceptor.establish(number).unwrap();
+    acceptor.push(Lane::Control, frame(b"welcome")).unwrap();
+    // Twice the window of a connection without links.
+    for index in 0..16 {
+        acceptor.push(Lane::Bulk, numbered(index, config().base_window as usize / 8)).unwrap();
+    }
+    assert_eq!(frames(&mut at_dialer, Lane::Control, 1).await[0], "welcome");
+    dialer.establish(number).unwrap();
+    assert!(frames(&mut at_dialer, Lane::Bulk, 16).await.iter().map(number_of).eq(0..16));
+}
