@@ -60,6 +60,8 @@ pub(crate) fn resident_kib() -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use super::*;
 
     #[test]
@@ -71,7 +73,18 @@ mod tests {
 
     #[test]
     fn cpu_time_is_spent() {
-        let meter = Meter::start();
-        while meter.read().cpu.is_zero() {}
+        const WORK: Duration = Duration::from_millis(20);
+        let begun = Instant::now();
+        let spin = |meter: &Meter| {
+            while meter.read().cpu < WORK {
+                assert!(begun.elapsed() < Duration::from_secs(30), "the meter does not advance");
+            }
+        };
+        let first = Meter::start();
+        // Work on another thread counts, too.
+        std::thread::scope(|scope| scope.spawn(|| spin(&first)).join()).unwrap();
+        let second = Meter::start();
+        let (since_second, since_first) = (second.read().cpu, first.read().cpu);
+        assert!(since_first >= since_second + WORK, "{since_first:?} and {since_second:?}");
     }
 }

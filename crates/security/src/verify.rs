@@ -48,8 +48,12 @@ mod tests {
     #[test]
     fn a_node_id_off_the_curve_verifies_nothing() {
         let signature = Identity::from_seed(&[1; 32]).sign(b"x");
-        for byte in 0..=255 {
-            let _ = verify(&NodeId::from_bytes([byte; 32]), b"x", &signature);
+        let ids = (0..=255).map(|byte| [byte; 32]);
+        let off_curve: Vec<_> = ids.filter(|id| VerifyingKey::from_bytes(id).is_err()).collect();
+        // About half of all encodings are not points.
+        assert!(off_curve.len() > 64, "only {} ids are off the curve", off_curve.len());
+        for id in off_curve {
+            assert!(!verify(&NodeId::from_bytes(id), b"x", &signature), "{id:?}");
         }
     }
 
