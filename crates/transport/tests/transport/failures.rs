@@ -8,6 +8,7 @@ use peerchannel_wire::{DataLane, LaneHeader};
 use quinn::VarInt;
 use tokio::runtime::{Builder, Runtime};
 
+use crate::port::ReservedPort;
 use crate::support::*;
 
 /// One worker: a second could still send the goodbye of what the first drops when they are killed.
@@ -63,9 +64,12 @@ async fn a_restarted_peer_resets_the_stale_connection_at_once() {
     let a = Endpoint::bind(&a_identity, config()).unwrap();
     let first_life = runtime();
     let (tell, told) = tokio::sync::oneshot::channel();
-    let identity = b_identity.clone();
+    let port = ReservedPort::new();
+    let mut same = config();
+    same.listen = port.address();
+    let (identity, first) = (b_identity.clone(), same.clone());
     first_life.spawn(async move {
-        let b = Endpoint::bind(&identity, config()).unwrap();
+        let b = Endpoint::bind(&identity, first).unwrap();
         tell.send(b.local_address()).unwrap();
         let connection = b.accept().await.unwrap();
         let (_link, mut reader) = connection.accept_control().await.unwrap().into_link();
@@ -79,8 +83,6 @@ async fn a_restarted_peer_resets_the_stale_connection_at_once() {
     link.push(Lane::Control, frame(b"hello")).unwrap();
     kill(first_life).await;
 
-    let mut same = config();
-    same.listen = address;
     let _second_life = Endpoint::bind(&b_identity, same).unwrap();
     let restarted = Instant::now();
     // QUIC may have sent the hello again, and got the reset for that already.
@@ -149,7 +151,8 @@ async fn dropping_the_reader_ends_the_link() {
     let ((a, at_a), (_b, mut at_b)) = link(&pair.at_a, &pair.at_b).await;
     drop(at_a);
     assert_eq!(a.over().await, LinkLost::ClosedLocally(CloseReason::Abandoned));
-    assert!(matches!(next(&mut at_b).await, LinkEvent::Closed(LinkLost::ClosedByPeer(_))));
+    let event = next(&mut at_b).await;
+    assert!(matches!(event, LinkEvent::Closed(LinkLost::ClosedByPeer(_))), "{event:?}");
 }
 
 #[test]

@@ -7,5 +7,6 @@ mod failures;
 mod hostile;
 mod idle;
 mod lanes;
+mod port;
 mod stopped;
 mod support;
