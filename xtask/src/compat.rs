@@ -67,9 +67,9 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
 fn check_mesh(old_binary: &Path) -> Result<(), String> {
     // `--workspace` selects the same features as `cargo xtask test`, so its build is reused.
     let mut command = process::cargo(&["test", "--workspace", "--locked", "--no-fail-fast"]);
-    command.args(["--test", "compat", "--test", "upgrade"]);
+    command.args(["--test", "processes"]);
     // Without `--nocapture`, a skipped test would look like one that passed.
-    command.args(["--", "--include-ignored", "--nocapture"]);
+    command.args(["--", "--include-ignored", "--nocapture", "compat::", "upgrade::"]);
     process::run(command.env("PEERCHANNEL_OLDER", old_binary))
 }
 

@@ -18,8 +18,8 @@ use peerchannel_resolver_service::{DurableStore, Store as _, mesh_keys};
 use peerchannel_security::{Admission, IdentityFile, Password, StretchedPassword, verify};
 use serde_json::json;
 
+use super::{directory_uri, file_content, seed, succeed};
 use crate::common::{ONLINE, PASSWORD, Place, Proc, peerchannel};
-use crate::{directory_uri, file_content, seed, succeed};
 
 const ANN: Member = Member {
     id: "9dedd117fa83bc525bb3e60b58589e6808a2bc72ca304ea1234bb3f9be453876",

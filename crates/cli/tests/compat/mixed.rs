@@ -10,8 +10,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+use super::{seed, succeed};
 use crate::common::{ONLINE, PASSWORD, Place, Proc, command_of, complete, run};
-use crate::{seed, succeed};
 
 /// Defines the tests `SCENARIO::old_new` and `SCENARIO::new_old`, named after the argument order.
 macro_rules! both_directions {
@@ -154,7 +154,7 @@ fn cursor_is_resumed(writer: Build, reader: Build) {
 }
 
 fn file_is_transferred(sender: Build, receiver: Build) {
-    let content = crate::file_content(600_000);
+    let content = super::file_content(600_000);
     for audience in ["--count 1", "--to bob"] {
         let (outbox, inbox) = (Place::new(), Place::new());
         fs::write(outbox.path("file.bin"), &content).unwrap();
@@ -216,7 +216,7 @@ impl Build {
     fn directory(self, options: &str) -> (Proc, String) {
         let command = self.command(&format!("resolver serve --json --store memory --report 50ms {options}"));
         let directory = Proc::start("directory", command);
-        let uri = crate::directory_uri(&directory);
+        let uri = super::directory_uri(&directory);
         (directory, uri)
     }
 }

@@ -15,7 +15,7 @@ fn heard(node: &Proc, text: &str) -> bool {
 
 #[test]
 fn a_ban_ends_the_links_of_two_nodes_and_tells_both_why() {
-    let place = Place::new();
+    let place = Place::open();
     let ann = place.node("ann", &[]);
     let at = ann.addr();
     let mut nodes = vec![ann, place.node("bob", &[&at]), place.node("eve", &[&at])];

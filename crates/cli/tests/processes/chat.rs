@@ -7,11 +7,11 @@ use serde_json::json;
 
 use crate::common::{self, ONLINE, Place, Proc, peerchannel, run};
 
-/// A command with a mesh's password and a node to find.
+/// A command with a mesh's credential and a node to find.
 fn at(place: &Place, address: &str, args: &[&str]) -> Command {
     let mut command = peerchannel(args);
-    command.args(["--listen", "127.0.0.1:0", "--resolver", &format!("static:{address}"), "--password-file"]);
-    command.arg(place.path("password"));
+    command.args(["--listen", "127.0.0.1:0", "--resolver", &format!("static:{address}")]);
+    command.arg(place.credential());
     command
 }
 
@@ -60,7 +60,7 @@ fn a_chat_on_the_whole_screen_begins_with_what_was_said_and_leaves_the_terminal_
             "there is no `script`, which gives it a terminal",
         );
     }
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     // What one says alone is no history: it waits for the first that comes.
     let cleo = place.node("cleo", &[&ann.addr()]);

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, run, timing};
 
-/// A command with a mesh's password and a node to find.
+/// A command with a mesh's credential and a node to find.
 fn at(place: &Place, address: &str, args: &[&str]) -> Command {
     let mut command = peerchannel(args);
-    command.args(["--listen", "127.0.0.1:0", "--resolver", &format!("static:{address}"), "--password-file"]);
-    command.arg(place.path("password"));
+    command.args(["--listen", "127.0.0.1:0", "--resolver", &format!("static:{address}")]);
+    command.arg(place.credential());
     command
 }
 
@@ -54,7 +54,7 @@ fn publish_ends_well_when_everything_is_acknowledged() {
 
 #[test]
 fn a_publisher_is_told_how_many_members_have_its_messages() {
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let bob = place.node("bob", &[&ann.addr()]);
     ann.wait_neighbors(1, ONLINE);
@@ -70,7 +70,7 @@ fn a_publisher_is_told_how_many_members_have_its_messages() {
 
 #[test]
 fn publish_names_what_nobody_took() {
-    let place = Place::new();
+    let place = Place::open();
     let alone = at(&place, "127.0.0.1:9", &["publish", "m", "--channel", "c", "--timeout", "2s"]);
     let ran = run(alone, "one\ntwo\n", ONLINE);
     let nobody = "nobody of the mesh \"m\" was found within 2s";
@@ -93,7 +93,7 @@ fn publish_names_what_nobody_took() {
 
 #[test]
 fn subscribe_prints_and_counts() {
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
     let subscribe =
@@ -120,7 +120,7 @@ fn subscribe_prints_and_counts() {
 #[cfg(target_os = "linux")]
 #[test]
 fn what_cannot_be_written_is_a_failure() {
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     for payload in ["one", "two"] {
         ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": payload }));
@@ -146,7 +146,7 @@ fn what_cannot_be_written_is_a_failure() {
 #[cfg(unix)]
 #[test]
 fn who_is_interrupted_before_all_came_fails() {
-    let place = Place::new();
+    let place = Place::open();
     let ann = place.node("ann", &[]);
     for (args, left) in [
         (&["subscribe", "m", "--channel", "c", "--count", "2"][..], "0 of 2 messages"),
@@ -199,7 +199,7 @@ fn members_status_and_invite_look_into_a_mesh() {
 
 #[test]
 fn a_piped_chat_talks_and_waits_until_it_was_heard() {
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
     let chat = at(&place, &address, &["chat", "m", "--name", "bob"]);
@@ -259,7 +259,7 @@ fn a_wrong_password_ends_a_command_at_once() {
 
 #[test]
 fn subscribe_ends_with_its_reader() {
-    let place = Place::new();
+    let place = Place::open();
     let mut subscribe =
         Proc::start_unread("quiet", at(&place, "127.0.0.1:9", &["subscribe", "m", "--channel", "c"]));
     subscribe.close_stdout();

@@ -28,10 +28,9 @@ fn resolver(directory: &Proc) -> String {
 #[test]
 fn a_crashed_directory_remembers_and_the_mesh_does_not_notice() {
     let place = Place::new();
-    let service = directory(&place, "127.0.0.1:0");
+    let address = place.reserve_address();
+    let service = directory_with(&place, &address, &["--report", "100ms"]);
     let uri = resolver(&service);
-    let (_, address) = uri.split_once('@').unwrap();
-    let address = address.to_owned();
 
     let mut ann = place.node_at("ann", &["--resolver", &uri]);
     let mut bob = place.node_at("bob", &["--resolver", &uri]);
@@ -39,7 +38,7 @@ fn a_crashed_directory_remembers_and_the_mesh_does_not_notice() {
     bob.wait_neighbors(1, ONLINE);
 
     // Both may have found each other before the second registration was acknowledged.
-    std::thread::sleep(Duration::from_secs(1));
+    wait_stored(&service, 2);
     let formed = [ann.mark(), bob.mark()];
     service.crash();
     ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": "without a directory" }));
@@ -72,7 +71,7 @@ fn a_crashed_directory_remembers_and_the_mesh_does_not_notice() {
 
 #[test]
 fn a_directory_says_its_uri_and_ends_when_told() {
-    let place = Place::new();
+    let place = Place::open();
     let mut command = peerchannel(["resolver", "serve", "--listen", "127.0.0.1:0", "--store", "memory"]);
     command.current_dir(place.path(""));
     let mut service = Proc::start_unread("directory", command);
@@ -93,7 +92,7 @@ fn a_directory_says_its_uri_and_ends_when_told() {
 
 #[test]
 fn a_store_in_use_and_a_place_that_is_none_are_named() {
-    let place = Place::new();
+    let place = Place::open();
     let _service = {
         let service = directory(&place, "127.0.0.1:0");
         resolver(&service);
@@ -121,9 +120,16 @@ fn wait_registrations(service: &Proc, mark: usize, count: u64, promised: Duratio
     service.wait_from(mark, "metrics", promised, |event| event["registrations"] == json!(count)).at
 }
 
+/// Waits until the directory has this many registrations, and has committed them.
+fn wait_stored(service: &Proc, count: u64) {
+    service.wait_from(0, "metrics", ONLINE, |event| {
+        event["registrations"] == count && event["changes_committed"].as_u64() >= Some(count)
+    });
+}
+
 #[test]
 fn registrations_end_with_a_leave_with_the_lease_and_begin_again_after_a_sleep() {
-    let place = Place::new();
+    let place = Place::open();
     let lease = format!("{}s", LEASE.as_secs());
     let service = directory_with(&place, "127.0.0.1:0", &["--refresh", &lease, "--report", "100ms"]);
     let uri = resolver(&service);
@@ -157,7 +163,7 @@ fn registrations_end_with_a_leave_with_the_lease_and_begin_again_after_a_sleep()
 
 #[test]
 fn a_directory_for_one_mesh_refuses_the_others() {
-    let place = Place::new();
+    let place = Place::open();
     let service = directory_with(&place, "127.0.0.1:0", &["--mesh", "m"]);
     let uri = resolver(&service);
     for (mesh, answer) in [("m", "knows nobody else of this mesh"), ("other", "it does not serve this mesh")]
@@ -171,13 +177,15 @@ fn a_directory_for_one_mesh_refuses_the_others() {
 
 #[test]
 fn a_directory_makes_a_line_of_those_who_ask_it() {
-    let place = Place::new();
-    let service = directory_with(&place, "127.0.0.1:0", &["--control-shape", "line"]);
+    let place = Place::open();
+    let service = directory_with(&place, "127.0.0.1:0", &["--control-shape", "line", "--report", "100ms"]);
     let uri = resolver(&service);
     let mut nodes = Vec::<Proc>::new();
-    for index in 0..5 {
+    for index in 0..5u8 {
         let mut node = place.node_at(&format!("n{index}"), &["--resolver", &uri]);
         node.wait_neighbors(u64::from(index > 0), ONLINE);
+        // The next node is attached to the last one registered, and a link may come first.
+        wait_registrations(&service, 0, u64::from(index) + 1, ONLINE);
         nodes.push(node);
     }
     nodes[0].send(&json!({ "cmd": "publish", "channel": "c", "payload": "pass it on" }));
@@ -193,13 +201,13 @@ fn a_directory_makes_a_line_of_those_who_ask_it() {
 /// A file brings back whoever was there when the directory went, for the length of a lease.
 #[test]
 fn the_dead_that_a_restarted_directory_names_keep_nobody_from_the_living() {
-    let place = Place::new();
-    let service = directory_with(&place, "127.0.0.1:0", &["--report", "100ms"]);
+    let place = Place::open();
+    let address = place.reserve_address();
+    let service = directory_with(&place, &address, &["--report", "100ms"]);
     let uri = resolver(&service);
-    let address = uri.split_once('@').unwrap().1.to_owned();
     let mut nodes: Vec<Proc> =
         (0..8).map(|index| place.node_at(&format!("n{index}"), &["--resolver", &uri])).collect();
-    wait_registrations(&service, 0, 8, ONLINE);
+    wait_stored(&service, 8);
     let mut alive = nodes.pop().unwrap();
     alive.wait_neighbors(7, ONLINE);
     nodes.into_iter().for_each(Proc::crash);
@@ -218,7 +226,7 @@ fn the_dead_that_a_restarted_directory_names_keep_nobody_from_the_living() {
 /// No key is copied anywhere: who has the authority's certificate knows the directory by its name.
 #[test]
 fn members_with_certificates_know_a_directory_by_its_name() {
-    let place = Place::new();
+    let place = Place::open();
     let ca = place.path("ca");
     let cert = |args: &[&str]| run(peerchannel([&["cert"], args].concat()), "", ONLINE).expect(0, &[]);
     let folder = ca.to_str().unwrap().to_owned();

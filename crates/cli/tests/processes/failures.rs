@@ -150,7 +150,7 @@ fn sigterm_in_the_middle_of_traffic_says_goodbye_within_two_seconds() {
     use std::io::Write as _;
 
     const GOODBYE: Duration = Duration::from_secs(2);
-    let place = Place::new();
+    let place = Place::open();
     let ann = place.node("ann", &[]);
     let mut bob = place.node("bob", &[&ann.addr()]);
     bob.wait("online", ONLINE);
@@ -182,10 +182,10 @@ fn sigterm_in_the_middle_of_traffic_says_goodbye_within_two_seconds() {
 #[cfg(unix)]
 #[test]
 fn sigterm_ends_a_node_whose_output_nobody_reads() {
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let mut command = common::peerchannel(["node", "m", "--json", "--listen", "127.0.0.1:0", "--resolver"]);
-    command.arg(format!("static:{}", ann.addr())).arg("--password-file").arg(place.path("password"));
+    command.arg(format!("static:{}", ann.addr())).arg(place.credential());
     let mut unread = Proc::start_unread("unread", command);
     ann.wait("online", ONLINE);
     // More than pipe, output queue and subscription hold together: nothing may wait for it.
@@ -194,10 +194,7 @@ fn sigterm_ends_a_node_whose_output_nobody_reads() {
         ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": payload, "ref": number }));
     }
     ann.wait_from(0, "published", Duration::from_secs(20), |event| event["ref"] == 149);
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while ann.stats()["queue_bytes"] != 0 && Instant::now() < deadline {
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    common::eventually("ann has sent everything", 2 * ONLINE, || ann.stats()["queue_bytes"] == 0);
 
     unread.terminate();
     let (status, took) = unread.wait_end(Duration::from_secs(2));

@@ -3,7 +3,7 @@
 //! A row is a test, a function that starts six nodes, and what `doctor` says to somebody who looks
 //! there for a mesh that nobody is in.
 
-#[path = "../../../resolver/tests/common/dns_server.rs"]
+#[path = "../../../resolver/tests/resolvers/dns_server.rs"]
 mod dns_server;
 
 use std::any::Any;
@@ -33,6 +33,8 @@ struct Row {
     /// What the nodes find each other by.
     by: &'static str,
     heard: Duration,
+    /// Open or with a password. The password also decides under which key a resolver lists the mesh.
+    place: fn() -> Place,
     /// Starts them, or says why that cannot be here.
     start: fn(&Place) -> Result<Six, String>,
     /// What `doctor` says of it where a mesh has nobody.
@@ -56,19 +58,19 @@ struct Six {
 #[test]
 fn six_that_know_a_list_become_one_mesh() {
     let nobody = &["named one place to dial", "check the name"];
-    check(&Row { by: "a list", heard: HEARD, start: by_list, nobody }).unwrap();
+    check(&Row { by: "a list", heard: HEARD, place: Place::open, start: by_list, nobody }).unwrap();
 }
 
 #[test]
 fn six_that_have_a_ticket_become_one_mesh() {
     let nobody = &["the ticket is for the mesh \"m\", not \"nobodys\""];
-    check(&Row { by: "a ticket", heard: HEARD, start: by_ticket, nobody }).unwrap();
+    check(&Row { by: "a ticket", heard: HEARD, place: Place::new, start: by_ticket, nobody }).unwrap();
 }
 
 #[cfg(target_os = "linux")]
 #[test]
 fn six_on_one_lan_become_one_mesh() {
-    let row = Row { by: "LAN", heard: HEARD, start: by_lan, nobody: KNOWS_NOBODY };
+    let row = Row { by: "LAN", heard: HEARD, place: Place::new, start: by_lan, nobody: KNOWS_NOBODY };
     if let Err(why) = check(&row) {
         common::skip("six_on_one_lan_become_one_mesh", &why);
     }
@@ -77,31 +79,49 @@ fn six_on_one_lan_become_one_mesh() {
 #[test]
 fn six_that_know_a_name_of_the_dns_become_one_mesh() {
     let nobody = &["named 6 places to dial", "check the name"];
-    check(&Row { by: "DNS", heard: HEARD, start: by_dns, nobody }).unwrap();
+    check(&Row { by: "DNS", heard: HEARD, place: Place::open, start: by_dns, nobody }).unwrap();
 }
 
 #[test]
 fn six_that_know_a_dht_become_one_mesh() {
-    check(&Row { by: "DHT", heard: HEARD_BY_DHT, start: by_dht, nobody: KNOWS_NOBODY }).unwrap();
+    check(&Row { by: "DHT", heard: HEARD_BY_DHT, place: Place::new, start: by_dht, nobody: KNOWS_NOBODY })
+        .unwrap();
 }
 
 #[test]
 fn six_that_know_a_directory_become_one_mesh() {
-    let row = Row { by: "a directory with a file", heard: HEARD, start: by_file, nobody: KNOWS_NOBODY };
+    let row = Row {
+        by: "a directory with a file",
+        heard: HEARD,
+        place: Place::new,
+        start: by_file,
+        nobody: KNOWS_NOBODY,
+    };
     check(&row).unwrap();
 }
 
 #[test]
 fn six_that_know_a_directory_without_a_file_become_one_mesh() {
-    let row = Row { by: "a directory in memory", heard: HEARD, start: by_memory, nobody: KNOWS_NOBODY };
+    let row = Row {
+        by: "a directory in memory",
+        heard: HEARD,
+        place: Place::open,
+        start: by_memory,
+        nobody: KNOWS_NOBODY,
+    };
     check(&row).unwrap();
 }
 
 #[cfg(unix)]
 #[test]
 fn six_that_know_two_directories_of_one_database_become_one_mesh() {
-    let row =
-        Row { by: "directories with a database", heard: HEARD, start: by_database, nobody: KNOWS_NOBODY };
+    let row = Row {
+        by: "directories with a database",
+        heard: HEARD,
+        place: Place::open,
+        start: by_database,
+        nobody: KNOWS_NOBODY,
+    };
     if let Err(why) = check(&row) {
         common::skip("six_that_know_two_directories_of_one_database_become_one_mesh", &why);
     }
@@ -110,22 +130,28 @@ fn six_that_know_two_directories_of_one_database_become_one_mesh() {
 #[test]
 fn a_dead_resolver_does_not_keep_six_from_finding_each_other_by_a_live_one() {
     let nobody = &["directory at 127.0.0.1", "DHT entered by", "named 6 places to dial", "check the name"];
-    check(&Row { by: "DNS beside two that are dead", heard: HEARD, start: by_one_of_three, nobody }).unwrap();
+    check(&Row {
+        by: "DNS beside two that are dead",
+        heard: HEARD,
+        place: Place::open,
+        start: by_one_of_three,
+        nobody,
+    })
+    .unwrap();
 }
 
 /// They become one mesh, each hears all the others, and who comes later is told by `doctor` whom it
 /// found, or why nobody.
 fn check(row: &Row) -> Result<(), String> {
-    let place = Place::new();
+    let place = (row.place)();
     let mut six = (row.start)(&place)?;
     talk(row, &mut six.nodes);
 
-    let password = place.path("password");
-    let mut options = vec!["--password-file", password.to_str().unwrap()];
+    let mut options = vec![place.credential().to_str().unwrap()];
     options.extend(six.resolvers.iter().flat_map(|resolver| ["--resolver", resolver]));
     let doctor = |mesh: &str| {
         // It ends as soon as it is admitted; of a mesh without members it waits all the time.
-        let share = if mesh == "m" { 1 } else { 3 };
+        let share = if mesh == "m" { 1 } else { 2 };
         let patience = format!("{}s", row.heard.as_secs() / share);
         let command = (six.command)(&[&["doctor", mesh, "--timeout", &patience], &options[..]].concat());
         run(command, "", row.heard)
@@ -255,7 +281,7 @@ fn by_database(place: &Place) -> Result<Six, String> {
 
 /// Nobody at one address, somebody who never answers at another, and the DNS.
 fn by_one_of_three(place: &Place) -> Result<Six, String> {
-    let closed = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = place.reserve_address();
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let dead = [format!("service:{closed}"), format!("dht:{}", silent.local_addr().unwrap())];
     let mut six = by_dns_beside(place, &dead)?;

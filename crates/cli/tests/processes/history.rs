@@ -4,14 +4,15 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use peerchannel::Cursor;
 use serde_json::{Value, json};
 
-use crate::common::{ONLINE, Place, Proc, peerchannel, run};
+use crate::common::{ONLINE, Place, Proc, eventually, peerchannel, run};
 
 fn subscribe(place: &Place, at: &str, more: &[&str]) -> Command {
     let mut command = peerchannel(["subscribe", "m", "--channel", "c", "--listen", "127.0.0.1:0"]);
-    command.args(["--resolver", &format!("static:{at}"), "--timeout", "60s", "--password-file"]);
-    command.arg(place.path("password")).args(more);
+    command.args(["--resolver", &format!("static:{at}"), "--timeout", "300s"]);
+    command.arg(place.credential()).args(more);
     command
 }
 
@@ -37,7 +38,7 @@ fn messages(node: &Proc, mark: usize, count: usize) -> Vec<(String, bool)> {
 
 #[test]
 fn subscribe_begins_with_the_last_messages() {
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
     let bob = place.node("bob", &[&address]);
@@ -63,7 +64,7 @@ fn subscribe_begins_with_the_last_messages() {
 
 #[test]
 fn subscribe_goes_on_where_the_last_run_ended() {
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
     let bob = place.node("bob", &[&address]);
@@ -93,8 +94,10 @@ fn subscribe_goes_on_where_the_last_run_ended() {
     let known = bob.all("message").len();
     let first = messages(&reader, 0, known - next as usize);
     assert_eq!(first.first().unwrap().0, next.to_string());
-    // Its place is written a tenth of a second after that.
-    std::thread::sleep(Duration::from_secs(1));
+    eventually("the cursor is saved", ONLINE, || {
+        let saved: Cursor = std::fs::read_to_string(file).unwrap().lines().next().unwrap().parse().unwrap();
+        saved.positions.values().any(|last| last.get() == known as u64)
+    });
     reader.crash();
     publish(&mut ann, 1000..1003);
     let again = run(subscribe(&place, &address, &["--cursor", file, "--count", "3"]), "", ONLINE * 3);
@@ -112,22 +115,24 @@ fn subscribe_goes_on_where_the_last_run_ended() {
 #[test]
 fn who_has_a_cursor_and_reads_slowly_misses_nothing() {
     const COUNT: u32 = 700;
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
     let cursor = place.path("place");
-    let more = ["--history", "0", "--cursor", cursor.to_str().unwrap()];
+    let more = ["--history", "1", "--cursor", cursor.to_str().unwrap()];
     let mut subscribe = subscribe(&place, &address, &more);
     subscribe.args(["--count", &COUNT.to_string()]);
-    let mark = ann.mark();
-    let mut reader = subscribe.stdout(Stdio::piped()).spawn().unwrap();
-    ann.wait_from(mark, "member_up", ONLINE, |_| true);
-    std::thread::sleep(Duration::from_millis(500));
     // More than the pipe, the lines that may wait for it and a subscription without history hold together.
     let text = "x".repeat(50_000);
-    for number in 0..COUNT {
-        ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": format!("{number} {text}") }));
+    let message = |number| json!({ "cmd": "publish", "channel": "c", "payload": format!("{number} {text}") });
+    ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": "0", "ref": 0 }));
+    ann.wait("published", ONLINE);
+    let mut reader = subscribe.stdout(Stdio::piped()).spawn().unwrap();
+    eventually("the subscription has begun", ONLINE, || cursor.exists());
+    for number in 1..COUNT {
+        ann.send(&message(number));
     }
+    // The reader is slow.
     std::thread::sleep(Duration::from_secs(3));
     let lines = BufReader::new(reader.stdout.take().unwrap()).lines();
     let numbers = lines.map(|line| line.unwrap().split(' ').nth(1).unwrap().to_owned());
@@ -137,7 +142,7 @@ fn who_has_a_cursor_and_reads_slowly_misses_nothing() {
 
 #[test]
 fn subscribe_begins_with_the_latest_value_of_each_key() {
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
     let mut bob = place.node("bob", &[&address]);
@@ -147,7 +152,7 @@ fn subscribe_begins_with_the_latest_value_of_each_key() {
     publish(&mut ann, 100..110);
     messages(&bob, 0, 15);
     let mut set = peerchannel(["publish", "m", "--channel", "c", "--keyed", "b", "--listen", "127.0.0.1:0"]);
-    set.args(["--resolver", &format!("static:{address}"), "--password-file"]).arg(place.path("password"));
+    set.args(["--resolver", &format!("static:{address}")]).arg(place.credential());
     run(set, "2\n", ONLINE * 3).expect(0, &[]);
     messages(&bob, 0, 16);
 
@@ -166,12 +171,12 @@ fn subscribe_begins_with_the_latest_value_of_each_key() {
 
 #[test]
 fn a_history_of_more_messages_than_a_subscription_usually_holds_comes_whole() {
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
     ann.send(&json!({ "cmd": "subscribe", "channel": "another" }));
     let mut publish = peerchannel(["publish", "m", "--channel", "c", "--listen", "127.0.0.1:0"]);
-    publish.args(["--resolver", &format!("static:{address}"), "--password-file"]).arg(place.path("password"));
+    publish.args(["--resolver", &format!("static:{address}")]).arg(place.credential());
     run(publish, &"x\n".repeat(70_000), ONLINE * 6).expect(0, &[]);
     let ran = run(subscribe(&place, &address, &["--history", "70000", "--count", "70000"]), "", ONLINE * 6);
     ran.expect(0, &[]);

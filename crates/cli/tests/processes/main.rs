@@ -1,6 +1,4 @@
 //! The `peerchannel` command as people run it: real processes, and what they print.
-//!
-//! What needs the machine to itself for a while is not among them, but beside this folder.
 #![allow(clippy::unwrap_used, clippy::unwrap_in_result, clippy::panic, reason = "helpers of tests")]
 
 mod bad_input;
@@ -8,16 +6,23 @@ mod bans;
 mod certificates;
 mod chat;
 mod commands;
-#[path = "../common/mod.rs"]
 mod common;
+// Beside its fixtures.
+#[path = "../compat/mod.rs"]
+mod compat;
 mod config;
 mod delivery;
 mod directory;
 mod failures;
+mod files;
 mod finding;
+#[cfg(target_os = "linux")]
+mod floods;
+mod healing;
 mod history;
 #[cfg(target_os = "linux")]
 mod lan;
+mod load;
 mod messages;
 #[cfg(target_os = "linux")]
 mod moving;
@@ -26,8 +31,11 @@ mod observability;
 mod passwords;
 #[cfg(unix)]
 mod pauses;
+#[path = "../../../transport/tests/transport/port.rs"]
+mod port;
 mod refusal;
 mod resolvers;
 #[cfg(unix)]
 mod shared_store;
 mod tickets;
+mod upgrade;

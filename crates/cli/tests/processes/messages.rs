@@ -24,7 +24,7 @@ fn payload(author: &str, number: usize) -> String {
 
 #[test]
 fn five_processes_deliver_every_message_of_the_others_once_and_in_order() {
-    let place = Place::new();
+    let place = Place::open();
     let mut nodes: Vec<Proc> = Vec::new();
     let mut addresses: Vec<String> = Vec::new();
     for index in 0..NODES {

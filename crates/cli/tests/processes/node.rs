@@ -29,7 +29,7 @@ fn payloads(node: &Proc, last: &str) -> Vec<Value> {
 
 #[test]
 fn the_first_subscribe_replaces_all_and_a_star_is_all_again() {
-    let place = Place::new();
+    let place = Place::open();
     let (mut ann, mut bob) = pair(&place);
     publish(&mut ann, "a", "1");
     bob.wait_from(0, "message", SOON, |event| event["payload"] == "1");
@@ -57,7 +57,7 @@ fn the_first_subscribe_replaces_all_and_a_star_is_all_again() {
 
 #[test]
 fn a_filter_bars_what_it_is_told_to_bar() {
-    let place = Place::new();
+    let place = Place::open();
     let (mut ann, mut bob) = pair(&place);
     bob.send(&json!({ "cmd": "filter", "channel": "c", "verdict": "remote", "contains": "secret" }));
     bob.stats();
@@ -69,7 +69,7 @@ fn a_filter_bars_what_it_is_told_to_bar() {
 
 #[test]
 fn a_local_message_goes_no_further_than_told() {
-    let place = Place::new();
+    let place = Place::open();
     let (mut ann, bob) = pair(&place);
     ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": "near", "hops": 1, "ref": "r" }));
     let message = bob.wait("message", SOON).event;
@@ -144,7 +144,7 @@ fn every_command_with_a_reference_is_answered() {
 
 #[test]
 fn a_direct_message_is_acknowledged_and_reaches_its_member_only() {
-    let place = Place::new();
+    let place = Place::open();
     let (mut ann, bob) = pair(&place);
     let cleo = place.node("cleo", &[&ann.addr()]);
     ann.wait_from(0, "member_up", ONLINE, |event| event["name"] == "cleo");
@@ -159,7 +159,7 @@ fn a_direct_message_is_acknowledged_and_reaches_its_member_only() {
 
 #[test]
 fn what_was_published_alone_arrives_with_the_first_link_and_leaving_says_goodbye() {
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     for number in 0..10 {
         publish(&mut ann, "c", &number.to_string());
@@ -184,12 +184,12 @@ fn what_was_published_alone_arrives_with_the_first_link_and_leaving_says_goodbye
 
 #[test]
 fn a_slow_reader_is_told_what_it_missed() {
-    let place = Place::new();
+    let place = Place::open();
     let settings = place.secret("settings.toml", "[tuning]\nsubscription_items = 8\n");
     let mut ann = place.node("ann", &[]);
     let mut command = common::peerchannel(["node", "m", "--json", "--listen", "127.0.0.1:0", "--config"]);
     command.arg(settings).arg("--resolver").arg(format!("static:{}", ann.addr()));
-    command.arg("--password-file").arg(place.path("password"));
+    command.arg(place.credential());
     let mut slow = Proc::start_unread("slow", command);
     ann.wait("online", ONLINE);
     // More than the pipe and the output queue hold (8 MiB) while nobody reads.
@@ -198,7 +198,7 @@ fn a_slow_reader_is_told_what_it_missed() {
         ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": payload, "ref": number }));
     }
     ann.wait_from(0, "published", Duration::from_secs(20), |event| event["ref"] == 80);
-    std::thread::sleep(Duration::from_secs(3));
+    common::eventually("ann has sent everything", ONLINE, || ann.stats()["queue_bytes"] == 0);
     slow.read();
     let missed =
         slow.wait_from(0, "lagged", Duration::from_secs(10), |event| event["what"] == "messages").event;
@@ -249,7 +249,7 @@ fn a_reader_that_stops_costs_no_more_memory_than_the_budget() {
 
 #[test]
 fn what_nobody_acknowledged_is_named_at_the_end() {
-    let place = Place::new();
+    let place = Place::open();
     let mut alone = place.node("alone", &[]);
     alone.wait("listening", ONLINE);
     for text in ["one", "two"] {
@@ -268,7 +268,7 @@ fn what_nobody_acknowledged_is_named_at_the_end() {
 
 #[test]
 fn what_a_node_says_of_itself_and_its_breaks_are_told() {
-    let place = Place::new();
+    let place = Place::open();
     let (mut ann, mut bob) = pair(&place);
     bob.wait("members_known", SOON);
     ann.send(&json!({ "cmd": "metadata", "payload": "away: lunch", "ref": 1 }));

@@ -79,9 +79,9 @@ fn directory(place: &Place, name: &str) -> (Proc, String) {
 
 #[test]
 fn resolvers_that_are_down_slow_lying_or_empty_stop_no_mesh_and_never_spin() {
-    let place = Place::new();
+    let place = Place::open();
     // Down: nobody has the port. Slow: somebody has it and says nothing.
-    let closed = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = place.reserve_address();
     let (down, dead, slow) = (format!("service:{closed}"), Silence::new(), Silence::new());
     // Stopped: it serves, and then it does not.
     let (stopped, stopped_uri) = directory(&place, "stopped.key");
@@ -154,7 +154,7 @@ fn resolvers_that_are_down_slow_lying_or_empty_stop_no_mesh_and_never_spin() {
         let of = |address: &str| {
             failed.iter().filter(|event| event["resolver"].as_str().unwrap().contains(address)).count()
         };
-        for address in [&closed.to_string(), &slow.address] {
+        for address in [&closed, &slow.address] {
             assert_eq!(of(address), 1, "{failed:?}");
         }
         assert!(failed.len() <= 4, "{failed:?}");

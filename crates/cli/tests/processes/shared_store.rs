@@ -139,11 +139,11 @@ fn directories_with_one_database_can_be_killed_and_replaced_under_load() {
     println!("replay with SEED={seed} (the moments differ a little)");
     let mut rng = SmallRng::seed_from_u64(seed);
     let place = Place::new();
-    let mut directories = vec![directory(&place, &postgres, "127.0.0.1:0")];
+    let places = [place.reserve_address(), place.reserve_address()];
+    let mut directories = vec![directory(&place, &postgres, &places[0])];
     let first = uri_of(&directories[0]);
-    directories.push(directory(&place, &postgres, "127.0.0.1:0"));
+    directories.push(directory(&place, &postgres, &places[1]));
     let second = uri_of(&directories[1]);
-    let places = [&first, &second].map(|uri| uri.split_once('@').unwrap().1.to_owned());
     // Half of the clients begin with one, half with the other.
     let uris = [format!("{first},{}", places[1]), format!("{second},{}", places[0])];
 

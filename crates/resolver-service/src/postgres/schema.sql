@@ -4,7 +4,7 @@
 -- allowed to create schemas. To empty a directory, drop the schema: the instances make it anew, and
 -- the clients register again.
 --
--- The rules are those of src/registry.rs, where they are explained; tests/shared.rs compares the
+-- The rules are those of src/registry.rs, where they are explained; tests/directory/shared.rs compares the
 -- two. They are here so that a batch is one message to the database: no lock is ever held while
 -- it waits for an instance, which may have died meanwhile.
 

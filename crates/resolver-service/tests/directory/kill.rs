@@ -1,6 +1,5 @@
 //! A directory in a process of its own, killed at random moments under registration load:
 //! every acknowledged registration is in the store afterwards.
-#![allow(clippy::unwrap_used, clippy::panic)] // a failed expectation is the point
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
@@ -47,7 +46,7 @@ async fn a_child_serves() {
 
 fn start(store: &Path) -> (Child, String) {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "a_child_serves", "--nocapture"])
+        .args(["--exact", "kill::a_child_serves", "--nocapture"])
         .env(STORE, store)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -93,7 +92,7 @@ async fn load(
     }
 }
 
-/// `PEERCHANNEL_KILLS=200 cargo test -p peerchannel-resolver-service --test kill` takes minutes.
+/// `PEERCHANNEL_KILLS=200 cargo test --workspace --test directory kill::` takes minutes.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_acknowledged_survives_sigkill() {
     let kills = std::env::var("PEERCHANNEL_KILLS").map_or(KILLS, |text| text.parse().unwrap());

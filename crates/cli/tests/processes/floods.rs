@@ -1,12 +1,8 @@
 //! Strangers who flood a member: what it costs the member's process, beside a thousand messages a
 //! second, and that the mesh goes on.
 //!
-//! `cargo test -p peerchannel-cli --test floods -- --nocapture` prints the table of docs/attacks.md.
+//! `cargo test --workspace --test processes floods:: -- --nocapture` prints the table of docs/attacks.md.
 //! The figures are the kernel's, so this runs on Linux.
-#![cfg(target_os = "linux")]
-#![allow(clippy::unwrap_used, clippy::panic)] // Helpers of tests.
-
-mod common;
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use common::{ONLINE, Place, Proc};
+use crate::common::{ONLINE, Place, Proc};
 use peerchannel_security::{Identity, Tls};
 use peerchannel_transport::ALPN;
 use quinn::{Connection, Endpoint, SendStream, TransportConfig, VarInt};

@@ -1,5 +1,4 @@
 //! Nodes find each other by mDNS, on loopback and across two network namespaces.
-#![allow(clippy::unwrap_used, clippy::panic)] // a failed expectation is the point
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -136,7 +135,7 @@ mod two_hosts {
             Command::new("ip")
                 .args(["netns", "exec", &self.names[index]])
                 .arg(std::env::current_exe().unwrap())
-                .args(["--exact", "two_hosts::a_child_plays_its_role", "--nocapture"])
+                .args(["--exact", "lan::two_hosts::a_child_plays_its_role", "--nocapture"])
                 .env(ROLE, role)
                 .stdin(std::process::Stdio::piped())
                 .stdout(std::process::Stdio::piped())

@@ -4,15 +4,11 @@
 //! the first release offers. With the path of a recorded older command in PEERCHANNEL_OLDER
 //! that one takes its place.
 
-#![allow(clippy::unwrap_used, clippy::panic)] // Helpers of tests.
-
-mod common;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use common::{ONLINE, Place, Proc, timing};
+use crate::common::{ONLINE, Place, Proc, timing};
 use serde_json::json;
 
 /// A node that was replaced is back within this time.
@@ -44,7 +40,10 @@ struct Mesh {
 
 impl Mesh {
     fn start(release: Release) -> Self {
-        let mut mesh = Self { place: Place::new(), nodes: vec![], published: BTreeMap::new(), gone: vec![] };
+        // Password admission can only differ between two builds.
+        let place =
+            if std::env::var_os("PEERCHANNEL_OLDER").is_some() { Place::new() } else { Place::open() };
+        let mut mesh = Self { place, nodes: vec![], published: BTreeMap::new(), gone: vec![] };
         for index in 0..NODES {
             let node = mesh.node(index, release);
             mesh.nodes.push(node);

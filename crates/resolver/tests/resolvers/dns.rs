@@ -1,14 +1,9 @@
 //! The DNS resolver against a name server on loopback, as odd as those of the world.
 
-#![allow(clippy::unwrap_used)] // Helpers of tests.
-
-#[path = "common/dns_server.rs"]
-mod dns_server;
-
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use dns_server::{DnsServer, a, srv, txt};
+use crate::dns_server::{DnsServer, a, srv, txt};
 use peerchannel_resolver::{DnsResolver, Found, MeshKey, NodeId, Resolver, ResolverError};
 
 const MESH: MeshKey = MeshKey::from_bytes([1; 32]);
@@ -156,7 +151,8 @@ async fn absurd_answers_are_bounded_and_what_makes_sense_in_them_is_used() {
 
 #[tokio::test]
 async fn a_port_where_nobody_answers_is_an_error() {
-    let closed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let port = crate::port::ReservedPort::new();
+    let closed = port.address();
     let resolver = DnsResolver::new(format!("mesh.test@{closed}").parse().unwrap());
     let started = Instant::now();
     assert!(resolve(&resolver).await.is_err());

@@ -1,7 +1,5 @@
 //! The DHT resolver on a DHT of twenty nodes, all on loopback.
 
-#![allow(clippy::unwrap_used)] // Helpers of tests.
-
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -95,7 +93,8 @@ async fn only_who_knows_the_secret_finds_a_mesh_with_a_password() {
 
 #[tokio::test]
 async fn a_dht_that_is_not_there_is_named_within_seconds() {
-    let closed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let port = crate::port::ReservedPort::new();
+    let closed = port.address();
     let resolver = DhtResolver::new([closed.into()]);
     let started = Instant::now();
     let error = resolver.resolve(MESH, 16).await.unwrap_err();

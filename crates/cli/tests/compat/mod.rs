@@ -1,16 +1,11 @@
 //! Compatibility with the pinned release.
 
-#![allow(clippy::unwrap_used, clippy::panic)] // Test helpers fail by panicking.
-
-#[path = "../common/mod.rs"]
-mod common;
-
 mod formats;
 mod mixed;
 
 use std::process::Command;
 
-use common::{ONLINE, Proc, run};
+use crate::common::{ONLINE, Proc, run};
 
 /// Runs a command that must exit with status 0, and returns its stdout.
 fn succeed(command: Command, stdin: &str) -> String {

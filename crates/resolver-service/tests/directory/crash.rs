@@ -2,7 +2,6 @@
 //!
 //! A storage backend that keeps unsynced writes apart and, at a random operation, fails and
 //! loses them: none, some or all, as a disk does whose cache had not been written.
-#![allow(clippy::unwrap_used, clippy::unwrap_in_result, clippy::panic)] // a failed expectation is the point
 
 use std::collections::BTreeMap;
 use std::io;

@@ -4,16 +4,13 @@
 //! to `cargo xtask test --timings`. A process whose stderr tells of a panic or an error fails
 //! its test, whatever else happened.
 
-// Each test binary uses a part of this.
-#![allow(dead_code, clippy::unwrap_used, clippy::panic)]
-
 #[cfg(target_os = "linux")]
 pub(crate) mod cable;
 #[cfg(unix)]
 pub(crate) mod postgres;
 pub(crate) mod relay;
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -25,6 +22,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::port::ReservedPort;
+
 /// A password of six words, as the documentation recommends.
 pub(crate) const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
@@ -35,16 +34,39 @@ const HANG_FACTOR: u32 = 5;
 /// processes of debug builds share a small machine.
 pub(crate) const ONLINE: Duration = Duration::from_secs(10);
 
-/// A folder with a password file, for one test.
+/// One test's folder, mesh credential and ports.
 pub(crate) struct Place {
     folder: TempDir,
+    credential: OsString,
+    // Nodes keep dialing dead peers, so no other test's node may get a port of this one.
+    ports: Mutex<Vec<ReservedPort>>,
 }
 
 impl Place {
+    /// For a mesh whose password is in the file `password`.
     pub(crate) fn new() -> Self {
-        let place = Self { folder: tempfile::tempdir().unwrap() };
-        place.secret("password", PASSWORD);
+        let mut place = Self::open();
+        place.credential = "--password-file=".into();
+        place.credential.push(place.secret("password", PASSWORD));
         place
+    }
+
+    /// For an open mesh. Its processes start sooner, since they have no password to stretch.
+    pub(crate) fn open() -> Self {
+        Self { folder: tempfile::tempdir().unwrap(), credential: "--open".into(), ports: Mutex::default() }
+    }
+
+    /// The option that admits a command to the mesh.
+    pub(crate) fn credential(&self) -> &OsStr {
+        &self.credential
+    }
+
+    /// A loopback address that belongs to this test until the place is dropped.
+    pub(crate) fn reserve_address(&self) -> String {
+        let port = ReservedPort::new();
+        let address = port.address().to_string();
+        self.ports.lock().unwrap().push(port);
+        address
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -84,11 +106,10 @@ impl Place {
 
     /// The same of another build of the command.
     pub(crate) fn node_of(&self, binary: &Path, name: &str, more: &[&str]) -> Proc {
-        let password = self.path("password");
-        let mut command = command_of(binary, ["node", "m", "--json", "--name", name, "--password-file"]);
-        command.arg(password);
+        let mut command = command_of(binary, ["node", "m", "--json", "--name", name]);
+        command.arg(self.credential());
         if !more.contains(&"--listen") {
-            command.args(["--listen", "127.0.0.1:0"]);
+            command.args(["--listen", &self.reserve_address()]);
         }
         command.args(more);
         Proc::start(name, command)
@@ -430,11 +451,12 @@ impl Proc {
         answer["members"].as_array().unwrap().clone()
     }
 
-    /// Waits until it ended by itself.
+    /// Waits until it ended by itself, and its output has been read.
     pub(crate) fn wait_end(&mut self, promised: Duration) -> (ExitStatus, Duration) {
         let started = Instant::now();
         loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
+            let is_read = self.readers.iter().all(JoinHandle::is_finished);
+            if is_read && let Some(status) = self.child.try_wait().unwrap() {
                 return (status, started.elapsed());
             }
             assert!(started.elapsed() < promised * HANG_FACTOR, "{} did not end", self.label);
@@ -490,6 +512,15 @@ fn shortened(event: &Value) -> String {
     match text.char_indices().nth(300) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text,
+    }
+}
+
+/// Polls until a condition holds that no event announces.
+pub(crate) fn eventually(what: &str, promised: Duration, mut holds: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !holds() {
+        assert!(started.elapsed() < promised * HANG_FACTOR, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(20));
     }
 }
 

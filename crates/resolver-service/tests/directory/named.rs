@@ -1,5 +1,4 @@
 //! Directories that are known by the name in their certificate.
-#![allow(clippy::unwrap_used, clippy::panic)] // a failed expectation is the point
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -1,5 +1,4 @@
 //! Several resolvers as one, where one of them hangs.
-#![allow(clippy::unwrap_used)] // a failed expectation is the point
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

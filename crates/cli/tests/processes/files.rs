@@ -1,16 +1,12 @@
 //! Files from one process to others.
 
-#![allow(clippy::unwrap_used, clippy::panic)] // Helpers of tests.
-
-mod common;
-
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use common::{ONLINE, Place, Proc, peerchannel, run, timing};
+use crate::common::{ONLINE, Place, Proc, peerchannel, run, timing};
 
 /// Enough that memory would show if it held the file, and that a process can die midway.
 const FILE_MIB: usize = 96;
@@ -26,8 +22,8 @@ const GIVEN: Duration = Duration::from_secs(20);
 
 fn at(place: &Place, address: &str, args: &[&str]) -> Command {
     let mut command = peerchannel(args);
-    command.args(["--listen", "127.0.0.1:0", "--resolver", &format!("static:{address}"), "--password-file"]);
-    command.arg(place.path("password"));
+    command.args(["--listen", "127.0.0.1:0", "--resolver", &format!("static:{address}")]);
+    command.arg(place.credential());
     command
 }
 
@@ -67,7 +63,9 @@ fn give(address: &str, file: &Path, count: &str) -> Proc {
 
 /// A file without a byte that is 0: where a part of it has not come yet, there are only those.
 fn film(place: &Place, size: usize) -> (PathBuf, Vec<u8>) {
-    let (path, content) = (place.path("film.bin"), (0..size).map(|n| (n * 7 % 251 + 1) as u8).collect());
+    let period: Vec<u8> = (0..251).map(|n| (n * 7 % 251 + 1) as u8).collect();
+    let (path, mut content) = (place.path("film.bin"), period.repeat(size.div_ceil(period.len())));
+    content.truncate(size);
     fs::write(&path, &content).unwrap();
     (path, content)
 }
@@ -193,8 +191,8 @@ fn a_file_for_one_member_and_what_cannot_be_given_or_taken() {
     taken.expect(0, &["letter.txt (12 B)"]);
     assert_eq!(fs::read_to_string(taken.stdout.trim()).unwrap(), "only for bob");
 
-    let nobody = at(&place, &address, &["send-file", "m", letter, "--timeout", "1s"]);
-    run(nobody, "", ONLINE).expect(1, &["not given within 1s: 0 of 1 members have it"]);
+    let nobody = at(&place, &address, &["send-file", "m", letter, "--timeout", "5s"]);
+    run(nobody, "", ONLINE).expect(1, &["not given within 5s: 0 of 1 members have it"]);
     run(at(&place, &address, &["send-file", "m", "/nowhere"]), "", ONLINE)
         .expect(1, &["/nowhere: there is no"]);
     let no_folder = at(&place, &address, &["receive-files", "m", "--dir", "/nowhere"]);

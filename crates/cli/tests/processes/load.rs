@@ -2,10 +2,6 @@
 //! has every message of whoever stayed, once and in order. Those who come back recover all of them from
 //! history. One that only listens is killed, too, and has the rest from its cursor on.
 
-#![allow(clippy::unwrap_used, clippy::panic)] // Helpers of tests.
-
-mod common;
-
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::ops::RangeInclusive;
@@ -14,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{JoinHandle, spawn};
 use std::time::{Duration, Instant};
 
-use common::{ONLINE, Place, Proc, peerchannel, timing};
+use crate::common::{ONLINE, Place, Proc, peerchannel, timing};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -141,9 +137,10 @@ impl Member {
     fn start(place: &Place, name: &str, known: &[String], more: &[&str]) -> Self {
         // Somebody has to be first: port 9 discards.
         let resolver = if known.is_empty() { "127.0.0.1:9".to_owned() } else { known.join(",") };
-        let mut command = peerchannel(["node", "m", "--json", "--listen", "127.0.0.1:0", "--name", name]);
+        let mut command = peerchannel(["node", "m", "--json", "--name", name]);
+        command.args(["--listen", &place.reserve_address()]);
         command.args(["--resolver", &format!("static:{resolver}")]).args(more);
-        command.arg("--password-file").arg(place.path("password"));
+        command.arg(place.credential());
         command.arg("--identity").arg(place.path(&format!("{name}.key")));
         let mut process = Proc::start_unread(name, command);
         let mut lines = BufReader::new(process.take_stdout());
@@ -172,7 +169,7 @@ fn listen(place: &Place, known: &[String]) -> Command {
     let mut command = peerchannel(["subscribe", "m", "--channel", "c", "--json", "--listen", "127.0.0.1:0"]);
     command.args(["--resolver", &format!("static:{}", known.join(","))]);
     command.arg("--cursor").arg(place.path("listener.cursor"));
-    command.arg("--password-file").arg(place.path("password"));
+    command.arg(place.credential());
     command
 }
 
@@ -226,7 +223,7 @@ fn write_in_turns(stdin: &mut ChildStdin, count: u64, turns: &(Mutex<u64>, Condv
 fn ten_processes_have_every_message_of_those_that_stayed_while_three_are_killed() {
     let count = std::env::var("PEERCHANNEL_MESSAGES").map_or(MESSAGES, |text| text.parse().unwrap());
     let promised = PER_THOUSAND * u32::try_from(count.div_ceil(1000)).unwrap();
-    let place = Place::new();
+    let place = Place::open();
     let (mut staying, mut known) = (Vec::<Member>::new(), Vec::new());
     for index in 0..STAYING {
         let member = Member::start(&place, &format!("staying-{index}"), &known, &[]);

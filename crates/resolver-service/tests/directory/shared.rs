@@ -1,20 +1,15 @@
 //! Several servers with one PostgreSQL database, which the tests start and stop themselves.
-#![cfg(unix)]
-#![allow(clippy::unwrap_used, clippy::unwrap_in_result, clippy::panic)] // a failed expectation is the point
-
-#[path = "../../cli/tests/common/postgres.rs"]
-mod postgres;
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use crate::postgres::Postgres;
 use peerchannel_resolver::{MeshKey, Registration, Resolver, ResolverError, ResolverUri, ServiceResolver};
 use peerchannel_resolver_service::{MemoryStore, PostgresStore, ServeError, Server, ServerConfig};
 use peerchannel_security::Identity;
 use peerchannel_transport::{ControlStream, Endpoint, EndpointConfig};
 use peerchannel_wire::{RESOLVER_ALPN, RegistrationId, ResolverReply, ResolverRequest};
-use postgres::Postgres;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 

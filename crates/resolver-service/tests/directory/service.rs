@@ -1,5 +1,4 @@
 //! A real directory and real clients over QUIC on loopback.
-#![allow(clippy::unwrap_used, clippy::unwrap_in_result, clippy::panic)] // a failed expectation is the point
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -19,6 +18,8 @@ use peerchannel_transport::{CloseReason, Connection, ConnectionLost, Endpoint, E
 use peerchannel_wire::{RESOLVER_ALPN, ResolverReply, ResolverRequest};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
+
+use crate::port::ReservedPort;
 
 const MESH: MeshKey = MeshKey::from_bytes([0x11; 32]);
 
@@ -133,8 +134,9 @@ async fn registrations_and_clients_survive_a_restart_on_a_durable_store() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("directory.redb");
     let mut config = config();
+    let port = ReservedPort::new();
+    config.listen = port.address();
     let server = serve(config.clone(), DurableStore::open(&path).unwrap()).await;
-    config.listen = server.local_address();
     let uri = uri_of(&server);
     let (ann, bob) = (client(1, &uri), client(2, &uri));
     ann.register().await.unwrap();
@@ -178,8 +180,9 @@ async fn a_forgetful_directory_is_told_again() {
     let mut config = config();
     // Refreshed every two seconds or so: the machine may stand still for as long again.
     config.registry.lifetime = Duration::from_secs(5);
+    let port = ReservedPort::new();
+    config.listen = port.address();
     let server = serve(config.clone(), MemoryStore).await;
-    config.listen = server.local_address();
     let uri = uri_of(&server);
     let (ann, bob) = (client(1, &uri), client(2, &uri));
     let announcement = Announcement { addresses: ann.registration.addresses.clone(), wakes: 0 };
@@ -466,16 +469,14 @@ async fn a_directory_that_lies_is_told_apart_and_another_is_asked() {
 async fn a_directory_that_vanishes_is_replaced_by_another_within_two_seconds() {
     let first = serve(config(), MemoryStore).await;
     let place = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    // Kept, so that nobody else takes the port meanwhile.
-    let kept = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let (key, near, other) = (first.node_id(), place.local_addr().unwrap(), kept.local_addr().unwrap());
+    let port = ReservedPort::new();
+    let (key, near, other) = (first.node_id(), place.local_addr().unwrap(), port.address());
     let ann = client(1, &format!("service:{key}@{near},{other}"));
     let way = tokio::spawn(relay(place, first.local_address()));
     within(CALL, ann.register()).await.unwrap();
 
     let mut config = config();
     config.listen = other;
-    drop(kept);
     let second = serve(config, MemoryStore).await;
     // As if its machine had lost its power: no goodbye arrives.
     way.abort();
@@ -489,14 +490,12 @@ async fn a_directory_that_vanishes_is_replaced_by_another_within_two_seconds() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unreachable_directory_is_an_error_in_time_and_found_when_it_comes() {
-    // Kept, so that nobody else takes the port meanwhile.
-    let kept = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let place = kept.local_addr().unwrap();
+    let port = ReservedPort::new();
+    let place = port.address();
     let ann = client(1, &format!("service:{}@{place}", directory_identity().node_id()));
     assert!(within(CALL, ann.register()).await.is_err());
     let mut config = config();
     config.listen = place;
-    drop(kept);
     let server = serve(config, MemoryStore).await;
     eventually("found", async || ann.register().await.is_ok()).await;
     server.shutdown().await;

@@ -1,20 +1,14 @@
 //! Real processes whose mesh is cut in two, or who do not run for a while.
 //!
-//! Both tests wait for a minute, and run beside each other.
-
-#![allow(clippy::unwrap_used, clippy::panic)] // Helpers of tests.
-
-mod common;
+//! The outage ends once it has been detected. The `healing` tests of the `peerchannel` crate cover
+//! outages of a minute and assert the promised times, in virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use common::relay::Relay;
-use common::{ONLINE, Place, Proc, complete, timing};
+use crate::common::relay::Relay;
+use crate::common::{ONLINE, Place, Proc, complete, timing};
 use serde_json::{Value, json};
-
-/// How long the network is cut, and a node is stopped.
-const AWAY: Duration = Duration::from_secs(60);
 
 /// Two halves are one mesh again this soon after the network is.
 const MERGED: Duration = Duration::from_secs(30);
@@ -114,8 +108,8 @@ fn number(node: &Proc, text: &str) -> u64 {
 }
 
 #[test]
-fn two_halves_that_were_cut_apart_are_one_mesh_again_within_thirty_seconds() {
-    let place = Place::new();
+fn processes_merge_after_a_partition_and_report_every_message() {
+    let place = Place::open();
     let sides: Vec<usize> = (0..NODES).map(|index| index / HALF).collect();
     let relay = Relay::new(&sides);
     let mut nodes = Vec::<Proc>::new();
@@ -146,7 +140,6 @@ fn two_halves_that_were_cut_apart_are_one_mesh_again_within_thirty_seconds() {
     }
 
     relay.cut(true);
-    let cut_at = Instant::now();
     for (half, side) in nodes.chunks_mut(HALF).zip([0, HALF]) {
         let here: BTreeSet<String> = ids[side..side + HALF].iter().cloned().collect();
         wait_alive(half, &here, KNOWN_FAILED, "the other half is known to have failed");
@@ -162,7 +155,6 @@ fn two_halves_that_were_cut_apart_are_one_mesh_again_within_thirty_seconds() {
             wait_through(node, id, 3, ONLINE);
         }
     }
-    std::thread::sleep(AWAY.saturating_sub(cut_at.elapsed()));
 
     relay.cut(false);
     let healed = Instant::now();
@@ -186,8 +178,8 @@ fn two_halves_that_were_cut_apart_are_one_mesh_again_within_thirty_seconds() {
 
 #[cfg(unix)]
 #[test]
-fn a_node_that_was_stopped_for_a_minute_is_back_within_five_seconds() {
-    let place = Place::new();
+fn a_process_that_was_stopped_until_it_was_reported_failed_catches_up() {
+    let place = Place::open();
     let (mut nodes, mut addresses) = (Vec::<Proc>::new(), Vec::<String>::new());
     for index in 0..5 {
         let known: Vec<&str> = addresses.iter().map(String::as_str).collect();
@@ -226,14 +218,15 @@ fn a_node_that_was_stopped_for_a_minute_is_back_within_five_seconds() {
         publish(&mut nodes[0], &format!("asleep {text}"));
         publish(&mut nodes[4], &format!("asleep {text}"));
     }
-    std::thread::sleep(AWAY.saturating_sub(stopped.elapsed()));
+    let away = stopped.elapsed();
 
     let mark = nodes[sleeper].mark();
     let marks: Vec<usize> = nodes.iter().map(Proc::mark).collect();
     nodes[sleeper].signal("CONT");
     let woken = Instant::now();
     let paused = nodes[sleeper].wait_from(mark, "paused", BACK, |_| true).event;
-    assert!(paused["lasted_ms"].as_u64().unwrap() > 40_000, "{paused}");
+    let lasted = Duration::from_millis(paused["lasted_ms"].as_u64().unwrap());
+    assert!(lasted > away * 2 / 3, "{paused} after {away:?}");
     for (index, node) in nodes.iter().enumerate().filter(|(index, _)| *index != sleeper) {
         node.wait_from(marks[index], "member_up", BACK, |event| event["node"] == json!(ids[sleeper]));
     }
@@ -245,7 +238,7 @@ fn a_node_that_was_stopped_for_a_minute_is_back_within_five_seconds() {
     for (_, node) in nodes.iter().enumerate().filter(|(index, _)| *index != sleeper) {
         back = back.max(wait_through(node, &ids[sleeper], 2, BACK));
     }
-    timing("a node stopped for a minute is back", BACK, back - woken);
+    timing("a stopped node is back", BACK, back - woken);
     wait_alive(&mut nodes, &everybody, BACK, "all know that it is back");
     for node in &nodes {
         streams(node);
