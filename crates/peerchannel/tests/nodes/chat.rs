@@ -2,18 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
 use peerchannel::{
     Config, DeliveryError, Incoming, IncomingDirect, Lane, PublishError, TypedIncoming, Verdict,
 };
+use tokio::task::unconstrained;
 
 use crate::common::{self, HANG, at, join, next_message, next_text, pair, within};
+use crate::world::World;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_chat() {
-    let (ann, bob) = pair("chat").await;
+    let (ann, bob) = common::pair_with_password("chat").await;
     let mut at_ann = ann.channel("chat").subscribe();
     let mut at_bob = bob.channel("chat").subscribe();
     let published = ann.channel("chat").publish("hello").await.unwrap();
@@ -36,9 +39,12 @@ async fn a_publisher_learns_how_many_have_a_message() {
     let bob = join("reached").resolver(at(&ann)).await.unwrap();
     let eve = join("reached").resolver(at(&ann)).await.unwrap();
     for mesh in [&ann, &bob, &eve] {
-        while mesh.size().await.unwrap().members < 3 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        within(async {
+            while mesh.size().await.unwrap().members < 3 {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        })
+        .await;
     }
     let last = ann.channel("c").publish("second").await.unwrap();
     let reached = within(last.delivered_within(HANG)).await.unwrap();
@@ -247,55 +253,67 @@ async fn alone_and_full_is_an_error_at_once() {
     assert!(error.to_string().contains("of 60000 bytes"), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+/// Polls a future once. Without `unconstrained`, a task that has used up tokio's cooperative budget
+/// gets `Pending` before the future has done anything.
+async fn poll_once<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
+    unconstrained(poll_fn(|cx| Poll::Ready(Pin::new(&mut *future).poll(cx)))).await
+}
+
+#[tokio::test(start_paused = true)]
 async fn publishers_wait_in_order_while_the_window_is_full_and_one_given_up_is_not_published() {
     const SIZE: usize = 100_000;
+    const GIVEN_UP: u8 = 60;
     let mut config = Config::default();
     config.mesh.publish_window_bytes = 1 << 20;
-    let ann = join("window").config(config).await.unwrap();
-    // Bob acknowledges nothing while his filter holds his driver, so that ann's window stays full.
-    let (release, released) = std::sync::mpsc::channel::<()>();
-    let hold = move |_: &peerchannel::FilterView<'_>| {
-        let _ = released.recv_timeout(HANG);
-        Verdict::LocalAndRemote
-    };
-    let bob = join("window").resolver(at(&ann)).filter(hold).await.unwrap();
+    let mut world = World::new();
+    let ann = world.join("ann").config(config).await.unwrap();
+    let bob = world.join("bob").resolver(at(&ann)).await.unwrap();
     let mut inbox = bob.channel("c").subscribe();
     within(ann.wait_online()).await.unwrap();
-    let body = |number: u8| vec![number; SIZE];
+    within(bob.wait_online()).await.unwrap();
+    // Bob acknowledges nothing, so ann's window stays full.
+    world.network.hold(bob.local_address());
+
+    // Twelve times the window. The first poll of a call gives it its place in the queue.
     let channel = ann.channel("c");
-    // Twelve times the window, by callers that wait at once, in the order of their calls: the
-    // first poll of a call gives it its place.
-    let mut waiting = Vec::new();
-    for number in 0..120 {
-        let call = channel.publish(body(number));
-        let mut call = Box::pin(call);
-        if let Poll::Ready(accepted) = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await {
-            accepted.unwrap();
-        } else {
-            waiting.push(call);
+    let mut waiting = BTreeMap::new();
+    for number in 0..120u8 {
+        let mut call = Box::pin(channel.publish(vec![number; SIZE]));
+        match poll_once(&mut call).await {
+            Poll::Ready(accepted) => drop(accepted.unwrap()),
+            Poll::Pending => drop(waiting.insert(number, call)),
         }
     }
+    tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(waiting.len() > 100, "{} wait", waiting.len());
-    let given_up = waiting.pop();
-    drop(given_up);
-    // However many wait, whoever does not want to is told at once.
+    for call in waiting.values_mut() {
+        assert!(poll_once(call).await.is_pending(), "the window is still full");
+    }
+    drop(waiting.remove(&GIVEN_UP).unwrap());
+
+    // `try_publish` fails at once, whether or not the queue has a free place.
+    let assert_busy = async || {
+        let busy = within(channel.try_publish("now")).await.unwrap_err();
+        assert!(busy.to_string().contains("try again"), "{busy}");
+    };
+    assert_busy().await;
     let other = ann.channel("other");
     let mut crowd: Vec<_> = (0..1024).map(|_| Box::pin(other.publish("x"))).collect();
     for call in &mut crowd {
-        assert!(poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await.is_pending());
+        assert!(poll_once(call).await.is_pending());
     }
-    let busy = within(channel.try_publish("now")).await.unwrap_err();
-    assert!(busy.to_string().contains("try again"), "{busy}");
+    assert_busy().await;
     drop(crowd);
-    drop(release);
-    for call in waiting {
+
+    world.network.restore(bob.local_address());
+    // In reverse, so that the order of delivery cannot come from the order of polling.
+    for call in waiting.into_values().rev() {
         within(call).await.unwrap();
     }
     within(channel.publish("end")).await.unwrap();
-    for number in 0..119 {
+    for (sequence, number) in (1..).zip((0..120).filter(|number| *number != GIVEN_UP)) {
         let message = next_message(&mut inbox).await;
-        assert_eq!((message.sequence.get(), message.payload[0]), (u64::from(number) + 1, number));
+        assert_eq!((message.sequence.get(), message.payload[0]), (sequence, number));
     }
     assert_eq!(next_message(&mut inbox).await.text(), "end");
 }
@@ -312,8 +330,7 @@ fn the_readme_shows_the_example_and_it_has_at_most_25_lines_of_code() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mesh_of_ipv6_alone_works_the_same() {
     if std::net::UdpSocket::bind("[::1]:0").is_err() {
-        eprintln!("skipped: this machine has no IPv6");
-        return;
+        return common::skip("a_mesh_of_ipv6_alone_works_the_same", "no IPv6");
     }
     let here = "[::1]:0".parse().unwrap();
     let ann = join("v6").listen(here).name("ann").await.unwrap();

@@ -2,7 +2,7 @@
 //! else is disturbed.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel::{Identity, Mesh};
@@ -12,8 +12,10 @@ use peerchannel_transport::{
     StreamError,
 };
 use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, ControlFrame, EncodedFrame, MeshName};
+use tokio::time::Instant;
 
-use crate::common::{at, next_message, pair, within};
+use crate::common::{at, next_message, pair_with_password, within};
+use crate::world::World;
 
 async fn intrude(mesh: &Mesh) -> (Endpoint, Connection) {
     intrude_as(&Identity::generate(), mesh).await
@@ -38,7 +40,7 @@ async fn undisturbed(ann: &Mesh, bob: &Mesh) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_skips_admission_and_floods_is_refused_and_delivers_nothing() {
-    let (ann, bob) = pair("flooded").await;
+    let (ann, bob) = pair_with_password("flooded").await;
     let mut inbox = bob.subscribe_all();
     let (_endpoint, connection) = intrude(&bob).await;
     let mut control = connection.open_control().await.unwrap();
@@ -64,7 +66,7 @@ async fn who_skips_admission_and_floods_is_refused_and_delivers_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_and_oversized_frames_are_refused() {
-    let (ann, bob) = pair("garbage").await;
+    let (ann, bob) = pair_with_password("garbage").await;
     let frames: [&[u8]; 4] = [b"\x05hello", b"\xff\xff\xff\xff\xff\xff", b"\xff\xff\x7f", b"\x00"];
     for frame in frames {
         let (_endpoint, connection) = intrude(&bob).await;
@@ -80,12 +82,14 @@ async fn garbage_and_oversized_frames_are_refused() {
     undisturbed(&ann, &bob).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn who_says_nothing_is_dropped_after_the_deadline() {
-    let (ann, bob) = pair("silent").await;
-    // Before anything the deadline of ten seconds can count from.
+    let mut world = World::new();
+    let (ann, bob) = world.pair().await;
+    let socket = Arc::new(world.network.socket("10.9.0.1:4000".parse().unwrap()));
+    let endpoint = Endpoint::with_socket(&Identity::generate(), EndpointConfig::default(), socket).unwrap();
+    let connection = within(endpoint.connect(bob.local_address(), Some(bob.node_id()))).await.unwrap();
     let started = Instant::now();
-    let (_endpoint, connection) = intrude(&bob).await;
     let mut control = connection.open_control().await.unwrap();
     // A peer learns of a stream with its first byte: half a frame.
     control.send(Bytes::from_static(b"\x20")).await.unwrap();
@@ -94,8 +98,7 @@ async fn who_says_nothing_is_dropped_after_the_deadline() {
         let refused = AdmissionFrame::Refused { reason: AdmissionRefusal::TimedOut, retry_after: None };
         assert_eq!(AdmissionFrame::decode(body).unwrap(), refused);
     }
-    assert!(started.elapsed() > Duration::from_secs(9), "{:?}", started.elapsed());
-    println!("who says nothing is dropped after {:.1} s", started.elapsed().as_secs_f64());
+    assert!((9_900..10_100).contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
     drop(control);
     within(connection.closed()).await;
     undisturbed(&ann, &bob).await;
@@ -103,7 +106,7 @@ async fn who_says_nothing_is_dropped_after_the_deadline() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_takes_no_answer_is_dropped_after_the_deadline() {
-    let (ann, bob) = pair("deaf").await;
+    let (ann, bob) = pair_with_password("deaf").await;
     // Flow control gives the answer not a single byte of room.
     let (tls, _) = Tls::new(&Identity::generate(), ALPN).unwrap().client(Some(bob.node_id())).unwrap();
     let mut transport = quinn::TransportConfig::default();

@@ -1,10 +1,11 @@
-//! Large messages between nodes on loopback: through the whole stack, and past a node that dies.
+//! Large messages between nodes: through the whole stack, and past a node that dies.
 
 use std::time::Duration;
 
 use peerchannel::{Config, Incoming, Join, Mesh, Priority, Subscription};
 
 use crate::common::{at, join, next_message, within};
+use crate::world::World;
 
 const MIB: usize = 1 << 20;
 
@@ -20,27 +21,31 @@ fn config() -> Config {
     config
 }
 
-fn large(mesh: &str) -> Join {
-    join(mesh).config(config())
-}
-
-/// Nodes that all know each other.
-async fn nodes(mesh: &str, count: usize) -> Vec<Mesh> {
-    let first = large(mesh).await.unwrap();
+/// Nodes that are all neighbors.
+async fn nodes(count: usize, mut join: impl FnMut() -> Join) -> Vec<Mesh> {
+    let first = join().config(config()).await.unwrap();
     let mut nodes = vec![first.clone()];
     for _ in 1..count {
-        nodes.push(large(mesh).resolver(at(&first)).await.unwrap());
+        nodes.push(join().config(config()).resolver(at(&first)).await.unwrap());
     }
-    for node in &nodes {
-        while within(node.stats()).await.unwrap().mesh.neighbors + 1 < count as u64 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+    within(async {
+        for node in &nodes {
+            while node.stats().await.unwrap().mesh.neighbors + 1 < count as u64 {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
         }
-    }
+    })
+    .await;
     nodes
 }
 
+/// The period is prime, so that chunks differ from each other.
 fn body() -> Vec<u8> {
-    (0..20 * MIB).map(|at| (at >> 7) as u8 ^ at as u8).collect()
+    const PERIOD: usize = 32_749;
+    let period: Vec<u8> = (0..PERIOD).map(|at| (at >> 7) as u8 ^ at as u8).collect();
+    let mut body = period.repeat((20 * MIB).div_ceil(PERIOD));
+    body.truncate(20 * MIB);
+    body
 }
 
 async fn next_gap_free(inbox: &mut Subscription) -> Vec<u8> {
@@ -50,9 +55,11 @@ async fn next_gap_free(inbox: &mut Subscription) -> Vec<u8> {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// In virtual time, so that the transfer cannot finish before the kill.
+#[tokio::test(start_paused = true)]
 async fn twenty_mebibytes_reach_five_though_one_of_six_dies_midway() {
-    let mut nodes = nodes("picture", 6).await;
+    let mut world = World::new();
+    let mut nodes = nodes(6, || world.join("node")).await;
     let mut inboxes: Vec<Subscription> =
         nodes[1..].iter().map(|node| node.channel("pictures").subscribe()).collect();
     let body = body();
@@ -61,11 +68,15 @@ async fn twenty_mebibytes_reach_five_though_one_of_six_dies_midway() {
     publisher.channel("pictures").publish("after it").await.unwrap();
     // One that passes chunks on to others goes without a word while they come.
     let victim = nodes.remove(3);
-    drop(inboxes.remove(2));
-    while within(victim.stats()).await.unwrap().bytes_in < 2 * MIB as u64 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    drop(victim);
+    within(async {
+        while victim.stats().await.unwrap().bytes_in < 2 * MIB as u64 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    })
+    .await;
+    world.network.silence(victim.local_address());
+    assert!(inboxes.iter_mut().all(|inbox| inbox.try_next().is_none()), "the kill came too late");
+    drop((victim, inboxes.remove(2)));
     for inbox in &mut inboxes {
         assert!(next_gap_free(inbox).await == body, "byte for byte");
         assert_eq!(next_gap_free(inbox).await, b"after it");
@@ -75,7 +86,7 @@ async fn twenty_mebibytes_reach_five_though_one_of_six_dies_midway() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_small_message_of_another_channel_overtakes_a_large_one() {
-    let nodes = nodes("overtake", 3).await;
+    let nodes = nodes(3, || join("overtake")).await;
     let mut inbox = nodes[1].subscribe_all();
     nodes[0].channel("pictures").publish(body()).await.unwrap();
     nodes[0].channel("chat").publish(vec![7; 64]).await.unwrap();
@@ -85,7 +96,7 @@ async fn a_small_message_of_another_channel_overtakes_a_large_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_publisher_of_the_background_holds_up_no_other() {
-    let nodes = nodes("background", 2).await;
+    let nodes = nodes(2, || join("background")).await;
     let mut inbox = nodes[1].channel("chat").subscribe();
     let (logs, chat) = (nodes[0].channel("logs"), nodes[0].channel("chat"));
     logs.set_priority(Priority::Background).await.unwrap();

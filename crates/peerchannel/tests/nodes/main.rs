@@ -3,16 +3,23 @@
 
 mod certificates;
 mod chat;
-#[path = "../common/mod.rs"]
 mod common;
 mod epochs;
+mod fullstack;
 mod goodbyes;
+mod healing;
 mod history;
 mod intruder;
 mod large;
+mod lifecycle;
 mod membership;
+mod parity;
+#[path = "../../../transport/tests/transport/port.rs"]
+mod port;
 mod presence;
 mod requests;
 mod resolvers;
 mod routers;
+mod shutdown;
 mod streams;
+mod world;

@@ -6,14 +6,18 @@ use peerchannel::{Identity, JoinError, MemberLoss, Mesh, MeshEvent, Node, Refusa
 use peerchannel_resolver_service::{MemoryStore, Server, ServerConfig};
 use peerchannel_wire::Ticket;
 
-use crate::common::{HANG, PASSWORD, at, event, join, next_message, pair, timing, within};
+use crate::common::{
+    HANG, PASSWORD, at, event, join, join_with_password, next_message, pair, pair_with_password, timing,
+    within,
+};
+use crate::port::ReservedPort;
 
 /// What is stated for refusals and for leaving.
 const SOON: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_password_is_refused_on_both_sides() {
-    let (ann, bob) = pair("secret").await;
+    let (ann, bob) = pair_with_password("secret").await;
     let mut at_ann = ann.events();
     let started = Instant::now();
     let intruder = Mesh::join("secret")
@@ -42,7 +46,7 @@ async fn a_wrong_password_is_refused_on_both_sides() {
 #[tokio::test(flavor = "multi_thread")]
 async fn open_and_password_meshes_of_one_name_are_two_meshes() {
     let open = |name: &str| Mesh::join(name).listen("127.0.0.1:0".parse().unwrap()).open();
-    let ann = join("twice").await.unwrap();
+    let ann = join_with_password("twice").await.unwrap();
     let bob = open("twice").resolver(at(&ann)).await.unwrap();
     let refused = event(&mut bob.events(), "refusal", |e| matches!(e, MeshEvent::Refused { .. })).await;
     assert!(matches!(refused, MeshEvent::Refused { reason: Refusal::UnknownMesh, .. }), "{refused}");
@@ -71,17 +75,25 @@ async fn leaving_is_seen_as_leaving() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abrupt_end_is_seen_and_the_same_node_is_back_at_once() {
     let identity = Identity::generate();
-    let ann = join("crash").await.unwrap();
+    let ann = join_with_password("crash").await.unwrap();
     let mut events = ann.events();
-    let bob = join("crash").identity_key(identity.clone()).resolver(at(&ann)).await.unwrap();
-    let (port, epoch) = (bob.local_address(), bob.epoch());
+    let reserved = ReservedPort::new();
+    let port = reserved.address();
+    let bob = join_with_password("crash")
+        .listen(port)
+        .identity_key(identity.clone())
+        .resolver(at(&ann))
+        .await
+        .unwrap();
+    let epoch = bob.epoch();
     within(bob.wait_online()).await.unwrap();
     drop(bob);
     event(&mut events, "the loss", |e| matches!(e, MeshEvent::NeighborDown { .. })).await;
     // The port closes when the tasks of the dropped node have ended.
     let started = Instant::now();
     let bob = loop {
-        match join("crash").listen(port).identity_key(identity.clone()).resolver(at(&ann)).await {
+        match join_with_password("crash").listen(port).identity_key(identity.clone()).resolver(at(&ann)).await
+        {
             Ok(bob) => break bob,
             Err(JoinError::Start(StartError::Bind(_))) if started.elapsed() < HANG => {
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -100,7 +112,8 @@ async fn joining_again_in_one_process_gets_a_new_epoch_and_delivers_nothing_twic
     let key = directory.path().join("bob.key");
     let ann = join("again").await.unwrap();
     let mut at_ann = ann.subscribe_all();
-    let bob = join("again").identity(&key).resolver(at(&ann)).await.unwrap();
+    let reserved = ReservedPort::new();
+    let bob = join("again").identity(&key).listen(reserved.address()).resolver(at(&ann)).await.unwrap();
     let (node, port, epoch) = (bob.node_id(), bob.local_address(), bob.epoch());
     within(bob.wait_online()).await.unwrap();
     let mut first_inbox = bob.subscribe_all();
@@ -193,7 +206,7 @@ async fn an_unreachable_resolver_does_not_keep_a_node_from_joining() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ticket_leads_to_the_mesh() {
-    let ann = join("party").await.unwrap();
+    let ann = join_with_password("party").await.unwrap();
     let ticket = ann.invite(Some(Duration::from_secs(60))).await.unwrap();
     let listen = "127.0.0.1:0".parse().unwrap();
     let bob = Mesh::join("party").listen(listen).password(PASSWORD).ticket(&ticket).await.unwrap();
@@ -221,7 +234,7 @@ async fn bad_options_are_refused_with_a_reason() {
             assert!(error.contains(part), "{error:?} lacks {part:?}");
         }
     }
-    let taken = join("taken").await.unwrap();
+    let taken = join_with_password("taken").await.unwrap();
     check(Mesh::join("m"), &[".password(", ".certificate(", ".ticket(", ".open()"]).await;
     check(Mesh::join("m").ticket("x"), &["pc1", "paste the whole ticket"]).await;
     // One that says where the mesh is lets nobody in.
@@ -289,10 +302,11 @@ async fn a_restarted_node_finds_its_neighbors_of_before_without_any_resolver() {
     within(cy.wait_online()).await.unwrap();
     // Abruptly, this time.
     drop(cy);
+    let started = Instant::now();
     let cy = loop {
         match join("anchored").identity(&key).await {
             Ok(cy) => break cy,
-            Err(JoinError::Start(StartError::Identity(_))) => {
+            Err(JoinError::Start(StartError::Identity(_))) if started.elapsed() < HANG => {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             Err(error) => panic!("{error}"),

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use peerchannel::resolver::{BoxFuture, Found, MeshKey, Resolver, ResolverError};
 use peerchannel::{Identity, NodeId};
 
-use crate::common::{at, join, next_message, pair, timing, within};
+use crate::common::{at, join, join_with_password, next_message, pair, pair_with_password, timing, within};
+use crate::port::ReservedPort;
 
 /// A join beside resolvers that lie takes no longer than any other may.
 const ONLINE: Duration = Duration::from_secs(10);
@@ -31,11 +32,12 @@ fn record(node: NodeId, address: SocketAddr) -> Found {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_records_lead_nobody_to_a_stranger_or_away_from_the_mesh() {
-    let (ann, bob) = pair("forged").await;
+    let (ann, bob) = pair_with_password("forged").await;
     // It would like to be taken for bob, and can reach nobody by itself.
     let stranger = join("elsewhere").await.unwrap();
     let nobody = || Identity::generate().node_id();
-    let silence = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let port = ReservedPort::new();
+    let silence = port.address();
     let mut forged = vec![
         record(bob.node_id(), stranger.local_address()),
         record(nobody(), ann.local_address()),
@@ -46,7 +48,7 @@ async fn forged_records_lead_nobody_to_a_stranger_or_away_from_the_mesh() {
     forged.extend((0..1000).map(|_| record(nobody(), silence)));
 
     let started = Instant::now();
-    let cleo = join("forged").custom_resolver(Liar(forged)).resolver(at(&ann)).await.unwrap();
+    let cleo = join_with_password("forged").custom_resolver(Liar(forged)).resolver(at(&ann)).await.unwrap();
     let mut inbox = cleo.subscribe_all();
     within(cleo.wait_online()).await.unwrap();
     timing("a join beside forged records", ONLINE, started.elapsed());

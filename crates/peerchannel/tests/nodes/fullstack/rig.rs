@@ -13,9 +13,9 @@ use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::directory::Directory;
-use crate::places::Places;
-use crate::schedule::{JITTER, JOINING, NODES, TREES, UPLINK};
+use super::directory::Directory;
+use super::places::Places;
+use super::schedule::{JITTER, JOINING, NODES, TREES, UPLINK};
 
 /// Longer than anything is on its way.
 const SETTLING: Duration = Duration::from_secs(1);

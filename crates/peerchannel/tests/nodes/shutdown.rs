@@ -1,19 +1,18 @@
 //! A runtime that ends under a mesh: how every program ends that returns early from `main`.
-#![allow(clippy::unwrap_used, clippy::panic)]
-
-mod common;
 
 use std::fmt::Debug;
 use std::future::IntoFuture as _;
+use std::process::Command;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use common::join;
 use peerchannel::resolver::{BoxFuture, Found, MeshKey, Resolver, ResolverError};
 use peerchannel::{FilterView, Verdict};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber, span};
+
+use crate::common::join;
 
 /// Ends a test that hangs.
 const HANG: Duration = Duration::from_secs(60);
@@ -61,10 +60,29 @@ impl Resolver for Silent {
     }
 }
 
+/// Returns `true` if this process runs only the test `name`. Otherwise runs the test in a child
+/// process, asserts that it passed and returns `false`.
+fn in_own_process(name: &str) -> bool {
+    const CHILD: &str = "PEERCHANNEL_ISOLATED_TEST";
+    if std::env::var_os(CHILD).is_some() {
+        return true;
+    }
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    let output = child.args(["--exact", name]).env(CHILD, "1").output().unwrap();
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    // A name that matches no test also exits with status 0.
+    assert!(output.status.success() && stdout.contains(" 1 passed;"), "{stdout}{stderr}");
+    false
+}
+
 /// Local messages are judged on the driver: this filter holds it while the runtime ends around
 /// it, so that the driver finds its tasks cancelled, which else is a matter of luck.
 #[test]
 fn a_runtime_that_ends_under_a_mesh_is_no_fault() {
+    // The subscriber and the panic hook are global, and would record other tests' errors.
+    if !in_own_process("shutdown::a_runtime_that_ends_under_a_mesh_is_no_fault") {
+        return;
+    }
     let errors = Errors::default();
     tracing::subscriber::set_global_default(errors.clone()).unwrap();
     let (panics, default_hook) = (errors.clone(), std::panic::take_hook());

@@ -1,6 +1,4 @@
 //! Nodes on loopback for the tests.
-#![allow(dead_code)] // Each test file uses its part.
-#![allow(clippy::unwrap_used, clippy::panic)] // Helpers of tests.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -9,9 +7,18 @@ use peerchannel::{Events, Incoming, Join, Mesh, MeshEvent, Message, Subscription
 
 pub(crate) const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
-/// A node of its own on loopback, with the password and nobody to find.
+/// A node of an open mesh on loopback, with nobody to find.
 pub(crate) fn join(mesh: &str) -> Join {
-    Mesh::join(mesh).listen("127.0.0.1:0".parse().unwrap()).resolver("static:127.0.0.1:9").password(PASSWORD)
+    on_loopback(mesh).open()
+}
+
+/// The same with a password, which takes about 0.4 s of CPU to stretch.
+pub(crate) fn join_with_password(mesh: &str) -> Join {
+    on_loopback(mesh).password(PASSWORD)
+}
+
+fn on_loopback(mesh: &str) -> Join {
+    Mesh::join(mesh).listen("127.0.0.1:0".parse().unwrap()).resolver("static:127.0.0.1:9")
 }
 
 /// The resolver that finds a node.
@@ -21,6 +28,15 @@ pub(crate) fn at(mesh: &Mesh) -> String {
 
 /// Two nodes of a mesh that are neighbors.
 pub(crate) async fn pair(mesh: &str) -> (Mesh, Mesh) {
+    pair_of(join, mesh).await
+}
+
+/// The same with a password.
+pub(crate) async fn pair_with_password(mesh: &str) -> (Mesh, Mesh) {
+    pair_of(join_with_password, mesh).await
+}
+
+async fn pair_of(join: fn(&str) -> Join, mesh: &str) -> (Mesh, Mesh) {
     // Early events wait for a subscription for one second only.
     let ann = join(mesh).name("ann").await.unwrap();
     let mut at_ann = ann.events();
@@ -40,6 +56,14 @@ pub(crate) const HANG: Duration = Duration::from_secs(50);
 /// Fails a test that waits for what does not come.
 pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(HANG, future).await.expect("it hangs")
+}
+
+/// Reports that a test cannot run on this machine.
+pub(crate) fn skip(name: &str, reason: &str) {
+    eprintln!("SKIPPED {name}: {reason}");
+    let Some(file) = std::env::var_os("PEERCHANNEL_SKIPS") else { return };
+    let mut file = std::fs::OpenOptions::new().append(true).create(true).open(file).unwrap();
+    file.write_all(format!("{name}: {reason}\n").as_bytes()).unwrap();
 }
 
 /// Notes a measured time beside the stated one. Exceeding it is judged by

@@ -8,8 +8,8 @@ use peerchannel_sim::{
     World,
 };
 
-use crate::measured::{Measured, mean};
-use crate::schedule::{
+use super::measured::{Measured, mean};
+use super::schedule::{
     CRASHES, IDLE, JITTER, JOINING, NODES, PAYLOAD, PUBLISHERS, RATE, SETTLED, TRAFFIC, TREES, UPLINK,
 };
 

@@ -8,8 +8,8 @@ use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::oracle::{CHANNEL, Oracle, Publish, Verdict};
-use crate::world::{World, address, ms};
+use super::oracle::{CHANNEL, Oracle, Publish, Verdict};
+use super::world::{World, address, ms};
 
 /// How long a publisher waits for a commit, as on the command line.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -2,7 +2,6 @@
 //!
 //! `PEERCHANNEL_SEED` names the seed of places, joins, traffic, crashes and the network's
 //! chance (docs/testing.md says what it does not decide).
-#![allow(missing_docs, clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 mod directory;
 mod measured;
@@ -122,7 +121,7 @@ fn print_by_size(sent: &[Traffic], seconds: u64) {
 async fn a_mesh_of_whole_nodes_keeps_its_promises_and_the_model_agrees() {
     let (seed, wall) = (seed(), std::time::Instant::now());
     println!(
-        "seed {seed}: PEERCHANNEL_SEED={seed} cargo test -p peerchannel --test fullstack -- --nocapture"
+        "seed {seed}: PEERCHANNEL_SEED={seed} cargo test --workspace --test nodes fullstack:: -- --nocapture"
     );
     let stack = whole_stack(seed).await;
     let (wall, begun) = (wall.elapsed(), std::time::Instant::now());

@@ -3,7 +3,7 @@
 use peerchannel::{Incoming, IncompleteReason};
 use tokio::time::timeout;
 
-use crate::world::{World, ms};
+use super::world::{World, ms};
 
 #[tokio::test(start_paused = true)]
 async fn publishers_with_default_options_do_not_commit_each_other() {

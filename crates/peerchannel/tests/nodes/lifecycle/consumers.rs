@@ -5,7 +5,7 @@ use std::time::Duration;
 use peerchannel::{Config, History, Incoming, Mesh, Subscription};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::world::{World, ms};
+use super::world::{World, ms};
 
 /// Messages of 1 KiB that fill retention three times.
 const MANY: u64 = 6000;

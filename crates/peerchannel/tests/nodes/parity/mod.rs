@@ -1,9 +1,7 @@
 //! What docs/parity.md promises and no other test shows: whole nodes on a simulated network, in
 //! virtual time, through the public API alone.
-#![allow(clippy::unwrap_used, clippy::panic)] // Helpers of tests.
 
 mod channels;
 mod people;
 mod shape;
 mod standing;
-mod world;

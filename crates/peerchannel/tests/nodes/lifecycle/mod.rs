@@ -2,7 +2,6 @@
 //!
 //! `PEERCHANNEL_SEEDS=FIRST..END` chooses the random schedules. A seed fixes the schedule and the
 //! network; keys and the nodes' own random choices differ from run to run.
-#![allow(missing_docs, clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 mod consumers;
 mod oracle;

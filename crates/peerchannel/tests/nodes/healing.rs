@@ -1,0 +1,277 @@
+//! Recovery from a partition and from a stopped process, with the promised times asserted in virtual time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use peerchannel::{DatagramSocket, Events, Incoming, Mesh, MeshEvent, NodeId, Subscription};
+use peerchannel_simnet::{Conditions, Network, Socket};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::time::{advance, sleep};
+
+/// How long the network is cut, or a node is stopped.
+const AWAY: Duration = Duration::from_secs(60);
+
+/// Time to join, and to deliver a message in a healthy mesh.
+const ONLINE: Duration = Duration::from_secs(10);
+
+/// Time until all members report an unreachable neighbor as failed.
+const KNOWN_FAILED: Duration = Duration::from_secs(15);
+
+/// The step by which the clocks advance together.
+const TICK: Duration = Duration::from_millis(10);
+
+#[test]
+fn two_halves_that_were_cut_apart_are_one_mesh_again_within_thirty_seconds() {
+    let (all, halves) = (0..12, [0..6, 6..12]);
+    let mut world = World::new();
+    for index in all.clone() {
+        // Only the first node of the second half knows the first half.
+        world.start(index / 6, if index == 6 { 0 } else { index / 6 * 6 }, Clock::Shared);
+    }
+    world.until("all have joined", ONLINE, |world| world.is_mesh(all.clone()));
+    all.clone().for_each(|index| world.publish(index));
+    world.until("the first messages", ONLINE, |world| world.has_all_messages(all.clone()));
+    // Six neighbors include one in the other half, who will notice the cut.
+    world.until("links between the halves", 5 * ONLINE, |world| {
+        world.members.iter().all(|member| member.neighbors.len() >= 6)
+    });
+
+    world.cut.store(true, Ordering::Relaxed);
+    let mut apart = world
+        .until("two meshes", KNOWN_FAILED, |world| halves.iter().all(|half| world.is_mesh(half.clone())));
+    all.clone().chain(all.clone()).for_each(|index| world.publish(index));
+    apart += world.until("messages within each half", ONLINE, |world| {
+        halves.iter().all(|half| world.has_all_messages(half.clone()))
+    });
+    world.run(AWAY - apart);
+
+    world.cut.store(false, Ordering::Relaxed);
+    let promised = Duration::from_secs(30);
+    let merged = world.until("one mesh", promised, |world| world.is_mesh(all.clone()));
+    all.clone().for_each(|index| world.publish(index));
+    world
+        .until("the messages of both halves", promised - merged, |world| world.has_all_messages(all.clone()));
+}
+
+#[test]
+fn a_node_that_was_stopped_for_a_minute_is_back_within_five_seconds() {
+    const SLEEPER: usize = 4;
+    let (all, awake) = (0..5, 0..SLEEPER);
+    let mut world = World::new();
+    for index in all.clone() {
+        world.start(0, 0, if index == SLEEPER { Clock::Stoppable } else { Clock::Shared });
+    }
+    world.until("all are linked", ONLINE, |world| {
+        world.is_mesh(all.clone()) && world.members.iter().all(|member| member.neighbors.len() == 4)
+    });
+    world.publish(SLEEPER);
+    world.publish(0);
+    world.until("the first messages", ONLINE, |world| world.has_all_messages(all.clone()));
+
+    world.stopped = true;
+    let noticed = world.until("the failure is known", KNOWN_FAILED, |world| world.is_mesh(awake.clone()));
+    for _ in 0..20 {
+        world.publish(0);
+        world.publish(3);
+    }
+    world.run(AWAY - noticed);
+
+    world.stopped = false;
+    world.stoppable.block_on(advance(AWAY));
+    let promised = Duration::from_secs(5);
+    let back = world.until("it is a member again", promised, |world| world.is_mesh(all.clone()));
+    world.publish(SLEEPER);
+    world.publish(0);
+    world.until("it has caught up", promised - back, |world| {
+        world.is_mesh(all.clone()) && world.has_all_messages(all.clone())
+    });
+    let paused = world.members[SLEEPER].paused;
+    assert!(paused > Duration::from_secs(40), "it reported a pause of {paused:?}");
+    assert!(world.members.iter().all(|member| member.gaps == 0), "nothing was lost");
+}
+
+/// The runtime that a node runs on.
+#[derive(Clone, Copy)]
+enum Clock {
+    Shared,
+    Stoppable,
+}
+
+/// Nodes on a simulated network. Two paused runtimes advance in lockstep, so one can be stopped.
+struct World {
+    members: Vec<Member>,
+    network: Network,
+    cut: Arc<AtomicBool>,
+    stopped: bool,
+    stoppable: Runtime,
+    shared: Runtime,
+}
+
+impl World {
+    fn new() -> Self {
+        let runtime = || Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+        let (shared, stoppable) = (runtime(), runtime());
+        let network = shared.block_on(async { Network::new(1, Conditions::default(), |_, _| TICK) });
+        Self { members: Vec::new(), network, cut: Arc::default(), stopped: false, stoppable, shared }
+    }
+
+    fn runtime(&self, clock: Clock) -> &Runtime {
+        match clock {
+            Clock::Shared => &self.shared,
+            Clock::Stoppable => &self.stoppable,
+        }
+    }
+
+    /// Starts a node on one side of the cut, with the address of the node `seed`.
+    fn start(&mut self, side: usize, seed: usize, clock: Clock) {
+        let address = SocketAddr::from(([10, self.members.len() as u8, side as u8, 1], 4000));
+        let seed = self.members.get(seed).map_or(address, |seed| seed.mesh.local_address());
+        let socket = CuttableSocket {
+            socket: self.network.socket(address),
+            cut: self.cut.clone(),
+            network_runtime: self.shared.handle().clone(),
+        };
+        let member = self.runtime(clock).block_on(async {
+            let join = Mesh::join("m").open().socket(socket).resolver(format!("static:{seed}"));
+            Member::new(join.await.unwrap(), clock)
+        });
+        self.members.push(member);
+    }
+
+    fn publish(&mut self, index: usize) {
+        let member = &self.members[index];
+        self.runtime(member.clock).block_on(member.mesh.channel("c").publish("text")).unwrap();
+        self.members[index].published += 1;
+    }
+
+    fn run(&mut self, time: Duration) {
+        for _ in 0..time.as_millis() / TICK.as_millis() {
+            self.shared.block_on(async { sleep(TICK).await });
+            if !self.stopped {
+                self.stoppable.block_on(async { sleep(TICK).await });
+            }
+            self.members.iter_mut().for_each(Member::read);
+        }
+    }
+
+    /// Runs until the condition holds, and returns how long that took.
+    fn until(&mut self, what: &str, limit: Duration, holds: impl Fn(&Self) -> bool) -> Duration {
+        let mut elapsed = Duration::ZERO;
+        while !holds(self) {
+            assert!(elapsed < limit, "{what}: not within {limit:?}");
+            self.run(TICK);
+            elapsed += TICK;
+        }
+        println!("{what}: {elapsed:?}");
+        elapsed
+    }
+
+    /// Whether each of these nodes sees exactly these nodes as members.
+    fn is_mesh(&self, nodes: Range<usize>) -> bool {
+        let members = &self.members[nodes];
+        let ids: BTreeSet<NodeId> = members.iter().map(|member| member.mesh.node_id()).collect();
+        members.iter().all(|member| member.alive == ids)
+    }
+
+    /// Whether each of these nodes got every message of the others, or a gap in its place.
+    fn has_all_messages(&self, nodes: Range<usize>) -> bool {
+        let members = &self.members[nodes];
+        members.iter().all(|member| {
+            let mut others = members.iter().filter(|other| other.mesh.node_id() != member.mesh.node_id());
+            others.all(|other| *member.received.get(&other.mesh.node_id()).unwrap_or(&0) == other.published)
+        })
+    }
+}
+
+/// A node and what it has reported.
+struct Member {
+    mesh: Mesh,
+    clock: Clock,
+    events: Events,
+    inbox: Subscription,
+    /// Includes the node itself.
+    alive: BTreeSet<NodeId>,
+    neighbors: BTreeSet<NodeId>,
+    published: u64,
+    /// The last sequence number of each publisher.
+    received: BTreeMap<NodeId, u64>,
+    gaps: usize,
+    paused: Duration,
+}
+
+impl Member {
+    fn new(mesh: Mesh, clock: Clock) -> Self {
+        Self {
+            events: mesh.events(),
+            inbox: mesh.channel("c").subscribe(),
+            alive: BTreeSet::from([mesh.node_id()]),
+            neighbors: BTreeSet::new(),
+            published: 0,
+            received: BTreeMap::new(),
+            gaps: 0,
+            paused: Duration::ZERO,
+            mesh,
+            clock,
+        }
+    }
+
+    /// Takes what is queued. Panics on a duplicate, a reordering or an unreported loss.
+    fn read(&mut self) {
+        while let Some(event) = self.events.try_next() {
+            match event {
+                MeshEvent::MemberUp { node, .. } => _ = self.alive.insert(node),
+                MeshEvent::MemberDown { node, .. } => _ = self.alive.remove(&node),
+                MeshEvent::NeighborUp { node, .. } => _ = self.neighbors.insert(node),
+                MeshEvent::NeighborDown { node, .. } => _ = self.neighbors.remove(&node),
+                MeshEvent::Paused { lasted } => self.paused = lasted,
+                _ => {}
+            }
+        }
+        while let Some(item) = self.inbox.try_next() {
+            let (from, first, last) = match &item {
+                Incoming::Message(message) => (message.from, message.sequence, message.sequence),
+                Incoming::Gap(gap) => (gap.from, gap.first, gap.last),
+                _ => continue,
+            };
+            self.gaps += usize::from(matches!(item, Incoming::Gap(_)));
+            let before = self.received.insert(from, last.get()).unwrap_or(0);
+            assert_eq!(first.get(), before + 1, "{item}");
+        }
+    }
+}
+
+/// Drops datagrams to the other side while the network is cut. The third byte of an address is its side.
+#[derive(Debug)]
+struct CuttableSocket {
+    socket: Socket,
+    cut: Arc<AtomicBool>,
+    network_runtime: Handle,
+}
+
+impl DatagramSocket for CuttableSocket {
+    fn local_address(&self) -> io::Result<SocketAddr> {
+        self.socket.local_address()
+    }
+
+    fn send(&self, to: SocketAddr, datagram: &[u8]) {
+        let side = |address| match address {
+            SocketAddr::V4(address) => Some(address.ip().octets()[2]),
+            SocketAddr::V6(_) => None,
+        };
+        if !self.cut.load(Ordering::Relaxed) || side(to) == side(self.local_address().unwrap()) {
+            // The network must date the datagram by its own clock, not the sender's.
+            let _entered = self.network_runtime.enter();
+            self.socket.send(to, datagram);
+        }
+    }
+
+    fn poll_recv(&self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<(usize, SocketAddr)>> {
+        self.socket.poll_recv(cx, buffer)
+    }
+}
