@@ -1,6 +1,4 @@
 //! Revocation verdicts, compared with `openssl verify -crl_check_all` on a PKI that OpenSSL generates.
-#![cfg(target_os = "linux")] // Other systems ship LibreSSL, or no `openssl` command.
-#![allow(clippy::unwrap_used, clippy::panic)] // Helpers of tests.
 
 use std::fs;
 use std::process::{Command, Output};

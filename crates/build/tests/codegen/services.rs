@@ -1,5 +1,4 @@
 //! What the generated code does between nodes.
-#![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -11,7 +10,7 @@ use peerchannel::{Mesh, RequestError};
 
 /// The golden text is compiled here as a program has it, under the lints of this workspace.
 mod chat {
-    include!("generated/chat.rs");
+    include!("../generated/chat.rs");
 }
 
 /// Tells the test what it hears, and counts it.

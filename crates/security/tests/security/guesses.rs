@@ -1,5 +1,4 @@
 //! A hundred thousand guesses of a password: how many of them a node lets anyone make.
-#![allow(clippy::unwrap_used, clippy::panic)] // Tests.
 
 use std::net::IpAddr;
 use std::time::Duration;

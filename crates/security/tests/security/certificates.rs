@@ -1,5 +1,4 @@
 //! Meshes with certificates: whom the authorities make a member, and how two nodes show it.
-#![allow(clippy::unwrap_used, clippy::panic)] // Helpers of tests.
 
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
