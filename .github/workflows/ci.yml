@@ -25,6 +25,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal --component rustfmt --component clippy
+      # The other systems run the tests with cargo alone, which keeps that path tested.
+      - run: cargo install cargo-nextest --locked --version '^0.9'
       # Network namespaces and installing iproute2 need root.
       - run: sudo --preserve-env=PATH,HOME,CARGO_TERM_COLOR,CARGO_INCREMENTAL .ci/run
 

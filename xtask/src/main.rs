@@ -9,6 +9,7 @@ mod ci;
 mod codegen;
 mod compat;
 mod fuzz;
+mod nextest;
 mod package;
 mod performance;
 mod process;
@@ -21,7 +22,9 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  test [--timings] [FILTER...]   build and run every test, example and doc test of the workspace;
+  test [--timings] [--no-nextest] [FILTER...]
+                                 build and run every test, example and doc test of the workspace,
+                                 with cargo-nextest if it is installed (unless --no-nextest);
                                  ends with what was skipped and why. --timings adds a table of
                                  stated against measured times and fails where one is exceeded
   ci                             everything .ci/run does: fmt, tidy, codegen --check, clippy, test,

@@ -1,5 +1,7 @@
 //! Builds and runs every test, example and doc test of the workspace.
 //!
+//! Uses cargo-nextest if it is installed and `cargo test` otherwise. Neither retries a test.
+//!
 //! A test that cannot run on this machine says so instead of passing silently: it appends a
 //! line `name: reason` to the file named by `PEERCHANNEL_SKIPS`. One that measures a time the
 //! documentation states appends `name<TAB>stated ms<TAB>measured ms` to the file named by
@@ -10,15 +12,19 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::SystemTime;
 
 use crate::process::{cargo, is_there, shown, target_dir};
-use crate::tidy;
+use crate::{nextest, tidy};
 
-/// What the lines `test result: …` add up to.
+/// Everything but doc tests, which only cargo can run, and benches, which clippy builds.
+const TARGETS: &[&str] = &["--workspace", "--locked", "--tests", "--examples"];
+
+/// The results of a run.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Totals {
     binaries: usize,
@@ -50,30 +56,36 @@ fn report_file() -> Result<PathBuf, String> {
 }
 
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
-    let timings = args.contains(&"--timings");
-    let filters: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--timings").collect();
-    if let Some(unknown) = filters.iter().find(|arg| arg.starts_with('-')) {
-        return Err(format!("test: unknown option {unknown}: it takes --timings and names of tests"));
+    let (options, filters): (Vec<&str>, Vec<&str>) = args.iter().partition(|arg| arg.starts_with('-'));
+    if let Some(unknown) = options.iter().find(|option| !["--timings", "--no-nextest"].contains(option)) {
+        return Err(format!("test: unknown option {unknown}: use --timings, --no-nextest or test names"));
     }
+    let timings = options.contains(&"--timings");
     c_compiler()?;
     let notes = Notes::fresh(&target_dir()?.join("xtask"))?;
     let mut totals = Totals::default();
     let began = SystemTime::now();
-    // Two runs because cargo runs doc tests only by themselves. Benches are built by clippy.
-    let runs: [&[&str]; 2] = [
-        &["test", "--workspace", "--locked", "--no-fail-fast", "--tests", "--examples"],
-        &["test", "--workspace", "--locked", "--no-fail-fast", "--doc"],
-    ];
-    let mut outcome = Ok(());
-    for arguments in runs {
-        let mut command = cargo(arguments);
+    let cargo_test = |targets: &[&str]| {
+        let mut command = cargo(&["test", "--no-fail-fast"]);
+        command.args(targets).env("RUST_TEST_THREADS", threads().to_string());
         command
-            .arg("--")
-            .args(&filters)
-            .env("RUST_TEST_THREADS", threads().to_string())
-            .env("PEERCHANNEL_SKIPS", &notes.skips)
-            .env("PEERCHANNEL_TIMINGS", &notes.timings);
-        if let Err(error) = counted(&mut command, &mut totals) {
+    };
+    let mut runs: Vec<(Command, Runner)> = Vec::new();
+    if !options.contains(&"--no-nextest") && nextest::is_installed() {
+        let listing = nextest::list(TARGETS, &filters)?;
+        totals.add_listing(&listing);
+        let mut command = nextest::run_command(TARGETS);
+        command.arg(format!("--test-threads={}", threads()));
+        runs.push((command, Runner::Nextest));
+    } else {
+        runs.push((cargo_test(TARGETS), Runner::Cargo));
+    }
+    runs.push((cargo_test(&["--workspace", "--locked", "--doc"]), Runner::Cargo));
+    let mut outcome = Ok(());
+    for (mut command, runner) in runs {
+        command.arg("--").args(&filters);
+        command.env("PEERCHANNEL_SKIPS", &notes.skips).env("PEERCHANNEL_TIMINGS", &notes.timings);
+        if let Err(error) = counted(command, runner, &mut totals) {
             outcome = Err(error);
         }
     }
@@ -96,10 +108,10 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if outcome.is_ok() && filters.is_empty() { tidy::run_named_tests() } else { outcome }
 }
 
-/// Tests at a time: many wait for real processes, so one more than there are processors.
+/// Tests at a time: many wait for real processes, so four more than there are processors.
 fn threads() -> usize {
     let said = std::env::var("RUST_TEST_THREADS").ok().and_then(|count| count.parse().ok());
-    said.unwrap_or_else(|| std::thread::available_parallelism().map_or(2, |count| count.get() + 1))
+    said.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, NonZero::get) + 4)
 }
 
 /// The outcomes, in which a test that said that it cannot run here is no longer `ok`.
@@ -157,35 +169,71 @@ fn c_compiler() -> Result<(), String> {
         .into())
 }
 
-/// Runs a test command, passes its output on and counts.
-fn counted(command: &mut Command, totals: &mut Totals) -> Result<(), String> {
-    let name = shown(command);
+#[derive(Debug, Clone, Copy)]
+enum Runner {
+    /// Reports on stdout.
+    Cargo,
+    /// Reports on stderr.
+    Nextest,
+}
+
+/// Runs a test command, copies its report to stdout and counts the results.
+fn counted(mut command: Command, runner: Runner, totals: &mut Totals) -> Result<(), String> {
+    let name = shown(&command);
     eprintln!("$ {name}");
-    let mut child =
-        command.stdout(Stdio::piped()).spawn().map_err(|e| format!("cannot start `{name}`: {e}"))?;
-    if let Some(output) = child.stdout.take() {
-        let mut stdout = std::io::stdout().lock();
-        for line in BufReader::new(output).split(b'\n') {
-            let line = line.map_err(|e| format!("`{name}`: {e}"))?;
-            let line = String::from_utf8_lossy(&line);
-            totals.add(&line);
-            writeln!(stdout, "{}", line.trim_end_matches('\r')).map_err(|e| e.to_string())?;
+    let failed = |error: io::Error| format!("`{name}`: {error}");
+    let (report, writer) = io::pipe().map_err(failed)?;
+    match runner {
+        Runner::Cargo => command.stdout(writer),
+        Runner::Nextest => command.stderr(writer),
+    };
+    let mut child = command.spawn().map_err(|e| format!("cannot start `{name}`: {e}"))?;
+    // The command holds a write end of the pipe, which would keep it open.
+    drop(command);
+    let mut stdout = io::stdout().lock();
+    for line in BufReader::new(report).split(b'\n') {
+        let line = line.map_err(failed)?;
+        let line = String::from_utf8_lossy(&line);
+        let line = line.trim_end_matches('\r');
+        match runner {
+            Runner::Cargo => totals.add(line),
+            Runner::Nextest => totals.add_nextest(line),
         }
+        writeln!(stdout, "{line}").map_err(failed)?;
     }
-    let status = child.wait().map_err(|e| format!("`{name}`: {e}"))?;
+    let status = child.wait().map_err(failed)?;
     if status.success() { Ok(()) } else { Err(format!("`{name}` ended with {status}")) }
 }
 
 impl Totals {
+    fn note(&mut self, name: &str, outcome: &str) {
+        if outcome == "FAILED" {
+            self.names_of_failed.push(name.to_owned());
+        }
+        self.outcomes += &format!("{outcome} {}\n", name.rsplit("::").next().unwrap_or(name));
+    }
+
+    fn add_listing(&mut self, listing: &nextest::Listing) {
+        self.binaries += listing.binaries;
+        for name in &listing.ignored {
+            self.ignored += 1;
+            self.note(name, "ignored");
+        }
+    }
+
+    fn add_nextest(&mut self, line: &str) {
+        let Some(test) = nextest::parse_status(line) else { return };
+        let (count, outcome) =
+            if test.passed { (&mut self.passed, "ok") } else { (&mut self.failed, "FAILED") };
+        *count += 1;
+        self.note(test.name, outcome);
+    }
+
     /// Counts `test result: ok. 12 passed; 0 failed; 1 ignored; …` and notes the names in
     /// `test a::name ... FAILED`; other lines count nothing.
     fn add(&mut self, line: &str) {
         if let Some((name, outcome)) = line.strip_prefix("test ").and_then(|rest| rest.split_once(" ... ")) {
-            if outcome == "FAILED" {
-                self.names_of_failed.push(name.to_owned());
-            }
-            let name = name.rsplit("::").next().unwrap_or(name);
-            self.outcomes += &format!("{} {name}\n", outcome.split(',').next().unwrap_or_default());
+            self.note(name, outcome.split(',').next().unwrap_or_default());
         }
         let Some((_, counts)) = line.split_once("test result: ").and_then(|(_, rest)| rest.split_once(". "))
         else {
@@ -272,6 +320,19 @@ mod tests {
         let names_of_failed = vec!["another::name".to_owned()];
         let outcomes = "ok a_name\nFAILED name\nignored slow\n".to_owned();
         let expected = Totals { binaries: 2, passed: 14, failed: 1, ignored: 1, names_of_failed, outcomes };
+        assert_eq!(totals, expected);
+    }
+
+    #[test]
+    fn nextest_results_give_the_same_report() {
+        let mut totals = Totals::default();
+        totals.add_listing(&nextest::Listing { binaries: 2, ignored: vec!["slow".into()] });
+        totals.add_nextest("        PASS [   0.004s] (1/2) a a_name");
+        totals.add_nextest("        FAIL [   0.004s] (2/2) a::tests another::name");
+        totals.add_nextest("    test result: FAILED. 0 passed; 1 failed; 0 ignored; 0 measured");
+        let names_of_failed = vec!["another::name".to_owned()];
+        let outcomes = "ignored slow\nok a_name\nFAILED name\n".to_owned();
+        let expected = Totals { binaries: 2, passed: 1, failed: 1, ignored: 1, names_of_failed, outcomes };
         assert_eq!(totals, expected);
     }
 
