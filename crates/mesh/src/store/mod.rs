@@ -12,6 +12,7 @@ mod evicted;
 mod newest;
 mod values;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -43,8 +44,31 @@ pub(crate) struct Retained {
     pub(crate) route: Route,
 }
 
-/// Batches of one stream by their first sequence, each with when it was kept.
-type Ring = BTreeMap<Sequence, (u64, Retained)>;
+/// The batches of one stream.
+#[derive(Debug, Default)]
+struct Ring {
+    /// By first sequence, each with when it was kept.
+    batches: BTreeMap<Sequence, (u64, Retained)>,
+    /// The publish time of the last batch. Cached, because a history request ranks all streams by it.
+    newest_ms: u64,
+}
+
+impl Ring {
+    fn insert(&mut self, age: u64, retained: Retained) {
+        self.batches.insert(retained.batch.first(), (age, retained));
+        self.update_newest();
+    }
+
+    fn remove(&mut self, first: Sequence) -> Option<Retained> {
+        let (_, retained) = self.batches.remove(&first)?;
+        self.update_newest();
+        Some(retained)
+    }
+
+    fn update_newest(&mut self) {
+        self.newest_ms = self.batches.last_key_value().map_or(0, |(_, (_, last))| last.batch.published_ms());
+    }
+}
 
 /// The rings of one mesh.
 #[derive(Debug)]
@@ -87,7 +111,7 @@ impl Store {
     pub(crate) fn keep(&mut self, stream: &StreamId, retained: Retained) {
         self.keep_values(stream, &retained);
         let first = retained.batch.first();
-        if let Some((_, old)) = self.rings.get(stream).and_then(|ring| ring.get(&first)) {
+        if let Some((_, old)) = self.rings.get(stream).and_then(|ring| ring.batches.get(&first)) {
             if payloads(&old.batch) >= payloads(&retained.batch) {
                 return;
             }
@@ -97,8 +121,8 @@ impl Store {
         self.next += 1;
         self.count(stream.origin, cost(&retained), 0);
         let place = self.rings.place(stream);
-        let place = place.unwrap_or_else(|_| self.rings.insert(stream.clone(), Ring::new()));
-        self.rings.at_mut(place).insert(first, (age, retained));
+        let place = place.unwrap_or_else(|_| self.rings.insert(stream.clone(), Ring::default()));
+        self.rings.at_mut(place).insert(age, retained);
         self.shrink();
     }
 
@@ -115,13 +139,13 @@ impl Store {
 
     /// The batch that holds this message.
     pub(crate) fn find(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
-        let (_, (_, retained)) = self.rings.get(stream)?.range(..=sequence).next_back()?;
+        let (_, (_, retained)) = self.rings.get(stream)?.batches.range(..=sequence).next_back()?;
         (retained.batch.last() >= sequence).then_some(retained)
     }
 
     /// The first sequence after this one that is retained.
     pub(crate) fn next_after(&self, stream: &StreamId, sequence: Sequence) -> Option<Sequence> {
-        self.rings.get(stream)?.range(sequence.next()..).next().map(|(first, _)| *first)
+        self.rings.get(stream)?.batches.range(sequence.next()..).next().map(|(first, _)| *first)
     }
 
     /// The batches that hold messages of this range.
@@ -134,7 +158,7 @@ impl Store {
         let ring = self.rings.get(stream);
         let start = self.find(stream, first).map_or(first, |retained| retained.batch.first());
         ring.into_iter()
-            .flat_map(move |ring| ring.range(start..=last.max(start)))
+            .flat_map(move |ring| ring.batches.range(start..=last.max(start)))
             .map(|(_, (_, retained))| retained)
     }
 
@@ -148,15 +172,18 @@ impl Store {
         if part == HistoryPart::Latest {
             return (self.values.list(channel), Vec::new());
         }
-        let streams: Vec<(&StreamId, &Ring)> =
+        let all: Vec<(&StreamId, &Ring)> =
             self.rings.iter().filter(|(stream, _)| stream.channel == *channel).collect();
-        let batches = streams.iter().map(|(_, ring)| {
-            ring.values().rev().map(|(_, retained)| (retained.batch.published_ms(), &retained.batch))
-        });
         // A query by time must not miss earlier epochs because a later one had a slow clock.
-        let newest = Newest::chained(batches, |earlier, later| {
-            matches!(part, HistoryPart::Last(_)) && streams[earlier].0.origin == streams[later].0.origin
+        let continues = |earlier: &StreamId, later: &StreamId| {
+            matches!(part, HistoryPart::Last(_)) && earlier.origin == later.origin
+        };
+        let streams = newest_chains(&all, continues);
+        let batches = streams.iter().map(|(_, ring)| {
+            ring.batches.values().rev().map(|(_, retained)| (retained.batch.published_ms(), &retained.batch))
         });
+        let newest =
+            Newest::chained(batches, |earlier, later| continues(streams[earlier].0, streams[later].0));
         let (mut left, since) = match part {
             HistoryPart::Last(count) => (count as usize, 0),
             HistoryPart::Since { ms, .. } => (usize::MAX, ms),
@@ -181,16 +208,16 @@ impl Store {
         if !matches!(part, HistoryPart::Since { ends: true, .. }) {
             return (ranges, Vec::new());
         }
-        let mut others: Vec<(u64, Position)> = streams
+        let listed: BTreeSet<&StreamId> = found.keys().map(|index| streams[*index].0).collect();
+        let mut others: Vec<(u64, Position)> = all
             .iter()
-            .enumerate()
-            .filter(|(index, _)| !found.contains_key(index))
-            .filter_map(|(_, (stream, ring))| {
-                let (age, retained) = ring.values().next_back()?;
+            .filter(|(stream, _)| !listed.contains(stream))
+            .filter_map(|(stream, ring)| {
+                let (age, retained) = ring.batches.values().next_back()?;
                 Some((*age, Position { stream: (*stream).clone(), contiguous: retained.batch.last() }))
             })
             .collect();
-        others.sort_unstable_by_key(|(age, _)| std::cmp::Reverse(*age));
+        others.sort_unstable_by_key(|(age, _)| Reverse(*age));
         (ranges, others.into_iter().take(LISTED_MAX).map(|(_, position)| position).collect())
     }
 
@@ -221,7 +248,7 @@ impl Store {
         if excess == 0 {
             return;
         }
-        let age = |ring: &Ring| ring.values().map(|(age, _)| *age).max();
+        let age = |ring: &Ring| ring.batches.values().map(|(age, _)| *age).max();
         let mut ages: Vec<(Option<u64>, StreamId)> =
             self.rings.iter().map(|(stream, ring)| (age(ring), stream.clone())).collect();
         ages.sort_unstable();
@@ -252,7 +279,7 @@ impl Store {
     /// Drops everything of a stream.
     fn forget(&mut self, stream: &StreamId) {
         let Some(ring) = self.rings.remove(stream) else { return };
-        let bytes = ring.values().map(|(_, retained)| cost(retained)).sum();
+        let bytes = ring.batches.values().map(|(_, retained)| cost(retained)).sum();
         self.count(stream.origin, 0, bytes);
     }
 
@@ -267,7 +294,7 @@ impl Store {
     /// Of the first batches of an origin's streams, the one that is here for the longest time.
     fn oldest(&self, origin: NodeId) -> Option<(StreamId, Sequence)> {
         let firsts = self.rings.of_origin(origin).filter_map(|(stream, ring)| {
-            let (first, (age, _)) = ring.first_key_value()?;
+            let (first, (age, _)) = ring.batches.first_key_value()?;
             Some((*age, stream, *first))
         });
         firsts.min().map(|(_, stream, first)| (stream.clone(), first))
@@ -275,8 +302,8 @@ impl Store {
 
     fn remove(&mut self, stream: &StreamId, first: Sequence) {
         let Some(ring) = self.rings.get_mut(stream) else { return };
-        let Some((_, retained)) = ring.remove(&first) else { return };
-        if ring.is_empty() {
+        let Some(retained) = ring.remove(first) else { return };
+        if ring.batches.is_empty() {
             self.rings.remove(stream);
         }
         self.count(stream.origin, 0, cost(&retained));
@@ -294,6 +321,24 @@ impl Store {
             self.largest.insert((*share, origin));
         }
     }
+}
+
+/// The streams that a listing can reach, in their order: those of the chains with the newest messages.
+/// A listing ends at the first stream beyond [`LISTED_MAX`], so no older chain has to be read.
+fn newest_chains<'a>(
+    streams: &[(&'a StreamId, &'a Ring)],
+    continues: impl Fn(&StreamId, &StreamId) -> bool,
+) -> Vec<(&'a StreamId, &'a Ring)> {
+    let chains = || streams.chunk_by(|earlier, later| continues(earlier.0, later.0)).enumerate();
+    let rank = |(index, chain): (usize, &[(&StreamId, &Ring)])| {
+        Reverse((chain.last().map(|(_, ring)| ring.newest_ms), index))
+    };
+    let mut ranks: Vec<_> = chains().map(rank).collect();
+    if ranks.len() <= LISTED_MAX {
+        return streams.to_vec();
+    }
+    let oldest = *ranks.select_nth_unstable(LISTED_MAX).1;
+    chains().filter(|chain| rank(*chain) <= oldest).flat_map(|(_, chain)| chain).copied().collect()
 }
 
 fn cost(retained: &Retained) -> usize {
@@ -339,6 +384,25 @@ mod tests {
         assert_eq!(ring.next_after(&stream(1), seq(2)), Some(seq(5)));
         ring.forget(&stream(1));
         assert_eq!(ring.bytes(), 0);
+    }
+
+    #[test]
+    fn of_more_streams_than_a_listing_holds_the_newest_are_listed_and_the_others_are_ends() {
+        let mut store = Store::new(1 << 24);
+        let streams: Vec<StreamId> = (1..=2 * LISTED_MAX as u64)
+            .map(|n| StreamId { epoch: Epoch::new(n).unwrap(), ..stream(1) })
+            .collect();
+        for (index, stream) in streams.iter().enumerate() {
+            // Streams at odd indexes end with a newer batch.
+            for (first, published_ms) in [(1, 1), (2, 1 + index as u64 % 2)] {
+                let batch =
+                    UnsignedBatch::new(seq(first), published_ms, vec![Bytes::new()]).unwrap().sign(None);
+                store.keep(stream, Retained { batch: Arc::new(batch), hops: 0, route: Route::AllLinks });
+            }
+        }
+        let (ranges, ends) = store.history(&streams[0].channel, HistoryPart::Since { ms: 0, ends: true });
+        assert!(ranges.iter().map(StreamRange::stream).eq(streams.iter().skip(1).step_by(2)));
+        assert!(ends.iter().rev().map(|end| &end.stream).eq(streams.iter().step_by(2)));
     }
 
     #[test]
