@@ -118,7 +118,17 @@ fn a_member_on_a_slow_line_is_sent_few_copies_and_waited_for() {
 /// Those behind it cannot know at first whose line is slow.
 #[test]
 fn a_member_that_sends_slowly_is_replaced_by_others_on_the_way() {
-    for slow in [3, 5, 7, 16, 23] {
+    // Runs are deterministic, so the inner nodes of the tree in this one are those of the others.
+    let (mut world, _) = settled(40, &small());
+    let forwarded =
+        |world: &mut World| (0..40).map(|index| world.node(index).stats().forwarded).collect::<Vec<_>>();
+    let before = forwarded(&mut world);
+    publish_all(&mut world, SIZE, 4);
+    world.run_for(SECOND);
+    let after = forwarded(&mut world);
+    let inner: Vec<usize> = (1..40).filter(|index| after[*index] >= before[*index] + 4).take(5).collect();
+    assert_eq!(inner.len(), 5);
+    for slow in inner {
         let (mut world, _) = settled(40, &small());
         world.throttle_sending(slow, 100 << 10);
         let before = world.node(slow).stats().forwarded;
