@@ -39,12 +39,30 @@ async fn serve(postgres: &Postgres, config: ServerConfig) -> Server {
 
 /// A client that knows these instances, in this order.
 fn client(seed: u8, servers: &[&Server]) -> (ServiceResolver, Registration) {
-    let places: Vec<String> = servers.iter().map(|server| server.local_address().to_string()).collect();
-    let uri = format!("service:{}@{}", servers[0].node_id(), places.join(","));
+    let addresses: Vec<SocketAddr> = servers.iter().map(|server| server.local_address()).collect();
+    client_at(seed, servers[0], &addresses)
+}
+
+/// A client that expects this server's identity at these addresses.
+fn client_at(seed: u8, server: &Server, addresses: &[SocketAddr]) -> (ServiceResolver, Registration) {
+    let places: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
+    let uri = format!("service:{}@{}", server.node_id(), places.join(","));
     let ResolverUri::Service(addresses) = uri.parse().unwrap() else { panic!("{uri}") };
     let identity = Identity::from_seed(&[seed; 32]);
     let registration = Registration { mesh: MESH, node: identity.node_id(), addresses: at(seed.into()) };
     (ServiceResolver::new(identity, addresses), registration)
+}
+
+/// Forwards datagrams between a server and its one client, until it is dropped.
+async fn relay(socket: &tokio::net::UdpSocket, server: SocketAddr) {
+    let (mut client, mut buffer) = (server, vec![0; 1 << 16]);
+    loop {
+        let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
+        if from != server {
+            client = from;
+        }
+        let _ = socket.send_to(&buffer[..length], if from == server { client } else { server }).await;
+    }
 }
 
 fn at(port: u16) -> Vec<SocketAddr> {
@@ -293,11 +311,23 @@ async fn an_instance_that_cannot_reach_its_database_is_passed_over() {
     let mut other = Postgres::start().unwrap();
     let (cut_off, well) = (serve(&other, config()).await, serve(&postgres, config()).await);
     other.crash();
-    let (ann, registration) = client(1, &[&cut_off, &well]);
-    let _ = ann.register(&registration).await.expect("by the second address");
-    assert_eq!((cut_off.metrics().registers, well.metrics().registers), (1, 1));
-    let _ = ann.refresh(&registration).await.expect("there at once");
-    assert_eq!(cut_off.metrics().refreshes, 0);
+    // The client races its addresses, so the second stays silent until the first has been asked.
+    let gate = tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let open_gate = async {
+        eventually("the first address is asked", CALL, async || cut_off.metrics().registers > 0).await;
+        relay(&gate, well.local_address()).await;
+    };
+    let (ann, registration) = client_at(1, &well, &[cut_off.local_address(), gate.local_addr().unwrap()]);
+    let calls = async {
+        let _ = ann.register(&registration).await.expect("by the second address");
+        assert_eq!((cut_off.metrics().registers, well.metrics().registers), (1, 1));
+        let _ = ann.refresh(&registration).await.expect("there at once");
+        assert_eq!(cut_off.metrics().refreshes, 0);
+    };
+    tokio::select! {
+        () = calls => {}
+        () = open_gate => unreachable!("the relay does not end"),
+    }
     cut_off.shutdown().await;
     well.shutdown().await;
 }
