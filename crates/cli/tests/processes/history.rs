@@ -141,6 +141,24 @@ fn who_has_a_cursor_and_reads_slowly_misses_nothing() {
 }
 
 #[test]
+fn a_cursor_is_kept_without_history() {
+    let place = Place::open();
+    let mut ann = place.node("ann", &[]);
+    let address = ann.addr();
+
+    let cursor = place.path("place");
+    let more = ["--history", "0", "--count", "1", "--cursor", cursor.to_str().unwrap()];
+    let mut reader = subscribe(&place, &address, &more).stdout(Stdio::piped()).spawn().unwrap();
+    eventually("a new message is printed", ONLINE, || {
+        ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": "new" }));
+        reader.try_wait().unwrap().is_some()
+    });
+    let output = reader.wait_with_output().unwrap();
+    assert!(output.status.success() && cursor.exists(), "{output:?}");
+    assert_eq!(String::from_utf8_lossy(&output.stdout).split_whitespace().last(), Some("new"));
+}
+
+#[test]
 fn subscribe_begins_with_the_latest_value_of_each_key() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
