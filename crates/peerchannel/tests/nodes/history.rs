@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use peerchannel::resolver::{BoxFuture, Found, MeshKey, Resolver, ResolverError};
-use peerchannel::{Config, Cursor, GapReason, History, HistoryError, Incoming, Message, Subscription};
+use peerchannel::{
+    Config, Cursor, GapReason, History, HistoryError, Incoming, Join, Mesh, Message, Subscription,
+};
+use peerchannel_simnet::{Conditions, Network};
 use tokio::sync::watch;
 
-use crate::common::{at, join, next_message, pair, within};
+use crate::common::{join, next_message, pair, within};
 
 /// Names a node as soon as it may.
 #[derive(Debug)]
@@ -29,7 +32,7 @@ impl Resolver for Late {
     }
 }
 
-async fn publish(mesh: &peerchannel::Mesh, numbers: std::ops::Range<u32>) {
+async fn publish(mesh: &Mesh, numbers: std::ops::Range<u32>) {
     let mut last = None;
     for number in numbers {
         last = Some(mesh.channel("log").publish(number.to_string()).await.unwrap());
@@ -51,11 +54,34 @@ fn numbered(numbers: std::ops::Range<u32>, history: bool) -> Vec<(u32, bool)> {
     numbers.map(|number| (number, history)).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// Two members on a simulated network with a delay of 5 ms.
+async fn simulated_pair() -> (Network, Mesh, Mesh) {
+    let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(5));
+    let (ann, bob) = (simulated(&network, 1).await.unwrap(), simulated(&network, 2).await.unwrap());
+    within(ann.wait_online()).await.unwrap();
+    (network, ann, bob)
+}
+
+/// Each host knows the one before it.
+fn simulated(network: &Network, host: u8) -> Join {
+    Mesh::join("history")
+        .open()
+        .socket(network.socket(([10, 0, 0, host], 1).into()))
+        .resolver(format!("static:10.0.0.{}:1", host - 1))
+}
+
+/// Joins when what was published is older than any transit time. A message from shortly before a join may
+/// be delivered as new (docs/protocol.md section 4.16), and on a real clock "shortly" depends on the load.
+async fn join_late(join: Join) -> Mesh {
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    join.await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_late_joiner_gets_the_last_messages_and_then_what_comes() {
-    let (ann, bob) = pair("late").await;
+    let (network, ann, _bob) = simulated_pair().await;
     publish(&ann, 0..20).await;
-    let cid = join("late").resolver(at(&bob)).await.unwrap();
+    let cid = join_late(simulated(&network, 3)).await;
     let mut inbox = within(cid.channel("log").subscribe().history(History::Last(5))).await.unwrap();
     assert_eq!(read(&mut inbox, 5).await, numbered(15..20, true));
     publish(&ann, 20..25).await;
@@ -94,7 +120,7 @@ async fn a_program_goes_on_from_its_cursor_after_a_restart() {
 }
 
 /// Nobody is there to acknowledge.
-async fn publish_alone(mesh: &peerchannel::Mesh, numbers: std::ops::Range<u32>) {
+async fn publish_alone(mesh: &Mesh, numbers: std::ops::Range<u32>) {
     for number in numbers {
         mesh.channel("log").publish(number.to_string()).await.unwrap();
     }
@@ -117,7 +143,7 @@ async fn what_cannot_be_is_said() {
     assert!(matches!(left, Err(HistoryError::Left(_))));
 }
 
-async fn set_values(mesh: &peerchannel::Mesh, count: u32) {
+async fn set_values(mesh: &Mesh, count: u32) {
     for key in 0..count {
         let published = mesh.channel("log").publish_keyed(key.to_string(), vec![0; 1000]).await.unwrap();
         within(published.committed()).await.unwrap();
@@ -137,13 +163,13 @@ async fn there_is_no_cursor_in_the_middle_of_the_latest_values() {
     assert!(inbox.cursor().is_some());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn latest_values_that_do_not_fit_are_a_gap() {
-    let (ann, _bob) = pair("many").await;
+    let (network, ann, _bob) = simulated_pair().await;
     set_values(&ann, 40).await;
     let mut config = Config::default();
     config.subscription_bytes = 40_000;
-    let cid = join("many").resolver(at(&ann)).config(config).await.unwrap();
+    let cid = join_late(simulated(&network, 3).config(config)).await;
     let mut inbox = cid.channel("log").subscribe().history(History::Latest).await.unwrap();
     let Some(Incoming::Gap(gap)) = within(inbox.next()).await else { panic!("no gap") };
     assert_eq!((gap.first.get(), gap.reason, gap.history), (1, GapReason::TooMuch, true));
