@@ -20,6 +20,7 @@ mod directory;
 mod dns;
 mod endpoint;
 mod frames;
+mod relay;
 mod steps;
 mod tickets;
 
@@ -82,6 +83,13 @@ impl Target {
             length_max: 2048,
             run: directory::run,
             seeds: directory::seeds,
+        },
+        Self {
+            name: "relay",
+            about: "frames of relays, hole punching probes, echoes, and relay addresses",
+            length_max: 4096,
+            run: relay::run,
+            seeds: relay::seeds,
         },
         Self {
             name: "dns",

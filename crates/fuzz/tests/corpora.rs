@@ -78,6 +78,11 @@ fn directory() {
 }
 
 #[test]
+fn relay() {
+    replay("relay", 5000);
+}
+
+#[test]
 fn dns() {
     replay("dns", 100);
 }
@@ -89,7 +94,8 @@ fn endpoint() {
 
 #[test]
 fn every_target_is_replayed() {
-    let replayed = ["frames", "admission", "tickets", "certificates", "core", "directory", "dns", "endpoint"];
+    let replayed =
+        ["frames", "admission", "tickets", "certificates", "core", "directory", "relay", "dns", "endpoint"];
     let all: Vec<&str> = Target::ALL.iter().map(|target| target.name).collect();
     assert_eq!(all, replayed);
 }

@@ -10,6 +10,8 @@ use std::net::IpAddr;
 
 use rand::Rng;
 
+use peerchannel_wire::RelayAddress;
+
 use crate::registry::{Member, Members};
 
 /// Decides whom a node is told of, and so whom it links to.
@@ -87,7 +89,9 @@ impl MeshShaper for NearFirstShape {
 
 /// The longest prefix that an address of one has in common with an address of the other, in bits.
 fn nearness(one: &Member<'_>, other: &Member<'_>) -> u32 {
-    let pairs = one.addresses().iter().flat_map(|a| other.addresses().iter().map(move |b| (a.ip(), b.ip())));
+    // A shared relay says nothing about distance.
+    let direct = one.addresses().iter().filter(|address| RelayAddress::from_entry(**address).is_none());
+    let pairs = direct.flat_map(|a| other.addresses().iter().map(move |b| (a.ip(), b.ip())));
     pairs.map(|(a, b)| in_common(a, b)).max().unwrap_or(0)
 }
 

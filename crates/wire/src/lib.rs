@@ -78,7 +78,10 @@ pub mod limits;
 mod member;
 mod name;
 mod neighborhood;
+mod probe;
 mod receipt;
+mod relay;
+mod relay_address;
 mod resolver;
 mod roster;
 mod stream;
@@ -118,7 +121,10 @@ pub use large::{Assembly, Chunk, Large, Manifest, Put, Supply};
 pub use member::{Member, MemberFacts, MemberRecord, MemberStatus, UnsignedMember};
 pub use name::{ChannelName, MemberName, MeshName, NameError};
 pub use neighborhood::{Balance, Coordinate, LinkKind, Pong, Shuffle, ShuffledNode};
+pub use probe::{Echo, PathProbe};
 pub use receipt::{Receipt, RollCall};
+pub use relay::{MEMBER_RELAY_ALPN, PathOffer, RELAY_ALPN, RelayFrame, SessionId};
+pub use relay_address::RelayAddress;
 pub use resolver::{
     MeshKey, RESOLVER_ALPN, RegistrationId, ResolverRefusal, ResolverRefusalKind, ResolverReply,
     ResolverRequest,

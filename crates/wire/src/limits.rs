@@ -173,3 +173,15 @@ const _: () = assert!(DIRECT_PAYLOAD_MAX < CONTROL_FRAME_MAX);
 const _: () = assert!(INTERACTIVE_BODY_MAX <= BATCH_BYTES_MAX && BATCH_BYTES_MAX <= FRAMED_BODY_MAX);
 const _: () = assert!(32 * CHUNKS_MAX < FRAMED_BODY_MAX, "a manifest fits a frame");
 const _: () = assert!(BULK_FRAME_MAX < 1 << 28, "four varint bytes of length");
+
+/// Longest datagram that a relay forwards: Ethernet's MTU.
+pub const RELAYED_DATAGRAM_MAX: usize = 1500;
+
+/// Longest frame between a relay and a client: a datagram with its header.
+pub const RELAY_FRAME_MAX: usize = 2048;
+
+/// Most directory services in a ticket.
+pub const TICKET_DIRECTORIES_MAX: usize = 2;
+
+/// Longest URI of a directory service in a ticket, in bytes: a key and four IPv6 addresses fit.
+pub const TICKET_DIRECTORY_MAX: usize = 512;

@@ -19,7 +19,7 @@ use crate::error::{DecodeError, limit};
 use crate::generated as proto;
 use crate::grant::{Grant, GrantTerms};
 use crate::id::{NodeId, Signature};
-use crate::limits::{TICKET_NODES_MAX, TICKET_TEXT_MAX};
+use crate::limits::{TICKET_DIRECTORIES_MAX, TICKET_DIRECTORY_MAX, TICKET_NODES_MAX, TICKET_TEXT_MAX};
 use crate::name::MeshName;
 use crate::transcript::Transcript;
 
@@ -54,6 +54,20 @@ impl TicketFacts {
     /// # Errors
     /// [`TicketError`] if the ticket would name no node or more than 8.
     pub fn unsigned(self) -> Result<UnsignedTicket, TicketError> {
+        self.unsigned_with_directories([])
+    }
+
+    /// Like [`unsigned`](Self::unsigned), for a ticket that also names the mesh's directory services by
+    /// their URIs. It takes the first two that have at most 512 bytes.
+    ///
+    /// # Errors
+    /// As `unsigned`.
+    pub fn unsigned_with_directories(
+        self,
+        directories: impl IntoIterator<Item = String>,
+    ) -> Result<UnsignedTicket, TicketError> {
+        let fitting = directories.into_iter().filter(|uri| uri.len() <= TICKET_DIRECTORY_MAX);
+        let directories: Vec<String> = fitting.take(TICKET_DIRECTORIES_MAX).collect();
         if self.nodes.is_empty() {
             return Err(TicketError::NoNodes);
         }
@@ -70,9 +84,10 @@ impl TicketFacts {
             inviter: Bytes::copy_from_slice(self.inviter.as_bytes()),
             expires_ms: self.expires_ms.unwrap_or(0),
             grant: self.grant.map(Grant::to_proto),
+            directories: directories.clone(),
         }
         .encode_to_vec();
-        Ok(UnsignedTicket { facts: self, encoded: encoded.into() })
+        Ok(UnsignedTicket { facts: self, directories, encoded: encoded.into() })
     }
 }
 
@@ -95,6 +110,7 @@ pub enum TicketError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsignedTicket {
     facts: TicketFacts,
+    directories: Vec<String>,
     encoded: Bytes,
 }
 
@@ -108,7 +124,7 @@ impl UnsignedTicket {
     /// Completes the ticket.
     #[must_use]
     pub fn sign(self, signature: Signature) -> Ticket {
-        Ticket { facts: self.facts, encoded: self.encoded, signature }
+        Ticket { facts: self.facts, directories: self.directories, encoded: self.encoded, signature }
     }
 }
 
@@ -118,6 +134,7 @@ impl UnsignedTicket {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ticket {
     facts: TicketFacts,
+    directories: Vec<String>,
     encoded: Bytes,
     signature: Signature,
 }
@@ -127,6 +144,12 @@ impl Ticket {
     #[must_use]
     pub const fn facts(&self) -> &TicketFacts {
         &self.facts
+    }
+
+    /// The URIs of the mesh's directory services, as the inviter wrote them.
+    #[must_use]
+    pub fn directories(&self) -> &[String] {
+        &self.directories
     }
 
     /// The signature by the inviter's key.
@@ -161,8 +184,11 @@ impl Ticket {
         if content.version != VERSION {
             return Err(ParseTicketError::Version(content.version.to_string()));
         }
+        limit("directories", content.directories.len(), TICKET_DIRECTORIES_MAX)?;
+        content.directories.iter().try_for_each(|uri| limit("directory", uri.len(), TICKET_DIRECTORY_MAX))?;
         Ok(Self {
             facts: facts_from_proto(&content)?,
+            directories: content.directories,
             encoded: message.content,
             signature: Signature::decode(&message.signature)?,
         })

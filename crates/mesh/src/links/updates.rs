@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use peerchannel_wire::{ControlFrame, Extension, Features, LinkKind, NodeAddress, PeerStatus};
+use peerchannel_wire::{ControlFrame, Extension, Features, LinkKind, NodeAddress, PeerStatus, RelayAddress};
 
 use super::Links;
 use super::link::Level;
@@ -119,12 +119,15 @@ impl Links {
     ) -> Option<Cow<'a, NodeAddress>> {
         let own = &cx.me.addresses;
         let is_loopback = |address: &SocketAddr| address.ip().is_loopback();
-        let is_odd = |address: &SocketAddr| is_loopback(address) || own.contains(address);
+        // Many nodes share one relay.
+        let is_own =
+            |address: &SocketAddr| own.contains(address) && RelayAddress::from_entry(*address).is_none();
+        let is_odd = |address: &SocketAddr| is_loopback(address) || is_own(address);
         if !told.addresses().iter().any(is_odd) {
             return Some(Cow::Borrowed(told));
         }
         let is_local = own.iter().any(is_loopback) || self.iter().any(|link| is_loopback(&link.address));
-        let may_be = |address: &&SocketAddr| !own.contains(address) && (is_local || !is_loopback(address));
+        let may_be = |address: &&SocketAddr| !is_own(address) && (is_local || !is_loopback(address));
         NodeAddress::new(told.node(), told.addresses().iter().filter(may_be).copied()).map(Cow::Owned)
     }
 }

@@ -1584,6 +1584,106 @@ impl Supply {
         }
     }
 }
+/// On the stream between a client and its relay, each after a varint length.
+/// Unknown kinds are ignored.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RelayFrame {
+    #[prost(oneof = "relay_frame::Kind", tags = "1, 2, 3, 4, 5")]
+    pub kind: ::core::option::Option<relay_frame::Kind>,
+}
+/// Nested message and enum types in `RelayFrame`.
+pub mod relay_frame {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Hello(super::RelayHello),
+        #[prost(message, tag = "2")]
+        Welcome(super::RelayWelcome),
+        #[prost(message, tag = "3")]
+        Offer(super::PathOffer),
+        #[prost(message, tag = "4")]
+        Packet(super::RelayedPacket),
+        /// The session that a frame was addressed to has ended.
+        #[prost(uint64, tag = "5")]
+        SessionEnded(u64),
+    }
+}
+/// The client's first frame.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RelayHello {
+    /// 32 bytes. Only clients with the same key reach each other.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub mesh_key: ::prost::bytes::Bytes,
+}
+/// The relay's first frame. Repeated when the client's address changes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RelayWelcome {
+    /// The client's address as the relay sees it.
+    #[prost(message, optional, tag = "1")]
+    pub observed: ::core::option::Option<SocketAddress>,
+    /// Others can dial the relay, so the client may advertise it.
+    #[prost(bool, tag = "2")]
+    pub reachable: bool,
+}
+/// Asks a peer for a path, or answers it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PathOffer {
+    /// The receiver. The relay replaces it with the sender.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    /// The receiver's session, or 0 in an offer. The relay replaces it with the sender's.
+    #[prost(uint64, tag = "2")]
+    pub session: u64,
+    #[prost(bool, tag = "3")]
+    pub answer: bool,
+    /// 32 bytes: authenticates probes to the sender.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub probe_key: ::prost::bytes::Bytes,
+    /// The sender's addresses. At most 16.
+    #[prost(message, repeated, tag = "5")]
+    pub candidates: ::prost::alloc::vec::Vec<SocketAddress>,
+    /// Set by the relay: the sender's address as it sees it.
+    #[prost(message, optional, tag = "6")]
+    pub observed: ::core::option::Option<SocketAddress>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RelayedPacket {
+    /// The receiver's session. The relay replaces it with the sender's.
+    #[prost(uint64, tag = "1")]
+    pub session: u64,
+    /// One datagram of the QUIC connection between the two clients.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub datagram: ::prost::bytes::Bytes,
+}
+/// A UDP datagram: the 8 bytes "\0pcprobe", a varint length, this message, zero padding.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PathProbe {
+    /// Derived from the receiver's probe key.
+    #[prost(fixed64, tag = "1")]
+    pub route: u64,
+    /// 0 if no reply is wanted.
+    #[prost(fixed64, tag = "2")]
+    pub challenge: u64,
+    /// The challenge that this probe answers, or 0.
+    #[prost(fixed64, tag = "3")]
+    pub response: u64,
+    /// The sender accepts the connection's packets from the receiver's address.
+    #[prost(bool, tag = "4")]
+    pub ready: bool,
+    /// 32 bytes.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub mac: ::prost::bytes::Bytes,
+}
+/// A UDP datagram: the 8 bytes "\0pcecho1", a varint length, this message, zero padding.
+/// A reply has the length of its request.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Echo {
+    #[prost(fixed64, tag = "1")]
+    pub nonce: u64,
+    /// Present in a reply: the source address of the request.
+    #[prost(message, optional, tag = "2")]
+    pub observed: ::core::option::Option<SocketAddress>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResolverRequest {
     /// Echoed by the reply.
@@ -1806,6 +1906,9 @@ pub struct TicketContent {
     /// With it the ticket admits its holder to a mesh with a password, and has an end.
     #[prost(message, optional, tag = "6")]
     pub grant: ::core::option::Option<Grant>,
+    /// Directory services of the mesh, as `service:` URIs. At most 2.
+    #[prost(string, repeated, tag = "7")]
+    pub directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A secret that members compute from the mesh's password and the terms of the grant.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

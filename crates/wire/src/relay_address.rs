@@ -1,0 +1,118 @@
+//! "Reachable through this relay", written as an entry of an ordinary address list.
+//!
+//! Member records, referrals, registrations, tickets, DHT slots and anchors all carry lists of socket
+//! addresses, and released nodes and services store and forward them. A relay is therefore encoded as an
+//! IPv6 address that is never routed, and all of these formats carry it unchanged
+//! (docs/protocol.md section 8.1):
+//!
+//! | relay | entry |
+//! |---|---|
+//! | IPv4 | `100::7265:6c79:a.b.c.d`, in the discard-only prefix of RFC 6666 |
+//! | IPv6 in `2000::/3` | the same address in `4000::/3`, which is reserved |
+//! | IPv6 in `fd00::/8` | the same address in `9d00::/8`, which is reserved |
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use crate::address::is_dialable;
+
+/// The 96 bits before an IPv4 relay.
+const IPV4_PREFIX: u128 = 0x0100_0000_0000_0000_7265_6c79;
+
+/// Moves an IPv6 relay to its reserved range, and back.
+const IPV6_FLIP: u128 = 0x60 << 120;
+
+/// The address of a relay through which a node can be reached.
+///
+/// ```
+/// use peerchannel_wire::RelayAddress;
+///
+/// let relay = RelayAddress::new("192.0.2.7:4400".parse()?).ok_or("not a relay address")?;
+/// assert_eq!(relay.to_entry().to_string(), "[100::7265:6c79:c000:207]:4400");
+/// assert_eq!(RelayAddress::from_entry(relay.to_entry()), Some(relay));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct RelayAddress(SocketAddr);
+
+impl RelayAddress {
+    /// `None` for an address that means nothing on another network, such as a loopback or link-local one.
+    #[must_use]
+    pub fn new(address: SocketAddr) -> Option<Self> {
+        let ip = address.ip().to_canonical();
+        let is_routable = match ip {
+            IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
+            IpAddr::V6(ip) => matches!(ip.octets()[0], 0x20..=0x3f | 0xfd),
+        };
+        let address = SocketAddr::new(ip, address.port());
+        (is_routable && is_dialable(&address)).then_some(Self(address))
+    }
+
+    /// The relay that an entry of an address list stands for, or `None` for a direct address.
+    #[must_use]
+    pub fn from_entry(entry: SocketAddr) -> Option<Self> {
+        let IpAddr::V6(ip) = entry.ip() else { return None };
+        let ip = if ip.to_bits() >> 32 == IPV4_PREFIX {
+            let [.., a, b, c, d] = ip.octets();
+            IpAddr::V4(Ipv4Addr::new(a, b, c, d))
+        } else if matches!(ip.octets()[0], 0x40..=0x5f | 0x9d) {
+            IpAddr::V6(Ipv6Addr::from_bits(ip.to_bits() ^ IPV6_FLIP))
+        } else {
+            return None;
+        };
+        Self::new(SocketAddr::new(ip, entry.port()))
+    }
+
+    /// The entry for an address list.
+    #[must_use]
+    pub fn to_entry(self) -> SocketAddr {
+        let bits = match self.0.ip() {
+            IpAddr::V4(ip) => IPV4_PREFIX << 32 | u128::from(ip.to_bits()),
+            IpAddr::V6(ip) => ip.to_bits() ^ IPV6_FLIP,
+        };
+        SocketAddr::new(Ipv6Addr::from_bits(bits).into(), self.0.port())
+    }
+
+    /// Where the relay listens.
+    #[must_use]
+    pub const fn get(self) -> SocketAddr {
+        self.0
+    }
+
+    /// Separates an address list into its direct addresses and those of its relays.
+    #[must_use]
+    pub fn split(entries: &[SocketAddr]) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
+        let direct = entries.iter().copied().filter(|entry| Self::from_entry(*entry).is_none());
+        let relays = entries.iter().filter_map(|entry| Self::from_entry(*entry)).map(Self::get);
+        (direct.collect(), relays.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(text: &str) -> SocketAddr {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn a_relay_becomes_an_unroutable_entry_and_comes_back() {
+        let check = |relay: &str, entry: &str| {
+            assert_eq!(RelayAddress::new(at(relay)).map(RelayAddress::to_entry), Some(at(entry)));
+            assert_eq!(RelayAddress::split(&[at(entry), at(relay)]), (vec![at(relay)], vec![at(relay)]));
+        };
+        check("10.1.2.3:1", "[100::7265:6c79:a01:203]:1");
+        check("[2001:db8::7]:4400", "[4001:db8::7]:4400");
+        check("[3fff::1]:4400", "[5fff::1]:4400");
+        check("[fd12::1]:4400", "[9d12::1]:4400");
+    }
+
+    #[test]
+    fn an_address_of_one_machine_or_link_is_no_relay() {
+        for address in ["127.0.0.1:1", "[::1]:1", "169.254.1.1:1", "[fe80::1]:1", "0.0.0.0:1", "192.0.2.7:0"]
+        {
+            assert_eq!(RelayAddress::new(at(address)), None, "{address}");
+        }
+        assert_eq!(RelayAddress::from_entry(at("[100::7265:6c79:7f00:1]:1")), None);
+    }
+}
