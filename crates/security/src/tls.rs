@@ -66,7 +66,8 @@ pub enum TlsError {
 pub struct Tls {
     provider: Arc<CryptoProvider>,
     key: Arc<CertifiedKey>,
-    alpn: Vec<u8>,
+    // In order of preference.
+    protocols: Vec<Vec<u8>>,
 }
 
 impl Tls {
@@ -82,7 +83,13 @@ impl Tls {
         let mut spki = SPKI_PREFIX.to_vec();
         spki.extend_from_slice(identity.node_id().as_bytes());
         let key = Arc::new(CertifiedKey::new(vec![CertificateDer::from(spki)], signer));
-        Ok(Self { provider, key, alpn: alpn.to_vec() })
+        Ok(Self { provider, key, protocols: vec![alpn.to_vec()] })
+    }
+
+    /// The same key with other protocols, in order of preference.
+    #[must_use]
+    pub fn with_protocols(&self, protocols: Vec<Vec<u8>>) -> Self {
+        Self { provider: self.provider.clone(), key: self.key.clone(), protocols }
     }
 
     /// The configuration for accepting connections: any node that proves its key.
@@ -95,7 +102,7 @@ impl Tls {
             .with_protocol_versions(&[&version::TLS13])?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(self.key.clone())));
-        config.alpn_protocols = vec![self.alpn.clone()];
+        config.alpn_protocols.clone_from(&self.protocols);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.max_early_data_size = 0;
@@ -115,7 +122,7 @@ impl Tls {
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(self.key.clone())));
-        config.alpn_protocols = vec![self.alpn.clone()];
+        config.alpn_protocols.clone_from(&self.protocols);
         config.resumption = Resumption::disabled();
         config.enable_early_data = false;
         config.enable_sni = false;
@@ -125,7 +132,9 @@ impl Tls {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").field("alpn", &String::from_utf8_lossy(&self.alpn)).finish_non_exhaustive()
+        f.debug_struct("Tls")
+            .field("alpn", &String::from_utf8_lossy(&self.protocols.join(&b',')))
+            .finish_non_exhaustive()
     }
 }
 

@@ -1,6 +1,7 @@
 //! The task that accepts: handshakes side by side, bounded, addresses proved under load, half of the
 //! room left to other networks, and none of these with more than its share of the processor.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use tokio::time::timeout;
 
 use crate::connection::Connection;
 use crate::endpoint::EndpointShared;
+use crate::quic;
 
 /// Handshakes that one network may have at once and then in each second, about an eighth of a core
 /// (measured: 0.4 ms each). A guess: a building whose machines start together is through in a moment.
@@ -40,7 +42,11 @@ pub(crate) async fn run(endpoint: Arc<EndpointShared>, ready: mpsc::Sender<Conne
         // From half load on, a sender proves that it receives at its address before we work
         // for it (RFC 9000 section 8.1).
         let proved = incoming.remote_address_validated();
-        let ip = incoming.remote_address().ip();
+        let Some((peer, _)) = endpoint.routes.locate(incoming.remote_address()) else {
+            incoming.ignore();
+            continue;
+        };
+        let ip = peer.ip();
         let share = networks.take(ip, if proved { handshakes_max } else { claimed_max });
         let crowded = handshakes.len() >= handshakes_max / 2 || share.is_none();
         if handshakes.len() >= handshakes_max {
@@ -51,7 +57,7 @@ pub(crate) async fn run(endpoint: Arc<EndpointShared>, ready: mpsc::Sender<Conne
             // Cannot fail: an unvalidated address may always be retried.
             let _ = incoming.retry();
         } else if let Some(share) = share.filter(|_| rates.take(started.elapsed(), ip)) {
-            handshakes.spawn(handshake(endpoint.clone(), incoming, share, ready.clone()));
+            handshakes.spawn(handshake(endpoint.clone(), incoming, peer, share, ready.clone()));
         } else {
             endpoint.counters.refused.add(1);
             incoming.refuse();
@@ -62,13 +68,15 @@ pub(crate) async fn run(endpoint: Arc<EndpointShared>, ready: mpsc::Sender<Conne
 async fn handshake(
     endpoint: Arc<EndpointShared>,
     incoming: quinn::Incoming,
+    remote: SocketAddr,
     share: NetworkShare,
     ready: mpsc::Sender<Connection>,
 ) {
-    let remote = incoming.remote_address();
-    let accepting = async { incoming.accept()?.await };
+    let windows = endpoint.windows.grant(&endpoint.config, remote);
+    let config = quic::for_peer(&endpoint.server, &endpoint.config, incoming.remote_address(), &windows);
+    let accepting = async { incoming.accept_with(config)?.await };
     let connection = match timeout(endpoint.config.handshake_timeout, accepting).await {
-        Ok(Ok(quic)) => Connection::new(quic, endpoint.config.clone(), &endpoint.meter),
+        Ok(Ok(quic)) => endpoint.adopt(quic, windows),
         Ok(Err(error)) => {
             tracing::debug!(%remote, %error, "handshake failed");
             None

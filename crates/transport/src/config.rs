@@ -6,6 +6,7 @@ use std::time::Duration;
 use peerchannel_wire::limits::{BULK_FRAME_MAX, CONTROL_FRAME_MAX, INTERACTIVE_FRAME_MAX};
 use thiserror::Error;
 
+use crate::congestion::CongestionControl;
 use crate::lane::Lane;
 
 /// The ALPN of this version of the protocol (docs/protocol.md section 1).
@@ -24,6 +25,11 @@ pub struct EndpointConfig {
     pub listen: SocketAddr,
     /// The protocol both sides must name in TLS. Default [`ALPN`] (docs/protocol.md section 1).
     pub alpn: Vec<u8>,
+    /// Further protocols that others may dial; see [`Connection::protocol`](crate::Connection::protocol).
+    /// Default: none.
+    pub other_protocols: Vec<Vec<u8>>,
+    /// Default: [`CongestionControl::LossTolerant`].
+    pub congestion_control: CongestionControl,
     /// An idle connection sends a packet this often, the side that dialed a tenth earlier, so
     /// that the other only has to answer. Default 3 s (docs/protocol.md section 1).
     pub keep_alive: Duration,
@@ -44,6 +50,13 @@ pub struct EndpointConfig {
     pub handshakes_max: usize,
     /// Receive window of one stream, in bytes. Default 1 MiB: 80 Mbit/s at 100 ms.
     pub stream_window: u32,
+    /// Replaces `stream_window`, if it is larger, on connections to public addresses. Default 4 MiB:
+    /// twice the bandwidth-delay product of 160 Mbit/s at 100 ms.
+    pub wan_stream_window: u32,
+    /// Bytes for such windows, of which each connection reserves three. When they are used up, further
+    /// connections get `stream_window`. Default 256 MiB: 21 connections. Memory is only used while a
+    /// reader is behind.
+    pub wan_window_budget: usize,
     /// Receive window of a connection without links, in bytes: what an admitted or unknown
     /// peer can make us hold before a link is up. Each link that is up adds three stream
     /// windows, so that an unread lane cannot starve the others. Default 512 KiB (a guess).
@@ -123,11 +136,15 @@ impl Default for EndpointConfig {
         Self {
             listen: SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
             alpn: ALPN.to_vec(),
+            other_protocols: Vec::new(),
+            congestion_control: CongestionControl::default(),
             keep_alive: Duration::from_secs(3),
             idle_timeout: Duration::from_millis(6300),
             handshake_timeout: Duration::from_secs(5),
             handshakes_max: 64,
             stream_window: 1024 * 1024,
+            wan_stream_window: 4 * 1024 * 1024,
+            wan_window_budget: 256 * MIB,
             base_window: 512 * 1024,
             send_window: 2 * 1024 * 1024 + 256 * 1024,
             control_streams_max: 32,
@@ -159,7 +176,12 @@ impl EndpointConfig {
     /// [`InvalidConfig`] names the first field that cannot.
     pub fn validate(&self) -> Result<(), InvalidConfig> {
         let rules = [
-            (!self.alpn.is_empty() && self.alpn.len() <= 255, "alpn", "must have 1 to 255 bytes"),
+            (is_protocol(&self.alpn), "alpn", "must have 1 to 255 bytes"),
+            (
+                self.other_protocols.iter().all(|name| is_protocol(name)),
+                "other_protocols",
+                "must have 1 to 255 bytes each",
+            ),
             (!self.keep_alive.is_zero(), "keep_alive", "must not be zero"),
             (self.keep_alive < self.idle_timeout, "keep_alive", "must be shorter than idle_timeout"),
             (self.idle_timeout.as_secs() < 3600, "idle_timeout", "must be below an hour"),
@@ -169,7 +191,6 @@ impl EndpointConfig {
             (self.base_window as usize >= CONTROL_FRAME_MAX, "base_window", "must be at least 64 KiB"),
             (self.send_window >= CONTROL_FRAME_MAX as u64, "send_window", "must be at least 64 KiB"),
             (self.control_streams_max >= 1, "control_streams_max", "must be at least 1"),
-            (self.data_lanes_max >= 2, "data_lanes_max", "must be at least 2"),
             (self.datagram_buffer >= 1500, "datagram_buffer", "must hold at least one datagram"),
             (holds_frames(&self.queues), "queues", "must hold the largest frame of each lane"),
             (holds_frames(&self.in_flight), "in_flight", "must hold the largest frame of each lane"),
@@ -180,6 +201,10 @@ impl EndpointConfig {
             .find(|(holds, ..)| !holds)
             .map_or(Ok(()), |(_, field, why)| Err(InvalidConfig { field, why }))
     }
+}
+
+fn is_protocol(name: &[u8]) -> bool {
+    (1..=255).contains(&name.len())
 }
 
 fn holds_frames(limits: &LaneLimits) -> bool {

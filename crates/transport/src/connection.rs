@@ -7,17 +7,24 @@ use std::time::Duration;
 
 use peerchannel_security::node_id_from_spki;
 use peerchannel_wire::NodeId;
+use quinn::crypto::rustls::HandshakeData;
 use rustls::pki_types::CertificateDer;
 use thiserror::Error;
 use tokio::task::AbortHandle;
 
 use crate::config::EndpointConfig;
 use crate::control::ControlStream;
+use crate::path::Path;
 use crate::reason::{CloseReason, ConnectionLost};
 use crate::registry::{self, Registry};
+use crate::routes::{Pinned, Routes, is_virtual};
 use crate::stats::{ConnectionStats, Meter};
+use crate::windows::Windows;
 
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+
+/// The least that [`Connection::limit_backlog`] allows, so that a congestion window can grow.
+const BACKLOG_MIN: u64 = 64 * 1024;
 
 /// A QUIC connection to a node that proved its id, as we proved ours.
 ///
@@ -38,6 +45,19 @@ struct Inner {
     // Why we closed it, for `closed()`.
     closed_locally: Arc<OnceLock<CloseReason>>,
     serving: AbortHandle,
+    routes: Arc<Routes>,
+    // What is reported once its tunnel is gone.
+    first_location: (SocketAddr, Path),
+    unsolicited: bool,
+    _pinned: Option<Pinned>,
+}
+
+/// What an endpoint gives a new connection.
+pub(crate) struct Setup<'a> {
+    pub(crate) config: &'a Arc<EndpointConfig>,
+    pub(crate) routes: &'a Arc<Routes>,
+    pub(crate) meter: &'a Meter,
+    pub(crate) windows: Windows,
 }
 
 /// The TLS exporter gave nothing: the connection is over.
@@ -46,16 +66,32 @@ struct Inner {
 pub struct ExportError;
 
 impl Connection {
-    /// `None` if the peer showed no valid key, which our TLS configuration rules out.
-    pub(crate) fn new(quic: quinn::Connection, config: Arc<EndpointConfig>, above: &Meter) -> Option<Self> {
+    /// `None` if the peer showed no valid key, which our TLS configuration rules out, or if the
+    /// connection's tunnel is gone.
+    pub(crate) fn new(quic: quinn::Connection, setup: Setup<'_>) -> Option<Self> {
+        let Setup { config, routes, meter, windows } = setup;
         let identity = quic.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
         let peer = node_id_from_spki(identity.first()?)?;
-        let registry = Arc::new(Registry::new(quic.clone(), config.clone(), Meter::below(above)));
-        // One task per connection; ends with the connection, which `Drop` closes.
-        let serving = tokio::spawn(registry::serve(registry.clone())).abort_handle();
-        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        let closed_locally = Arc::default();
-        Some(Self { inner: Arc::new(Inner { id, peer, quic, config, registry, closed_locally, serving }) })
+        let remote = quic.remote_address();
+        let first_location = routes.locate(remote)?;
+        let is_direct = !is_virtual(remote);
+        let unsolicited = is_direct && quic.side().is_server() && !routes.lock().has_contacted(remote);
+        let registry = Arc::new(Registry::new(quic.clone(), config.clone(), windows, Meter::below(meter)));
+        let inner = Inner {
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            peer,
+            quic,
+            config: config.clone(),
+            // One task per connection; ends with the connection, which `Drop` closes.
+            serving: tokio::spawn(registry::serve(registry.clone())).abort_handle(),
+            registry,
+            closed_locally: Arc::default(),
+            routes: routes.clone(),
+            first_location,
+            unsolicited,
+            _pinned: is_direct.then(|| routes.pin(remote)),
+        };
+        Some(Self { inner: Arc::new(inner) })
     }
 
     /// A number no other connection of this process has or had.
@@ -71,11 +107,42 @@ impl Connection {
     }
 
     /// Where the peer's packets come from now. Changes when the peer moves (QUIC migration).
-    /// An IPv4 address is given as such, also on a dual-stack socket.
+    /// An IPv4 address is given as such, also on a dual-stack socket. On a relayed path it is the
+    /// address that the relay sees.
     #[must_use]
     pub fn remote_address(&self) -> SocketAddr {
-        let address = self.inner.quic.remote_address();
-        SocketAddr::new(address.ip().to_canonical(), address.port())
+        self.location().0
+    }
+
+    /// How its packets travel now.
+    #[must_use]
+    pub fn path(&self) -> Path {
+        self.location().1
+    }
+
+    fn location(&self) -> (SocketAddr, Path) {
+        self.inner.routes.locate(self.inner.quic.remote_address()).unwrap_or(self.inner.first_location)
+    }
+
+    /// Whether the peer dialed directly, from a host that this endpoint had not recently contacted.
+    /// No NAT or stateful firewall between the two would have let it in.
+    #[must_use]
+    pub fn is_unsolicited(&self) -> bool {
+        self.inner.unsolicited
+    }
+
+    /// The protocol that TLS negotiated (ALPN).
+    #[must_use]
+    pub fn protocol(&self) -> Option<Vec<u8>> {
+        self.inner.quic.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
+    }
+
+    /// Limits written but unacknowledged bytes to twice the present congestion window. For a connection
+    /// without links that carries other connections' packets, which should be dropped rather than queued.
+    /// Call it before each write.
+    pub fn limit_backlog(&self) {
+        let quic = &self.inner.quic;
+        quic.set_send_window(quic.stats().path.cwnd.saturating_mul(2).max(BACKLOG_MIN));
     }
 
     /// The address of this machine that packets of this connection leave from. `None` where

@@ -5,13 +5,15 @@
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+
+use crate::routed_socket::in_family_of;
 
 /// What an endpoint sends and receives datagrams through, where the system's UDP socket will
 /// not do: a proxy, a tunnel, a simulated network.
@@ -109,7 +111,8 @@ impl AsyncUdpSocket for Given {
                 Poll::Pending if received == 0 => return Poll::Pending,
                 Poll::Pending => break,
             };
-            *meta = RecvMeta { addr: self.as_quic_writes(from), len, stride: len, ecn: None, dst_ip: None };
+            let addr = in_family_of(self.address, from);
+            *meta = RecvMeta { addr, len, stride: len, ecn: None, dst_ip: None };
             received += 1;
         }
         Poll::Ready(Ok(received))
@@ -121,17 +124,6 @@ impl AsyncUdpSocket for Given {
 
     fn may_fragment(&self) -> bool {
         false
-    }
-}
-
-impl Given {
-    fn as_quic_writes(&self, from: SocketAddr) -> SocketAddr {
-        match from.ip() {
-            IpAddr::V4(ip) if self.address.is_ipv6() => {
-                SocketAddr::new(ip.to_ipv6_mapped().into(), from.port())
-            }
-            _ => from,
-        }
     }
 }
 

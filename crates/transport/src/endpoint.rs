@@ -5,6 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use peerchannel_security::{Identity, Tls};
 use peerchannel_wire::NodeId;
 use quinn::udp::Transmit;
@@ -17,11 +18,16 @@ use tokio::time::timeout;
 
 use crate::accept;
 use crate::config::{EndpointConfig, InvalidConfig};
-use crate::connection::Connection;
+use crate::connection::{Connection, Setup};
 use crate::datagram_socket::{DatagramSocket, Given, Released};
+use crate::dial::{Dial, Target};
 use crate::gate::{Gate, GatedRuntime, GatedSocket};
 use crate::reason::{CloseReason, ConnectionLost};
+use crate::routed_socket::{RoutedSocket, in_family_of};
+use crate::routes::{Routes, is_virtual};
 use crate::stats::{EndpointCounters, EndpointStats, Meter};
+use crate::tunnel::Tunnel;
+use crate::windows::{WindowBudget, Windows};
 use crate::{quic, socket};
 
 /// QUIC wants a server name; ids are proved by keys, and the name is not sent.
@@ -54,6 +60,9 @@ struct Inner {
 #[derive(Debug)]
 pub(crate) struct EndpointShared {
     pub(crate) quic: quinn::Endpoint,
+    pub(crate) server: quinn::ServerConfig,
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) windows: WindowBudget,
     gate: Arc<Gate>,
     pub(crate) config: Arc<EndpointConfig>,
     pub(crate) meter: Meter,
@@ -62,6 +71,16 @@ pub(crate) struct EndpointShared {
     closing: AtomicBool,
     // QUIC's: the port is free when that lets go of it.
     socket: Weak<GatedSocket>,
+}
+
+impl EndpointShared {
+    /// Wraps a connection whose handshake is complete.
+    pub(crate) fn adopt(&self, quic: quinn::Connection, windows: Windows) -> Option<Connection> {
+        Connection::new(
+            quic,
+            Setup { config: &self.config, routes: &self.routes, meter: &self.meter, windows },
+        )
+    }
 }
 
 /// An endpoint that could not be bound. Nothing is left behind.
@@ -208,13 +227,18 @@ impl Endpoint {
         let local_address = socket.local_addr().map_err(of_socket)?;
         let settings = quic::endpoint_config(identity);
         let gate = Gate::new(probe);
+        let (routes, injected) = Routes::new();
+        let socket = Arc::new(RoutedSocket::new(socket, local_address, routes.clone(), injected));
         let socket = Arc::new(GatedSocket::new(socket, gate.clone()));
         let of_quic = Arc::downgrade(&socket);
         let runtime = Arc::new(GatedRuntime::new(gate.clone()));
-        let quic = quinn::Endpoint::new_with_abstract_socket(settings, Some(server), socket, runtime)
+        let quic = quinn::Endpoint::new_with_abstract_socket(settings, Some(server.clone()), socket, runtime)
             .map_err(of_socket)?;
         let shared = Arc::new(EndpointShared {
             quic,
+            server,
+            routes,
+            windows: WindowBudget::new(&config),
             gate,
             config: Arc::new(config),
             meter: Meter::root(),
@@ -248,13 +272,37 @@ impl Endpoint {
         address: SocketAddr,
         expected: Option<NodeId>,
     ) -> Result<Connection, ConnectError> {
-        let shared = &self.inner.shared;
+        self.dial(Dial::to(address).expecting(expected)).await
+    }
+
+    /// Like [`connect`](Self::connect), through a tunnel or with other protocols.
+    ///
+    /// # Errors
+    /// [`ConnectError`].
+    pub async fn dial(&self, dial: Dial<'_>) -> Result<Connection, ConnectError> {
+        let (shared, Dial { target, expected, protocols }) = (&self.inner.shared, dial);
+        let (remote, _pinned) = match target {
+            Target::Address(address) if is_virtual(address) => {
+                return Err(ConnectError::InvalidAddress { address });
+            }
+            Target::Address(address) => shared.routes.begin_dial(address),
+            Target::Tunnel(tunnel) => (tunnel.address(), None),
+        };
+        let address = match target {
+            Target::Address(address) => address,
+            Target::Tunnel(_) => shared.routes.locate(remote).map_or(remote, |(peer, _)| peer),
+        };
         let lost = |error: &ConnectionError| ConnectionLost::new(error, None);
         let setup = |why: String| ConnectError::Handshake { address, lost: ConnectionLost::Transport(why) };
-        let (config, presented) = quic::client_config(&shared.tls, &shared.config, expected)
+        let tls = match protocols {
+            [] => shared.tls.clone(),
+            _ => shared.tls.with_protocols(protocols.iter().map(|name| name.to_vec()).collect()),
+        };
+        let windows = shared.windows.grant(&shared.config, address);
+        let (config, presented) = quic::client_config(&tls, &shared.config, expected, remote, &windows)
             .map_err(|error| setup(error.to_string()))?;
         let connecting =
-            shared.quic.connect_with(config, address, SERVER_NAME).map_err(|error| match error {
+            shared.quic.connect_with(config, remote, SERVER_NAME).map_err(|error| match error {
                 quinn::ConnectError::EndpointStopping => ConnectError::EndpointClosed,
                 quinn::ConnectError::InvalidRemoteAddress(_) => ConnectError::InvalidAddress { address },
                 error => setup(error.to_string()),
@@ -277,8 +325,7 @@ impl Endpoint {
             Ok(Ok(quic)) => quic,
         };
         shared.counters.dialed.add(1);
-        Connection::new(quic, shared.config.clone(), &shared.meter)
-            .ok_or_else(|| setup("the peer showed no node id".to_owned()))
+        shared.adopt(quic, windows).ok_or_else(|| setup("the peer showed no node id".to_owned()))
     }
 
     /// Sends one byte to an address, where whoever is there ignores it: it lacks the bit that all of QUIC's
@@ -286,18 +333,41 @@ impl Endpoint {
     ///
     /// Returns at once. If the socket has no room or the address cannot be sent to, nothing is sent.
     pub fn knock(&self, address: SocketAddr) {
-        let destination = match address {
-            SocketAddr::V4(to) if self.inner.local_address.is_ipv6() => {
-                SocketAddr::new(to.ip().to_ipv6_mapped().into(), to.port())
-            }
-            _ => address,
-        };
-        let transmit = Transmit { destination, ecn: None, contents: &[0], segment_size: None, src_ip: None };
-        if let Some(socket) = self.inner.shared.socket.upgrade()
+        self.punch(address, &[0]);
+    }
+
+    /// Sends a datagram that is not QUIC from the endpoint's port. Returns at once. If the socket has no
+    /// room or the address cannot be sent to, nothing is sent.
+    pub fn send_raw(&self, address: SocketAddr, datagram: &[u8]) {
+        let destination = in_family_of(self.inner.local_address, address);
+        let is_possible = !is_virtual(address) && destination.is_ipv6() == self.inner.local_address.is_ipv6();
+        let transmit =
+            Transmit { destination, ecn: None, contents: datagram, segment_size: None, src_ip: None };
+        if let Some(socket) = self.inner.shared.socket.upgrade().filter(|_| is_possible)
             && let Err(error) = socket.try_send(&transmit)
         {
-            tracing::debug!(%address, %error, "not knocked at");
+            tracing::debug!(%address, %error, "datagram not sent");
         }
+    }
+
+    /// Like [`send_raw`](Self::send_raw), for a datagram that opens a NAT or firewall to a peer.
+    /// Connections from that host are then not [unsolicited](Connection::is_unsolicited).
+    pub fn punch(&self, address: SocketAddr, datagram: &[u8]) {
+        self.inner.shared.routes.lock().note_contacted(address);
+        self.send_raw(address, datagram);
+    }
+
+    /// Diverts datagrams that begin with `prefix` from QUIC, with their source addresses. The prefix must be
+    /// long enough not to occur by chance. Those that the receiver is too slow for are dropped.
+    #[must_use]
+    pub fn intercept(&self, prefix: &'static [u8]) -> mpsc::Receiver<(SocketAddr, Bytes)> {
+        self.inner.shared.routes.intercept(prefix)
+    }
+
+    /// Opens a tunnel to a peer that is said to be at `peer`. It has no route yet.
+    #[must_use]
+    pub fn open_tunnel(&self, peer: SocketAddr) -> Tunnel {
+        self.inner.shared.routes.open_tunnel(peer)
     }
 
     /// The next connection another node opened and proved its id on. `None` once the endpoint

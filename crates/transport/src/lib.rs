@@ -13,6 +13,9 @@
 //! [`LinkReader::recv`] gives back frames in bulk, with an [`InFlight`] permit that holds the
 //! peer back while its frames are not dealt with. Volatile messages go in datagrams.
 //!
+//! A [`Tunnel`] lets a connection move between a relay and a direct path without noticing. The crate
+//! `peerchannel-nat` decides when.
+//!
 //! # Promises
 //! - Frames of one lane arrive in order, once, whole; lanes do not wait for each other.
 //! - A lane nobody reads blocks neither another lane nor another link of the connection.
@@ -65,37 +68,49 @@ compile_error!(
 mod accept;
 mod byte_stream;
 mod config;
+mod congestion;
 mod connection;
 mod connection_id;
 mod control;
 mod datagram_socket;
+mod dial;
 mod endpoint;
 mod gate;
 mod inlane;
 mod lane;
 mod link;
+mod path;
 mod queue;
 mod quic;
 mod reader;
 mod reason;
 mod registry;
+mod routed_socket;
+mod routes;
 mod socket;
 mod stats;
+mod tunnel;
+mod windows;
 mod writer;
 
 pub use byte_stream::ByteStream;
 pub use config::{ALPN, EndpointConfig, InvalidConfig, LaneLimits};
+pub use congestion::CongestionControl;
 pub use connection::{Connection, ExportError};
 pub use control::{ControlStream, StreamError};
 pub use datagram_socket::DatagramSocket;
+pub use dial::Dial;
 pub use endpoint::{BindError, ConnectError, Endpoint};
 pub use inlane::InFlight;
 pub use lane::Lane;
 pub use link::{DatagramError, EstablishError, Link};
+pub use path::Path;
 pub use queue::{PushError, QueueLevel};
 pub use reader::{LinkEvent, LinkReader};
 pub use reason::{CloseReason, ConnectionLost, LinkLost, Violation};
 pub use stats::{ConnectionStats, EndpointStats, Traffic};
+pub use tunnel::Tunnel;
+pub use windows::is_public;
 
 /// The README's program compiles.
 #[cfg(doctest)]

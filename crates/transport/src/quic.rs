@@ -1,5 +1,6 @@
 //! QUIC's own settings: what we override of quinn's defaults, and the keys that outlive a restart.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,8 @@ use thiserror::Error;
 use crate::config::EndpointConfig;
 use crate::connection_id::ConnectionIds;
 use crate::registry::PARKED_MAX;
+use crate::routes::is_virtual;
+use crate::windows::Windows;
 
 /// Packets of handshakes that wait for us, for all of them together: a client hello with the
 /// post-quantum share fills two packets.
@@ -58,11 +61,12 @@ pub(crate) fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
     config
 }
 
+/// The settings for accepting. Each connection replaces the transport part: see [`for_peer`].
 pub(crate) fn server_config(tls: &Tls, config: &EndpointConfig) -> Result<quinn::ServerConfig, SetupError> {
-    let crypto = QuicServerConfig::try_from(tls.server()?)?;
+    let protocols = [std::slice::from_ref(&config.alpn), &config.other_protocols].concat();
+    let crypto = QuicServerConfig::try_from(tls.with_protocols(protocols).server()?)?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     server
-        .transport_config(Arc::new(transport_config(config, config.keep_alive)))
         .migration(true)
         .max_incoming(config.handshakes_max.saturating_mul(2))
         .incoming_buffer_size(INCOMING_BYTES_EACH)
@@ -70,33 +74,54 @@ pub(crate) fn server_config(tls: &Tls, config: &EndpointConfig) -> Result<quinn:
     Ok(server)
 }
 
+/// The settings for accepting one connection from `remote`.
+pub(crate) fn for_peer(
+    server: &quinn::ServerConfig,
+    config: &EndpointConfig,
+    remote: SocketAddr,
+    windows: &Windows,
+) -> Arc<quinn::ServerConfig> {
+    let mut server = server.clone();
+    server.transport_config(Arc::new(transport_config(config, config.keep_alive, remote, windows)));
+    Arc::new(server)
+}
+
 pub(crate) fn client_config(
     tls: &Tls,
     config: &EndpointConfig,
     expected: Option<NodeId>,
+    remote: SocketAddr,
+    windows: &Windows,
 ) -> Result<(quinn::ClientConfig, peerchannel_security::PresentedNode), SetupError> {
     let (crypto, presented) = tls.client(expected)?;
     let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(crypto)?));
-    let transport = transport_config(config, config.keep_alive.mul_f64(DIALER_KEEPS_ALIVE));
+    let transport = transport_config(config, config.keep_alive.mul_f64(DIALER_KEEPS_ALIVE), remote, windows);
     client.transport_config(Arc::new(transport));
     Ok((client, presented))
 }
 
 /// quinn's defaults are for one server and its clients; a node has many peers it does not
 /// trust yet. Windows and streams start small and grow with each link that is up.
-fn transport_config(config: &EndpointConfig, keep_alive: Duration) -> TransportConfig {
+fn transport_config(
+    config: &EndpointConfig,
+    keep_alive: Duration,
+    remote: SocketAddr,
+    windows: &Windows,
+) -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
         .keep_alive_interval(Some(keep_alive))
         .max_idle_timeout(IdleTimeout::try_from(config.idle_timeout).ok())
         .max_concurrent_bidi_streams(VarInt::from_u32(config.control_streams_max))
         .max_concurrent_uni_streams(VarInt::from_u32(config.data_lanes_max.min(PARKED_MAX)))
-        .stream_receive_window(VarInt::from_u32(config.stream_window))
+        .stream_receive_window(VarInt::from_u32(windows.stream))
         .receive_window(VarInt::from_u32(config.base_window))
         .send_window(u64::from(config.base_window))
         .datagram_receive_buffer_size(Some(config.datagram_buffer))
         .datagram_send_buffer_size(config.datagram_buffer)
-        .mtu_discovery_config(Some(mtu_discovery()))
+        .congestion_controller_factory(config.congestion_control.factory())
+        // A tunnel's path changes without QUIC's knowledge, so a discovered MTU would not last.
+        .mtu_discovery_config((!is_virtual(remote)).then(mtu_discovery))
         .enable_segmentation_offload(true);
     transport
 }

@@ -20,6 +20,7 @@ use crate::lane::Lane;
 use crate::link::LinkShared;
 use crate::reason::{CloseReason, LinkLost, Violation};
 use crate::stats::Meter;
+use crate::windows::Windows;
 
 /// Most lanes of one connection that wait for their link: both lanes of two links.
 pub(crate) const PARKED_MAX: u32 = 4;
@@ -72,6 +73,7 @@ struct Links {
 pub(crate) struct Registry {
     quic: quinn::Connection,
     config: Arc<EndpointConfig>,
+    windows: Windows,
     pub(crate) meter: Meter,
     links: Mutex<Links>,
     // Bumped whenever a parked lane should look again.
@@ -79,8 +81,13 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(quic: quinn::Connection, config: Arc<EndpointConfig>, meter: Meter) -> Self {
-        Self { quic, config, meter, links: Mutex::default(), changed: watch::Sender::new(0) }
+    pub(crate) fn new(
+        quic: quinn::Connection,
+        config: Arc<EndpointConfig>,
+        windows: Windows,
+        meter: Meter,
+    ) -> Self {
+        Self { quic, config, windows, meter, links: Mutex::default(), changed: watch::Sender::new(0) }
     }
 
     /// Counts a control stream that may become a link, until the guard is dropped.
@@ -120,12 +127,12 @@ impl Registry {
     /// each stream of bytes: applications read when they like.
     fn grow_windows(&self, links: &Links) {
         let lanes_max = u64::from(self.config.data_lanes_max);
-        let bytes = links.bytes as u64 * u64::from(self.config.stream_window);
+        let bytes = links.bytes as u64 * u64::from(self.windows.stream);
         let links = u64::try_from(links.established.len()).unwrap_or(lanes_max).min(lanes_max);
         let base = u64::from(self.config.base_window) + bytes;
-        let window = base + 3 * links * u64::from(self.config.stream_window);
+        let window = base + 3 * links * u64::from(self.windows.stream);
         self.quic.set_receive_window(VarInt::from_u64(window).unwrap_or(VarInt::MAX));
-        self.quic.set_send_window(base + links * self.config.send_window);
+        self.quic.set_send_window(base + links * self.windows.link_send);
         let lanes = (u64::from(PARKED_MAX) + 2 * links).min(lanes_max);
         self.quic.set_max_concurrent_uni_streams(VarInt::from_u64(lanes).unwrap_or(VarInt::MAX));
     }

@@ -1,0 +1,44 @@
+//! The options of one outgoing connection.
+
+use std::net::SocketAddr;
+
+use peerchannel_wire::NodeId;
+
+use crate::tunnel::Tunnel;
+
+/// Whom [`Endpoint::dial`](crate::Endpoint::dial) connects to, and how.
+#[derive(Debug, Clone, Copy)]
+#[must_use = "it does nothing until it is given to an endpoint"]
+pub struct Dial<'a> {
+    pub(crate) target: Target<'a>,
+    pub(crate) expected: Option<NodeId>,
+    pub(crate) protocols: &'a [&'a [u8]],
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Target<'a> {
+    Address(SocketAddr),
+    Tunnel(&'a Tunnel),
+}
+
+impl<'a> Dial<'a> {
+    /// Dials a UDP address.
+    pub const fn to(address: SocketAddr) -> Self {
+        Self { target: Target::Address(address), expected: None, protocols: &[] }
+    }
+
+    /// Dials through a tunnel of the same endpoint.
+    pub const fn through(tunnel: &'a Tunnel) -> Self {
+        Self { target: Target::Tunnel(tunnel), expected: None, protocols: &[] }
+    }
+
+    /// Refuses any other node before it learns our id. Default: any node may answer.
+    pub const fn expecting(self, expected: Option<NodeId>) -> Self {
+        Self { expected, ..self }
+    }
+
+    /// Offers these protocols. Default: the endpoint's [`alpn`](crate::EndpointConfig::alpn).
+    pub const fn protocols(self, protocols: &'a [&'a [u8]]) -> Self {
+        Self { protocols, ..self }
+    }
+}

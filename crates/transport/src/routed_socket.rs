@@ -1,0 +1,151 @@
+//! The socket that applies the routing table to what QUIC sends and receives.
+//!
+//! Transmits to real addresses pass unchanged, and a tunnel's direct path only replaces the destination.
+//! Both therefore keep segmentation offload.
+
+use std::io::{self, IoSliceMut};
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::sync::mpsc;
+
+use crate::routes::{Received, Routes, is_virtual};
+
+#[derive(Debug)]
+pub(crate) struct RoutedSocket {
+    socket: Arc<dyn AsyncUdpSocket>,
+    local_address: SocketAddr,
+    routes: Arc<Routes>,
+    injected: Mutex<Injected>,
+}
+
+#[derive(Debug)]
+struct Injected {
+    datagrams: mpsc::Receiver<Received>,
+    /// Relays and the socket take turns, so that neither starves the other.
+    has_turn: bool,
+}
+
+impl RoutedSocket {
+    pub(crate) fn new(
+        socket: Arc<dyn AsyncUdpSocket>,
+        local_address: SocketAddr,
+        routes: Arc<Routes>,
+        datagrams: mpsc::Receiver<Received>,
+    ) -> Self {
+        Self { socket, local_address, routes, injected: Mutex::new(Injected { datagrams, has_turn: false }) }
+    }
+
+    fn poll_relays(
+        &self,
+        datagrams: &mut mpsc::Receiver<Received>,
+        cx: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let mut count = 0;
+        for (buffer, meta) in buffers.iter_mut().zip(meta) {
+            let Poll::Ready(Some((from, datagram))) = datagrams.poll_recv(cx) else { break };
+            let len = datagram.len().min(buffer.len());
+            buffer[..len].copy_from_slice(&datagram[..len]);
+            let addr = in_family_of(self.local_address, from);
+            *meta = RecvMeta { addr, len, stride: len, ecn: None, dst_ip: None };
+            count += 1;
+        }
+        if count == 0 { Poll::Pending } else { Poll::Ready(Ok(count)) }
+    }
+
+    fn poll_socket(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let count = std::task::ready!(self.socket.poll_recv(cx, buffers, meta))?;
+        let table = self.routes.lock();
+        for (buffer, meta) in buffers.iter().zip(meta).take(count) {
+            // Receive offload may join probes with QUIC packets. QUIC then drops the probes as invalid.
+            let datagrams = buffer[..meta.len].chunks(meta.stride.max(1));
+            let for_quic = datagrams.filter(|datagram| !table.offer(meta.addr, datagram)).count();
+            if for_quic == 0 || is_virtual(meta.addr) {
+                meta.len = 0;
+            } else if let Some(tunnel) = table.alias(meta.addr) {
+                tunnel.note_received();
+                (meta.addr, meta.dst_ip) = (in_family_of(self.local_address, tunnel.address()), None);
+            }
+        }
+        Poll::Ready(Ok(count))
+    }
+}
+
+impl AsyncUdpSocket for RoutedSocket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        self.socket.clone().create_io_poller()
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        if !is_virtual(transmit.destination) {
+            return self.socket.try_send(transmit);
+        }
+        let Some(tunnel) = self.routes.tunnel(transmit.destination) else { return Ok(()) };
+        let outlets = tunnel.outlets();
+        if let Some(direct) = outlets.direct {
+            let destination = in_family_of(self.local_address, direct);
+            self.socket.try_send(&Transmit { destination, src_ip: None, ..transmit.clone() })?;
+        }
+        if let Some(send) = outlets.relay {
+            let segment = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
+            transmit.contents.chunks(segment).for_each(&*send);
+        }
+        Ok(())
+    }
+
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let mut injected = self.injected.lock().unwrap_or_else(PoisonError::into_inner);
+        injected.has_turn = !injected.has_turn;
+        for relays in [injected.has_turn, !injected.has_turn] {
+            let received = if relays {
+                self.poll_relays(&mut injected.datagrams, cx, buffers, meta)
+            } else {
+                self.poll_socket(cx, buffers, meta)
+            };
+            if received.is_ready() {
+                return received;
+            }
+        }
+        Poll::Pending
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.local_address)
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.socket.max_transmit_segments()
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        self.socket.max_receive_segments()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.socket.may_fragment()
+    }
+}
+
+/// An address as a socket that is bound to `local` writes it: IPv4 is mapped on an IPv6 socket.
+pub(crate) fn in_family_of(local: SocketAddr, address: SocketAddr) -> SocketAddr {
+    match address.ip() {
+        IpAddr::V4(ip) if local.is_ipv6() => SocketAddr::new(ip.to_ipv6_mapped().into(), address.port()),
+        _ => address,
+    }
+}

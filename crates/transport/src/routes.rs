@@ -1,0 +1,281 @@
+//! The routing table of an endpoint's socket: tunnels, and datagrams that are not QUIC.
+//!
+//! # Invariants
+//! * A real address is an alias of at most one tunnel.
+//! * A pinned address never becomes an alias. QUIC clients drop packets that come from another address
+//!   than the one they dialed.
+//! * The table holds no socket, so connections that keep it do not keep the port.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use lru::LruCache;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::path::Path;
+use crate::tunnel::{Tunnel, TunnelState};
+
+/// Relayed datagrams that wait for QUIC: a few of its receive batches. Tunnels wait for room.
+const INJECTED_MAX: usize = 256;
+
+/// Intercepted datagrams that wait for one reader (a guess). Further ones are dropped.
+const INTERCEPTED_MAX: usize = 256;
+
+/// Longest datagram that is intercepted: Ethernet's MTU.
+const INTERCEPTED_BYTES_MAX: usize = 1500;
+
+/// Real addresses of one tunnel: LAN, NAT, and two of IPv6. The oldest makes room.
+const ALIASES_MAX: usize = 4;
+
+/// Hosts that are remembered as contacted (a guess: several times the connections of a node).
+const CONTACTED_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
+
+/// How long a NAT or firewall may admit a host after the last packet to it (RFC 4787 section 4.3).
+const CONTACTED_FOR: Duration = Duration::from_secs(300);
+
+/// A datagram and its source.
+pub(crate) type Received = (SocketAddr, Bytes);
+
+/// Whether an address is in 0.0.0.0/8, which is never a destination (RFC 1122 section 3.2.1.3) and names
+/// tunnels here.
+pub(crate) fn is_virtual(address: SocketAddr) -> bool {
+    matches!(address.ip().to_canonical(), IpAddr::V4(ip) if ip.octets()[0] == 0)
+}
+
+/// An address with IPv4 as such, whichever socket reported it.
+pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
+    match address.ip().to_canonical() {
+        ip @ IpAddr::V4(_) => SocketAddr::new(ip, address.port()),
+        IpAddr::V6(_) => address,
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Routes {
+    table: Mutex<Table>,
+    injected: mpsc::Sender<Received>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Table {
+    tunnels: HashMap<SocketAddr, Entry>,
+    tunnels_opened: u64,
+    aliases: HashMap<SocketAddr, Arc<TunnelState>>,
+    /// How many direct connections and dials use each address.
+    pinned: HashMap<SocketAddr, usize>,
+    contacted: LruCache<IpAddr, Instant>,
+    interceptors: Vec<(&'static [u8], mpsc::Sender<Received>)>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    state: Arc<TunnelState>,
+    /// Oldest first.
+    aliases: Vec<SocketAddr>,
+}
+
+impl Routes {
+    /// The table, and the datagrams that its tunnels receive from relays.
+    pub(crate) fn new() -> (Arc<Self>, mpsc::Receiver<Received>) {
+        let (injected, receiver) = mpsc::channel(INJECTED_MAX);
+        let table = Table {
+            tunnels: HashMap::new(),
+            tunnels_opened: 0,
+            aliases: HashMap::new(),
+            pinned: HashMap::new(),
+            contacted: LruCache::sparse(CONTACTED_MAX),
+            interceptors: Vec::new(),
+        };
+        (Arc::new(Self { table: Mutex::new(table), injected }), receiver)
+    }
+
+    pub(crate) fn open_tunnel(self: &Arc<Self>, peer: SocketAddr) -> Tunnel {
+        let mut table = self.lock();
+        // 31 bits of a counter, in an address whose IP and port are not zero.
+        let [.., d, c, b, a] = table.tunnels_opened.to_be_bytes();
+        table.tunnels_opened += 1;
+        let address = SocketAddr::from((Ipv4Addr::new(0, 1, b, a), u16::from_be_bytes([d | 0x80, c])));
+        let state = Arc::new(TunnelState::new(address, peer));
+        table.tunnels.insert(address, Entry { state: state.clone(), aliases: Vec::new() });
+        Tunnel::new(state, self.clone())
+    }
+
+    pub(crate) fn remove_tunnel(&self, address: SocketAddr) {
+        let mut table = self.lock();
+        let entry = table.tunnels.remove(&address);
+        for alias in entry.iter().flat_map(|entry| &entry.aliases) {
+            table.aliases.remove(alias);
+        }
+    }
+
+    /// Makes a real address an alias of a tunnel, taking it from any other. Fails if it is pinned.
+    pub(crate) fn add_alias(&self, alias: SocketAddr, tunnel: &Arc<TunnelState>) -> bool {
+        let (table, alias) = (&mut *self.lock(), canonical(alias));
+        if table.pinned.contains_key(&alias) {
+            return false;
+        }
+        if let Some(former) = table.aliases.insert(alias, tunnel.clone())
+            && let Some(entry) = table.tunnels.get_mut(&former.address())
+        {
+            entry.aliases.retain(|other| *other != alias);
+        }
+        if let Some(entry) = table.tunnels.get_mut(&tunnel.address()) {
+            entry.aliases.push(alias);
+            if entry.aliases.len() > ALIASES_MAX {
+                table.aliases.remove(&entry.aliases.remove(0));
+            }
+        }
+        true
+    }
+
+    /// Where QUIC must dial to reach a real address. The address stays pinned while the guard lives.
+    pub(crate) fn begin_dial(self: &Arc<Self>, address: SocketAddr) -> (SocketAddr, Option<Pinned>) {
+        let mut table = self.lock();
+        table.note_contacted(address);
+        match table.aliases.get(&canonical(address)) {
+            Some(tunnel) => (tunnel.address(), None),
+            None => (address, Some(self.pin_in(&mut table, address))),
+        }
+    }
+
+    /// Keeps a real address from becoming an alias while the guard lives.
+    pub(crate) fn pin(self: &Arc<Self>, address: SocketAddr) -> Pinned {
+        self.pin_in(&mut self.lock(), address)
+    }
+
+    fn pin_in(self: &Arc<Self>, table: &mut Table, address: SocketAddr) -> Pinned {
+        let address = canonical(address);
+        *table.pinned.entry(address).or_default() += 1;
+        Pinned { routes: self.clone(), address }
+    }
+
+    pub(crate) async fn inject(&self, from: SocketAddr, datagram: Bytes) {
+        // Fails only when the endpoint is closed.
+        let _ = self.injected.send((from, datagram)).await;
+    }
+
+    pub(crate) fn intercept(&self, prefix: &'static [u8]) -> mpsc::Receiver<Received> {
+        let (sender, receiver) = mpsc::channel(INTERCEPTED_MAX);
+        let mut table = self.lock();
+        table.interceptors.retain(|(_, sender)| !sender.is_closed());
+        table.interceptors.push((prefix, sender));
+        receiver
+    }
+
+    pub(crate) fn tunnel(&self, address: SocketAddr) -> Option<Arc<TunnelState>> {
+        self.lock().tunnels.get(&canonical(address)).map(|entry| entry.state.clone())
+    }
+
+    /// The peer and the path behind an address that QUIC reports. `None` for a closed tunnel.
+    pub(crate) fn locate(&self, address: SocketAddr) -> Option<(SocketAddr, Path)> {
+        if is_virtual(address) {
+            return self.tunnel(address).map(|tunnel| tunnel.locate());
+        }
+        Some((SocketAddr::new(address.ip().to_canonical(), address.port()), Path::Direct))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Table {
+    /// The tunnel that datagrams from a real address belong to.
+    pub(crate) fn alias(&self, from: SocketAddr) -> Option<&TunnelState> {
+        if self.aliases.is_empty() {
+            None
+        } else {
+            self.aliases.get(&canonical(from)).map(|tunnel| &**tunnel)
+        }
+    }
+
+    /// Hands a datagram to those who intercept its prefix. Returns whether anybody does.
+    pub(crate) fn offer(&self, from: SocketAddr, datagram: &[u8]) -> bool {
+        let mut taken = false;
+        for (prefix, reader) in &self.interceptors {
+            if datagram.starts_with(prefix) && datagram.len() <= INTERCEPTED_BYTES_MAX {
+                let _ = reader.try_send((canonical(from), Bytes::copy_from_slice(datagram)));
+                taken = true;
+            }
+        }
+        taken
+    }
+
+    pub(crate) fn note_contacted(&mut self, address: SocketAddr) {
+        self.contacted.put(address.ip().to_canonical(), Instant::now());
+    }
+
+    /// Whether a NAT or firewall in front of this endpoint may still be open for a host.
+    pub(crate) fn has_contacted(&self, address: SocketAddr) -> bool {
+        let ip = address.ip().to_canonical();
+        self.contacted.peek(&ip).is_some_and(|at| at.elapsed() < CONTACTED_FOR)
+            || self.pinned.keys().chain(self.aliases.keys()).any(|other| other.ip() == ip)
+    }
+}
+
+/// A real address that is in direct use.
+#[derive(Debug)]
+pub(crate) struct Pinned {
+    routes: Arc<Routes>,
+    address: SocketAddr,
+}
+
+impl Drop for Pinned {
+    fn drop(&mut self) {
+        let mut table = self.routes.lock();
+        table.note_contacted(self.address);
+        match table.pinned.get_mut(&self.address) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(table.pinned.remove(&self.address)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(port: u16) -> SocketAddr {
+        SocketAddr::from(([192, 0, 2, 7], port))
+    }
+
+    fn owner(routes: &Routes, address: SocketAddr) -> Option<SocketAddr> {
+        routes.lock().alias(address).map(TunnelState::address)
+    }
+
+    #[test]
+    fn an_address_in_direct_use_does_not_become_an_alias() {
+        let (routes, _) = Routes::new();
+        let tunnel = routes.open_tunnel(at(1));
+        let (dialed, pinned) = routes.begin_dial(at(1));
+        assert_eq!((dialed, tunnel.accept_direct(at(1))), (at(1), false));
+        drop(pinned);
+        assert!(tunnel.accept_direct(at(1)));
+        assert_eq!(routes.begin_dial(at(1)).0, tunnel.address(), "a later dial goes through the tunnel");
+    }
+
+    #[test]
+    fn an_alias_moves_to_the_tunnel_that_validated_it_last() {
+        let (routes, _) = Routes::new();
+        let (old, new) = (routes.open_tunnel(at(1)), routes.open_tunnel(at(1)));
+        assert!(old.accept_direct(at(1)) && new.accept_direct(at(1)));
+        drop(old);
+        assert_eq!(owner(&routes, at(1)), Some(new.address()));
+        drop(new);
+        assert_eq!(owner(&routes, at(1)), None);
+    }
+
+    #[test]
+    fn a_tunnel_keeps_only_its_newest_aliases() {
+        let (routes, _) = Routes::new();
+        let tunnel = routes.open_tunnel(at(1));
+        assert!((1..=100).all(|port| tunnel.accept_direct(at(port))));
+        assert_eq!(routes.lock().aliases.len(), ALIASES_MAX);
+        assert_eq!(owner(&routes, at(100)), Some(tunnel.address()));
+    }
+}

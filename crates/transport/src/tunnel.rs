@@ -1,0 +1,216 @@
+//! A path to one peer that can change underneath a QUIC connection.
+//!
+//! QUIC sees a tunnel as a fixed virtual address. Datagrams to that address go to a relay, to a real
+//! address, or to both. QUIC never notices a switch, so no stream is interrupted by one. The idea is that
+//! of Tailscale's and iroh's magic socket.
+//!
+//! ```text
+//!            use_direct(address)              doubt_direct, stall
+//!  relay only ─────────────────▶ direct only ─────────────────────▶ both
+//!      ▲                              ▲───────use_direct(address)─────┤
+//!      └───────────────────────────abandon_direct─────────────────────┘
+//! ```
+//!
+//! Finding and validating paths is left to the tunnel's owner.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::path::Path;
+use crate::routes::Routes;
+
+/// A tunnel is stalled when QUIC still sends this long after its first unanswered packet. That exceeds
+/// terrestrial round trips, and leaves most of the idle timeout for switching paths.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
+
+/// What is sent this soon after a datagram arrived may be a mere acknowledgement, which needs no answer.
+/// QUIC delays one by 25 ms at most.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_millis(100);
+
+/// Hands a datagram to a relay without waiting, or drops it.
+type SendToRelay = Arc<dyn Fn(&[u8]) + Send + Sync>;
+
+/// A virtual address of an [`Endpoint`](crate::Endpoint) for one peer, whose route its owner controls.
+///
+/// Connections are dialed through it with [`Dial::through`](crate::Dial::through), and accepted as usual.
+/// They keep QUIC's minimum MTU, which every path carries. Dropping the tunnel cuts them off.
+pub struct Tunnel {
+    state: Arc<TunnelState>,
+    routes: Arc<Routes>,
+}
+
+impl Tunnel {
+    pub(crate) fn new(state: Arc<TunnelState>, routes: Arc<Routes>) -> Self {
+        Self { state, routes }
+    }
+
+    /// Routes datagrams through the relay at `relay`, which sees the peer at `peer`. `send` must not block.
+    pub fn use_relay(
+        &self,
+        relay: SocketAddr,
+        peer: SocketAddr,
+        send: impl Fn(&[u8]) + Send + Sync + 'static,
+    ) {
+        let mut route = self.state.lock();
+        route.relay = Some((relay, Arc::new(send)));
+        route.peer = peer;
+    }
+
+    /// Gives QUIC a datagram that came through a relay. Waits while the endpoint is behind.
+    /// Dropping the future drops the datagram.
+    pub async fn receive(&self, datagram: Bytes) {
+        self.state.note_received();
+        self.routes.inject(self.state.address, datagram).await;
+    }
+
+    /// Counts UDP datagrams from `address` as this tunnel's. The caller must have verified that the peer
+    /// receives there. Returns `false` while a connection or a dial uses that address directly.
+    #[must_use]
+    pub fn accept_direct(&self, address: SocketAddr) -> bool {
+        self.routes.add_alias(address, &self.state)
+    }
+
+    /// Sends to `address` alone, unless another direct address is in use and not in doubt. The peer must
+    /// have accepted this side's address.
+    pub fn use_direct(&self, address: SocketAddr) {
+        let mut route = self.state.lock();
+        if route.direct.is_none() || route.in_doubt {
+            (route.direct, route.in_doubt) = (Some(address), false);
+        }
+    }
+
+    /// Also sends through the relay, until the direct address is confirmed or abandoned.
+    pub fn doubt_direct(&self) {
+        self.state.lock().in_doubt = true;
+    }
+
+    /// Stops sending to a direct address that is in doubt.
+    pub fn abandon_direct(&self) {
+        let mut route = self.state.lock();
+        if route.in_doubt {
+            route.direct = None;
+        }
+    }
+
+    /// Whether datagrams go to a direct address that is not in doubt.
+    #[must_use]
+    pub fn is_direct(&self) -> bool {
+        let route = self.state.lock();
+        route.direct.is_some() && !route.in_doubt
+    }
+
+    /// The time since the last datagram arrived, or since the tunnel was opened.
+    #[must_use]
+    pub fn idle_for(&self) -> Duration {
+        self.state.lock().received_at.elapsed()
+    }
+
+    /// Waits until QUIC has sent for a second without an answer. The direct address is in doubt by then.
+    /// For one waiter at a time. Cancel safe.
+    pub async fn stalled(&self) {
+        self.state.stalled.notified().await;
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.state.address
+    }
+}
+
+impl Drop for Tunnel {
+    fn drop(&mut self) {
+        self.routes.remove_tunnel(self.state.address);
+    }
+}
+
+impl fmt::Debug for Tunnel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.state.fmt(f)
+    }
+}
+
+/// What a tunnel's owner shares with the socket.
+pub(crate) struct TunnelState {
+    address: SocketAddr,
+    route: Mutex<Route>,
+    stalled: Notify,
+}
+
+struct Route {
+    relay: Option<(SocketAddr, SendToRelay)>,
+    /// Where the relay sees the peer.
+    peer: SocketAddr,
+    direct: Option<SocketAddr>,
+    in_doubt: bool,
+    received_at: Instant,
+    /// When the first packet that needs an answer was sent after that.
+    unanswered_since: Option<Instant>,
+}
+
+/// Where one transmit goes.
+pub(crate) struct Outlets {
+    pub(crate) direct: Option<SocketAddr>,
+    pub(crate) relay: Option<SendToRelay>,
+}
+
+impl TunnelState {
+    pub(crate) fn new(address: SocketAddr, peer: SocketAddr) -> Self {
+        let route = Route {
+            relay: None,
+            peer,
+            direct: None,
+            in_doubt: false,
+            received_at: Instant::now(),
+            unanswered_since: None,
+        };
+        Self { address, route: Mutex::new(route), stalled: Notify::new() }
+    }
+
+    pub(crate) const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Notes a transmit and says where it goes.
+    pub(crate) fn outlets(&self) -> Outlets {
+        let (mut route, now) = (self.lock(), Instant::now());
+        if now - route.received_at > ACKNOWLEDGED_WITHIN
+            && now - *route.unanswered_since.get_or_insert(now) >= STALLED_AFTER
+        {
+            // Another second of silence is a stall again.
+            (route.unanswered_since, route.in_doubt) = (Some(now), true);
+            self.stalled.notify_one();
+        }
+        let relay = route.relay.as_ref().filter(|_| route.direct.is_none() || route.in_doubt);
+        Outlets { direct: route.direct, relay: relay.map(|(_, send)| send.clone()) }
+    }
+
+    pub(crate) fn note_received(&self) {
+        let mut route = self.lock();
+        (route.received_at, route.unanswered_since) = (Instant::now(), None);
+    }
+
+    /// The peer's address, and the path to it.
+    pub(crate) fn locate(&self) -> (SocketAddr, Path) {
+        let route = self.lock();
+        match (route.direct, &route.relay) {
+            (None, Some((relay, _))) => (route.peer, Path::Relayed { relay: *relay }),
+            (direct, _) => (direct.unwrap_or(route.peer), Path::Punched),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Route> {
+        self.route.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for TunnelState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (peer, path) = self.locate();
+        write!(f, "Tunnel({peer}, {path})")
+    }
+}
