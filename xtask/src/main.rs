@@ -9,6 +9,7 @@ mod ci;
 mod codegen;
 mod compat;
 mod fuzz;
+mod netlab;
 mod nextest;
 mod package;
 mod performance;
@@ -52,6 +53,9 @@ usage: cargo xtask COMMAND
   sim SCENARIO [OPTIONS]         thousands of nodes in virtual time; `sim --list` names the
                                  scenarios, `sim --help` the options; --debug first: with assertions
   sim suite [--quick]            the whole table of docs/simulation.md, continued where it stopped
+  netlab [pairs|meshes|wan|congestion] [FILTER]
+                                 NATs, firewalls and lossy links in network namespaces; prints a table.
+                                 Needs Linux, root, iproute2 and nftables
   package [--verify]             pack every crate that is published (and build it from the package)
 ";
 
@@ -65,6 +69,7 @@ fn main() -> ExitCode {
         ["tidy"] => tidy::run(),
         ["test", rest @ ..] => test::run(rest),
         ["bench", rest @ ..] => bench::run(rest),
+        ["netlab", rest @ ..] => netlab::run(rest),
         ["ci"] => ci::run(),
         ["compat", rest @ ..] => compat::run(rest),
         ["fuzz", rest @ ..] => fuzz::run(rest),

@@ -125,8 +125,9 @@ Examples:
   peerchannel chat kitchen --name bot --password-file kitchen.pass < greetings.txt
   peerchannel chat lobby --open --resolver static:192.0.2.7:4000")]
 pub(crate) struct ChatArgs {
-    /// The mesh's name
-    pub(crate) mesh: String,
+    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
     /// The channel to talk in
     #[arg(long, value_name = "C", default_value = "chat")]
     pub(crate) channel: String,
@@ -150,8 +151,9 @@ Examples:
   echo 'dinner is ready' | peerchannel publish kitchen --channel chat --password-file kitchen.pass
   tail -f app.log | peerchannel publish ops --channel log --password-env OPS_PASSWORD")]
 pub(crate) struct PublishArgs {
-    /// The mesh's name
-    pub(crate) mesh: String,
+    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
     /// The channel to publish in
     #[arg(long, value_name = "C")]
     pub(crate) channel: String,
@@ -207,8 +209,9 @@ much of it as members still keep, and a line for what they do not. The file is w
 messages, so that none is lost if the process is killed; up to a tenth of a second of them may
 then come again. What was written into a pipe counts as read, also if its reader ends without it.")]
 pub(crate) struct SubscribeArgs {
-    /// The mesh's name
-    pub(crate) mesh: String,
+    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
     /// The channel to listen to; * is all of them
     #[arg(long, value_name = "C")]
     pub(crate) channel: String,
@@ -244,9 +247,11 @@ as --count have it and nobody is still fetching. Members that do not run `receiv
 
   peerchannel send-file kitchen film.mp4 --password-file kitchen.pass
   peerchannel send-file ops release.tar --count 20 --timeout 10m --password-env OPS_PASSWORD")]
+#[command(allow_missing_positional = true)]
 pub(crate) struct SendFileArgs {
-    /// The mesh's name
-    pub(crate) mesh: String,
+    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
     /// The file
     pub(crate) file: PathBuf,
     /// Only to this member: its name, or its node id
@@ -275,8 +280,9 @@ failed or is incomplete.
   peerchannel receive-files kitchen --dir downloads --password-file kitchen.pass
   peerchannel receive-files ops --dir . --count 1 --timeout 10m --password-env OPS_PASSWORD")]
 pub(crate) struct ReceiveFilesArgs {
-    /// The mesh's name
-    pub(crate) mesh: String,
+    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
     /// The folder to put them into, which must exist
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
@@ -317,8 +323,9 @@ docs/json.md explains every command and event, and each of their fields.
 Messages that nobody had acknowledged when it left are named by `uncommitted` events, and the
 exit status is 1. With --lossless it is also 1 after any loss of incoming messages.")]
 pub(crate) struct NodeArgs {
-    /// The mesh's name
-    pub(crate) mesh: String,
+    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
     /// JSON lines: the only form there is, so this may be left out
     #[arg(long)]
     pub(crate) json: bool,
@@ -356,8 +363,9 @@ pub(crate) struct StatusArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "It joins the mesh for a moment to find out, so the others see a member come and go.")]
 pub(crate) struct LookArgs {
-    /// The mesh's name
-    pub(crate) mesh: String,
+    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
     /// How long to wait for a first link
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
@@ -376,8 +384,8 @@ fn parse_uses(text: &str) -> Result<NonZeroU32, String> {
 /// `invite`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A ticket names nodes that are in the mesh now. It holds no secret: whoever gets it still needs
-the mesh's password. Use it as `--resolver ticket:TICKET`.
+A ticket names the mesh, some of its nodes, their relays and its directory service. It holds no secret:
+whoever gets it still needs the mesh's password. Give it in place of the mesh's name.
 
 With --admit or --uses it is one: whoever has it gets into a mesh with a password that way, until it
 ends or is revoked. Use that as `--ticket-file FILE`.
@@ -388,8 +396,9 @@ Examples:
   peerchannel invite kitchen --password-file kitchen.pass --uses 1 --out dan.ticket
   peerchannel invite kitchen --password-file kitchen.pass --revoke guests.ticket")]
 pub(crate) struct InviteArgs {
-    /// The mesh's name
-    pub(crate) mesh: String,
+    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
     /// How long the ticket is good for; by default it does not end, or after a day if it admits
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) lifetime: Option<Duration>,

@@ -83,6 +83,16 @@ fn tickets(options: &MeshOptions) -> impl Iterator<Item = Ticket> {
 
 /// The ticket in a file, which may have line ends anywhere.
 pub(crate) fn read_ticket(path: &Path) -> Result<String, Failure> {
+    let (ticket, file) = open_ticket(path)?;
+    if ticket.facts().grant.is_some() {
+        // It lets in whoever has it, as a password does.
+        warn_if_readable_by_others(path, &file);
+    }
+    Ok(ticket.to_string())
+}
+
+/// Like [`read_ticket`], without the warning about the file's permissions.
+pub(crate) fn open_ticket(path: &Path) -> Result<(Ticket, std::fs::File), Failure> {
     let fault = |why: String| Failure::runtime(format!("ticket file {}: {why}", path.display()));
     let file = std::fs::File::open(path).map_err(|error| fault(format!("cannot read it: {error}")))?;
     let mut text = String::new();
@@ -91,11 +101,7 @@ pub(crate) fn read_ticket(path: &Path) -> Result<String, Failure> {
         .read_to_string(&mut text)
         .map_err(|error| fault(format!("cannot read it: {error}")))?;
     let ticket: Ticket = text.parse().map_err(|error: ParseTicketError| fault(error.to_string()))?;
-    if ticket.facts().grant.is_some() {
-        // It lets in whoever has it, as a password does.
-        warn_if_readable_by_others(path, &file);
-    }
-    Ok(ticket.to_string())
+    Ok((ticket, file))
 }
 
 /// The files of a certificate, if one was chosen.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel::{ChannelName, Config, Join, MemberStatus, Mesh, MeshEvent, Role};
+use peerchannel::{ChannelName, Config, Join, MemberStatus, Mesh, MeshEvent, MeshName, Role, Ticket};
 use tokio::time::sleep;
 
 use crate::args::{MeshOptions, Preset, Settings};
@@ -26,7 +26,7 @@ pub(crate) fn channel_name(text: &str) -> Result<ChannelName, Failure> {
 
 /// Joins a mesh as a member that stays; see [`join_as`].
 pub(crate) async fn join(
-    mesh: &str,
+    mesh: Option<&str>,
     options: MeshOptions,
     settings: &Settings,
     stop: &mut Stop,
@@ -39,7 +39,7 @@ pub(crate) async fn join(
 /// A mesh that nobody answers for is joined all the same: the node goes on looking.
 pub(crate) async fn join_as(
     role: Role,
-    mesh: &str,
+    mesh: Option<&str>,
     options: MeshOptions,
     settings: &Settings,
     stop: &mut Stop,
@@ -47,6 +47,9 @@ pub(crate) async fn join_as(
     // Before joining: the mesh tells the recorder that is there then.
     metrics::begin(settings).await?;
     let mut options = settings.complete(options);
+    let ticket = mesh.filter(|text| text.parse::<Ticket>().is_ok());
+    options.resolver.extend(ticket.map(|ticket| format!("ticket:{ticket}")));
+    let mesh = &mesh_name(mesh, &options)?;
     if let Some(path) = &options.ticket_file {
         options.resolver.push(format!("ticket:{}", credential::read_ticket(path)?));
     }
@@ -70,9 +73,25 @@ pub(crate) async fn join_as(
     Ok(Some(mesh))
 }
 
+/// The name of the mesh that the command line means by a name, a ticket or `--ticket-file`.
+pub(crate) fn mesh_name(given: Option<&str>, options: &MeshOptions) -> Result<String, Failure> {
+    let ticket = match (given, &options.ticket_file) {
+        (Some(text), _) => match text.parse::<Ticket>() {
+            Ok(ticket) => ticket,
+            // Too long for a name, and it begins as a ticket does.
+            Err(error) if MeshName::new(text).is_err() && text.starts_with("pc1") => {
+                return Err(Failure::usage(error.to_string()));
+            }
+            Err(_) => return Ok(text.to_owned()),
+        },
+        (None, Some(path)) => credential::open_ticket(path)?.0,
+        (None, None) => return Err(Failure::usage("name the mesh, or give --ticket-file")),
+    };
+    Ok(ticket.facts().mesh.to_string())
+}
+
 async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Join, Failure> {
-    peerchannel::MeshName::new(mesh)
-        .map_err(|error| Failure::usage(format!("mesh name {mesh:?}: {error}")))?;
+    MeshName::new(mesh).map_err(|error| Failure::usage(format!("mesh name {mesh:?}: {error}")))?;
     let mut join = Mesh::join(mesh).config(config(&options));
     join = match Credential::find(mesh, &options, stop).await? {
         Credential::Open => join.open(),
@@ -103,6 +122,12 @@ async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Jo
     if let Some(features) = options.features {
         join = join.offer(features);
     }
+    if let Some(algorithm) = options.congestion_control {
+        join = join.congestion_control(algorithm.into());
+    }
+    join = join
+        .port_mapping(options.port_mapping == Some(true))
+        .relay_for_others(options.no_relay != Some(true));
     for address in options.advertise {
         join = join.advertise(address);
     }

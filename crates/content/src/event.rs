@@ -24,6 +24,13 @@ pub enum ContentEvent {
         /// Bytes that are here.
         here: u64,
     },
+    /// A transfer to or from this node has made no progress for several seconds. It is still retried.
+    Stalled {
+        /// The object.
+        info: Info,
+        /// The cause, for people.
+        why: String,
+    },
     /// All of it is here and verified.
     Received {
         /// The object.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::ContentOptions;
 use crate::event::ContentEvent;
-use crate::fetch::{Sources, confirm, fetch};
+use crate::fetch::{Dialer, Sources, confirm, fetch};
 use crate::frames::{self, InfoFrame, News, Notice, Say};
 use crate::inbox::{Action, Inbox, Request, Route};
 use crate::info::{Info, Key, PIECE};
@@ -25,6 +25,7 @@ use crate::object::Object;
 use crate::offer::{Author, Offer, Receipt};
 use crate::serve::serve;
 use crate::shares::{Role, Shares};
+use crate::stall::Expected;
 
 /// Members that one object is given to at a time. They pass it on: more would divide this node's
 /// bandwidth, not multiply the mesh's (a guess).
@@ -54,6 +55,9 @@ const UNREAD_MAX: usize = 1024;
 /// Pause before one that did not take an object is offered it again; doubles up to the second.
 const OFFER_PAUSE: Duration = Duration::from_millis(250);
 const OFFER_PAUSE_MAX: Duration = Duration::from_secs(15);
+
+/// How long failures to offer an object go unreported: its receiver may just be starting.
+const OFFER_GRACE: Duration = Duration::from_secs(3);
 
 /// An order of the handle.
 pub(crate) enum Order {
@@ -89,6 +93,7 @@ pub(crate) struct Exchange {
     inbox: Inbox,
     // At most `SERVED_MAX` members per key.
     serving: BTreeSet<(Key, NodeId)>,
+    expected: Expected,
     greeting: Vec<NodeId>,
     saying: usize,
     tasks: JoinSet<Done>,
@@ -104,6 +109,7 @@ impl Exchange {
             shares: Shares::default(),
             inbox: Inbox::default(),
             serving: BTreeSet::new(),
+            expected: Expected::default(),
             greeting: Vec::new(),
             saying: 0,
             tasks: JoinSet::new(),
@@ -170,11 +176,11 @@ impl Exchange {
         let offer = Offer::new(object.info.clone());
         let (id, key) = (offer.id, offer.info.key());
         let role = if let Some(member) = with {
-            let (channel, object) = (self.channel.clone(), object.clone());
+            let (channel, object, events) = (self.channel.clone(), object.clone(), self.events.clone());
             let (delivering, withdrawn) = oneshot::channel();
             self.tasks.spawn(async move {
                 tokio::select! {
-                    receipt = give(&channel, member, &offer, &object) => Done::Given { key, member, receipt },
+                    receipt = give(&channel, member, (&offer, &object), &events) => Done::Given { key, member, receipt },
                     _ = withdrawn => Done::Nothing,
                 }
             });
@@ -231,11 +237,13 @@ impl Exchange {
                     self.inbox.add_legacy_relay(author, key);
                 }
                 if matches!(news, Some(News::Has(_))) {
+                    self.expected.remove(key, member);
                     let files = self.shares.confirm_published(member, &key, &receipt);
                     self.delivered(files, member, &receipt);
                 } else {
                     for info in self.shares.fetched_by(member, &key, &receipt) {
                         self.tell_of(ContentEvent::Fetches { id: info.id, member });
+                        self.expected.add(info, member, Instant::now());
                     }
                 }
             }
@@ -348,6 +356,7 @@ impl Exchange {
                 }
             }
             Done::Given { key, member, receipt } => {
+                self.expected.remove(key, member);
                 let files = self.shares.confirm_direct(member, &key, &receipt);
                 self.delivered(files, member, &receipt);
             }
@@ -371,7 +380,9 @@ impl Exchange {
             self.unread.push_back(ContentEvent::Offered { info: object.info.clone(), by: *by });
         }
         download.object = Some(object.clone());
-        let fetched = fetch(object.clone(), self.channel.clone(), download.holders.subscribe(), first);
+        download.stall.note_progress(Instant::now());
+        let dialer = Dialer { channel: self.channel.clone(), cause: download.stall.cause() };
+        let fetched = fetch(object.clone(), dialer, download.holders.subscribe(), first);
         let stored = async move {
             let sources = fetched.await?;
             Ok((blocking(move || object.finish()).await?, sources))
@@ -434,6 +445,13 @@ impl Exchange {
             let why = "its file has changed since it was offered, or cannot be read".to_owned();
             self.unread.push_back(ContentEvent::Failed { info, why });
         }
+        let now = Instant::now();
+        for (info, member) in
+            self.expected.take_stalled(now, |key| self.serving.iter().any(|(other, _)| other == key))
+        {
+            let why = format!("{} wants it but has no connection to this node", member.short());
+            self.tell_of(ContentEvent::Stalled { info, why });
+        }
         let often = ticks.is_multiple_of(OFFERED_EVERY);
         for download in self.inbox.downloads() {
             let Some(object) = download.object.clone().filter(|object| !object.was_found()) else { continue };
@@ -441,6 +459,11 @@ impl Exchange {
             if std::mem::replace(&mut download.reported_bytes, here) != here {
                 // Who does not read learns the next.
                 let _ = self.events.try_send(ContentEvent::Progress { info: object.info.clone(), here });
+                download.stall.note_progress(now);
+            } else if !object.is_complete()
+                && let Some(why) = download.stall.check(now)
+            {
+                let _ = self.events.try_send(ContentEvent::Stalled { info: object.info.clone(), why });
             }
             if often {
                 self.tasks.spawn_blocking(move || {
@@ -499,11 +522,17 @@ async fn busy(mut stream: Box<MemberStream>) -> Done {
 }
 
 /// Offers a file to one member until that member confirms it.
-async fn give(channel: &Channel, member: NodeId, offer: &Offer, object: &Arc<Object>) -> Receipt {
-    let mut pause = OFFER_PAUSE;
+async fn give(
+    channel: &Channel,
+    member: NodeId,
+    (offer, object): (&Offer, &Arc<Object>),
+    events: &mpsc::Sender<ContentEvent>,
+) -> Receipt {
+    let (mut pause, mut is_reported, started) = (OFFER_PAUSE, false, Instant::now());
     loop {
         match channel.open_stream(member).await {
             Ok(mut stream) => {
+                is_reported = false;
                 let sent = frames::write(&mut stream, Say::Offer(InfoFrame::from(offer)));
                 if matches!(timeout(GREETED_WITHIN, sent).await, Ok(Ok(())))
                     && let Ok(Some(receipt)) = serve(object.clone(), stream).await
@@ -511,6 +540,11 @@ async fn give(channel: &Channel, member: NodeId, offer: &Offer, object: &Arc<Obj
                 {
                     return receipt;
                 }
+            }
+            Err(error) if !is_reported && started.elapsed() >= OFFER_GRACE => {
+                let why = format!("{}: {error}", member.short());
+                is_reported =
+                    events.try_send(ContentEvent::Stalled { info: offer.info.clone(), why }).is_ok();
             }
             Err(error) => tracing::debug!(member = %member.short(), %error, "not taken yet"),
         }

@@ -1,6 +1,6 @@
 //! Getting an object from several members at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +18,9 @@ use crate::offer::Receipt;
 /// Members that an object is fetched from at a time.
 const SOURCES_MAX: usize = 4;
 
-/// Pieces asked of one member ahead: 1 MiB on its way hides 80 ms at 100 Mbit/s.
-const AHEAD: usize = 4;
+/// Pieces asked of one member ahead: 1 MiB, and on a long path what arrives in two round trips, up to 8 MiB.
+const AHEAD_MIN: usize = 4;
+const AHEAD_MAX: usize = 32;
 
 /// How long one that was asked for a piece may take (a guess: 256 KiB at 10 KiB/s).
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -47,6 +48,33 @@ enum Ended {
     Forger,
     /// This machine cannot write.
     Failed(io::Error),
+}
+
+/// Opens streams to sources, and notes why that failed.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    pub(crate) channel: Channel,
+    pub(crate) cause: watch::Sender<Option<String>>,
+}
+
+/// Sizes the requests in flight to the bandwidth-delay product of one source.
+struct Pipeline {
+    rtt: Duration,
+    /// When the pieces of the last two round trips arrived.
+    arrivals: VecDeque<Instant>,
+}
+
+impl Pipeline {
+    fn note_piece(&mut self, now: Instant) {
+        self.arrivals.retain(|arrival| now - *arrival < 2 * self.rtt);
+        if self.arrivals.len() < AHEAD_MAX - AHEAD_MIN {
+            self.arrivals.push_back(now);
+        }
+    }
+
+    fn depth(&self) -> usize {
+        AHEAD_MIN + self.arrivals.len().saturating_sub(1)
+    }
 }
 
 /// A member that was asked.
@@ -98,7 +126,7 @@ pub(crate) async fn confirm(mut stream: MemberStream, pieces: u64, receipt: Rece
 /// The disk's; other members' failures only cost time.
 pub(crate) async fn fetch(
     object: Arc<Object>,
-    channel: Channel,
+    dialer: Dialer,
     mut holders: watch::Receiver<Vec<NodeId>>,
     first: Option<MemberStream>,
 ) -> io::Result<Sources> {
@@ -132,7 +160,7 @@ pub(crate) async fn fetch(
                 waiting = Some(waiting.map_or(again, |soonest: Instant| soonest.min(again)));
             } else if busy.len() < SOURCES_MAX {
                 busy.push(holder);
-                sources.spawn(dial(object.clone(), channel.clone(), holder, stored.subscribe()));
+                sources.spawn(dial(object.clone(), dialer.clone(), holder, stored.subscribe()));
             }
         }
         let wake = waiting.unwrap_or(now + PAUSE_MAX);
@@ -160,8 +188,14 @@ pub(crate) async fn fetch(
     Ok(Sources { tasks: sources, stored })
 }
 
-async fn dial(object: Arc<Object>, channel: Channel, holder: NodeId, stored: Stored) -> (NodeId, Ended) {
-    let Ok(mut stream) = channel.open_stream(holder).await else { return (holder, Ended::Busy) };
+async fn dial(object: Arc<Object>, dialer: Dialer, holder: NodeId, stored: Stored) -> (NodeId, Ended) {
+    let mut stream = match dialer.channel.open_stream(holder).await {
+        Ok(stream) => stream,
+        Err(error) => {
+            dialer.cause.send_replace(Some(format!("{}: {error}", holder.short())));
+            return (holder, Ended::Busy);
+        }
+    };
     let asked = timeout(PATIENCE, frames::write(&mut stream, Say::Fetch(object.info.key().to_vec().into())));
     if !matches!(asked.await, Ok(Ok(()))) {
         return (holder, Ended::Busy);
@@ -186,6 +220,7 @@ async fn take(
     asked: &mut Vec<u64>,
     mut stored: Stored,
 ) -> io::Result<Ended> {
+    let mut pipeline = Pipeline { rtt: stream.rtt(), arrivals: VecDeque::new() };
     let (mut reading, mut writing) = tokio::io::split(stream);
     let mut here = object.here.subscribe();
     let mut theirs = match timeout(PATIENCE, frames::read(&mut reading)).await?? {
@@ -196,7 +231,7 @@ async fn take(
     let mut since = Instant::now();
     let mut next = Box::pin(next(&mut reading));
     loop {
-        while asked.len() < AHEAD
+        while asked.len() < pipeline.depth()
             && let Some(index) = object.ask(&theirs)
         {
             if asked.is_empty() {
@@ -235,6 +270,7 @@ async fn take(
                             Ok(()) => {
                                 asked.swap_remove(place);
                                 since = Instant::now();
+                                pipeline.note_piece(since);
                             }
                             Err(Rejected::Forged) => return Ok(Ended::Forger),
                             Err(Rejected::Io(error)) => return Ok(Ended::Failed(error)),

@@ -15,6 +15,7 @@ use crate::info::{Info, Key};
 use crate::object::Object;
 use crate::offer::{Author, Offer, OfferId, Receipt};
 use crate::recent::Recent;
+use crate::stall::Stall;
 
 /// Concurrent downloads (a guess).
 const DOWNLOADS_MAX: usize = 8;
@@ -76,6 +77,7 @@ pub(crate) struct Download {
     /// `None` while the folder is searched.
     pub(crate) object: Option<Arc<Object>>,
     pub(crate) reported_bytes: u64,
+    pub(crate) stall: Stall,
 }
 
 impl Inbox {
@@ -94,7 +96,14 @@ impl Inbox {
                 let (holders, requests) = (watch::Sender::new(vec![request.by]), vec![request]);
                 self.downloads.insert(
                     key,
-                    Download { info: info.clone(), requests, holders, object: None, reported_bytes: 0 },
+                    Download {
+                        info: info.clone(),
+                        requests,
+                        holders,
+                        object: None,
+                        reported_bytes: 0,
+                        stall: Stall::new(received),
+                    },
                 );
                 return Action::Start(info);
             }

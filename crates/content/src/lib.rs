@@ -69,6 +69,7 @@ mod offer;
 mod recent;
 mod serve;
 mod shares;
+mod stall;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -66,6 +66,8 @@
 //! * **Members are proven.** Every link is encrypted and both its ends know the password, or have a
 //!   certificate ([`Join::certificate`]), or both; every message carries its author's signature. A
 //!   wrong password is refused, and gives nothing away that could be tried offline.
+//! * **NATs need no setup.** With a directory service or one reachable member, nodes behind NATs link by
+//!   hole punching, and through a relay where that fails. [`Mesh::status`] shows each link's [`Path`].
 //! * **Handles end things.** Meshes, channels and subscriptions are handles; with the last one
 //!   all tasks of the mesh end. [`Mesh::leave`] says goodbye first, within 2 s.
 //!
@@ -102,9 +104,9 @@ pub use types::{
     Ban, BanError, CertificateFileError, CertificateRefusal, ChangePasswordError, CommitError, Config,
     DeliveryError, Direct, DirectError, Error, Gap, HistoryError, Incoming, IncomingDirect, Incomplete,
     InviteError, JoinError, Lane, LeaveError, Left, MemberInfo, MeshEvent, MeshSize, MeshStats, Message,
-    MetadataError, NeighborInfo, Printable, PublishError, Reached, Refusal, ReloadError, ReplyError,
-    RequestError, ResolverInfo, Result, RevokeError, StartError, Status, StreamError, TicketRefusal,
-    neighbor_loss_text,
+    MetadataError, NeighborInfo, NetworkReport, PathReport, Printable, PublishError, Reached, Refusal,
+    RelayInfo, ReloadError, ReplyError, RequestError, ResolverInfo, Result, RevokeError, StartError, Status,
+    StreamError, TicketRefusal, neighbor_loss_text,
 };
 
 pub use bytes::Bytes;
@@ -113,11 +115,12 @@ pub use peerchannel_mesh::{
     FilterView, GapReason, History, IncompleteReason, LinkLoss, MemberLoss, MetadataTooLong, NeighborLoss,
     Origination, Priority, PublishError as PublishRejection, Role, Stats, TooManyCounts, Verdict,
 };
+pub use peerchannel_nat::{NatKind, UdpReach};
 pub use peerchannel_security::{
     Applicant, CertificateError, CertificateFault, GrantError, Identity, IdentityError, PasswordError,
     StretchError, X509File,
 };
-pub use peerchannel_transport::{BindError, DatagramSocket};
+pub use peerchannel_transport::{BindError, CongestionControl, DatagramSocket, Path};
 pub use peerchannel_wire::{
     ChannelName, Cursor, DisconnectReason, Epoch, Features, MemberName, MemberStatus, MeshId, MeshName,
     NameError, NodeId, ParseCursorError, ParseNodeIdError, ParseTicketError, Sequence, Ticket, TicketError,

@@ -11,6 +11,9 @@
 //! and **unregisters** when it leaves. Others **resolve**: they get up to 32 nodes of the mesh
 //! at random, never themselves, never an expired one.
 //!
+//! It is also a **relay**: nodes behind NATs meet there to punch holes, and send their encrypted packets
+//! through it where that fails. Only links of the latter kind depend on the service staying up.
+//!
 //! # What it promises
 //! * **Nobody touches another's record.** A client is the node key of its TLS connection.
 //! * **Acknowledged means stored.** With a [`DurableStore`] a registration is answered after
@@ -73,6 +76,7 @@ mod metrics;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod registry;
+mod relaying;
 mod server;
 mod session;
 mod shape;
@@ -81,6 +85,7 @@ mod store;
 pub use allowed::mesh_keys;
 pub use durable::DurableStore;
 pub use metrics::Metrics;
+pub use peerchannel_nat::{RelayLimits, RelayMetrics, TlsIdentity};
 #[cfg(feature = "postgres")]
 pub use postgres::PostgresStore;
 pub use rand::Rng;

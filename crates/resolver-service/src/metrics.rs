@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use peerchannel_nat::RelayMetrics;
 use peerchannel_wire::ResolverRequest;
 
 /// The numbers of a [`Server`](crate::Server) since its start, read at one moment.
@@ -44,6 +45,8 @@ pub struct Metrics {
     pub commits_failed: u64,
     /// Changes stored; divided by `commits`, how many shared one.
     pub changes_committed: u64,
+    /// The relay. Its clients are not among the directory's.
+    pub relay: RelayMetrics,
 }
 
 #[derive(Debug, Default)]
@@ -97,8 +100,9 @@ impl Counters {
         counter.add(1);
     }
 
-    pub(crate) fn read(&self, registrations: usize, meshes: usize) -> Metrics {
+    pub(crate) fn read(&self, registrations: usize, meshes: usize, relay: RelayMetrics) -> Metrics {
         Metrics {
+            relay,
             clients: self.clients.read(),
             registrations: registrations as u64,
             meshes: meshes as u64,

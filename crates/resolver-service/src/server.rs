@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use peerchannel_nat::{Relay, RelayLimits, TlsIdentity, WebSocketListener};
 use peerchannel_security::{CertificateError, CertificateFault, CertificateHolder, Identity, TokenBucket};
 use peerchannel_transport::{BindError, CloseReason, Connection, Endpoint, EndpointConfig};
-use peerchannel_wire::{Epoch, MemberCertificate, MemberName, MeshKey, NodeId, RESOLVER_ALPN};
+use peerchannel_wire::{Epoch, MemberCertificate, MemberName, MeshKey, NodeId, RELAY_ALPN, RESOLVER_ALPN};
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::{self, JoinSet};
@@ -19,6 +20,7 @@ use crate::metrics::{Counters, Metrics};
 #[cfg(feature = "postgres")]
 use crate::postgres::{Database, PostgresStore};
 use crate::registry::{Registry, RegistryConfig};
+use crate::relaying::Relaying;
 use crate::session;
 use crate::store::{Store, StoreError};
 
@@ -48,6 +50,9 @@ pub struct ServerConfig {
     pub idle_timeout: Duration,
     /// How long [`Server::shutdown`] waits for requests in progress. Default: 5 s.
     pub drain_timeout: Duration,
+    /// The limits of the relay, which introduces nodes behind NATs and forwards their packets where
+    /// hole punching fails. `None` turns it off. Default: [`RelayLimits::default`].
+    pub relay: Option<RelayLimits>,
 }
 
 impl Default for ServerConfig {
@@ -62,6 +67,7 @@ impl Default for ServerConfig {
             requests_burst: 100,
             idle_timeout: Duration::from_secs(60),
             drain_timeout: Duration::from_secs(5),
+            relay: Some(RelayLimits::default()),
         }
     }
 }
@@ -94,6 +100,8 @@ pub struct Server {
     /// One task, aborted when dropped.
     accepting: JoinSet<()>,
     workers: Workers,
+    relay: Option<Relay>,
+    websockets: Vec<WebSocketListener>,
 }
 
 /// What all clients' tasks use.
@@ -189,13 +197,34 @@ impl Server {
         let shared = Arc::new(shared);
         let (stop, stopped) = watch::channel(false);
         let mut accepting = JoinSet::new();
-        accepting.spawn(accept(endpoint.clone(), shared.clone(), stopped));
+        let relaying =
+            shared.config.relay.map(|limits| Relaying::new(&endpoint, limits, shared.config.meshes.clone()));
+        let relay = relaying.as_ref().map(Relaying::relay);
+        accepting.spawn(accept(endpoint.clone(), shared.clone(), relaying, stopped));
         let node = identity.node_id();
         tracing::info!(
             event = "directory_serves", address = %endpoint.local_address(), node = %node, store = kept_in,
             registrations = shared.directory.counts().0, "the directory serves"
         );
-        Self { endpoint, node, shared, stop, accepting, workers }
+        Self { endpoint, node, shared, stop, accepting, workers, relay, websockets: Vec::new() }
+    }
+
+    /// Also serves clients whose network blocks UDP, by TLS and WebSocket on a TCP address, which it
+    /// returns with the port filled in. Clients try port 443 and the number of the UDP port.
+    ///
+    /// # Errors
+    /// Those of binding the address.
+    pub async fn listen_websocket(
+        &mut self,
+        address: SocketAddr,
+        tls: TlsIdentity,
+    ) -> std::io::Result<SocketAddr> {
+        // A node has one socket for the directory and one for the relay.
+        let sockets_max = self.shared.config.clients_max.saturating_mul(2);
+        let listener = WebSocketListener::bind(address, tls, &self.endpoint, sockets_max).await?;
+        let address = listener.local_address();
+        self.websockets.push(listener);
+        Ok(address)
     }
 
     /// The address it listens at, its port filled in.
@@ -232,7 +261,8 @@ impl Server {
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         let (registrations, meshes) = self.shared.directory.counts();
-        self.shared.counters.read(registrations, meshes)
+        let relay = self.relay.as_ref().map(Relay::metrics).unwrap_or_default();
+        self.shared.counters.read(registrations, meshes, relay)
     }
 
     /// Takes no more clients, finishes the requests in progress (at most
@@ -277,7 +307,12 @@ impl Client {
 
 /// Accepts clients and removes what expired, until told to stop; then waits for the clients'
 /// tasks. Aborting it aborts them.
-async fn accept(endpoint: Endpoint, shared: Arc<Shared>, mut stop: watch::Receiver<bool>) {
+async fn accept(
+    endpoint: Endpoint,
+    shared: Arc<Shared>,
+    mut relaying: Option<Relaying>,
+    mut stop: watch::Receiver<bool>,
+) {
     // At most `clients_max` tasks, one per connection.
     let mut clients: JoinSet<()> = JoinSet::new();
     // Whose each task is: one that panicked cannot say so any more.
@@ -313,6 +348,10 @@ async fn accept(endpoint: Endpoint, shared: Arc<Shared>, mut stop: watch::Receiv
             }
             connection = endpoint.accept() => {
                 let Some(connection) = connection else { break };
+                if let Some(relaying) = relaying.as_mut().filter(|_| connection.protocol().as_deref() == Some(RELAY_ALPN)) {
+                    relaying.serve(connection);
+                    continue;
+                }
                 let node = connection.peer();
                 let count = known.get(&node).map_or(0, |client| client.connections);
                 // Those that went a moment ago count as well: keys cost nothing.
@@ -354,8 +393,11 @@ fn endpoint_config(config: &ServerConfig) -> EndpointConfig {
     // One stream per client carries everything; no lanes, no datagrams.
     endpoint.control_streams_max = 1;
     endpoint.data_lanes_max = 2;
-    // Requests are small: what one client can make us hold.
-    endpoint.stream_window = 64 * 1024;
+    // Requests are small: what one client can make us hold. Only a relay session adds a stream window.
     endpoint.base_window = 64 * 1024;
+    endpoint.wan_window_budget = 0;
+    if config.relay.is_some() {
+        endpoint.other_protocols = vec![RELAY_ALPN.to_vec()];
+    }
     endpoint
 }

@@ -6,15 +6,18 @@
 //! find who know the mesh and its password; see `dht/slot.rs`. docs/protocol.md section 6.4.
 
 mod network;
+mod observe;
 mod slot;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mainline::MutableItem;
 use peerchannel_security::ResolverSecret;
+use peerchannel_transport::Endpoint;
 use peerchannel_wire::{DhtEntry, MeshKey, NodeAddress, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -49,6 +52,9 @@ const ATTEMPT_PAUSE_MS: std::ops::Range<u64> = 50..500;
 
 /// Addresses of a node in a slot: with more, fewer nodes have room.
 const ADDRESSES_MAX: usize = 4;
+
+/// Nodes of the DHT that are asked for a public address: enough to notice one that is wrong.
+const OBSERVERS_MAX: usize = 3;
 
 /// The lease after writing: half a minute later it is looked whether somebody who wrote at the
 /// same time left this node out.
@@ -88,6 +94,8 @@ pub struct DhtResolver {
     secret: Option<watch::Receiver<ResolverSecret>>,
     /// Whom this process registered: not found by itself.
     registered: Mutex<BTreeSet<(MeshKey, NodeId)>>,
+    /// The nodes that answered [`observe`](Self::observe) last.
+    observers: Mutex<Vec<SocketAddr>>,
 }
 
 impl DhtResolver {
@@ -98,6 +106,7 @@ impl DhtResolver {
             network: Network::new(bootstrap.into_iter().collect()),
             secret: None,
             registered: Mutex::default(),
+            observers: Mutex::default(),
         }
     }
 
@@ -115,6 +124,24 @@ impl DhtResolver {
     pub fn with_changing_secret(mut self, secret: watch::Receiver<ResolverSecret>) -> Self {
         self.secret = Some(secret);
         self
+    }
+
+    /// Asks up to three nodes of the DHT at which address they see `endpoint`, and returns their answers.
+    /// The same nodes are asked while they answer, so repeated calls keep a NAT mapping alive. Empty if
+    /// none answers. Cancel safe.
+    pub async fn observe(&self, endpoint: &Endpoint) -> Vec<SocketAddr> {
+        let observers = || self.observers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = observers().clone();
+        if nodes.is_empty()
+            && let Ok(caller) = self.network.call().await
+        {
+            nodes = self.apart(async move { caller.nodes().await }).await.unwrap_or_default();
+            nodes.retain(|node| !node.ip().is_loopback());
+            nodes.truncate(OBSERVERS_MAX);
+        }
+        let (answering, observed) = observe::observe(endpoint, &nodes).await.into_iter().unzip();
+        *observers() = answering;
+        observed
     }
 
     fn root(&self, mesh: MeshKey) -> Zeroizing<[u8; 32]> {

@@ -34,11 +34,38 @@ enum Host {
 }
 
 impl HostPort {
+    /// The name or IP address, without brackets.
+    #[must_use]
+    pub fn host(&self) -> String {
+        match &self.0 {
+            Host::Address(address) => address.ip().to_string(),
+            Host::Name(name, _) => name.clone(),
+        }
+    }
+
+    /// The port.
+    #[must_use]
+    pub const fn port(&self) -> u16 {
+        match &self.0 {
+            Host::Address(address) => address.port(),
+            Host::Name(_, port) => *port,
+        }
+    }
+
+    /// Whether it is a loopback address or `localhost`. Other names are not looked up.
+    #[must_use]
+    pub fn is_loopback(&self) -> bool {
+        match &self.0 {
+            Host::Address(address) => address.ip().to_canonical().is_loopback(),
+            Host::Name(name, _) => name.eq_ignore_ascii_case("localhost"),
+        }
+    }
+
     /// The addresses it stands for now; at most 16, at least one.
     ///
     /// # Errors
     /// What the operating system's resolver said, for people; also if it took over 5 s.
-    pub(crate) async fn lookup(&self) -> Result<Vec<SocketAddr>, String> {
+    pub async fn lookup(&self) -> Result<Vec<SocketAddr>, String> {
         let (name, port) = match &self.0 {
             Host::Address(address) => return Ok(vec![*address]),
             Host::Name(name, port) => (name.as_str(), *port),

@@ -9,11 +9,13 @@
 //! Anyone on the network can announce anything under any node's id. That is harmless: who
 //! does not hold the key fails in TLS. Nothing is asked of others than the local network.
 
+mod announced;
 mod browser;
 mod cache;
 mod own;
 mod record;
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ use mdns_sd::ServiceDaemon;
 use peerchannel_wire::MeshKey;
 use tokio::time::{timeout, timeout_at};
 
+use crate::lan::announced::Announced;
 use crate::lan::browser::{Browser, lock};
 use crate::lan::record::service_of;
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
@@ -54,11 +57,14 @@ pub struct LanOptions {
     pub interfaces: Vec<String>,
     /// The UDP port. Default: 5353 (RFC 6762), shared with other responders of the machine.
     pub port: u16,
+    /// Where registered nodes listen. If it is set, each interface announces its own addresses with that
+    /// port, whatever a registration names. Default: `None`, and only the registration's are announced.
+    pub listening: Option<SocketAddr>,
 }
 
 impl Default for LanOptions {
     fn default() -> Self {
-        Self { interfaces: Vec::new(), port: mdns_sd::MDNS_PORT }
+        Self { interfaces: Vec::new(), port: mdns_sd::MDNS_PORT, listening: None }
     }
 }
 
@@ -118,7 +124,8 @@ impl LanResolver {
     }
 
     fn announce(&self, registration: &Registration) -> Result<Lease, ResolverError> {
-        let service = service_of(registration)?;
+        let addresses = Announced::new(&registration.addresses, self.options.listening);
+        let service = service_of(registration, &addresses)?;
         self.with_daemon(|daemon| {
             let key = (registration.mesh, registration.node);
             let mut announced = daemon.browser.announced();
@@ -127,7 +134,7 @@ impl LanResolver {
                     reason: format!("one LAN resolver holds at most {REGISTRATIONS_MAX} registrations"),
                 });
             }
-            daemon.browser.note_own(&registration.addresses);
+            daemon.browser.note_own(&addresses.all());
             daemon.service.register(service.clone()).map_err(machine)?;
             announced.insert(key, service);
             Ok(Lease::PERMANENT)

@@ -41,15 +41,27 @@ const TABLE: &[Allowed] = &[
         never: &[],
     },
     Allowed {
+        package: "peerchannel-nat",
+        normal: &["peerchannel-transport", "peerchannel-security", "peerchannel-wire"],
+        dev: &["peerchannel-simnet"],
+        never: &[],
+    },
+    Allowed {
+        package: "peerchannel-netlab",
+        normal: &["peerchannel", "peerchannel-content", "peerchannel-resolver-service"],
+        dev: &[],
+        never: &[],
+    },
+    Allowed {
         package: "peerchannel-resolver",
         // The service client speaks QUIC.
-        normal: &["peerchannel-transport", "peerchannel-security", "peerchannel-wire"],
+        normal: &["peerchannel-nat", "peerchannel-transport", "peerchannel-security", "peerchannel-wire"],
         dev: &[],
         never: &[],
     },
     Allowed {
         package: "peerchannel-resolver-service",
-        normal: &["peerchannel-transport", "peerchannel-security", "peerchannel-wire"],
+        normal: &["peerchannel-nat", "peerchannel-transport", "peerchannel-security", "peerchannel-wire"],
         dev: &["peerchannel-resolver"],
         never: &[],
     },
@@ -57,6 +69,7 @@ const TABLE: &[Allowed] = &[
         package: "peerchannel",
         normal: &[
             "peerchannel-mesh",
+            "peerchannel-nat",
             "peerchannel-resolver",
             "peerchannel-security",
             "peerchannel-transport",
@@ -93,7 +106,13 @@ const TABLE: &[Allowed] = &[
         normal: &["peerchannel", "peerchannel-content", "peerchannel-resolver-service"],
         // A raw client that misbehaves, or one of a directory alone, needs what an application has
         // no use for.
-        dev: &["peerchannel-resolver", "peerchannel-transport", "peerchannel-security", "peerchannel-wire"],
+        dev: &[
+            "peerchannel-netlab",
+            "peerchannel-resolver",
+            "peerchannel-transport",
+            "peerchannel-security",
+            "peerchannel-wire",
+        ],
         never: &[],
     },
     Allowed {

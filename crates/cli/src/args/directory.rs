@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use peerchannel::MeshName;
 
-use super::duration::{parse_duration, parse_lease};
+use super::duration::{parse_duration, parse_lease, parse_size};
 use super::mesh::parse_address;
 
 /// `resolver`.
@@ -21,6 +21,7 @@ pub(crate) enum ResolverCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Prints `service:NODEKEY@ADDR` when it is ready: that is the --resolver of the nodes.
+It also introduces nodes behind NATs to each other, and relays where hole punching fails.
 Registrations survive a restart, and a crash, where they are in a file or a database.
 
 Examples:
@@ -80,9 +81,37 @@ pub(crate) struct ServeArgs {
     /// The private key of --cert
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub(crate) key: Option<PathBuf>,
+    /// Also serve nodes whose network blocks UDP, by TLS and WebSocket on this TCP address (repeatable).
+    /// They try port 443 and the port of --listen
+    #[arg(long, value_name = "ADDR:PORT", value_parser = parse_address)]
+    pub(crate) relay_listen: Vec<SocketAddr>,
+    /// The TLS certificate for --relay-listen (PEM), for proxies that check it; default: a self-signed one
+    #[arg(long, value_name = "FILE", requires_all = ["relay_key", "relay_listen"])]
+    pub(crate) relay_cert: Option<PathBuf>,
+    /// The private key of --relay-cert
+    #[arg(long, value_name = "FILE", requires = "relay_cert")]
+    pub(crate) relay_key: Option<PathBuf>,
+    /// Bytes per second that one node may send through the relay; default: 12500kB
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate, conflicts_with = "no_relay")]
+    pub(crate) relay_rate: Option<u64>,
+    /// Do not introduce nodes behind NATs to each other or relay for them
+    #[arg(long)]
+    pub(crate) no_relay: bool,
     /// JSON lines instead of text
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+/// The lowest relay rate, in bytes per second: below it handshakes time out.
+const RATE_MIN: u64 = 10_000;
+
+fn parse_rate(text: &str) -> Result<u64, String> {
+    let rate = parse_size(text)?;
+    if rate < RATE_MIN {
+        Err("must be at least 10kB; --no-relay turns the relay off".into())
+    } else {
+        Ok(rate)
+    }
 }
 
 fn parse_mesh(text: &str) -> Result<MeshName, String> {

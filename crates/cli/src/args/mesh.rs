@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
 use clap::{Arg, Args, Command, ValueEnum};
-use peerchannel::{Config, Features};
+use peerchannel::{Config, CongestionControl, Features};
 use serde::{Serialize, Serializer};
 
 use super::{duration_value, parse_truth};
@@ -40,6 +40,15 @@ pub(crate) struct MeshOptions {
     /// none (nobody is looked for, and others have to know this node's address)
     #[arg(long, value_name = "URI", help_heading = MESH, value_parser = Quiet(check_resolver))]
     pub(crate) resolver: Vec<String>,
+    /// Ask the router to forward this node's port (PCP, NAT-PMP or UPnP)
+    #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) port_mapping: Option<bool>,
+    /// Do not relay for members behind NATs, as a node that can be dialed does by default
+    #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) no_relay: Option<bool>,
+    /// How to adapt the sending rate: loss-tolerant (default), cubic or bbr
+    #[arg(long, value_name = "ALGORITHM", help_heading = MESH, hide_possible_values = true)]
+    pub(crate) congestion_control: Option<Congestion>,
     /// A ticket: where the mesh is and, if it was made to admit, all that is needed to join
     #[arg(long, value_name = "FILE", help_heading = CREDENTIAL)]
     pub(crate) ticket_file: Option<PathBuf>,
@@ -121,6 +130,25 @@ pub(crate) enum Preset {
     Default,
     /// As Peer Channel had them.
     PeerChannel,
+}
+
+/// A congestion control algorithm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Congestion {
+    LossTolerant,
+    Cubic,
+    Bbr,
+}
+
+impl From<Congestion> for CongestionControl {
+    fn from(algorithm: Congestion) -> Self {
+        match algorithm {
+            Congestion::LossTolerant => Self::LossTolerant,
+            Congestion::Cubic => Self::Cubic,
+            Congestion::Bbr => Self::Bbr,
+        }
+    }
 }
 
 /// A switch, which a place of more weight can turn off again.
@@ -245,6 +273,9 @@ impl MeshOptions {
             listen: self.listen.or(lower.listen),
             advertise: list(self.advertise, lower.advertise),
             resolver: list(self.resolver, lower.resolver),
+            port_mapping: self.port_mapping.or(lower.port_mapping),
+            no_relay: self.no_relay.or(lower.no_relay),
+            congestion_control: self.congestion_control.or(lower.congestion_control),
             password_overlap: self.password_overlap.or(lower.password_overlap),
             allow_weak_password: self.allow_weak_password.or(lower.allow_weak_password),
             ticket_file: self.ticket_file.or(lower.ticket_file),
@@ -266,6 +297,9 @@ impl MeshOptions {
     pub(crate) fn with_defaults(self, config: &Config) -> Self {
         let defaults = Self {
             resolver: vec!["lan".to_owned()],
+            port_mapping: Some(false),
+            no_relay: Some(false),
+            congestion_control: Some(Congestion::LossTolerant),
             password_overlap: Some(crate::password_file::OVERLAP),
             min_neighbors: Some(config.mesh.neighbors_low),
             ideal_neighbors: Some(config.mesh.neighbors_target),

@@ -29,7 +29,7 @@ pub(crate) fn is_full_screen(args: &ChatArgs) -> bool {
 pub(super) async fn run(args: ChatArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let full_screen = is_full_screen(&args);
     let channel = session::channel_name(&args.channel)?;
-    let Some(mesh) = session::join(&args.mesh, args.options, settings, &mut stop).await? else {
+    let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
         return Ok(());
     };
     let channel = mesh.channel(channel.as_str());

@@ -2,6 +2,7 @@
 
 mod checks;
 mod mesh;
+mod network;
 
 use crate::args::{DoctorArgs, Settings};
 use crate::failure::Failure;
@@ -52,13 +53,13 @@ pub(super) async fn run(args: DoctorArgs, settings: &Settings, mut stop: Stop) -
     for uri in &options.resolver {
         tell("resolver", checks::resolver(uri).await)?;
     }
-    match &args.mesh {
-        None => tell("mesh", Finding::Ok("not asked for: `peerchannel doctor MESH` checks one".into()))?,
-        Some(name) => {
-            let findings = mesh::examine(name, args.options, settings, args.timeout, &mut stop).await?;
-            for finding in findings {
-                tell("mesh", finding)?;
-            }
+    if args.mesh.is_none() && args.options.ticket_file.is_none() {
+        tell("mesh", Finding::Ok("not asked for: `peerchannel doctor MESH` checks one".into()))?;
+    } else {
+        let findings =
+            mesh::examine(args.mesh.as_deref(), args.options, settings, args.timeout, &mut stop).await?;
+        for (name, finding) in findings {
+            tell(name, finding)?;
         }
     }
     match failed {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use peerchannel::{MemberStatus, Mesh, MeshEvent, NodeId};
 use peerchannel_content::{ContentEvent, ContentOptions, Contents, Info, OfferError};
+use tokio::time::{Instant, sleep_until};
 
 use crate::args::{ReceiveFilesArgs, SendFileArgs, Settings, duration_text};
 use crate::failure::{Failure, with_causes};
@@ -20,6 +21,9 @@ const BAR: &str = "{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec} {eta}"
 /// Missing files that are remembered for the exit status. Peers decide how many there are.
 const MISSING_MAX: usize = 1024;
 
+/// After this long without a taker the user is told: an offer is repeated after 5 s.
+const UNANSWERED: Duration = Duration::from_secs(8);
+
 /// Gives a file until enough members have it.
 pub(super) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
@@ -27,8 +31,14 @@ pub(super) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
         let why = if args.file.exists() { "not a file" } else { "there is no such file" };
         return Err(Failure::runtime(format!("{}: {why}", args.file.display())));
     }
-    let Some(mesh) =
-        session::join_as(peerchannel::Role::Transient, &args.mesh, args.options, settings, &mut stop).await?
+    let Some(mesh) = session::join_as(
+        peerchannel::Role::Transient,
+        args.mesh.as_deref(),
+        args.options,
+        settings,
+        &mut stop,
+    )
+    .await?
     else {
         return Err(Failure::runtime(format!("interrupted: 0 of {} members have it", args.count)));
     };
@@ -78,8 +88,15 @@ async fn give(
     };
     output::tell(&format!("offering {} ({}), BLAKE3 {}", printable(&info.name), bytes(info.size), info.id));
     let mut gone = mesh.events();
+    let mut unanswered = (to.is_none()).then(|| Instant::now() + UNANSWERED);
     loop {
         tokio::select! {
+            () = sleep_until(unanswered.unwrap_or_else(Instant::now)), if unanswered.is_some() => {
+                unanswered = None;
+                if mesh.is_online() && given.fetching.is_empty() && given.has.is_empty() {
+                    output::tell("nobody fetches it yet: is `receive-files` running with the same --channel?");
+                }
+            }
             event = contents.next() => match event {
                 Some(ContentEvent::Fetches { member, .. }) if given.fetching.insert(member) => {
                     output::tell(&format!("{} fetches it", name(mesh, member).await));
@@ -87,6 +104,7 @@ async fn give(
                 Some(ContentEvent::Has { member, .. }) if given.has.insert(member) => {
                     output::tell(&format!("{} has it", name(mesh, member).await));
                 }
+                Some(ContentEvent::Stalled { why, .. }) => output::tell(&format!("stalled: {}", printable(&why))),
                 Some(ContentEvent::Failed { info, why }) => {
                     return Err(Failure::runtime(format!("{}: {why}", printable(&info.name))));
                 }
@@ -160,7 +178,7 @@ pub(super) async fn receive(
             args.dir.display()
         )));
     }
-    let Some(mesh) = session::join(&args.mesh, args.options, settings, &mut stop).await? else {
+    let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
         return args.count.map_or(Ok(()), |count| Err(interrupted(0, count)));
     };
     let mut options = ContentOptions::receive_into(args.dir);
@@ -254,6 +272,9 @@ async fn take(
                 if let Some(bar) = fetched.get(&bar_key(&info)) {
                     bar.set_position(here);
                 }
+            }
+            ContentEvent::Stalled { info, why } => {
+                bars.tell(&format!("{} is stalled: {}", printable(&info.name), printable(&why)));
             }
             ContentEvent::Received { info, path } => {
                 drop(fetched.remove(&bar_key(&info)));

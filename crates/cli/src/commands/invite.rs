@@ -29,8 +29,14 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
         return Err(Failure::runtime(format!("--out {}: it exists: choose another name", path.display())));
     }
     let revoked = args.revoke.as_deref().map(read_ticket).transpose()?;
-    let Some(mesh) =
-        session::join_as(peerchannel::Role::Transient, &args.mesh, args.options, settings, &mut stop).await?
+    let Some(mesh) = session::join_as(
+        peerchannel::Role::Transient,
+        args.mesh.as_deref(),
+        args.options,
+        settings,
+        &mut stop,
+    )
+    .await?
     else {
         return Ok(());
     };

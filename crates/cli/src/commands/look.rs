@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use peerchannel::{MemberInfo, MemberStatus, Mesh, MeshStats, Status};
+use peerchannel::{MemberInfo, MemberStatus, Mesh, MeshStats, Path, Status};
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
@@ -96,7 +96,8 @@ pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop
 /// Joins, waits for a link and for the news that come with it. `None` if it was told to stop.
 async fn look(args: LookArgs, settings: &Settings, stop: &mut Stop) -> Result<Option<Mesh>, Failure> {
     let Some(mesh) =
-        session::join_as(peerchannel::Role::Transient, &args.mesh, args.options, settings, stop).await?
+        session::join_as(peerchannel::Role::Transient, args.mesh.as_deref(), args.options, settings, stop)
+            .await?
     else {
         return Ok(None);
     };
@@ -196,11 +197,22 @@ pub(super) fn status_table(status: &Status, stats: &MeshStats) -> String {
         };
         text += &format!("\nresolver    {}: {health}", resolver.resolver);
     }
+    if let Some(mapped) = status.mapped {
+        text += &format!("\nmapped to   {mapped}");
+    }
+    for relay in &status.relays {
+        text += &format!(
+            "\nrelay       {} over {}",
+            relay.address,
+            if relay.websocket { "WebSocket" } else { "UDP" }
+        );
+    }
     for neighbor in &status.neighbors {
         text += &format!(
-            "\nneighbor    {} at {}, {}, round trip {:.1} ms, {} new messages, {} duplicates",
+            "\nneighbor    {} at {}, {}, {}, round trip {:.1} ms, {} new messages, {} duplicates",
             neighbor.node.short(),
             neighbor.address,
+            neighbor.path,
             if neighbor.far { "far" } else { "near" },
             neighbor.rtt.as_secs_f64() * 1000.0,
             neighbor.useful,
@@ -226,6 +238,8 @@ fn status_json(status: &Status, stats: &MeshStats) -> String {
             json!({
                 "node": neighbor.node.to_string(),
                 "addr": neighbor.address,
+                "path": neighbor.path.name(),
+                "relay": if let Path::Relayed { relay } = neighbor.path { Some(relay) } else { None },
                 "far": neighbor.far,
                 "rtt_us": u64::try_from(neighbor.rtt.as_micros()).unwrap_or(u64::MAX),
                 "useful": neighbor.useful,
@@ -237,6 +251,11 @@ fn status_json(status: &Status, stats: &MeshStats) -> String {
         .resolvers
         .iter()
         .map(|resolver| json!({ "resolver": resolver.resolver, "error": resolver.error, "found": resolver.found }))
+        .collect();
+    let relays: Vec<_> = status
+        .relays
+        .iter()
+        .map(|relay| json!({ "addr": relay.address, "websocket": relay.websocket, "observed": relay.observed }))
         .collect();
     let stats = serde_json::to_value(Line::stats(None, stats)).unwrap_or_default();
     json!({
@@ -251,6 +270,8 @@ fn status_json(status: &Status, stats: &MeshStats) -> String {
         "complete": status.size.complete,
         "addr": status.local_address,
         "advertised": status.advertised,
+        "mapped": status.mapped,
+        "relays": relays,
         "neighbors": neighbors,
         "resolvers": resolvers,
         "stats": stats,

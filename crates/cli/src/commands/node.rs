@@ -49,7 +49,8 @@ const PUBLISH_DRAIN: Duration = Duration::from_secs(1);
 /// Runs the node until it is told to leave, by a command or a signal.
 pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let role = if args.transient { peerchannel::Role::Transient } else { peerchannel::Role::Custodian };
-    let Some(mesh) = session::join_as(role, &args.mesh, args.options, settings, &mut stop).await? else {
+    let Some(mesh) = session::join_as(role, args.mesh.as_deref(), args.options, settings, &mut stop).await?
+    else {
         return Ok(());
     };
     let (lines, written) = Lines::stdout();

@@ -44,8 +44,14 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
             Source::Lines(input::lines(limit), limit)
         }
     };
-    let Some(mesh) =
-        session::join_as(peerchannel::Role::Transient, &args.mesh, args.options, settings, &mut stop).await?
+    let Some(mesh) = session::join_as(
+        peerchannel::Role::Transient,
+        args.mesh.as_deref(),
+        args.options,
+        settings,
+        &mut stop,
+    )
+    .await?
     else {
         return Err(Failure::runtime("stopped before anything was published"));
     };

@@ -3,6 +3,7 @@
 mod certificate;
 mod database;
 mod numbers;
+mod websocket;
 
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
@@ -51,6 +52,10 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
     let mut config = ServerConfig::default();
     config.listen = args.listen;
     config.registry = registry;
+    config.relay = config.relay.filter(|_| !args.no_relay);
+    if let Some((limits, rate)) = config.relay.as_mut().zip(args.relay_rate) {
+        limits.bytes_per_second = rate;
+    }
     if !args.mesh.is_empty() {
         config.meshes = Some(args.mesh.iter().flat_map(mesh_keys).collect());
     }
@@ -66,7 +71,8 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
         })?;
         Server::start(&identity(&args)?, config, store).await
     };
-    let server = started.map_err(|error: ServeError| Failure::runtime(with_causes(&error)))?;
+    let mut server = started.map_err(|error: ServeError| Failure::runtime(with_causes(&error)))?;
+    websocket::listen(&mut server, &args).await?;
     let certificate = Certificate::named(&args);
     let name = certificate.as_ref().map(|certificate| certificate.show(&server)).transpose()?;
     metrics::begin(settings).await?;

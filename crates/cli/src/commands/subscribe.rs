@@ -32,14 +32,16 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         "*" => None,
         name => Some(session::channel_name(name)?),
     };
-    let place = args.cursor.map(|file| Place::read(file, &args.mesh, &args.channel)).transpose()?;
+    let read =
+        |file| Place::read(file, &session::mesh_name(args.mesh.as_deref(), &args.options)?, &args.channel);
+    let place = args.cursor.map(read).transpose()?;
     let mut options = args.options;
     if args.history.is_some() || args.latest || place.is_some() {
         options = settings.complete(options);
         // What the user says comes later, and counts.
         options.tuning.splice(0..0, WITH_HISTORY.into_iter().flat_map(str::parse));
     }
-    let Some(mesh) = session::join(&args.mesh, options, settings, &mut stop).await? else {
+    let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return args.count.map_or(Ok(()), |count| Err(interrupted(0, count)));
     };
     let subscription = match &channel {

@@ -26,6 +26,8 @@ mod load;
 mod messages;
 #[cfg(target_os = "linux")]
 mod moving;
+#[cfg(target_os = "linux")]
+mod nat;
 mod node;
 mod observability;
 mod passwords;

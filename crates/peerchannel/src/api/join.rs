@@ -10,7 +10,7 @@ use std::sync::Arc;
 use peerchannel_mesh::{Filter, Role};
 use peerchannel_resolver::Resolver;
 use peerchannel_security::{AdmissionRule, Applicant, Identity, Password};
-use peerchannel_transport::DatagramSocket;
+use peerchannel_transport::{CongestionControl, DatagramSocket};
 use peerchannel_wire::{Features, GrantTerms, MemberName, MeshName};
 use zeroize::Zeroizing;
 
@@ -211,6 +211,25 @@ impl Join {
         self.of_node("offer")
     }
 
+    /// See [`NodeOptions::congestion_control`].
+    pub fn congestion_control(mut self, algorithm: CongestionControl) -> Self {
+        self.options = self.options.congestion_control(algorithm);
+        self.of_node("congestion_control")
+    }
+
+    /// See [`NodeOptions::relay_for_others`]. Default: yes.
+    pub fn relay_for_others(mut self, relays: bool) -> Self {
+        self.options = self.options.relay_for_others(relays);
+        self.of_node("relay_for_others")
+    }
+
+    /// See [`NodeOptions::port_mapping`]. Default: no.
+    #[cfg(feature = "port-mapping")]
+    pub fn port_mapping(mut self, maps: bool) -> Self {
+        self.options = self.options.port_mapping(maps);
+        self.of_node("port_mapping")
+    }
+
     /// The name this node shows to people: at most 64 bytes of UTF-8, not unique. Default:
     /// none, and the first digits of its id are shown.
     pub fn name(mut self, name: impl Into<String>) -> Self {
@@ -264,7 +283,8 @@ impl Join {
         }
         let resolvers: Result<Vec<CheckedChoice>, _> =
             std::mem::take(&mut self.resolvers).into_iter().map(|choice| choice.check(&mesh)).collect();
-        let resolvers = resolvers?;
+        let mut resolvers = resolvers?;
+        CheckedChoice::add_directories_of_tickets(&mut resolvers, self.certificate.is_some());
         let password = self.credential(&mesh, resolvers.iter().find_map(CheckedChoice::grant))?;
         let public = resolvers.iter().any(CheckedChoice::is_public);
         match &password {

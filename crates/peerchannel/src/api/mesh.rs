@@ -20,7 +20,7 @@ use super::typed::TypedChannel;
 use crate::driver::{self, Command, DriverHandle, Invitation, MeshInfo};
 use crate::types::{
     Ban, BanError, ChangePasswordError, DirectError, InviteError, LeaveError, Left, MemberInfo, MeshSize,
-    MeshStats, MetadataError, ReloadError, RevokeError, Status,
+    MeshStats, MetadataError, NetworkReport, ReloadError, RevokeError, Status,
 };
 
 /// A joined mesh: this node is a member until it leaves.
@@ -49,6 +49,16 @@ impl Mesh {
     /// ```
     pub fn join(name: impl Into<String>) -> Join {
         Join::new(name.into(), None)
+    }
+
+    /// Joins the mesh that a ticket names. The mesh's credential is still needed, unless the ticket was
+    /// made [to admit](Self::admit_by_ticket). A damaged ticket is reported when the join is awaited.
+    pub fn join_ticket(ticket: impl Into<String>) -> Join {
+        let text = ticket.into();
+        let name = text
+            .parse::<Ticket>()
+            .map_or_else(|_| "unknown".to_owned(), |ticket| ticket.facts().mesh.to_string());
+        Self::join(name).ticket(text)
     }
 
     pub(super) const fn new(driver: DriverHandle) -> Self {
@@ -294,6 +304,15 @@ impl Mesh {
     /// [`Left`].
     pub async fn status(&self) -> Result<Status, Left> {
         self.driver.ask(Command::Status).await
+    }
+
+    /// Tests UDP to the mesh's directory services, relays and a few members, and classifies the NAT in front
+    /// of this node. Takes about 2 s if one of them is silent. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn probe_network(&self) -> Result<NetworkReport, Left> {
+        Ok(self.driver.ask(Command::ProbeNetwork).await?.run().await)
     }
 
     /// What was counted since the mesh was joined. Cancel safe.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_security::{EpochSource, Identity, IdentityFile, Offer};
-use peerchannel_transport::{DatagramSocket, Endpoint, EndpointConfig};
-use peerchannel_wire::{Features, NodeId, is_dialable};
+use peerchannel_transport::{CongestionControl, DatagramSocket, Endpoint, EndpointConfig};
+use peerchannel_wire::{Features, MEMBER_RELAY_ALPN, NodeId, is_dialable};
 
 use super::join::Join;
 use crate::net::{LocalNode, NodeSetup};
@@ -28,6 +28,10 @@ pub struct NodeOptions {
     advertise: Vec<SocketAddr>,
     identity: IdentityChoice,
     withheld: Features,
+    congestion_control: CongestionControl,
+    refuses_to_relay: bool,
+    #[cfg(feature = "port-mapping")]
+    maps_port: bool,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +57,8 @@ impl NodeOptions {
     /// A socket to use in place of one of the system's: a proxy, a tunnel, a simulated network.
     /// `listen` has no meaning then. Others are told the socket's own address unless
     /// [`advertise`](Self::advertise) gives one. Default: the system's.
+    ///
+    /// Such a node uses no relays.
     ///
     /// All of a node follows tokio's clock, so that under `tokio::time::pause` a whole mesh
     /// runs in virtual time; only the dates of epochs and messages are the machine's.
@@ -92,6 +98,27 @@ impl NodeOptions {
         self
     }
 
+    /// The algorithm that limits how fast this node sends. Default: [`CongestionControl::LossTolerant`].
+    pub fn congestion_control(mut self, algorithm: CongestionControl) -> Self {
+        self.congestion_control = algorithm;
+        self
+    }
+
+    /// Whether this node, if others can dial it, introduces members behind NATs and forwards their
+    /// encrypted packets where hole punching fails: for up to 256 members at 20 Mbit/s each. Default: yes.
+    pub fn relay_for_others(mut self, relays: bool) -> Self {
+        self.refuses_to_relay = !relays;
+        self
+    }
+
+    /// Whether to ask the router to forward this node's port, by PCP, NAT-PMP or UPnP. That opens the port
+    /// to the Internet. Default: no.
+    #[cfg(feature = "port-mapping")]
+    pub fn port_mapping(mut self, maps: bool) -> Self {
+        self.maps_port = maps;
+        self
+    }
+
     /// Binds the port and starts the node. It takes part in no mesh yet.
     ///
     /// Must be called within a tokio runtime. Dropping the future starts nothing.
@@ -117,6 +144,10 @@ impl NodeOptions {
         }
         config.close_timeout = CLOSE_TIMEOUT;
         let owns_port = self.socket.is_none();
+        config.congestion_control = self.congestion_control;
+        if owns_port && !self.refuses_to_relay {
+            config.other_protocols = vec![MEMBER_RELAY_ALPN.to_vec()];
+        }
         let endpoint = match self.socket {
             Some(socket) => Endpoint::with_socket(&identity, config, socket)?,
             None => Endpoint::bind(&identity, config)?,
@@ -124,7 +155,12 @@ impl NodeOptions {
         let mut offer = Offer::default();
         offer.features = offer.features & !self.withheld;
         let setup = NodeSetup { identity, endpoint, owns_port, offer, advertise: self.advertise };
-        Ok(Node { local: LocalNode::start(setup, epochs) })
+        let local = LocalNode::start(setup, epochs);
+        #[cfg(feature = "port-mapping")]
+        if self.maps_port {
+            local.map_port();
+        }
+        Ok(Node { local })
     }
 }
 

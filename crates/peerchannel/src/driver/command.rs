@@ -11,6 +11,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::certificate_files::Reloader;
 use super::invite::Invitation;
+use super::reachability::NetworkProbe;
 use crate::dispatch::QueueReceiver;
 use crate::net::PeerRoute;
 use crate::types::{
@@ -68,6 +69,8 @@ pub(crate) enum Command {
     Size(oneshot::Sender<MeshSize>),
     /// How is this node?
     Status(oneshot::Sender<Status>),
+    /// Prepare a test of UDP to the hosts that this node knows.
+    ProbeNetwork(oneshot::Sender<NetworkProbe>),
     /// A ticket, please.
     Invite { invitation: Invitation, reply: oneshot::Sender<Result<String, InviteError>> },
     /// Have nothing to do with a node for a while.

@@ -2,8 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
+use peerchannel_transport::Path;
+use peerchannel_wire::RelayAddress;
+
 use super::command::Command;
 use super::filter::Guarded;
+use super::reachability::first_addresses;
 use super::{Driver, invite};
 use crate::types::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status};
 
@@ -74,6 +78,16 @@ impl Driver {
                 self.drain();
                 let _ = reply.send(self.status());
             }
+            Command::ProbeNetwork(reply) => {
+                let neighbors = self
+                    .status()
+                    .neighbors
+                    .into_iter()
+                    .filter(|neighbor| !matches!(neighbor.path, Path::Relayed { .. }));
+                let peers =
+                    neighbors.map(|neighbor| neighbor.address).chain(first_addresses(self.discovery.found()));
+                let _ = reply.send(self.reachability.probe(&self.addresses, peers.collect()));
+            }
             Command::Ban { node, lasts, reply } => {
                 let _ = reply.send(self.ban(node, lasts));
             }
@@ -101,7 +115,12 @@ impl Driver {
             Command::Invite { invitation, reply } => {
                 let keys = (&self.node.state().identity, &self.entry.admission);
                 let (status, members) = (self.status(), self.members());
-                let ticket = invite::ticket(&self.info, keys, &status, &members, invitation);
+                let places = invite::Places {
+                    status: &status,
+                    members: &members,
+                    directories: self.reachability.directories(),
+                };
+                let ticket = invite::ticket(&self.info, keys, places, invitation);
                 let _ = reply.send(ticket);
             }
         }
@@ -109,15 +128,19 @@ impl Driver {
     }
 
     fn members(&self) -> Vec<MemberInfo> {
-        let info = |member: peerchannel_mesh::MemberView| MemberInfo {
-            own: member.node == self.info.node,
-            node: member.node,
-            name: member.name,
-            status: member.status,
-            epoch: member.epoch,
-            addresses: member.addresses,
-            suspended: member.suspended,
-            metadata: member.metadata,
+        let info = |member: peerchannel_mesh::MemberView| {
+            let (addresses, relays) = RelayAddress::split(&member.addresses);
+            MemberInfo {
+                own: member.node == self.info.node,
+                node: member.node,
+                name: member.name,
+                status: member.status,
+                epoch: member.epoch,
+                addresses,
+                relays,
+                suspended: member.suspended,
+                metadata: member.metadata,
+            }
         };
         self.core.with(|core, _| core.members().map(info).collect())
     }
@@ -131,6 +154,7 @@ impl Driver {
         let info = |neighbor: peerchannel_mesh::NeighborView| NeighborInfo {
             node: neighbor.node,
             address: neighbor.address,
+            path: self.links.path_to(neighbor.node).unwrap_or(Path::Direct),
             rtt: neighbor.rtt,
             far: neighbor.far,
             useful: neighbor.useful,
@@ -145,9 +169,18 @@ impl Driver {
             suspended: self.core.with(|core, _| core.is_suspended()),
             size: self.size(),
             local_address: self.info.local_address,
-            advertised: self.addresses.clone(),
+            advertised: RelayAddress::split(&self.advertised).0,
             neighbors: self.core.with(|core, _| core.neighbors().map(info).collect()),
             resolvers: self.discovery.status(),
+            resolved: self
+                .discovery
+                .found()
+                .iter()
+                .filter_map(|found| found.node)
+                .filter(|node| *node != self.info.node)
+                .collect(),
+            relays: self.reachability.relays(),
+            mapped: self.reachability.mapped(),
         }
     }
 

@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use peerchannel_mesh::{Farewell, Input, Lane as CoreLane, LinkId, LinkLoss};
 use peerchannel_transport::{
     CloseReason, Connection, ConnectionLost, DatagramError, Lane, Link, LinkEvent as TransportEvent,
-    LinkLost, LinkReader, PushError, QueueLevel,
+    LinkLost, LinkReader, Path, PushError, QueueLevel,
 };
 use peerchannel_wire::limits::CHANNEL_NAME_MAX;
 use peerchannel_wire::{
-    ControlFrame, DataFrame, EncodedFrame, LaneDecoder, LaneEncoder, LinkNumber, decode_volatile,
+    ControlFrame, DataFrame, EncodedFrame, LaneDecoder, LaneEncoder, LinkNumber, NodeId, decode_volatile,
     encode_datagram,
 };
 use tokio::sync::mpsc;
@@ -170,6 +170,12 @@ impl Links {
         let connections = self.entries.values().map(|entry| entry.link.connection());
         let by_peer: BTreeMap<_, _> = connections.map(|connection| (connection.peer(), connection)).collect();
         by_peer.into_values().cloned().collect()
+    }
+
+    /// The path of the newest link to a node.
+    pub(super) fn path_to(&self, node: NodeId) -> Option<Path> {
+        let mut connections = self.entries.values().rev().map(|entry| entry.link.connection());
+        connections.find(|connection| connection.peer() == node).map(Connection::path)
     }
 
     pub(super) fn queue_bytes(&self) -> u64 {

@@ -39,6 +39,7 @@ mod metrics;
 mod moved;
 mod outputs;
 mod publish;
+mod reachability;
 mod rejoin;
 mod replies;
 mod shared;
@@ -71,6 +72,7 @@ use self::info::Readiness;
 use self::links::Links;
 use self::metrics::Recording;
 use self::publish::Publishing;
+use self::reachability::Reachability;
 use self::replies::PendingReplies;
 use self::shared::SharedCore;
 use self::unanswered::Unanswered;
@@ -147,7 +149,11 @@ struct Driver {
     unanswered: Unanswered,
     replies: PendingReplies,
     readiness: watch::Sender<Readiness>,
+    // Of the interfaces, or as the application named them.
     addresses: Vec<SocketAddr>,
+    // What others are told: those, public addresses and relays.
+    advertised: Vec<SocketAddr>,
+    reachability: Reachability,
     network: watch::Receiver<u64>,
     discovery: Discovery,
     // Only where the identity has a file.
@@ -168,6 +174,7 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self) {
+        self.reachability_changed();
         self.drain();
         self.carry_out_jobs();
         let mut sleep = SleepClock::new();
@@ -228,6 +235,7 @@ impl Driver {
             Some(()) = self.discovery.registrar_ended() => Wake::RegistrarDone,
             // The node's state has the sender.
             Ok(()) = self.network.changed() => Wake::NetworkChanged,
+            () = self.reachability.changed() => Wake::ReachabilityChanged,
             () = Certificates::changed(&mut self.certificates) => Wake::CertificatesChanged,
             () = self.registry.interest_changes() => Wake::InterestChanged,
             () = self.registry.catch_up_wanted() => Wake::CatchUp,
@@ -293,6 +301,7 @@ impl Driver {
                 }
             }
             Wake::NetworkChanged => self.network_changed(),
+            Wake::ReachabilityChanged => self.reachability_changed(),
             Wake::Published => self.drain(),
             Wake::CatchUp => self.catch_up(),
             // What a burst needed once is not kept for ever.
@@ -379,6 +388,7 @@ impl Driver {
                 self.feed(Input::DialFailed { dial, address, failure });
             }
             Done::Resolved(candidates) => {
+                self.discovery.note_found(&candidates);
                 let allowed = self.discovery.can_share_referrals();
                 self.core.with(|core, _| core.allow_referrals(allowed));
                 self.feed(Input::Resolved(candidates));
@@ -488,6 +498,7 @@ impl Driver {
         let Self { mut tasks, links, node, entry, reservation, leaving, .. } = self;
         tasks.shutdown().await;
         self.discovery.shut_down().await;
+        self.reachability.shut_down().await;
         drop((links, entry));
         // A neighbor that does not hear the goodbye must not keep the owner from hearing it.
         if self.left || leaving.is_some() {

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use peerchannel_mesh::Input;
+use peerchannel_wire::RelayAddress;
 
 use super::Driver;
 use crate::platform::addresses;
@@ -34,8 +35,12 @@ impl Driver {
             return;
         }
         tracing::info!(mesh = %self.info.mesh_name, "the network changed");
-        let addresses = self.look_around().unwrap_or_default();
-        self.discovery.announce(Some(&addresses));
+        if let Some(nat) = &self.node.state().nat {
+            nat.forget_exposure();
+        }
+        let advertised = self.look_around().unwrap_or_default();
+        self.discovery.announce(Some(&advertised));
+        let (addresses, _relays) = RelayAddress::split(&advertised);
         self.registry.event(MeshEvent::NetworkChanged { addresses });
         let (address, owns_port) = {
             let state = self.node.state();
@@ -59,9 +64,27 @@ impl Driver {
         }
         if addresses != self.addresses {
             tracing::info!(?addresses, "the addresses of this node changed");
-            self.addresses.clone_from(&addresses);
-            self.feed(Input::AddressesChanged(addresses.clone()));
+            self.addresses = addresses;
         }
-        Some(addresses)
+        self.advertise();
+        Some(self.advertised.clone())
+    }
+
+    /// A relay or a public address came or went.
+    pub(super) fn reachability_changed(&mut self) {
+        if self.leaving.is_none() && self.advertise() {
+            self.discovery.announce(Some(&self.advertised));
+        }
+    }
+
+    /// Tells the mesh where this node can be reached. Returns whether that has changed.
+    fn advertise(&mut self) -> bool {
+        let advertised = self.reachability.advertise(&self.addresses);
+        let is_new = advertised != self.advertised;
+        if is_new {
+            self.advertised.clone_from(&advertised);
+            self.feed(Input::AddressesChanged(advertised));
+        }
+        is_new
     }
 }

@@ -183,9 +183,10 @@ impl Driver {
                 MeshEvent::TicketRevoked
             }
             Event::EpochStale { known } => return self.raise_epoch(known),
-            Event::IdentityConflict { addresses, displaced, .. } => {
-                MeshEvent::IdentityConflict { addresses, displaced }
-            }
+            Event::IdentityConflict { addresses, displaced, .. } => MeshEvent::IdentityConflict {
+                addresses: peerchannel_wire::RelayAddress::split(&addresses).0,
+                displaced,
+            },
             Event::Misbehaved { node, .. } => return self.blame(node),
             Event::Overloaded(what) => MeshEvent::Overloaded(what),
             Event::Left => {

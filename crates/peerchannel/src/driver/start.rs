@@ -15,19 +15,20 @@ use zeroize::Zeroizing;
 use super::anchors::Anchors;
 use super::certificate_files::{CertificateFiles, Delegate, Loaded};
 use super::certificates::Certificates;
-use super::discovery::{CheckedChoice, Credentials, Discovery};
+use super::discovery::{CheckedChoice, Discovery, Local};
 use super::filter::Guarded;
 use super::handle::{DriverHandle, Shared};
 use super::info::{MeshInfo, Readiness};
 use super::links::Links;
 use super::metrics::Recording;
 use super::publish::Publishing;
+use super::reachability::Reachability;
 use super::replies::PendingReplies;
 use super::shared::SharedCore;
 use super::unanswered::Unanswered;
 use super::{COMMANDS_MAX, Driver, INBOX_MAX};
 use crate::dispatch::{QueueLimits, Registry};
-use crate::net::{Listeners, LocalNode, MeshEntry, Reservation};
+use crate::net::{Listeners, LocalNode, MeshEntry, Relays, Reservation};
 use crate::platform::{Clock, addresses, blocking, wall_ms};
 use crate::types::{Config, JoinError, StartError};
 
@@ -100,12 +101,14 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         None => None,
     };
     let certification = reloader.as_ref().map(|reloader| reloader.certification().clone());
-    let credentials = Credentials {
+    let local = Local {
         identity: &node.state().identity,
         certification: certification.as_ref(),
-        secret: password.as_ref().map(StretchedPassword::resolver_secret),
+        listening: node.state().owns_port.then_some(node.state().local_address),
     };
-    let mut discovery = Discovery::open(&mesh, plan.resolvers, credentials, registry.clone())?;
+    let secret = password.as_ref().map(StretchedPassword::resolver_secret);
+    let (mut discovery, rendezvous) =
+        Discovery::open(&mesh, plan.resolvers, &local, secret, registry.clone())?;
     let mut admission = match (password, certification) {
         (None, None) => match ticket {
             Some((terms, secret)) => Admission::ticket(&plan.mesh, terms, *secret),
@@ -167,18 +170,16 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
     let (inbox_in, inbox) = mpsc::channel(INBOX_MAX);
     let (readiness, readiness_receiver) = watch::channel(Readiness::default());
-    reservation.open(MeshEntry {
-        admission: admission.clone(),
-        inbox: inbox_in.clone(),
-        registry: registry.clone(),
-        listeners: listeners.clone(),
-    });
+    let (relays, suggested) = Relays::new(rendezvous.mesh, rendezvous.remote_services().next().is_some());
     let entry = Arc::new(MeshEntry {
         admission,
         inbox: inbox_in,
         registry: registry.clone(),
         listeners: listeners.clone(),
+        relays,
     });
+    reservation.open(entry.clone());
+    let reachability = Reachability::start((&state, &entry), rendezvous, suggested, &span);
     let core = Arc::new(SharedCore::new(core, clock));
     let handle = DriverHandle::new(Shared {
         info: info.clone(),
@@ -214,7 +215,9 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         unanswered: Unanswered::default(),
         replies: PendingReplies::default(),
         readiness,
+        advertised: addresses.clone(),
         addresses,
+        reachability,
         network: state.network.subscribe(),
         discovery,
         anchors,

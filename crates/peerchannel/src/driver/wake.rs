@@ -24,6 +24,8 @@ pub(super) enum Wake {
     RegistrarDone,
     /// The machine's network changed.
     NetworkChanged,
+    /// A relay or a public address came or went.
+    ReachabilityChanged,
     /// The files with certificates changed.
     CertificatesChanged,
     /// Somebody subscribed.

@@ -14,9 +14,9 @@ use peerchannel_security::{
     Responder,
 };
 use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError};
-use peerchannel_wire::{AdmissionFrame, Features, NodeId};
+use peerchannel_wire::{AdmissionFrame, Features, MEMBER_RELAY_ALPN, NodeId};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::clones::CloneProbe;
 use super::inbox::{Arrival, Opened};
@@ -49,6 +49,20 @@ pub(crate) async fn accept_connections(node: Arc<NodeState>) {
             connection.close(CloseReason::Busy);
             continue;
         }
+        if let Some(nat) = &node.nat {
+            nat.note_accepted(&connection);
+        }
+        if is_for_relay(&connection) {
+            let node = node.clone();
+            serving.spawn(async move {
+                if let Ok(Ok(control)) = timeout(ADMISSION_DEADLINE, connection.accept_control()).await {
+                    // It is not pooled: it carries one relay session and nothing else.
+                    admit(node, control, Use::new(&Arc::default())).await;
+                }
+                drop(share);
+            });
+            continue;
+        }
         match node.pool.add(connection.clone()) {
             Some(usage) => {
                 let served = serve(node.clone(), connection, usage.uses().clone());
@@ -60,6 +74,10 @@ pub(crate) async fn accept_connections(node: Arc<NodeState>) {
             None => connection.close(CloseReason::Busy),
         }
     }
+}
+
+fn is_for_relay(connection: &Connection) -> bool {
+    connection.protocol().as_deref() == Some(MEMBER_RELAY_ALPN)
 }
 
 /// Serves one connection until it is closed or unused for a while.
@@ -112,6 +130,9 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
                         return control.reject(CloseReason::DeadlinePassed);
                     }
                 },
+                Output::Admitted(admitted) if is_for_relay(control.connection()) => {
+                    return relay(&node, &admitted, control).await;
+                }
                 Output::Admitted(admitted) => {
                     tell_ticket(&node, &responder, peer, &admitted);
                     return hand_over(&node, &admitted, control, usage).await;
@@ -171,6 +192,20 @@ async fn hand_over(node: &NodeState, admitted: &Admitted, control: ControlStream
     let opened = Box::new(Opened::new(None, control, admitted.features, usage));
     // The driver takes what it is given; if it has ended, the link ends with the value.
     let _ = entry.inbox.send(Arrival::Opened(opened)).await;
+}
+
+/// Relays for an admitted member until it leaves, or this node leaves the mesh.
+async fn relay(node: &NodeState, admitted: &Admitted, control: ControlStream) {
+    let Some((entry, nat)) = node.mesh(&admitted.mesh).zip(node.nat.as_ref()) else {
+        return control.reject(CloseReason::Abandoned);
+    };
+    let (relay, mesh, inbox) = (entry.relays.own.clone(), entry.relays.mesh, entry.inbox.clone());
+    drop(entry);
+    relay.set_reachable(nat.exposure().borrow().is_reachable());
+    tokio::select! {
+        () = relay.serve(control, |named| *named == mesh) => {}
+        () = inbox.closed() => {}
+    }
 }
 
 /// Tells the mesh that somebody was let in by a ticket.

@@ -2,23 +2,24 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::{Candidate, DialFailure, DialId};
-use peerchannel_security::{
-    ADMISSION_DEADLINE, Admission, Context, EXPORTER_LABEL, Offer, Opener, Output, Refused, RefusedBy,
-};
-use peerchannel_transport::{CloseReason, ConnectError, Connection, ControlStream, StreamError};
-use peerchannel_wire::{AdmissionFrame, AdmissionRefusal, CredentialKind, Features};
+use peerchannel_security::{Admission, Refused, RefusedBy};
+use peerchannel_transport::{CloseReason, ConnectError, Connection, ControlStream, Path};
+use peerchannel_wire::{AdmissionRefusal, CredentialKind, Features, NodeId, RelayAddress};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::admit;
 use super::inbox::Opened;
+use super::opener::{Ended, Want, be_admitted};
 use super::pool::Use;
+use super::relayed::connect_through_relays;
 use super::state::{MeshEntry, NodeState};
-use crate::platform::{addresses, unix_time};
+use crate::platform::addresses;
 use crate::types::{Refusal, log_target};
 
 /// How long all addresses of a candidate together may take (the transport's own limit for one
@@ -27,6 +28,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause before the next address is tried as well (RFC 8305 section 5: 250 ms).
 const STAGGER: Duration = Duration::from_millis(250);
+
+/// Head start of direct addresses over relays: a little more than the second address gets.
+const RELAY_DELAY: Duration = Duration::from_millis(300);
 
 /// How long admission on a connection there is may take at least before a new one is tried:
 /// the node may have been restarted, and the loss not been noticed yet (a guess).
@@ -64,25 +68,6 @@ impl fmt::Display for DialError {
     }
 }
 
-/// What a control stream is opened for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Want {
-    /// A link of the mesh.
-    Link,
-    /// A stream of an application's bytes: nothing else is offered, which says so.
-    Bytes,
-}
-
-impl Want {
-    fn offer(self, all: Offer) -> Offer {
-        let features = match self {
-            Self::Link => all.features & !Features::BYTE_STREAMS,
-            Self::Bytes => all.features & Features::BYTE_STREAMS,
-        };
-        Offer { features, ..all }
-    }
-}
-
 /// A control stream to a node that admitted this one, the features that both support, and the use of
 /// its connection.
 pub(crate) type AdmittedStream = (ControlStream, Features, Use);
@@ -97,19 +82,23 @@ pub(crate) struct PeerRoute {
 impl PeerRoute {
     /// Connects, or reuses a connection, and runs admission.
     pub(crate) async fn connect(&self) -> Result<AdmittedStream, DialError> {
-        reach(&self.node, &self.mesh.admission, &self.candidate, Want::Bytes).await
+        reach(&self.node, &self.mesh, &self.candidate, Want::Bytes).await
     }
 }
 
 /// Opens a link of the mesh to a candidate.
 pub(crate) async fn dial(
     node: &Arc<NodeState>,
-    mesh: &MeshEntry,
+    mesh: &Arc<MeshEntry>,
     dial: DialId,
     candidate: &Candidate,
 ) -> Result<Opened, DialError> {
-    let (control, features, usage) = reach(node, &mesh.admission, candidate, Want::Link).await?;
-    let peer = control.connection().peer();
+    let (control, features, usage) = reach(node, mesh, candidate, Want::Link).await?;
+    let connection = control.connection();
+    if node.nat.is_some() && connection.opened_by_us() && connection.path() == Path::Direct {
+        mesh.relays.suggest(connection.remote_address());
+    }
+    let peer = connection.peer();
     // In an open mesh the peer has proved nothing that would make it known.
     if mesh.admission.kind() != CredentialKind::Open {
         node.gate().admitted(node.now(), peer, *mesh.admission.mesh());
@@ -120,10 +109,11 @@ pub(crate) async fn dial(
 /// A control stream to a node that admitted this one.
 async fn reach(
     node: &Arc<NodeState>,
-    admission: &Admission,
+    mesh: &Arc<MeshEntry>,
     candidate: &Candidate,
     want: Want,
 ) -> Result<AdmittedStream, DialError> {
+    let admission = &mesh.admission;
     if candidate.node == Some(node.id) {
         let address = candidate.addresses.first().copied();
         return Err(DialError { address, failure: DialFailure::Oneself });
@@ -133,7 +123,7 @@ async fn reach(
     {
         return finish(ended, &connection, usage);
     }
-    let connection = connect(node, candidate).await?;
+    let connection = connect(node, mesh, candidate).await?;
     let address = Some(connection.remote_address());
     if connection.peer() == node.id {
         node.clones.ask(node, &connection, admission.mesh()).await;
@@ -192,14 +182,56 @@ fn finish(
     Err(DialError { address: Some(connection.remote_address()), failure })
 }
 
+/// Connects directly or, a little later, through relays, and takes the first connection.
+async fn connect(
+    node: &Arc<NodeState>,
+    mesh: &Arc<MeshEntry>,
+    candidate: &Candidate,
+) -> Result<Connection, DialError> {
+    let (addresses, relays) = RelayAddress::split(&candidate.addresses);
+    let has_relays = !relays.is_empty();
+    let mut direct = pin!(connect_directly(node, candidate.node, &addresses));
+    let mut relayed = pin!(async {
+        let peer = candidate.node.filter(|_| node.nat.is_some())?;
+        let delay = if addresses.is_empty() { Duration::ZERO } else { RELAY_DELAY };
+        let connecting = async {
+            sleep(delay).await;
+            connect_through_relays(node.clone(), mesh.clone(), peer, relays).await
+        };
+        timeout(CONNECT_TIMEOUT, connecting).await.ok().flatten()
+    });
+    let outcome = tokio::select! {
+        outcome = &mut direct => match outcome {
+            Ok(connection) => Ok(connection),
+            // A private address of the peer may be another node's on this network.
+            Err(failed) if has_relays => relayed.await.ok_or(failed),
+            Err(failed) => Err(failed),
+        },
+        connection = &mut relayed => match connection {
+            Some(connection) => Ok(connection),
+            None => direct.await,
+        },
+    };
+    outcome.map_err(|mut failed| {
+        if has_relays && let DialFailure::Unreachable(why) = &mut failed.failure {
+            why.push_str(", nor through its relay");
+        }
+        failed
+    })
+}
+
 /// Tries the addresses, each a little after the one before, and takes the first that answers.
-async fn connect(node: &Arc<NodeState>, candidate: &Candidate) -> Result<Connection, DialError> {
+async fn connect_directly(
+    node: &Arc<NodeState>,
+    expected: Option<NodeId>,
+    told: &[SocketAddr],
+) -> Result<Connection, DialError> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
-    let mut addresses = addresses::on_links(&candidate.addresses).into_iter().peekable();
+    let mut addresses = addresses::on_links(told).into_iter().peekable();
     // At most one per address of the candidate; those that still run end with the set.
     let mut attempts = JoinSet::new();
     // What is left to say if every attempt is still waiting when the time is over.
-    let address = candidate.addresses.first().copied();
+    let address = told.first().copied();
     let why = match address {
         Some(_) => no_answer(),
         None => "it has no address".to_owned(),
@@ -207,7 +239,7 @@ async fn connect(node: &Arc<NodeState>, candidate: &Candidate) -> Result<Connect
     let mut failed = DialError { address, failure: DialFailure::Unreachable(why) };
     while addresses.peek().is_some() || !attempts.is_empty() {
         if let Some(address) = addresses.next() {
-            let (node, expected) = (node.clone(), candidate.node);
+            let node = node.clone();
             attempts.spawn(async move { (address, node.endpoint.connect(address, expected).await) });
         }
         // A failure makes the next address due at once.
@@ -251,115 +283,4 @@ fn graver(before: DialError, address: SocketAddr, error: ConnectError) -> DialEr
         other => DialFailure::Unreachable(other.to_string()),
     };
     DialError { address: Some(address), failure }
-}
-
-/// How an admission on a connection ended in vain.
-enum Ended {
-    Lost(String),
-    Refused(Refused),
-}
-
-impl From<StreamError> for Ended {
-    fn from(error: StreamError) -> Self {
-        Self::Lost(error.to_string())
-    }
-}
-
-/// What came of asking a node on a connection there is for the mesh's credential.
-pub(crate) enum Proof {
-    /// It has it.
-    Given,
-    /// It does not.
-    Refused,
-    /// It could not answer.
-    NotNow,
-}
-
-/// Has the other end of a connection prove the mesh's credential once more. Both are admitted, and no
-/// link is made of it.
-pub(crate) async fn prove(node: &NodeState, admission: &Admission, connection: &Connection) -> Proof {
-    // As for bytes: the other end makes no link of it, which would have it ask back.
-    match be_admitted(node, admission, connection, Want::Bytes).await {
-        Ok((control, _)) => {
-            control.reject(CloseReason::Unused);
-            Proof::Given
-        }
-        Err(Ended::Lost(_) | Ended::Refused(Refused { reason: AdmissionRefusal::Busy, .. })) => Proof::NotNow,
-        Err(Ended::Refused(_)) => Proof::Refused,
-    }
-}
-
-/// Opens a control stream and proves the mesh's credential on it. While the password changes, the peer
-/// may have either.
-async fn be_admitted(
-    node: &NodeState,
-    admission: &Admission,
-    connection: &Connection,
-    want: Want,
-) -> Result<(ControlStream, Features), Ended> {
-    let ended = try_admission(node, admission, connection, want).await;
-    let other_password =
-        Refused { reason: AdmissionRefusal::BadCredential, retry_after: None, by: RefusedBy::Us };
-    match (&ended, admission.with_former_password()) {
-        (Err(Ended::Refused(refused)), Some(former)) if *refused == other_password => {
-            try_admission(node, &former, connection, want).await
-        }
-        _ => ended,
-    }
-}
-
-async fn try_admission(
-    node: &NodeState,
-    admission: &Admission,
-    connection: &Connection,
-    want: Want,
-) -> Result<(ControlStream, Features), Ended> {
-    // The peer's limit of streams may be reached: then it is busy.
-    let opened = timeout(CONNECT_TIMEOUT, connection.open_control()).await;
-    let mut control = opened
-        .map_err(|_| Ended::Lost("it takes no more control streams".to_owned()))?
-        .map_err(|lost| Ended::Lost(lost.to_string()))?;
-    let mut opener = start(node, admission, &control, want);
-    // A peer whose flow control lets nothing through must not keep the dial either.
-    let send_until = Instant::now() + ADMISSION_DEADLINE;
-    loop {
-        while let Some(output) = opener.poll_output() {
-            match output {
-                Output::Send(frame) => timeout_at(send_until, control.send(frame.encode()))
-                    .await
-                    .map_err(|_| Ended::Lost("it takes nothing of the admission".to_owned()))??,
-                Output::Admitted(admitted) => return Ok((control, admitted.features)),
-                Output::Refused(refused) => {
-                    // What we said last is still delivered, without anyone waiting for it.
-                    node.spawn(control.finish(CloseReason::Refused));
-                    return Err(Ended::Refused(refused));
-                }
-            }
-        }
-        control.set_frame_limit(opener.frame_limit());
-        let deadline = opener.poll_timeout().map(|at| Instant::now() + at.saturating_sub(node.now()));
-        let received = tokio::select! {
-            received = control.recv() => received,
-            () = sleep_until(deadline.unwrap_or_else(Instant::now)) => {
-                opener.handle_timeout(node.now());
-                continue;
-            }
-        };
-        match received.map(|body| body.map(AdmissionFrame::decode)) {
-            Ok(Some(Ok(frame))) => opener.handle(&frame),
-            Ok(Some(Err(_))) | Err(StreamError::Frame(_)) => opener.handle_malformed(),
-            Ok(None) => return Err(Ended::Lost("it ended the admission without a word".to_owned())),
-            Err(error) => return Err(error.into()),
-        }
-    }
-}
-
-fn start(node: &NodeState, admission: &Admission, control: &ControlStream, want: Want) -> Opener {
-    let connection = control.connection();
-    let exporter = |context: &[u8]| connection.export_keying_material(EXPORTER_LABEL, context).ok();
-    let offer = want.offer(node.offer);
-    let context =
-        Context { me: node.id, peer: connection.peer(), offer, unix_time: unix_time(), exporter: &exporter };
-    // The number of a control stream is never used twice on a connection.
-    Opener::new(node.now(), &context, admission, control.number().0, rand::random())
 }

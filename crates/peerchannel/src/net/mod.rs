@@ -1,4 +1,4 @@
-//! Connections to other nodes: admission, dialing, byte streams and requests.
+//! Connections to other nodes: admission, dialing, relays, byte streams and requests.
 //!
 //! [`LocalNode`] owns the QUIC endpoint, the connection pool and the tasks that serve them, for all meshes
 //! of a node. An admitted link goes to the inbox of its mesh as an [`Arrival`]. Byte streams and requests
@@ -16,9 +16,13 @@ mod dial;
 pub(crate) mod exchange;
 mod inbox;
 mod listeners;
+mod nat;
 mod node;
+mod opener;
 mod permits;
 mod pool;
+mod relayed;
+mod relays;
 mod state;
 pub(crate) mod stream;
 mod turns;
@@ -26,11 +30,15 @@ mod turns;
 pub use self::exchange::REQUEST_MAX;
 pub use self::stream::MemberStream;
 
-pub(crate) use self::dial::{AdmittedStream, DialError, PeerRoute, Proof, dial, prove};
+pub(crate) use self::dial::{AdmittedStream, DialError, PeerRoute, dial};
 pub(crate) use self::inbox::{Arrival, LinkEvent, Opened};
 pub(crate) use self::listeners::{Arrived, Listeners};
+pub(crate) use self::nat::Exposure;
 pub(crate) use self::node::LocalNode;
+pub(crate) use self::opener::{Proof, prove};
 pub(crate) use self::permits::Permit;
 pub(crate) use self::pool::Use;
+pub(crate) use self::relayed::{RelayTarget, first, relay_session};
+pub(crate) use self::relays::{Home, Relays};
 pub(crate) use self::state::{MeshEntry, NodeSetup, NodeState, Reservation};
 pub(crate) use self::turns::Turns;

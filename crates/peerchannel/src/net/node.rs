@@ -41,8 +41,29 @@ impl LocalNode {
 
     /// Stops the node's tasks, then closes its connections and its port.
     pub(crate) async fn close(&self) {
-        self.owner.state.shut_down_tasks().await;
-        self.owner.state.endpoint.close().await;
+        let state = &self.owner.state;
+        state.shut_down_tasks().await;
+        let unmapped = async {
+            #[cfg(feature = "port-mapping")]
+            if let Some(nat) = &state.nat {
+                nat.unmap_port().await;
+            }
+        };
+        tokio::join!(state.endpoint.close(), unmapped);
+        if let Some(nat) = &state.nat {
+            nat.traversal.close();
+        }
+    }
+
+    /// Asks the router to forward the node's port, for as long as the node lives.
+    #[cfg(feature = "port-mapping")]
+    pub(crate) fn map_port(&self) {
+        let state = &self.owner.state;
+        if let Some((nat, port)) =
+            state.nat.as_ref().zip(std::num::NonZeroU16::new(state.local_address.port()))
+        {
+            state.spawn(nat.map_port(port, state.network.subscribe()));
+        }
     }
 
     pub(crate) fn state(&self) -> &Arc<NodeState> {

@@ -15,8 +15,11 @@ use tokio::time::Instant;
 use super::clones::CloneProbe;
 use super::inbox::Arrival;
 use super::listeners::Listeners;
+use super::nat::Nat;
 use super::pool::Pool;
+use super::relays::Relays;
 use crate::dispatch::Registry;
+use crate::platform::network;
 use crate::types::JoinError;
 
 /// What a node is started with.
@@ -45,6 +48,7 @@ pub(crate) struct NodeState {
     gate: Mutex<Gate>,
     started: Instant,
     pub(crate) pool: Pool,
+    pub(crate) nat: Option<Nat>,
     pub(super) clones: CloneProbe,
     // Counts the changes of the machine's network.
     pub(crate) network: watch::Sender<u64>,
@@ -59,12 +63,15 @@ pub(crate) struct MeshEntry {
     pub(crate) inbox: mpsc::Sender<Arrival>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) listeners: Arc<Listeners>,
+    pub(crate) relays: Arc<Relays>,
 }
 
 impl NodeState {
     pub(super) fn new(setup: NodeSetup) -> Self {
         let NodeSetup { identity, endpoint, owns_port, offer, advertise } = setup;
+        let has_network = owns_port && network::matters(endpoint.local_address());
         Self {
+            nat: has_network.then(|| Nat::new(&endpoint, &advertise)),
             id: identity.node_id(),
             offer,
             identity,
@@ -137,8 +144,8 @@ impl Reservation {
     }
 
     /// From here on peers are admitted to the mesh.
-    pub(crate) fn open(&self, entry: MeshEntry) {
-        self.state.lock(&self.state.meshes).insert(self.mesh, Arc::new(entry));
+    pub(crate) fn open(&self, entry: Arc<MeshEntry>) {
+        self.state.lock(&self.state.meshes).insert(self.mesh, entry);
     }
 }
 

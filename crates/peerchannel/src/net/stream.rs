@@ -51,6 +51,12 @@ impl MemberStream {
         self.bytes.connection().peer()
     }
 
+    /// The smoothed round-trip time to that member.
+    #[must_use]
+    pub fn rtt(&self) -> std::time::Duration {
+        self.bytes.connection().rtt()
+    }
+
     /// Ends this side and waits until the other node has everything that was written. Reading
     /// goes on. Cancel safe.
     ///

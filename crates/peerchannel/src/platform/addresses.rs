@@ -1,12 +1,20 @@
 //! Where this node can be dialed.
 
-use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::time::Duration;
 
-use if_addrs::Interface;
+use if_addrs::{IfAddr, Interface};
 use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 
 use crate::types::log_target;
+
+/// Addresses that only a default route leads to (RFC 5737, RFC 3849).
+const OUTSIDE: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
+
+/// How Docker, Podman, libvirt, LXC, CNI plugins, VirtualBox, VMware and Hyper-V name their interfaces.
+const HOST_INTERNAL: [&str; 11] =
+    ["docker", "br-", "podman", "virbr", "lxcbr", "lxdbr", "cni", "flannel", "vboxnet", "vmnet", "vEthernet"];
 
 /// The addresses to tell others: those given, else the one listened at, else those of the
 /// machine's interfaces with the port listened at. Link-local ones only where there are no others,
@@ -18,7 +26,56 @@ pub(crate) fn advertised(given: &[SocketAddr], listening: SocketAddr) -> Vec<Soc
     if !listening.ip().is_unspecified() {
         return vec![listening];
     }
-    of_interfaces(of_machine(), listening)
+    let default_routes: Vec<IpAddr> = OUTSIDE.iter().filter_map(|outside| source_for(*outside)).collect();
+    let ranked = |interface: &Interface| {
+        let is_default = default_routes.contains(&interface.ip());
+        (Rank::of(&interface.name, interface.is_oper_up(), is_default), interface.ip())
+    };
+    of_interfaces(interfaces().iter().map(ranked).collect(), listening)
+}
+
+/// How likely other machines are to reach an interface, most likely first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    DefaultRoute,
+    Ordinary,
+    /// A bridge for containers or virtual machines, whose address is often the same on every host.
+    HostInternal,
+    /// Not dropped, since nothing tells when it gets its carrier.
+    Down,
+}
+
+impl Rank {
+    fn of(name: &str, is_up: bool, is_default: bool) -> Self {
+        if is_default {
+            Self::DefaultRoute
+        } else if !is_up {
+            Self::Down
+        } else if HOST_INTERNAL.iter().any(|prefix| name.starts_with(prefix)) {
+            Self::HostInternal
+        } else {
+            Self::Ordinary
+        }
+    }
+}
+
+/// The address that the system would send from. Connecting a UDP socket sends nothing.
+fn source_for(destination: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((destination, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// Whether an address is in the subnet of an interface, so that no NAT or firewall is on the way.
+pub(crate) fn is_on_link(ip: IpAddr) -> bool {
+    let contains = |interface: &Interface| match (&interface.addr, ip) {
+        (IfAddr::V4(own), IpAddr::V4(ip)) => own.ip & own.netmask == ip & own.netmask,
+        (IfAddr::V6(own), IpAddr::V6(ip)) => own.ip & own.netmask == ip & own.netmask,
+        _ => false,
+    };
+    Reach::of(ip) != Reach::Wide || interfaces().iter().any(contains)
 }
 
 /// Where a node can be dialed that looked around and `found` these; `None` if all that others
@@ -119,10 +176,15 @@ pub(crate) async fn is_free(address: SocketAddr) {
     }
 }
 
-fn of_interfaces(mut ips: Vec<IpAddr>, listening: SocketAddr) -> Vec<SocketAddr> {
-    // A stable order: private IPv4 first, as most meshes are on one network; then global ones.
-    ips.sort_by_key(|ip| (ip.is_ipv6(), *ip));
-    ips.dedup();
+fn of_interfaces(mut ranked: Vec<(Rank, IpAddr)>, listening: SocketAddr) -> Vec<SocketAddr> {
+    // A stable order. Within a rank IPv4 is first, as most meshes are on one network.
+    ranked.sort_unstable();
+    let mut ips: Vec<IpAddr> = Vec::new();
+    for (_, ip) in ranked {
+        if !ips.contains(&ip) {
+            ips.push(ip);
+        }
+    }
     ips.retain(|ip| !ip.is_unspecified() && (ip.is_ipv4() || listening.is_ipv6()));
     let widest = ips.iter().map(|ip| Reach::of(*ip)).max();
     let chosen = ips.into_iter().filter(|ip| Some(Reach::of(*ip)) == widest);
@@ -134,7 +196,7 @@ mod tests {
     use super::*;
 
     fn check(ips: &[&str], listening: &str, expected: &[&str]) {
-        let ips = ips.iter().map(|ip| ip.parse().unwrap()).collect();
+        let ips = ips.iter().map(|ip| (Rank::Ordinary, ip.parse().unwrap())).collect();
         let addresses = of_interfaces(ips, listening.parse().unwrap());
         let expected: Vec<SocketAddr> = expected.iter().map(|address| address.parse().unwrap()).collect();
         assert_eq!(addresses, expected);
@@ -152,6 +214,20 @@ mod tests {
         check("0.0.0.0:4000", &["127.0.0.1"], false);
         check("[::]:4000", &["127.0.0.1"], false);
         check("192.0.2.7:4000", &[], false);
+    }
+
+    #[test]
+    fn bridges_and_down_interfaces_do_not_push_out_the_real_address() {
+        let ranked =
+            |name, is_up, is_default, ip: [u8; 4]| (Rank::of(name, is_up, is_default), IpAddr::from(ip));
+        let mut all: Vec<_> = (0..20).map(|net| ranked("br-3f2a", true, false, [172, 16, net, 1])).collect();
+        all.push(ranked("eth1", false, false, [10, 0, 0, 1]));
+        all.push(ranked("eth0", true, false, [192, 168, 178, 10]));
+        all.push(ranked("br-lan", true, true, [192, 168, 200, 10]));
+        let told: Vec<_> =
+            of_interfaces(all, "[::]:1".parse().unwrap()).iter().map(ToString::to_string).collect();
+        assert_eq!(told[..3], ["192.168.200.10:1", "192.168.178.10:1", "172.16.0.1:1"]);
+        assert!(!told.contains(&"10.0.0.1:1".to_owned()));
     }
 
     #[test]

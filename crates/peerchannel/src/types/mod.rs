@@ -11,6 +11,7 @@ mod leave;
 mod log;
 pub(crate) mod log_target;
 mod message;
+mod network;
 mod refusal;
 mod status;
 
@@ -24,6 +25,7 @@ pub use self::events::{MeshEvent, neighbor_loss_text};
 pub use self::incomplete::Incomplete;
 pub use self::leave::LeaveError;
 pub use self::message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Printable};
+pub use self::network::{NetworkReport, PathReport, RelayInfo};
 pub use self::refusal::{CertificateRefusal, Refusal, TicketRefusal};
 pub use self::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, Status};
 

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_mesh::Stats;
+use peerchannel_transport::Path;
 use peerchannel_wire::{Epoch, MemberName, MemberStatus, MeshName, NodeId};
+
+use super::network::RelayInfo;
 
 /// A member as this node knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,6 +25,8 @@ pub struct MemberInfo {
     pub epoch: Epoch,
     /// Where it says it can be dialed.
     pub addresses: Vec<SocketAddr>,
+    /// The relays through which it says it can be reached.
+    pub relays: Vec<SocketAddr>,
     /// It takes a break: a member without links that comes back or leaves.
     pub suspended: bool,
     /// What its application says of it; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
@@ -36,8 +41,10 @@ pub struct MemberInfo {
 pub struct NeighborInfo {
     /// The node.
     pub node: NodeId,
-    /// Its remote address.
+    /// Its remote address; on a relayed path, the one that the relay sees.
     pub address: SocketAddr,
+    /// Whether the link is direct, punched or relayed.
+    pub path: Path,
     /// The link's round-trip time: the least of the latest few measured.
     pub rtt: Duration,
     /// Whether the link is far: to a node drawn at random, as half of the links of a large mesh
@@ -99,6 +106,12 @@ pub struct Status {
     pub neighbors: Vec<NeighborInfo>,
     /// Its resolvers.
     pub resolvers: Vec<ResolverInfo>,
+    /// The other nodes that the resolvers named in the last lookup. Some may have crashed since.
+    pub resolved: Vec<NodeId>,
+    /// The relays through which others can reach it.
+    pub relays: Vec<RelayInfo>,
+    /// The address that the router forwards to it, if port mapping is on and succeeded.
+    pub mapped: Option<SocketAddr>,
 }
 
 /// What was counted since the mesh was joined, and a few present sizes.

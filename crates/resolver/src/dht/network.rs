@@ -176,6 +176,13 @@ impl Caller {
         }
     }
 
+    /// Nodes of the DHT that have answered, then the one by which it was entered.
+    pub(super) async fn nodes(&self) -> Vec<SocketAddr> {
+        let known = self.dht.to_bootstrap().await;
+        let others = known.iter().filter_map(|node| node.parse().ok()).filter(|node| *node != self.entrance);
+        others.chain([self.entrance]).collect()
+    }
+
     /// Whether any node of the DHT ever answered.
     pub(super) async fn has_neighbors(&self) -> bool {
         !self.dht.to_bootstrap().await.is_empty()

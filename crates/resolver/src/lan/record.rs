@@ -11,6 +11,7 @@ use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 use peerchannel_wire::{MeshKey, NodeId, is_dialable};
 
 use crate::lan::SERVICE_TYPE;
+use crate::lan::announced::Announced;
 use crate::resolver::{Found, Registration, ResolverError};
 
 const VERSION: &str = "1";
@@ -40,20 +41,20 @@ impl Tag {
 }
 
 /// The announcement of a registration.
-pub(super) fn service_of(registration: &Registration) -> Result<ServiceInfo, ResolverError> {
-    let mut usable: Vec<SocketAddr> = registration.addresses.iter().copied().filter(is_dialable).collect();
-    usable.truncate(NODE_ADDRESSES_MAX);
-    let Some(port) = usable.first().map(SocketAddr::port) else {
+pub(super) fn service_of(
+    registration: &Registration,
+    addresses: &Announced,
+) -> Result<ServiceInfo, ResolverError> {
+    let Some(port) = addresses.records.first().map(SocketAddr::port) else {
         return Err(ResolverError::BadRequest { reason: "no address can be dialed".to_owned() });
     };
-    let (same, other): (Vec<_>, Vec<_>) = usable.into_iter().partition(|a| a.port() == port);
-    let ips: Vec<IpAddr> = same.iter().map(SocketAddr::ip).collect();
+    let ips: Vec<IpAddr> = addresses.records.iter().map(SocketAddr::ip).collect();
     let mut properties = vec![
         ("v", VERSION.to_owned()),
         ("m", Tag::of(registration.mesh).to_text()),
         ("n", registration.node.to_string()),
     ];
-    let further = further_addresses(&other);
+    let further = further_addresses(&addresses.further);
     if !further.is_empty() {
         properties.push(("a", further));
     }
@@ -135,6 +136,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    fn service_of(registration: &Registration) -> Result<ServiceInfo, ResolverError> {
+        super::service_of(registration, &Announced::new(&registration.addresses, None))
+    }
 
     fn registration(addresses: &[&str]) -> Registration {
         Registration {

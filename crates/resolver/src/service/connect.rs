@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_transport::{ConnectError, Connection, Endpoint, EndpointConfig};
+use peerchannel_nat::{WebSocketLink, prefer_udp};
+use peerchannel_transport::{ConnectError, Connection, Dial, Endpoint, EndpointConfig};
 use peerchannel_wire::{MemberName, NodeId, RESOLVER_ALPN};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -13,7 +14,7 @@ use crate::ended::without_result;
 use crate::host::HOST_ADDRESSES_MAX;
 use crate::resolver::ResolverError;
 use crate::service::Setup;
-use crate::uri::DirectoryProof;
+use crate::uri::{DirectoryProof, ServiceAddress};
 
 /// Head start of each address over the next: two tries fit well into the 2 s after which a
 /// fail-over should be done, and a directory on the same continent answers in half of it.
@@ -36,6 +37,9 @@ const BUSY_PAUSE_MS: std::ops::Range<u64> = 50..250;
 /// Most addresses dialed for one connection; several hosts with several addresses each.
 const CANDIDATES_MAX: usize = HOST_ADDRESSES_MAX;
 
+/// Most hosts that are tried over a WebSocket, all at once.
+const WEBSOCKETS_MAX: usize = 4;
+
 /// Pause after a failure in which calls fail at once instead of dialing again: doubled with
 /// each failure from the first to the second. Short, since callers have pauses of their own,
 /// and a directory that comes back should be found.
@@ -50,6 +54,8 @@ pub(super) struct Directory {
     pub(super) what: String,
     /// The name that it has yet to prove.
     pub(super) name: Option<MemberName>,
+    /// What carries the connection where UDP is blocked.
+    _websocket: Option<WebSocketLink>,
 }
 
 /// Dials, with the address that worked last first.
@@ -73,6 +79,14 @@ struct Candidate {
 }
 
 impl Candidate {
+    fn into_directory(self, connection: Connection, websocket: Option<WebSocketLink>) -> Directory {
+        let name = match self.proof {
+            Some(DirectoryProof::Name(name)) => Some(name),
+            Some(DirectoryProof::Key(_)) | None => None,
+        };
+        Directory { connection, address: self.address, what: self.what, name, _websocket: websocket }
+    }
+
     /// The only node that may answer, if it is known.
     const fn node(&self) -> Option<NodeId> {
         match &self.proof {
@@ -93,7 +107,10 @@ impl Connector {
         {
             return Err(error.clone());
         }
-        match self.race().await {
+        let (endpoint, setup) = (self.endpoint()?, self.setup.clone());
+        let is_silence = |error: &ResolverError| matches!(error, ResolverError::Unreachable { .. });
+        match prefer_udp(self.race(&endpoint), race_websockets(&endpoint, &setup.addresses), is_silence).await
+        {
             Ok(directory) => {
                 (self.failures, self.pause) = (0, None);
                 self.last_good = Some(directory.address);
@@ -131,8 +148,7 @@ impl Connector {
 
     /// Dials the addresses one after the other, each with a head start; the first that
     /// answers wins and the others are dropped with the set.
-    async fn race(&mut self) -> Result<Directory, ResolverError> {
-        let endpoint = self.endpoint()?;
+    async fn race(&mut self, endpoint: &Endpoint) -> Result<Directory, ResolverError> {
         let candidates = self.candidates().await?;
         self.places = candidates.len();
         let mut candidates = candidates.into_iter().peekable();
@@ -158,13 +174,7 @@ impl Connector {
                 else => break,
             };
             match dial {
-                Ok((Ok(connection), Candidate { address, what, proof })) => {
-                    let name = match proof {
-                        Some(DirectoryProof::Name(name)) => Some(name),
-                        Some(DirectoryProof::Key(_)) | None => None,
-                    };
-                    return Ok(Directory { connection, address, what, name });
-                }
+                Ok((Ok(connection), candidate)) => return Ok(candidate.into_directory(connection, None)),
                 Ok((Err(error), candidate)) => {
                     let error = blame(error, candidate);
                     // A wrong key is worth more attention than a closed port.
@@ -235,10 +245,36 @@ impl Connector {
         config.data_lanes_max = 2;
         config.stream_window = 64 * 1024;
         config.base_window = 64 * 1024;
+        config.wan_window_budget = 0;
         let endpoint = Endpoint::bind(&self.setup.identity, config)
             .map_err(|error| ResolverError::Machine { reason: error.to_string() })?;
         Ok(self.endpoint.insert(endpoint).clone())
     }
+}
+
+/// Dials the hosts over WebSockets. They are not looked up here, since a proxy may be the only one that can.
+async fn race_websockets(endpoint: &Endpoint, services: &[ServiceAddress]) -> Option<Directory> {
+    let mut dials = JoinSet::new();
+    let remote = services.iter().filter(|service| !service.host.is_loopback());
+    for ServiceAddress { host, proof } in remote.take(WEBSOCKETS_MAX).cloned() {
+        let endpoint = endpoint.clone();
+        dials.spawn(async move {
+            let link = WebSocketLink::connect(&endpoint, &host.host(), host.port()).await;
+            let link = link.inspect_err(|error| tracing::debug!(%error, "no fallback for UDP")).ok()?;
+            let address = SocketAddr::from(([0, 0, 0, 0], host.port()));
+            let candidate = Candidate { address, proof, what: format!("directory at {host}") };
+            let connection =
+                endpoint.dial(Dial::through(link.tunnel()).expecting(candidate.node())).await.ok()?;
+            let address = connection.remote_address();
+            Some(Candidate { address, ..candidate }.into_directory(connection, Some(link)))
+        });
+    }
+    while let Some(dialed) = dials.join_next().await {
+        if let Ok(Some(directory)) = dialed {
+            return Some(directory);
+        }
+    }
+    None
 }
 
 fn blame(error: ConnectError, candidate: Candidate) -> ResolverError {

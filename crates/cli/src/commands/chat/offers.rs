@@ -150,6 +150,12 @@ impl Offered {
         let new = match event {
             ContentEvent::Fetches { id, member } if *id == self.info.id => count(&mut self.fetching, *member),
             ContentEvent::Delivered { info, member } if *info == self.info => count(&mut self.has, *member),
+            ContentEvent::Stalled { info, why } if *info == self.info => {
+                return Some(FileNews {
+                    number: self.number,
+                    text: format!("{}; stalled: {why}", self.text()),
+                });
+            }
             ContentEvent::Failed { info, why } if *info == self.info => {
                 return Some(FileNews {
                     number: self.number,

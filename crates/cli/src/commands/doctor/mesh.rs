@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use peerchannel::{CertificateRefusal, Mesh, MeshEvent, Refusal, ResolverInfo};
+use peerchannel::{CertificateRefusal, MemberStatus, Mesh, MeshEvent, NodeId, Refusal, ResolverInfo, Ticket};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Finding;
+use super::{Finding, network};
 use crate::args::{MeshOptions, Settings, duration_text};
 use crate::failure::Failure;
 use crate::kept_out::{REFUSED_GRACE, explained};
@@ -19,29 +19,41 @@ const FINDINGS_MAX: usize = 16;
 /// Pause before it is looked again whether all resolvers have answered.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
+/// By this time every dial of a newcomer has ended.
+const DIALED_WITHIN: Duration = Duration::from_secs(6);
+
 /// Joins, waits for somebody, tells what was in the way, leaves.
 pub(super) async fn examine(
-    name: &str,
+    name: Option<&str>,
     options: MeshOptions,
     settings: &Settings,
     patience: Duration,
     stop: &mut Stop,
-) -> Result<Vec<Finding>, Failure> {
+) -> Result<Vec<(&'static str, Finding)>, Failure> {
     let complete = settings.complete(options.clone());
     let chosen = complete.has_credential() || complete.has_certificate() || complete.ticket_file.is_some();
-    if !chosen && std::env::var_os("PEERCHANNEL_PASSWORD").is_none() {
-        return Ok(vec![Finding::Warn(format!(
+    let admits =
+        name.and_then(|name| name.parse::<Ticket>().ok()).is_some_and(|ticket| ticket.grant().is_some());
+    if !chosen && !admits && std::env::var_os("PEERCHANNEL_PASSWORD").is_none() {
+        let name = session::mesh_name(name, &complete)?;
+        let text = format!(
             "{name:?} was not joined: give its --password-file, --password-env, --ask-password, certificates, --ticket-file or --open"
-        ))]);
+        );
+        return Ok(vec![("mesh", Finding::Warn(text))]);
     }
     let mesh = match session::join_as(peerchannel::Role::Transient, name, options, settings, stop).await {
         Ok(Some(mesh)) => mesh,
         Ok(None) => return Ok(Vec::new()),
-        Err(Failure::Runtime(why)) => return Ok(vec![Finding::Fail(why)]),
+        Err(Failure::Runtime(why)) => return Ok(vec![("mesh", Finding::Fail(why))]),
         Err(failure) => return Err(failure),
     };
+    let all = async {
+        let joined = examined(&mesh, patience).await.into_iter().map(|finding| ("mesh", finding));
+        let (unreached, network) = tokio::join!(unreached(&mesh, patience), network::examine(&mesh));
+        joined.chain(unreached.map(|finding| ("mesh", finding))).chain(network).collect()
+    };
     let findings = tokio::select! {
-        findings = examined(&mesh, patience) => findings,
+        findings = all => findings,
         () = stop.requested() => Vec::new(),
     };
     session::leave(&mesh).await;
@@ -77,6 +89,33 @@ async fn examined(mesh: &Mesh, patience: Duration) -> Vec<Finding> {
         findings.push(Finding::Fail(format!("nobody answered within {patience}: {why}")));
     }
     findings
+}
+
+/// Registered nodes that do not become members although this node is linked: the mesh may be split.
+async fn unreached(mesh: &Mesh, patience: Duration) -> Option<Finding> {
+    let deadline = Instant::now() + patience.min(DIALED_WITHIN);
+    while mesh.is_online() {
+        let (status, members) = (mesh.status().await.ok()?, mesh.members().await.ok()?);
+        let is_accounted_for = |node: &&NodeId| {
+            members.iter().any(|member| member.node == **node && member.status != MemberStatus::Failed)
+        };
+        let missing: Vec<_> =
+            status.resolved.iter().filter(|node| !is_accounted_for(node)).map(NodeId::short).collect();
+        // A sample of a large mesh lacks most members.
+        if missing.is_empty() || !status.size.complete {
+            return None;
+        }
+        if Instant::now() >= deadline {
+            return Some(Finding::Warn(format!(
+                "{} of {} registered nodes cannot be reached ({}): the mesh is split, or they crashed and are still registered",
+                missing.len(),
+                status.resolved.len(),
+                missing.join(", "),
+            )));
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+    None
 }
 
 /// Why nobody was found, by the most that a resolver named; `None` where none answered.

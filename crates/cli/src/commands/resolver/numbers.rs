@@ -48,6 +48,13 @@ const NUMBERS: &[Number] = &[
     number("commits", "peerchannel_directory_commits_total", |m| m.commits, "Commits of the store"),
     number("commits_failed", "peerchannel_directory_commits_failed_total", |m| m.commits_failed, "Commits that failed"),
     number("changes_committed", "peerchannel_directory_changes_committed_total", |m| m.changes_committed, "Changes stored"),
+    number("relay_clients", "peerchannel_relay_clients", |m| m.relay.clients, "Sessions with the relay"),
+    number("relay_clients_refused", "peerchannel_relay_clients_refused_total", |m| m.relay.clients_refused, "Relay sessions refused: too many, or for a mesh that is not served"),
+    number("relay_offers", "peerchannel_relay_offers_total", |m| m.relay.offers, "Hole punching offers and answers forwarded"),
+    number("relay_packets", "peerchannel_relay_packets_total", |m| m.relay.packets, "Datagrams relayed"),
+    number("relay_bytes", "peerchannel_relay_bytes_total", |m| m.relay.bytes, "Bytes relayed"),
+    number("relay_dropped", "peerchannel_relay_dropped_total", |m| m.relay.dropped, "Frames dropped: the receiver was slow or gone, or the sender made too many offers"),
+    number("relay_throttled", "peerchannel_relay_throttled_total", |m| m.relay.throttled, "Times that a client was paused for exceeding its byte rate"),
 ];
 
 /// One line; for people without the numbers that are zero.

@@ -1,10 +1,11 @@
 //! Validates the application's choice of resolvers and constructs them.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use peerchannel_resolver::{
-    DirectoryProof, LanOptions, LanResolver, ParseResolverUriError, Resolver, ResolverUri, ServiceAddress,
-    ServiceResolver, StaticResolver, TicketResolver, parse_resolver_uri,
+    DirectoryProof, LanOptions, LanResolver, MeshKey, ParseResolverUriError, Resolver, ResolverUri,
+    ServiceAddress, ServiceResolver, StaticResolver, TicketResolver, parse_resolver_uri,
 };
 use peerchannel_security::{Certification, Identity, ResolverSecret, verify};
 use peerchannel_wire::{GrantTerms, MeshName, Ticket};
@@ -12,6 +13,48 @@ use tokio::sync::watch;
 
 use crate::platform::wall_ms;
 use crate::types::JoinError;
+
+/// What resolvers need to know about this node.
+pub(crate) struct Local<'a> {
+    pub(crate) identity: &'a Identity,
+    /// Set if the mesh uses certificates.
+    pub(crate) certification: Option<&'a Certification>,
+    /// Set if the node listens on a port of this machine.
+    pub(crate) listening: Option<SocketAddr>,
+}
+
+/// The resolvers of a mesh at which nodes behind NATs can meet.
+#[derive(Clone)]
+pub(crate) struct Rendezvous {
+    pub(crate) mesh: MeshKey,
+    /// The instances of each directory service.
+    services: Vec<Vec<ServiceAddress>>,
+    #[cfg(feature = "dht")]
+    pub(crate) dht: Option<Arc<peerchannel_resolver::DhtResolver>>,
+}
+
+impl Rendezvous {
+    pub(super) const fn new(mesh: MeshKey) -> Self {
+        Self {
+            mesh,
+            services: Vec::new(),
+            #[cfg(feature = "dht")]
+            dht: None,
+        }
+    }
+
+    /// The instances of each service that are not on loopback, where a relay would be of no use.
+    pub(crate) fn remote_services(&self) -> impl Iterator<Item = Vec<ServiceAddress>> {
+        let remote = |service: &Vec<ServiceAddress>| -> Vec<_> {
+            service.iter().filter(|instance| !instance.host.is_loopback()).cloned().collect()
+        };
+        self.services.iter().map(remote).filter(|service| !service.is_empty())
+    }
+
+    pub(crate) fn directories(&self) -> Vec<String> {
+        self.services.iter().map(|service| ResolverUri::Service(service.clone()).to_string()).collect()
+    }
+}
 
 /// A resolver as the user chose it.
 pub(crate) enum ResolverChoice {
@@ -46,6 +89,26 @@ impl ResolverChoice {
 }
 
 impl CheckedChoice {
+    /// Adds the directory services that tickets name. One that is known by a name needs authorities.
+    pub(crate) fn add_directories_of_tickets(choices: &mut Vec<Self>, has_authorities: bool) {
+        let named: Vec<ResolverUri> = choices
+            .iter()
+            .flat_map(|choice| match choice {
+                Self::Uri(ResolverUri::Ticket(ticket)) => ticket.directories(),
+                _ => &[],
+            })
+            .filter_map(|uri| parse_resolver_uri(uri).ok())
+            .filter(|uri| matches!(uri, ResolverUri::Service(_)))
+            .collect();
+        for uri in named {
+            let is_new = !choices.iter().any(|choice| matches!(choice, Self::Uri(known) if *known == uri));
+            let choice = Self::Uri(uri);
+            if is_new && choice.check_names(has_authorities).is_ok() {
+                choices.push(choice);
+            }
+        }
+    }
+
     /// What admits the holder of a ticket, if it does.
     pub(crate) fn grant(&self) -> Option<(GrantTerms, [u8; 32])> {
         match self {
@@ -76,28 +139,33 @@ impl CheckedChoice {
         matches!(self, Self::Uri(ResolverUri::Dht(_)))
     }
 
-    /// Makes the resolver; `secret` is what the members have in common, if anything, and
-    /// `certification` who judges certificates. Nothing is asked of the network yet.
+    /// Makes the resolver, and notes in `rendezvous` how it can help with NATs. `secret` is what the members
+    /// have in common, if anything. Nothing is asked of the network yet.
     pub(super) fn open(
         self,
-        identity: &Identity,
-        certification: Option<&Certification>,
+        local: &Local<'_>,
         #[cfg_attr(not(feature = "dht"), expect(unused_variables))] secret: Option<
             &watch::Sender<ResolverSecret>,
         >,
+        rendezvous: &mut Rendezvous,
     ) -> Result<Arc<dyn Resolver>, JoinError> {
         let uri = match self {
             Self::Custom(resolver) => return Ok(resolver),
             Self::Uri(uri) => uri,
         };
         Ok(match uri {
-            ResolverUri::Lan => Arc::new(LanResolver::new(LanOptions::default())),
+            ResolverUri::Lan => {
+                let mut options = LanOptions::default();
+                options.listening = local.listening;
+                Arc::new(LanResolver::new(options))
+            }
             ResolverUri::Static(hosts) => Arc::new(StaticResolver::new(hosts)),
             ResolverUri::None => Arc::new(StaticResolver::new([])),
             ResolverUri::Ticket(ticket) => Arc::new(TicketResolver::new(*ticket)),
             ResolverUri::Service(addresses) => {
-                let directory = ServiceResolver::new(identity.clone(), addresses);
-                Arc::new(match certification {
+                rendezvous.services.push(addresses.clone());
+                let directory = ServiceResolver::new(local.identity.clone(), addresses);
+                Arc::new(match local.certification {
                     Some(certification) => directory.with_certification(certification.clone()),
                     None => directory,
                 })
@@ -107,11 +175,13 @@ impl CheckedChoice {
             #[cfg(feature = "dht")]
             ResolverUri::Dht(bootstrap) => {
                 let dht = peerchannel_resolver::DhtResolver::new(bootstrap);
-                Arc::new(if let Some(secret) = secret {
+                let dht = Arc::new(if let Some(secret) = secret {
                     dht.with_changing_secret(secret.subscribe())
                 } else {
                     dht
-                })
+                });
+                rendezvous.dht.get_or_insert_with(|| dht.clone());
+                dht
             }
             other => {
                 let why = "this program was built without it, see the features of the crate `peerchannel`"

@@ -14,7 +14,7 @@ use peerchannel_mesh::Candidate;
 use peerchannel_resolver::{
     Announcement, CompositeResolver, MeshKey, Registration, Resolver as _, keep_registered,
 };
-use peerchannel_security::{Certification, Identity, ResolverSecret, resolver_key};
+use peerchannel_security::{ResolverSecret, resolver_key};
 use peerchannel_wire::{MeshId, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -25,7 +25,7 @@ use self::health::Health;
 use crate::dispatch::Registry;
 use crate::types::{JoinError, ResolverInfo};
 
-pub(crate) use self::choice::{CheckedChoice, ResolverChoice};
+pub(crate) use self::choice::{CheckedChoice, Local, Rendezvous, ResolverChoice};
 
 /// How long the resolvers together may take: above their own limits, so that their reasons
 /// are seen.
@@ -33,15 +33,6 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Nodes asked of the resolvers at a time: twice the neighbors a node wants.
 const RESOLVE_MAX: usize = 16;
-
-/// What resolvers use to authenticate this node and their answers.
-pub(super) struct Credentials<'a> {
-    pub(super) identity: &'a Identity,
-    /// Set if the mesh uses certificates.
-    pub(super) certification: Option<&'a Certification>,
-    /// Set if this node knows the mesh's password.
-    pub(super) secret: Option<ResolverSecret>,
-}
 
 /// The resolvers of one mesh.
 pub(super) struct Discovery {
@@ -52,31 +43,38 @@ pub(super) struct Discovery {
     // The registrars unregister and end when this sender is dropped.
     announcement: Option<watch::Sender<Announcement>>,
     registrars: JoinSet<()>,
+    // The result of the last lookup.
+    found: Vec<Candidate>,
 }
 
 impl Discovery {
-    /// Constructs the resolvers without using the network.
+    /// Constructs the resolvers without using the network. `secret` is set if this node knows the mesh's
+    /// password.
     pub(super) fn open(
         mesh: &MeshId,
         choices: Vec<CheckedChoice>,
-        credentials: Credentials<'_>,
+        local: &Local<'_>,
+        secret: Option<ResolverSecret>,
         registry: Arc<Registry>,
-    ) -> Result<Self, JoinError> {
-        let Credentials { identity, certification, secret } = credentials;
+    ) -> Result<(Self, Rendezvous), JoinError> {
+        let key = MeshKey::from_bytes(resolver_key(mesh));
+        let mut rendezvous = Rendezvous::new(key);
         let secret = secret.map(watch::Sender::new);
         let health = Health::new(registry);
         let mut resolvers = Vec::new();
         for choice in choices {
-            resolvers.push(health.watch(choice.open(identity, certification, secret.as_ref())?));
+            resolvers.push(health.watch(choice.open(local, secret.as_ref(), &mut rendezvous)?));
         }
-        Ok(Self {
+        let discovery = Self {
             resolver: Arc::new(CompositeResolver::new(resolvers)),
-            key: MeshKey::from_bytes(resolver_key(mesh)),
+            key,
             health,
             secret,
             announcement: None,
             registrars: JoinSet::new(),
-        })
+            found: Vec::new(),
+        };
+        Ok((discovery, rendezvous))
     }
 
     /// Starts the tasks that keep this node registered. They log within `span`.
@@ -122,6 +120,15 @@ impl Discovery {
                 .map(|found| Candidate { node: found.node, addresses: found.addresses })
                 .collect()
         }
+    }
+
+    pub(super) fn note_found(&mut self, found: &[Candidate]) {
+        self.found = found.to_vec();
+    }
+
+    /// The result of the last lookup.
+    pub(super) fn found(&self) -> &[Candidate] {
+        &self.found
     }
 
     /// Starts to withdraw the registrations.

@@ -1,0 +1,214 @@
+//! Real processes behind NATs: tickets, paths in `status`, proxies, several services, and what `doctor` and
+//! stalled transfers say.
+
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use peerchannel_netlab::{Access, Host, Lab};
+use serde_json::{Value, json};
+
+use crate::common::postgres::Postgres;
+use crate::common::{ONLINE, Place, Proc, command_of, eventually, run, skip};
+
+/// `doctor` waits for a link, for registered nodes and for echoes.
+const EXAMINED: Duration = Duration::from_secs(15);
+
+fn lab() -> Option<Lab> {
+    let name = thread::current().name().unwrap_or("nat").rsplit("::").next().unwrap().to_owned();
+    Lab::new().inspect_err(|error| skip(&name, &error.to_string().replace('\n', " "))).ok()
+}
+
+/// The command on a host. `args` is split at spaces.
+fn on(host: &Host, args: &str) -> Command {
+    let mut command = command_of(Path::new("ip"), ["netns", "exec", host.namespace()]);
+    command.arg(env!("CARGO_BIN_EXE_peerchannel")).args(args.split_whitespace());
+    for variable in ["HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"] {
+        command.env_remove(variable).env_remove(variable.to_lowercase());
+    }
+    command
+}
+
+/// A service, and its URI.
+fn service(host: &Host, more: &str) -> (Proc, String) {
+    let store = if more.contains("--store") { "" } else { "--store memory" };
+    let service = Proc::start(
+        "service",
+        on(host, &format!("resolver serve --json --listen {}:4400 {store} {more}", host.ip)),
+    );
+    let uri = service.wait("listening", ONLINE).event["resolver"].as_str().unwrap().to_owned();
+    (service, uri)
+}
+
+fn node(host: &Host, resolver: &str) -> Proc {
+    let node = Proc::start("node", on(host, &format!("node m --open --resolver {resolver}")));
+    node.addr();
+    node
+}
+
+fn doctor(host: &Host, resolver: &str) -> String {
+    run(on(host, &format!("doctor m --open --timeout 6s --resolver {resolver}")), "", EXAMINED).stdout
+}
+
+fn talk(ann: &mut Proc, bob: &Proc) {
+    ann.wait_from(0, "neighbor_up", ONLINE, |event| event["node"] == bob.id());
+    ann.send(&json!({ "cmd": "direct", "to": bob.id(), "payload": "hello" }));
+    bob.wait_from(0, "direct", ONLINE, |event| event["payload"] == "hello");
+}
+
+#[test]
+fn a_ticket_alone_joins_from_another_home_after_its_nodes_are_gone() {
+    let Some(mut lab) = lab() else { return };
+    let (_service, uri) = service(&lab.public().unwrap(), "");
+    let [first, second, third] =
+        [Access::Home, Access::Home, Access::Symmetric].map(|access| lab.host(access).unwrap());
+    let mut gone = node(&first, &uri);
+    let ticket = run(on(&first, &format!("invite m --open --resolver {uri}")), "", ONLINE).stdout;
+    gone.send(&json!({ "cmd": "leave" }));
+    gone.wait_end(ONLINE);
+    let ann = node(&first, &uri);
+
+    let place = Place::open();
+    let by_file = format!("--ticket-file {}", place.secret("ticket", &ticket).display());
+    for (host, mesh, path) in [(&second, ticket.as_str(), "punched"), (&third, &by_file, "relayed")] {
+        let status = Proc::start("status", on(host, &format!("status {mesh} --open --json --watch=100ms")));
+        let is_linked = |link: &Value| link["node"] == ann.id() && link["path"] == path;
+        let seen = status.wait_from(0, "status", ONLINE, |event| {
+            event["neighbors"].as_array().unwrap().iter().any(is_linked)
+        });
+        assert_eq!(seen.event["mesh"], "m");
+        assert!(!seen.event["advertised"].to_string().contains("100::"), "{}", seen.event);
+    }
+}
+
+/// Copies both ways between two sockets.
+fn splice(one: TcpStream, other: TcpStream) {
+    for (mut from, mut to) in [(one.try_clone().unwrap(), other.try_clone().unwrap()), (other, one)] {
+        thread::spawn(move || {
+            let _ = io::copy(&mut from, &mut to);
+            to.shutdown(std::net::Shutdown::Both)
+        });
+    }
+}
+
+/// An HTTP proxy on port 3128 of a host, for a few connections. Returns the requests that it gets.
+fn proxy(host: &Host) -> mpsc::Receiver<String> {
+    let listener = host.enter(|| Ok(TcpListener::bind("0.0.0.0:3128")?)).unwrap();
+    let (tell, told) = mpsc::channel();
+    host.thread(move || {
+        for client in listener.incoming().take(32) {
+            let mut client = client?;
+            let lines =
+                BufReader::new(&client).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+            let request = lines.collect::<Vec<_>>().join("\n");
+            if let Some(Ok(server)) = request.split(' ').nth(1).map(TcpStream::connect) {
+                client.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+                splice(client, server);
+            }
+            tell.send(request)?;
+        }
+        Ok(())
+    });
+    told
+}
+
+#[test]
+fn a_node_whose_only_way_out_is_a_proxy_joins_and_doctor_says_that_udp_is_blocked() {
+    let Some(mut lab) = lab() else { return };
+    let public = lab.public().unwrap();
+    let (_service, uri) = service(&public, "--relay-listen 0.0.0.0:443");
+    let (home, office) = (lab.host(Access::Home).unwrap(), lab.host(Access::Home).unwrap());
+    let router = office.router().unwrap();
+    router.nft("insert rule ip lab through drop").unwrap();
+    let requests = proxy(router);
+    let [a, b, c, _] = office.ip.octets();
+    let proxied = |args: &str| {
+        let mut command = on(&office, &format!("{args} m --open --resolver {uri}"));
+        command.env("HTTPS_PROXY", format!("http://ann:secret@{a}.{b}.{c}.1:3128"));
+        command
+    };
+    let bob = node(&home, &uri);
+    let mut ann = Proc::start("ann", proxied("node"));
+    talk(&mut ann, &bob);
+    let request =
+        requests.try_iter().find(|request| request.starts_with(&format!("CONNECT {}:443 ", public.ip)));
+    assert!(request.unwrap().contains("Basic YW5uOnNlY3JldA=="));
+    let said = run(proxied("doctor"), "", EXAMINED).stdout;
+    assert!(said.contains("is blocked: all traffic is relayed over a WebSocket"), "{said}");
+}
+
+#[test]
+fn homes_that_know_different_instances_of_one_directory_meet() {
+    const TEST: &str = "homes_that_know_different_instances_of_one_directory_meet";
+    let Some(mut lab) = lab() else { return };
+    let postgres = match Postgres::start() {
+        Ok(postgres) => postgres,
+        Err(why) => return skip(TEST, &why),
+    };
+    let (place, url) = (Place::open(), postgres.url());
+    let database = url.split(['@', '/']).nth(3).unwrap().to_owned();
+    let instances = [(); 2].map(|()| {
+        let (host, local, database) = (lab.public().unwrap(), database.clone(), database.clone());
+        // The database's loopback address, inside the namespace.
+        let listener = host.enter(move || Ok(TcpListener::bind(local)?)).unwrap();
+        thread::spawn(move || {
+            for client in listener.incoming().take(32) {
+                splice(client.unwrap(), TcpStream::connect(&database).unwrap());
+            }
+        });
+        service(&host, &format!("--store {url} --identity {}", place.path("key").display()))
+    });
+    let [mut ann, bob] = instances.each_ref().map(|(_, uri)| node(&lab.host(Access::Home).unwrap(), uri));
+    talk(&mut ann, &bob);
+}
+
+#[test]
+fn doctor_names_the_kind_of_nat_and_a_path_mtu_that_is_too_small() {
+    let Some(mut lab) = lab() else { return };
+    let (_service, uri) = service(&lab.public().unwrap(), "");
+    let _member = node(&lab.public().unwrap(), &uri);
+    let [home, symmetric, narrow] =
+        [Access::Home, Access::Symmetric, Access::Home].map(|access| lab.host(access).unwrap());
+    narrow.router().unwrap().ip("link set e0 mtu 1100").unwrap();
+    for (host, text) in
+        [(home, "endpoint-independent NAT"), (symmetric, "symmetric NAT at"), (narrow, "too small for QUIC")]
+    {
+        let said = doctor(&host, &uri);
+        assert!(said.contains(text), "{said}");
+    }
+}
+
+#[test]
+fn without_any_relay_doctor_reports_the_split_and_both_ends_of_a_transfer_say_why_it_stalls() {
+    let Some(mut lab) = lab() else { return };
+    let public = lab.public().unwrap();
+    let (_service, uri) = service(&public, "--no-relay");
+    let [one, other, cut_off] = [Access::Symmetric; 3].map(|access| lab.host(access).unwrap());
+    let hub = Proc::start(
+        "hub",
+        on(&public, &format!("node m --open --no-relay --listen {}:4000 --resolver {uri}", public.ip)),
+    );
+    hub.addr();
+    cut_off.router().unwrap().nft("insert rule ip lab through udp dport 4000 drop").unwrap();
+    let _alone = node(&cut_off, &uri);
+
+    let place = Place::open();
+    let (file, folder) = (place.secret("file", "content"), place.path(""));
+    let start = |host, args: String| {
+        let mut process = Proc::start("files", on(host, &format!("{args} --open --resolver {uri}")));
+        process.expect_text();
+        process
+    };
+    let receiver = start(&one, format!("receive-files m --dir {}", folder.display()));
+    hub.wait("online", ONLINE);
+    let sender = start(&other, format!("send-file m {}", file.display()));
+    let said = doctor(&public, &uri);
+    assert!(said.contains("1 of 4 registered nodes cannot be reached"), "{said}");
+    receiver.wait_stderr("is stalled: ", ONLINE);
+    assert!(receiver.stderr().contains("no answer"), "{}", receiver.stderr());
+    eventually("the sender says why", ONLINE, || sender.stderr().contains("has no connection to this node"));
+}

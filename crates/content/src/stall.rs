@@ -1,0 +1,100 @@
+//! Notices transfers that make no progress, so that the application can say why.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerchannel::NodeId;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::info::{Info, Key};
+
+/// A transfer is stalled after this long without progress. By then a dial has failed and named the cause.
+const STALLED_AFTER: Duration = Duration::from_secs(8);
+
+/// Members that are expected to fetch (a guess). Further ones are not watched.
+const EXPECTED_MAX: usize = 256;
+
+/// The progress of one download.
+pub(crate) struct Stall {
+    moved: Instant,
+    is_reported: bool,
+    /// Why a source could not be reached last.
+    cause: watch::Sender<Option<String>>,
+}
+
+impl Stall {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self { moved: now, is_reported: false, cause: watch::Sender::default() }
+    }
+
+    /// Where the download notes its troubles.
+    pub(crate) fn cause(&self) -> watch::Sender<Option<String>> {
+        self.cause.clone()
+    }
+
+    pub(crate) fn note_progress(&mut self, now: Instant) {
+        (self.moved, self.is_reported) = (now, false);
+        self.cause.send_replace(None);
+    }
+
+    /// The reason for a stall, once for each.
+    pub(crate) fn check(&mut self, now: Instant) -> Option<String> {
+        let is_news = now - self.moved >= STALLED_AFTER && !std::mem::replace(&mut self.is_reported, true);
+        let silence = || "the members that have it are busy, very slow or gone".to_owned();
+        is_news.then(|| self.cause.borrow().clone().unwrap_or_else(silence))
+    }
+}
+
+/// The members that said that they fetch what this node offers.
+#[derive(Default)]
+pub(crate) struct Expected(BTreeMap<(Key, NodeId), (Info, Stall)>);
+
+impl Expected {
+    pub(crate) fn add(&mut self, info: Info, member: NodeId, now: Instant) {
+        if self.0.len() < EXPECTED_MAX {
+            self.0.entry((info.key(), member)).or_insert_with(|| (info, Stall::new(now)));
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: Key, member: NodeId) {
+        self.0.remove(&(key, member));
+    }
+
+    /// Removes and returns those that have waited in vain. While this node serves an object, the others may
+    /// be fetching from its receivers.
+    pub(crate) fn take_stalled(
+        &mut self,
+        now: Instant,
+        is_served: impl Fn(&Key) -> bool,
+    ) -> Vec<(Info, NodeId)> {
+        let mut stalled = Vec::new();
+        self.0.retain(|(key, member), (info, stall)| {
+            if is_served(key) {
+                stall.note_progress(now);
+            } else if stall.check(now).is_some() {
+                stalled.push((info.clone(), *member));
+                return false;
+            }
+            true
+        });
+        stalled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_stall_is_reported_once_with_its_cause() {
+        let start = Instant::now();
+        let mut stall = Stall::new(start);
+        stall.cause().send_replace(Some("no route".into()));
+        assert_eq!(stall.check(start + STALLED_AFTER / 2), None);
+        assert_eq!(stall.check(start + STALLED_AFTER).as_deref(), Some("no route"));
+        assert_eq!(stall.check(start + STALLED_AFTER * 2), None);
+        stall.note_progress(start + STALLED_AFTER * 2);
+        assert!(stall.check(start + STALLED_AFTER * 3).is_some_and(|why| why.contains("busy")));
+    }
+}

@@ -1,0 +1,169 @@
+//! Asks other endpoints which address a datagram came from, as STUN does, and answers the same question.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use peerchannel_transport::Endpoint;
+use peerchannel_wire::Echo;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::lock;
+use crate::punch::QUIC_DATAGRAM;
+
+/// Requests per question, and the pause after each. At 10 % loss each way, one question in 800 fails.
+const ATTEMPTS: usize = 4;
+const PAUSE: Duration = Duration::from_millis(400);
+
+type Waiting = Mutex<HashMap<u64, mpsc::Sender<SocketAddr>>>;
+
+/// Answers echo requests on an endpoint, and sends them. It stops when it is dropped.
+#[derive(Debug)]
+pub struct EchoService {
+    endpoint: Endpoint,
+    waiting: Arc<Waiting>,
+    _task: JoinSet<()>,
+}
+
+/// What UDP achieves between this endpoint and another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UdpReach {
+    /// Datagrams of QUIC's size pass both ways.
+    Open {
+        /// This endpoint's address as the other sees it.
+        observed: SocketAddr,
+    },
+    /// Small datagrams pass and those of 1,200 bytes do not: the path MTU is too small for QUIC.
+    SmallOnly {
+        /// This endpoint's address as the other sees it.
+        observed: SocketAddr,
+    },
+    /// No answer: UDP is blocked, or the other end is down or of an older release.
+    Silent,
+}
+
+impl UdpReach {
+    /// This endpoint's address as the other sees it.
+    #[must_use]
+    pub const fn observed(self) -> Option<SocketAddr> {
+        match self {
+            Self::Open { observed } | Self::SmallOnly { observed } => Some(observed),
+            Self::Silent => None,
+        }
+    }
+}
+
+impl EchoService {
+    /// Starts to answer. Must be called within a tokio runtime.
+    #[must_use]
+    pub fn new(endpoint: &Endpoint) -> Self {
+        let waiting = Arc::<Waiting>::default();
+        let (mut datagrams, mut task) = (endpoint.intercept(Echo::PREFIX), JoinSet::new());
+        let (answering, askers) = (endpoint.clone(), waiting.clone());
+        task.spawn(async move {
+            while let Some((from, datagram)) = datagrams.recv().await {
+                match Echo::decode(&datagram) {
+                    Ok(Echo { nonce, observed: None }) => {
+                        answering
+                            .send_raw(from, &Echo { nonce, observed: Some(from) }.encode(datagram.len()));
+                    }
+                    Ok(Echo { nonce, observed: Some(observed) }) => {
+                        if let Some(asker) = lock(&askers).get(&nonce) {
+                            let _ = asker.try_send(observed);
+                        }
+                    }
+                    Err(_) => {}
+                }
+            }
+        });
+        Self { endpoint: endpoint.clone(), waiting, _task: task }
+    }
+
+    /// Tests the path to another endpoint with small and large datagrams. Takes at most 1.6 s. Cancel safe.
+    pub async fn test(&self, address: SocketAddr) -> UdpReach {
+        match tokio::join!(self.ask(address, QUIC_DATAGRAM), self.ask(address, Echo::LENGTH_MIN)) {
+            (Some(observed), _) => UdpReach::Open { observed },
+            (None, Some(observed)) => UdpReach::SmallOnly { observed },
+            (None, None) => UdpReach::Silent,
+        }
+    }
+
+    async fn ask(&self, address: SocketAddr, length: usize) -> Option<SocketAddr> {
+        let (nonce, (sender, mut replies)) = (rand::random(), mpsc::channel(1));
+        {
+            let mut waiting = lock(&self.waiting);
+            waiting.retain(|_, asker| !asker.is_closed());
+            waiting.insert(nonce, sender);
+        }
+        let request = Echo { nonce, observed: None }.encode(length);
+        for _ in 0..ATTEMPTS {
+            self.endpoint.punch(address, &request);
+            if let Ok(observed) = timeout(PAUSE, replies.recv()).await {
+                return observed;
+            }
+        }
+        None
+    }
+}
+
+/// How the NAT in front of an endpoint maps addresses (RFC 4787 section 4.1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NatKind {
+    /// Nobody answered.
+    Unknown,
+    /// Others see the endpoint's own address. There may still be a firewall.
+    NoNat,
+    /// Several observers see the same public address. Hole punching works.
+    EndpointIndependent,
+    /// Observers see different addresses. Links to other NATed nodes are relayed.
+    Symmetric,
+    /// One observer answered, and sees the local port. That is typical of endpoint-independent NATs.
+    PortPreserving,
+    /// One observer answered, and sees another port. The NAT may be symmetric.
+    PortChanging,
+}
+
+impl NatKind {
+    /// Classifies a NAT by the endpoint's `local` addresses and what distinct observers reported.
+    #[must_use]
+    pub fn classify(local: &[SocketAddr], observed: &[SocketAddr]) -> Self {
+        let mut translated: Vec<_> = observed.iter().filter(|address| !local.contains(address)).collect();
+        let Some(&first) = translated.first() else {
+            return if observed.is_empty() { Self::Unknown } else { Self::NoNat };
+        };
+        translated.retain(|address| address.is_ipv4() == first.is_ipv4());
+        match translated.len() {
+            1 if local.iter().any(|address| address.port() == first.port()) => Self::PortPreserving,
+            1 => Self::PortChanging,
+            _ if translated.iter().all(|address| *address == first) => Self::EndpointIndependent,
+            _ => Self::Symmetric,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nat_is_classified_by_what_observers_outside_of_it_see() {
+        let check = |observed: &[&str], kind| {
+            let observed: Vec<_> = observed.iter().map(|text| text.parse().unwrap()).collect();
+            assert_eq!(
+                NatKind::classify(&["10.0.0.2:4000".parse().unwrap()], &observed),
+                kind,
+                "{observed:?}"
+            );
+        };
+        check(&[], NatKind::Unknown);
+        check(&["10.0.0.2:4000"], NatKind::NoNat);
+        check(&["10.0.0.2:4000", "192.0.2.1:4000"], NatKind::PortPreserving);
+        check(&["192.0.2.1:5", "[2001:db8::1]:6"], NatKind::PortChanging);
+        check(&["192.0.2.1:5", "192.0.2.1:5"], NatKind::EndpointIndependent);
+        check(&["192.0.2.1:5", "192.0.2.1:6"], NatKind::Symmetric);
+    }
+}

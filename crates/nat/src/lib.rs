@@ -1,0 +1,86 @@
+//! NAT traversal for Peer Channel: relays, UDP hole punching, a WebSocket fallback and port mapping.
+//!
+//! Two nodes that cannot dial each other each open a [`RelaySession`] with the same [`Relay`]. Their QUIC
+//! connection starts through the relay, which forwards its encrypted datagrams. Meanwhile both send probes
+//! to each other's addresses, and move the connection to the first direct path that works. If that path
+//! fails, it moves back. QUIC notices neither move.
+//!
+//! | item | job |
+//! |---|---|
+//! | [`Relay`] | forwards between its clients, within per-client limits |
+//! | [`Traversal`] | one per endpoint: opens sessions, punches holes, chooses paths |
+//! | [`EchoService`] | tells and learns public addresses |
+//! | [`WebSocketLink`], [`WebSocketListener`] | carry datagrams over TLS where UDP is blocked |
+//! | `PortMapper` (feature `port-mapping`) | asks the router for a port by PCP, NAT-PMP or UPnP |
+//!
+//! Which relays to use, and who may use one, is the caller's decision. The protocol is docs/protocol.md
+//! section 8.
+//!
+//! # Example
+//! ```
+//! use std::net::Ipv4Addr;
+//!
+//! use peerchannel_nat::{Relay, RelayLimits, Traversal};
+//! use peerchannel_security::Identity;
+//! use peerchannel_transport::{Endpoint, EndpointConfig};
+//! use peerchannel_wire::MeshKey;
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let mut config = EndpointConfig::default();
+//! config.listen = (Ipv4Addr::LOCALHOST, 0).into();
+//! let identities = [(); 3].map(|()| Identity::generate());
+//! let server = Endpoint::bind(&identities[0], config.clone())?;
+//! let address = server.local_address();
+//! tokio::spawn(async move {
+//!     let relay = Relay::new(RelayLimits::default());
+//!     while let Some(connection) = server.accept().await {
+//!         let relay = relay.clone();
+//!         tokio::spawn(async move {
+//!             let Ok(stream) = connection.accept_control().await else { return };
+//!             relay.serve(stream, |_mesh| true).await;
+//!         });
+//!     }
+//! });
+//!
+//! let mut clients = Vec::new();
+//! for identity in &identities[1..] {
+//!     let endpoint = Endpoint::bind(identity, config.clone())?;
+//!     let stream = endpoint.connect(address, None).await?.open_control().await?;
+//!     let traversal = Traversal::new(&endpoint);
+//!     let session = traversal.open_session(stream, MeshKey::from_bytes([7; 32]), None).await?;
+//!     session.accept_offers();
+//!     clients.push((traversal, session));
+//! }
+//!
+//! let (ann, session) = &clients[0];
+//! let bob = identities[2].node_id();
+//! let connection = ann.reach(bob, session).await?.connect().await?;
+//! assert_eq!(connection.peer(), bob);
+//! # Ok(())
+//! # }
+//! ```
+
+mod echo;
+mod framed;
+#[cfg(feature = "port-mapping")]
+mod port_mapping;
+mod punch;
+mod relay;
+mod route;
+mod session;
+mod traversal;
+mod websocket;
+
+pub use echo::{EchoService, NatKind, UdpReach};
+#[cfg(feature = "port-mapping")]
+pub use port_mapping::{Mapping, MappingProtocol, PortMapper};
+pub use relay::{Relay, RelayLimits, RelayMetrics};
+pub use session::{RelaySession, SessionError, WeakRelaySession};
+pub use traversal::{PeerPath, ReachError, Traversal};
+pub use websocket::{TlsIdentity, WebSocketError, WebSocketLink, WebSocketListener, prefer_udp};
+
+/// Locks a mutex whose data no panic leaves half-changed.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

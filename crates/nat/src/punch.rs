@@ -1,0 +1,182 @@
+//! The probe exchange that validates a direct path, without IO (docs/protocol.md section 8.4).
+//!
+//! ```text
+//!  A                                      B
+//!  challenge a ─────────────────────────▶          the probes also open both NATs
+//!              ◀───────────────────────── challenge b, response a
+//!  accepts B's address
+//!  challenge a, response b, ready ──────▶ accepts A's address, sends directly
+//!  sends directly ◀────────────────────── response a, ready
+//! ```
+//!
+//! A challenge is bound to the address that it is sent to, so a response proves that the peer receives
+//! there. Only `ready` probes are padded to QUIC's minimum size. They prove that the path carries QUIC,
+//! and go to validated addresses alone.
+
+use std::net::SocketAddr;
+
+use peerchannel_wire::PathProbe;
+
+/// QUIC's smallest maximum datagram (RFC 9000 section 14).
+pub(crate) const QUIC_DATAGRAM: usize = 1200;
+
+/// A key that authenticates probes to the node that made it.
+pub(crate) type ProbeKey = [u8; 32];
+
+/// One side of the exchange with one peer.
+pub(crate) struct Punch {
+    key: ProbeKey,
+    /// Makes challenges, and never leaves this node.
+    secret: [u8; 32],
+    peer_key: Option<ProbeKey>,
+}
+
+/// What follows from a probe.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Outcome {
+    /// For the probe's source.
+    pub(crate) reply: Option<Vec<u8>>,
+    /// Both sides accept the path.
+    pub(crate) is_usable: bool,
+}
+
+impl Punch {
+    pub(crate) const fn new(key: ProbeKey, secret: [u8; 32]) -> Self {
+        Self { key, secret, peer_key: None }
+    }
+
+    pub(crate) const fn key(&self) -> ProbeKey {
+        self.key
+    }
+
+    /// The number by which probes to this side name it.
+    pub(crate) fn route(&self) -> u64 {
+        route(&self.key)
+    }
+
+    pub(crate) const fn set_peer_key(&mut self, key: ProbeKey) {
+        self.peer_key = Some(key);
+    }
+
+    /// The first probe for an address. `None` until the peer's key is known.
+    pub(crate) fn probe(&self, to: SocketAddr) -> Option<Vec<u8>> {
+        self.seal(self.challenge(to), 0, false)
+    }
+
+    /// Takes a probe. `accept` is called once `from` is validated, and says whether the connection's
+    /// packets are accepted from there.
+    pub(crate) fn handle(
+        &self,
+        from: SocketAddr,
+        probe: &PathProbe,
+        accept: impl FnOnce() -> bool,
+    ) -> Outcome {
+        // `blake3::Hash` compares in constant time.
+        if mac(&self.key, probe.challenge, probe.response, probe.ready) != probe.mac {
+            return Outcome::default();
+        }
+        let challenge = self.challenge(from);
+        let is_validated = probe.response == challenge;
+        let ready = is_validated && accept();
+        let has_question = !is_validated || (ready && !probe.ready);
+        let reply = (probe.challenge != 0)
+            .then(|| self.seal(if has_question { challenge } else { 0 }, probe.challenge, ready));
+        Outcome { reply: reply.flatten(), is_usable: ready && probe.ready }
+    }
+
+    fn challenge(&self, to: SocketAddr) -> u64 {
+        number(&blake3::keyed_hash(&self.secret, to.to_string().as_bytes())).max(1)
+    }
+
+    fn seal(&self, challenge: u64, response: u64, ready: bool) -> Option<Vec<u8>> {
+        let key = self.peer_key.as_ref()?;
+        let mac = mac(key, challenge, response, ready).into();
+        let probe = PathProbe { route: route(key), challenge, response, ready, mac };
+        Some(probe.encode(if ready { QUIC_DATAGRAM } else { 0 }))
+    }
+}
+
+fn route(key: &ProbeKey) -> u64 {
+    number(&blake3::keyed_hash(key, b"route"))
+}
+
+fn mac(key: &ProbeKey, challenge: u64, response: u64, ready: bool) -> blake3::Hash {
+    blake3::keyed_hash(
+        key,
+        &[&challenge.to_le_bytes()[..], &response.to_le_bytes(), &[u8::from(ready)]].concat(),
+    )
+}
+
+fn number(hash: &blake3::Hash) -> u64 {
+    u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ADDRESSES: [&str; 2] = ["192.0.2.1:1", "192.0.2.2:2"];
+
+    fn at(side: usize) -> SocketAddr {
+        ADDRESSES[side].parse().unwrap()
+    }
+
+    fn pair() -> [Punch; 2] {
+        let mut pair = [Punch::new([1; 32], [2; 32]), Punch::new([3; 32], [4; 32])];
+        pair[0].set_peer_key([3; 32]);
+        pair[1].set_peer_key([1; 32]);
+        pair
+    }
+
+    /// Runs an exchange that side 0 starts. Returns which sides send directly, and the datagrams' lengths.
+    fn exchange(accepts: [bool; 2], mtu: usize) -> ([bool; 2], Vec<usize>) {
+        let pair = pair();
+        let (mut usable, mut lengths) = ([false; 2], Vec::new());
+        let mut datagram = pair[0].probe(at(1));
+        for side in [1, 0].into_iter().cycle().take(10) {
+            let Some(bytes) = datagram.filter(|bytes| bytes.len() <= mtu) else { break };
+            lengths.push(bytes.len());
+            let outcome =
+                pair[side].handle(at(1 - side), &PathProbe::decode(&bytes).unwrap(), || accepts[side]);
+            usable[side] |= outcome.is_usable;
+            datagram = outcome.reply;
+        }
+        (usable, lengths)
+    }
+
+    #[test]
+    fn four_probes_make_a_path_and_only_the_last_two_are_large() {
+        let (usable, lengths) = exchange([true; 2], 1500);
+        assert_eq!(usable, [true; 2]);
+        assert!(matches!(lengths[..], [..100, ..100, QUIC_DATAGRAM, QUIC_DATAGRAM]), "{lengths:?}");
+    }
+
+    #[test]
+    fn nobody_sends_directly_unless_both_accept() {
+        for accepts in [[true, false], [false, true], [false, false]] {
+            let (usable, lengths) = exchange(accepts, 1500);
+            assert!(usable == [false; 2] && lengths.len() <= 4, "{accepts:?}: {lengths:?}");
+        }
+    }
+
+    #[test]
+    fn a_path_that_drops_large_datagrams_is_not_used() {
+        assert_eq!(exchange([true; 2], 1199).0, [false; 2]);
+    }
+
+    #[test]
+    fn a_response_from_another_address_validates_nothing() {
+        let [a, b] = pair();
+        let first = PathProbe::decode(&a.probe(at(1)).unwrap()).unwrap();
+        let reply = PathProbe::decode(&b.handle(at(0), &first, || true).reply.unwrap()).unwrap();
+        let outcome = a.handle("198.51.100.1:1".parse().unwrap(), &reply, || unreachable!());
+        assert!(!outcome.is_usable && outcome.reply.unwrap().len() < 100);
+    }
+
+    #[test]
+    fn a_changed_probe_gets_no_reply() {
+        let [a, b] = pair();
+        let probe = PathProbe { ready: true, ..PathProbe::decode(&a.probe(at(1)).unwrap()).unwrap() };
+        assert_eq!(b.handle(at(0), &probe, || unreachable!()), Outcome::default());
+    }
+}

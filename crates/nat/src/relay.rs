@@ -1,0 +1,321 @@
+//! The relay: forwards offers and encrypted datagrams between its clients.
+//!
+//! # Invariants
+//! * Frames go only to connected clients that named the same mesh, never to an address.
+//! * The relay writes the sender into every frame, so a client cannot pose as another.
+//! * A slow client loses its own datagrams and delays nobody else.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_security::{NetworkShares, TokenBucket};
+use peerchannel_transport::{CloseReason, Connection, ControlStream};
+use peerchannel_wire::{MeshKey, NodeId, PathOffer, RelayFrame, SessionId};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+
+use crate::framed::{self, QUEUED_MAX, Reader};
+use crate::lock;
+
+/// How long a client may take to say hello: as long as admission may take.
+const HELLO_WITHIN: Duration = Duration::from_secs(10);
+
+/// Sessions of one node in one mesh: one per address family, and those of a process that crashed.
+const SESSIONS_PER_NODE_MAX: usize = 4;
+
+/// Offers and answers of one client: a burst of this many, refilled within the window. A joining node
+/// offers to 16 peers at once.
+const OFFERS_MAX: u32 = 256;
+const OFFERS_WINDOW: Duration = Duration::from_secs(4);
+
+/// How far a client may run ahead of its byte rate.
+const BURST: Duration = Duration::from_millis(100);
+
+/// What a frame costs at least, so that tiny ones are limited too.
+const FRAME_COST_MIN: usize = 100;
+
+/// How often a client's address is checked for a change.
+const OBSERVE_INTERVAL: Duration = Duration::from_secs(3);
+
+/// What a [`Relay`] grants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RelayLimits {
+    /// Sessions at a time. One subnet may use half of those that the others leave. Default: 10,000.
+    pub clients_max: usize,
+    /// Bytes per second that one client may send; a faster one is slowed down. Default: 12.5 MB, which is
+    /// 100 Mbit/s.
+    pub bytes_per_second: u64,
+}
+
+impl Default for RelayLimits {
+    fn default() -> Self {
+        Self { clients_max: 10_000, bytes_per_second: 12_500_000 }
+    }
+}
+
+/// What a [`Relay`] has done since it was made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct RelayMetrics {
+    /// Sessions now.
+    pub clients: u64,
+    /// Sessions refused: too many, or for a mesh that is not served.
+    pub clients_refused: u64,
+    /// Offers and answers forwarded.
+    pub offers: u64,
+    /// Datagrams forwarded.
+    pub packets: u64,
+    /// Their bytes.
+    pub bytes: u64,
+    /// Frames dropped: the receiver was slow or gone, or the sender made too many offers.
+    pub dropped: u64,
+    /// Times that a client was paused for exceeding its byte rate.
+    pub throttled: u64,
+}
+
+/// Forwards between clients that cannot reach each other. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Relay {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    limits: RelayLimits,
+    unreachable: AtomicBool,
+    clients: Mutex<Clients>,
+    networks: NetworkShares,
+    counters: Counters,
+}
+
+#[derive(Debug, Default)]
+struct Counters {
+    refused: AtomicU64,
+    offers: AtomicU64,
+    packets: AtomicU64,
+    bytes: AtomicU64,
+    dropped: AtomicU64,
+    throttled: AtomicU64,
+}
+
+fn count(counter: &AtomicU64, amount: usize) {
+    counter.fetch_add(amount as u64, Ordering::Relaxed);
+}
+
+#[derive(Debug, Default)]
+struct Clients {
+    queues: HashMap<(MeshKey, SessionId), mpsc::Sender<Bytes>>,
+    sessions: HashMap<(MeshKey, NodeId), Vec<SessionId>>,
+}
+
+impl Relay {
+    /// A relay without clients.
+    #[must_use]
+    pub fn new(limits: RelayLimits) -> Self {
+        Self { shared: Arc::new(Shared { limits, ..Shared::default() }) }
+    }
+
+    /// Tells clients whether anybody can dial this relay. They advertise it only then. Default: yes.
+    pub fn set_reachable(&self, reachable: bool) {
+        self.shared.unreachable.store(!reachable, Ordering::Relaxed);
+    }
+
+    /// Serves one client until it leaves, then closes its connection, which must carry nothing else.
+    /// `allows` decides about the mesh that the client names. Dropping the future ends the session.
+    pub async fn serve(&self, stream: ControlStream, allows: impl FnOnce(&MeshKey) -> bool) {
+        let connection = stream.connection().clone();
+        let reason = self.run(&connection, stream, allows).await;
+        if matches!(reason, CloseReason::Refused | CloseReason::Busy) {
+            count(&self.shared.counters.refused, 1);
+        }
+        tracing::debug!(client = %connection.peer().short(), %reason, "relay session ended");
+        connection.close(reason);
+    }
+
+    /// The counters now.
+    #[must_use]
+    pub fn metrics(&self) -> RelayMetrics {
+        let (counters, read) = (&self.shared.counters, |counter: &AtomicU64| counter.load(Ordering::Relaxed));
+        RelayMetrics {
+            clients: lock(&self.shared.clients).queues.len() as u64,
+            clients_refused: read(&counters.refused),
+            offers: read(&counters.offers),
+            packets: read(&counters.packets),
+            bytes: read(&counters.bytes),
+            dropped: read(&counters.dropped),
+            throttled: read(&counters.throttled),
+        }
+    }
+
+    async fn run(
+        &self,
+        connection: &Connection,
+        mut stream: ControlStream,
+        allows: impl FnOnce(&MeshKey) -> bool,
+    ) -> CloseReason {
+        let shared = &*self.shared;
+        let Some(_share) = shared.networks.take(connection.remote_address().ip(), shared.limits.clients_max)
+        else {
+            return CloseReason::Busy;
+        };
+        let mesh = match timeout(HELLO_WITHIN, stream.recv())
+            .await
+            .map(|read| read.map(|body| body.map(RelayFrame::decode)))
+        {
+            Ok(Ok(Some(Ok(RelayFrame::Hello { mesh })))) => mesh,
+            Ok(_) => return CloseReason::ProtocolViolation,
+            Err(_) => return CloseReason::DeadlinePassed,
+        };
+        if !allows(&mesh) {
+            return CloseReason::Refused;
+        }
+        let (queue, queued) = mpsc::channel(QUEUED_MAX);
+        let Some(client) = Client::register(shared, connection, mesh, queue) else {
+            return CloseReason::Busy;
+        };
+        let Ok(stream) = stream.into_bytes() else { return CloseReason::Abandoned };
+        let (reader, writer) = framed::split(stream);
+        let ended = tokio::select! {
+            biased;
+            ended = client.observe() => ended,
+            ended = client.forward(reader) => ended,
+            ended = writer.drain(queued) => ended,
+        };
+        match ended {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => CloseReason::ProtocolViolation,
+            _ => CloseReason::Unused,
+        }
+    }
+}
+
+/// A registered session. Dropping it unregisters.
+struct Client<'a> {
+    relay: &'a Shared,
+    connection: &'a Connection,
+    mesh: MeshKey,
+    session: SessionId,
+    queue: mpsc::Sender<Bytes>,
+}
+
+impl<'a> Client<'a> {
+    fn register(
+        relay: &'a Shared,
+        connection: &'a Connection,
+        mesh: MeshKey,
+        queue: mpsc::Sender<Bytes>,
+    ) -> Option<Self> {
+        // Random, so that only peers that exchanged offers with a session can address it.
+        let session = SessionId(rand::random_range(1..=u64::MAX));
+        let client = Self { relay, connection, mesh, session, queue };
+        // The welcome must be first in the queue.
+        client.welcome();
+        let mut clients = lock(&relay.clients);
+        let sessions = clients.sessions.entry((mesh, connection.peer())).or_default();
+        let has_room = sessions.len() < SESSIONS_PER_NODE_MAX;
+        if has_room {
+            sessions.push(session);
+            clients.queues.insert((mesh, session), client.queue.clone());
+        }
+        drop(clients);
+        has_room.then_some(client)
+    }
+
+    fn standing(&self) -> (SocketAddr, bool) {
+        (self.connection.remote_address(), !self.relay.unreachable.load(Ordering::Relaxed))
+    }
+
+    /// Queues a welcome, and returns what it said if there was room.
+    fn welcome(&self) -> Option<(SocketAddr, bool)> {
+        let (observed, reachable) = self.standing();
+        let queued = self.queue.try_send(RelayFrame::Welcome { observed, reachable }.encode());
+        queued.ok().map(|()| (observed, reachable))
+    }
+
+    /// Repeats the welcome whenever it changes.
+    async fn observe(&self) -> io::Result<()> {
+        let mut told = Some(self.standing());
+        let mut ticks = interval(OBSERVE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while !self.connection.is_closed() {
+            ticks.tick().await;
+            if told != Some(self.standing()) {
+                told = self.welcome();
+            }
+        }
+        Ok(())
+    }
+
+    async fn forward(&self, mut reader: Reader) -> io::Result<()> {
+        let (counters, started) = (&self.relay.counters, Instant::now());
+        let mut offers = TokenBucket::new(OFFERS_MAX, OFFERS_WINDOW);
+        let mut paid_until = started;
+        loop {
+            let mut cost = FRAME_COST_MIN;
+            match reader.next().await? {
+                RelayFrame::Packet { session, datagram } => {
+                    cost = cost.max(datagram.len());
+                    self.forward_packet(session, datagram);
+                }
+                RelayFrame::Offer(offer) if offers.take(started.elapsed()) => self.forward_offer(offer),
+                RelayFrame::Offer(_) => count(&counters.dropped, 1),
+                _ => {}
+            }
+            let now = Instant::now();
+            let nanos = cost as u64 * 1_000_000_000 / self.relay.limits.bytes_per_second.max(1);
+            paid_until = paid_until.max(now) + Duration::from_nanos(nanos);
+            if paid_until > now + BURST {
+                count(&counters.throttled, 1);
+                sleep_until(paid_until - BURST / 2).await;
+            }
+        }
+    }
+
+    fn forward_packet(&self, to: SessionId, datagram: Bytes) {
+        let length = datagram.len();
+        if self.deliver(to, RelayFrame::Packet { session: self.session, datagram }.encode()) {
+            count(&self.relay.counters.packets, 1);
+            count(&self.relay.counters.bytes, length);
+        }
+    }
+
+    fn forward_offer(&self, offer: PathOffer) {
+        let mut receivers =
+            lock(&self.relay.clients).sessions.get(&(self.mesh, offer.node)).cloned().unwrap_or_default();
+        receivers.retain(|session| !offer.answer || *session == offer.session);
+        let (node, observed) = (self.connection.peer(), Some(self.connection.remote_address()));
+        let frame = RelayFrame::Offer(PathOffer { node, session: self.session, observed, ..offer }).encode();
+        let delivered = receivers.into_iter().filter(|to| self.deliver(*to, frame.clone())).count();
+        count(&self.relay.counters.offers, delivered);
+    }
+
+    fn deliver(&self, to: SessionId, frame: Bytes) -> bool {
+        let sent =
+            lock(&self.relay.clients).queues.get(&(self.mesh, to)).map(|queue| queue.try_send(frame).is_ok());
+        if sent.is_none() {
+            let _ = self.queue.try_send(RelayFrame::SessionEnded(to).encode());
+        }
+        if sent != Some(true) {
+            count(&self.relay.counters.dropped, 1);
+        }
+        sent == Some(true)
+    }
+}
+
+impl Drop for Client<'_> {
+    fn drop(&mut self) {
+        let (mut clients, key) = (lock(&self.relay.clients), (self.mesh, self.connection.peer()));
+        clients.queues.remove(&(self.mesh, self.session));
+        if let Some(sessions) = clients.sessions.get_mut(&key) {
+            sessions.retain(|session| *session != self.session);
+            if sessions.is_empty() {
+                clients.sessions.remove(&key);
+            }
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! The route to one peer: its tunnel, the relay that carries it, and the search for a direct path.
+
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_security::TokenBucket;
+use peerchannel_transport::{Endpoint, Tunnel};
+use peerchannel_wire::{NodeId, PathOffer, PathProbe, RelayFrame, SessionId, is_dialable};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use crate::lock;
+use crate::punch::Punch;
+use crate::session::RelaySession;
+
+/// Pauses after the rounds of probes that follow an offer. The first round usually reaches the peer's NAT
+/// before that is open.
+const ROUNDS: [Duration; 6] = [ms(100), ms(200), ms(400), ms(800), ms(1600), ms(1000)];
+
+/// The pause before a relayed route tries again; it doubles up to the second value.
+const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+
+/// A route ends after this much silence, which no connection survives.
+const IDLE_MAX: Duration = Duration::from_secs(12);
+
+/// Addresses of a peer that are probed. One offer causes at most 48 small datagrams.
+const CANDIDATES_MAX: usize = 8;
+
+/// Probes that a route handles: a burst of this many, refilled within the window.
+const PROBES_MAX: u32 = 128;
+const PROBES_WINDOW: Duration = Duration::from_secs(4);
+
+/// Relay sessions through which a peer may send at once (a guess: all of both sides).
+const LEGS_MAX: usize = 6;
+
+const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+/// A way to the peer through a relay.
+#[derive(Debug, Clone)]
+pub(crate) struct Leg {
+    pub(crate) session: RelaySession,
+    /// The peer's session at the same relay.
+    pub(crate) peer: SessionId,
+    /// Where that relay sees the peer.
+    pub(crate) observed: SocketAddr,
+}
+
+/// Names a leg: this node's session and the peer's.
+pub(crate) type LegId = (u64, SessionId);
+
+impl Leg {
+    pub(crate) fn id(&self) -> LegId {
+        (self.session.id(), self.peer)
+    }
+}
+
+pub(crate) struct Route {
+    peer: NodeId,
+    tunnel: Tunnel,
+    state: Mutex<State>,
+    /// Signals each offer or answer of the peer.
+    heard: watch::Sender<()>,
+    opened: Instant,
+}
+
+struct State {
+    punch: Punch,
+    /// The last one carries what this node sends.
+    legs: Vec<Leg>,
+    candidates: Vec<SocketAddr>,
+    probes: TokenBucket,
+    /// When the peer last offered or answered, or this node last offered for a dial.
+    touched: Instant,
+}
+
+impl Route {
+    pub(crate) fn new(peer: NodeId, tunnel: Tunnel) -> Self {
+        let state = State {
+            punch: Punch::new(rand::random(), rand::random()),
+            legs: Vec::new(),
+            candidates: Vec::new(),
+            probes: TokenBucket::new(PROBES_MAX, PROBES_WINDOW),
+            touched: Instant::now(),
+        };
+        Self { peer, tunnel, state: Mutex::new(state), heard: watch::Sender::new(()), opened: Instant::now() }
+    }
+
+    pub(crate) const fn peer(&self) -> NodeId {
+        self.peer
+    }
+
+    pub(crate) const fn tunnel(&self) -> &Tunnel {
+        &self.tunnel
+    }
+
+    /// The number by which the peer's probes name this route.
+    pub(crate) fn id(&self) -> u64 {
+        lock(&self.state).punch.route()
+    }
+
+    pub(crate) fn heard(&self) -> watch::Receiver<()> {
+        self.heard.subscribe()
+    }
+
+    /// Keeps the route from ending as idle.
+    pub(crate) fn touch(&self) {
+        lock(&self.state).touched = Instant::now();
+    }
+
+    pub(crate) fn idle_for(&self) -> Duration {
+        self.tunnel.idle_for().min(lock(&self.state).touched.elapsed())
+    }
+
+    pub(crate) fn is_expired(&self) -> bool {
+        self.idle_for() >= IDLE_MAX
+    }
+
+    /// An offer to the peer, or the answer to the offer of one of its sessions.
+    pub(crate) fn offer(&self, answering: Option<SessionId>, candidates: Vec<SocketAddr>) -> RelayFrame {
+        RelayFrame::Offer(PathOffer {
+            node: self.peer,
+            session: answering.unwrap_or_default(),
+            answer: answering.is_some(),
+            probe_key: lock(&self.state).punch.key(),
+            candidates,
+            observed: None,
+        })
+    }
+
+    /// Takes the peer's offer or answer. Returns a leg that had to make room.
+    pub(crate) fn take_offer(&self, leg: Leg, offer: &PathOffer) -> Option<LegId> {
+        let mut state = lock(&self.state);
+        state.punch.set_peer_key(offer.probe_key);
+        state.touched = Instant::now();
+        state.candidates.clear();
+        for address in std::iter::once(&leg.observed).chain(&offer.candidates) {
+            let is_new = !state.candidates.contains(address) && state.candidates.len() < CANDIDATES_MAX;
+            if is_new && is_dialable(address) && !address.ip().to_canonical().is_loopback() {
+                state.candidates.push(*address);
+            }
+        }
+        state.legs.retain(|other| other.id() != leg.id());
+        self.send_through(&leg);
+        state.legs.push(leg);
+        let evicted = (state.legs.len() > LEGS_MAX).then(|| state.legs.remove(0).id());
+        drop(state);
+        if !offer.answer {
+            // The peer has restarted, moved, or hears nothing.
+            self.tunnel.doubt_direct();
+        }
+        self.heard.send_replace(());
+        evicted
+    }
+
+    /// Takes a datagram from a relay. Replies take the same leg.
+    pub(crate) async fn take_packet(&self, leg: LegId, datagram: Bytes) {
+        self.prefer(leg);
+        self.tunnel.receive(datagram).await;
+    }
+
+    fn prefer(&self, leg: LegId) {
+        let legs = &mut lock(&self.state).legs;
+        if let Some(index) =
+            legs.iter().position(|other| other.id() == leg).filter(|index| index + 1 < legs.len())
+        {
+            self.send_through(&legs[index]);
+            legs[index..].rotate_left(1);
+        }
+    }
+
+    /// Forgets a leg whose far end is gone.
+    pub(crate) fn remove_leg(&self, leg: LegId) {
+        let legs = &mut lock(&self.state).legs;
+        legs.retain(|other| other.id() != leg);
+        legs.last().into_iter().for_each(|leg| self.send_through(leg));
+    }
+
+    pub(crate) fn legs(&self) -> Vec<Leg> {
+        lock(&self.state).legs.clone()
+    }
+
+    fn send_through(&self, leg: &Leg) {
+        let (queue, session) = (leg.session.queue(), leg.peer);
+        self.tunnel.use_relay(leg.session.address(), leg.observed, move |datagram| {
+            let _ = queue.try_send(
+                RelayFrame::Packet { session, datagram: Bytes::copy_from_slice(datagram) }.encode(),
+            );
+        });
+    }
+
+    pub(crate) fn take_probe(&self, endpoint: &Endpoint, from: SocketAddr, probe: &PathProbe) {
+        let mut state = lock(&self.state);
+        if !state.probes.take(self.opened.elapsed()) {
+            return;
+        }
+        let outcome = state.punch.handle(from, probe, || self.tunnel.accept_direct(from));
+        if let Some(reply) = outcome.reply {
+            endpoint.punch(from, &reply);
+        }
+        if outcome.is_usable {
+            if !self.tunnel.is_direct() {
+                tracing::debug!(event = "punched", node = %self.peer.short(), address = %from, "a direct path");
+            }
+            self.tunnel.use_direct(from);
+            // Behind a symmetric NAT the peer has an address that no offer named.
+            if !state.candidates.contains(&from) {
+                state.candidates.truncate(CANDIDATES_MAX - 1);
+                state.candidates.push(from);
+            }
+        }
+    }
+
+    /// Probes after each offer, and calls `offer` when a new one is due. Returns when the route is idle.
+    pub(crate) async fn maintain(
+        &self,
+        endpoint: &Endpoint,
+        heard: &mut watch::Receiver<()>,
+        offer: impl Fn(),
+    ) {
+        let mut round = ROUNDS.len();
+        let mut retry = RETRY.0;
+        let mut due = Instant::now() + retry;
+        while !self.is_expired() {
+            tokio::select! {
+                _ = heard.changed() => round = 0,
+                () = self.tunnel.stalled() => {
+                    // Probes also go out at once: the relay may be what failed.
+                    offer();
+                    (round, retry) = (0, RETRY.0);
+                }
+                () = sleep_until(due) => {
+                    if round > ROUNDS.len() && !self.tunnel.is_direct() {
+                        offer();
+                        (round, retry) = (0, (retry * 2).min(RETRY.1));
+                    }
+                }
+                () = sleep_until(Instant::now() + IDLE_MAX.saturating_sub(self.idle_for())) => continue,
+            }
+            let pause = ROUNDS.get(round).filter(|_| !self.tunnel.is_direct());
+            round = if pause.is_some() { round + 1 } else { ROUNDS.len() + 1 };
+            due = Instant::now() + *pause.unwrap_or(&retry);
+            if pause.is_some() {
+                self.probe(endpoint);
+            } else if self.legs().iter().any(|leg| !leg.session.is_closed()) {
+                self.tunnel.abandon_direct();
+            }
+        }
+    }
+
+    fn probe(&self, endpoint: &Endpoint) {
+        let state = lock(&self.state);
+        for address in &state.candidates {
+            if let Some(probe) = state.punch.probe(*address) {
+                endpoint.punch(*address, &probe);
+            }
+        }
+    }
+}

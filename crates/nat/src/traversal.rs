@@ -1,0 +1,321 @@
+//! All routes of one endpoint, and the tasks that serve them.
+//!
+//! There is one task for probes, one per session and one per route. A route ends when it is idle.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_security::{NetworkRates, NetworkShares};
+use peerchannel_transport::{ConnectError, Connection, ControlStream, Dial, Endpoint};
+use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
+use peerchannel_wire::{MeshKey, NodeId, PathOffer, PathProbe, RelayFrame};
+use thiserror::Error;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use crate::lock;
+use crate::route::{Leg, LegId, Route};
+use crate::session::{RelaySession, SessionError, WeakRelaySession};
+use crate::websocket::WebSocketLink;
+
+/// Routes that peers may open: as many as a node serves connections. One subnet may use half of those that
+/// the others leave.
+const ROUTES_MAX: usize = 1024;
+
+/// Offers that are answered for one subnet: a burst of this many, refilled within the window.
+const OFFERS_MAX: u32 = 256;
+const OFFERS_WINDOW: Duration = Duration::from_secs(8);
+
+/// Pauses between the offers of one dial, in ms. The peer may be about to connect to the relay.
+const OFFER_PAUSES_MS: [u64; 10] = [250, 250, 250, 250, 500, 500, 500, 500, 1000, 1000];
+
+/// Reaches peers through relays and moves the connections to direct paths.
+///
+/// Connections that peers open this way arrive at [`Endpoint::accept`]. Dropping it cuts them all off.
+pub struct Traversal {
+    shared: Arc<Shared>,
+}
+
+/// A peer that answered through a relay.
+pub struct PeerPath {
+    route: Arc<Route>,
+    endpoint: Endpoint,
+}
+
+/// A peer that could not be reached through a relay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum ReachError {
+    /// It is not a client of this relay, or accepts no offers there.
+    #[error("the peer does not answer through the relay")]
+    NoAnswer,
+    /// The session with the relay is over.
+    #[error("the session with the relay is over")]
+    SessionClosed,
+}
+
+struct Shared {
+    endpoint: Endpoint,
+    table: Mutex<Table>,
+    networks: NetworkShares,
+    started: Instant,
+    /// `None` once the traversal is closed.
+    tasks: Mutex<Option<JoinSet<()>>>,
+}
+
+struct Table {
+    by_peer: HashMap<NodeId, Arc<Route>>,
+    by_id: HashMap<u64, Arc<Route>>,
+    by_leg: HashMap<LegId, Arc<Route>>,
+    sessions: Vec<WeakRelaySession>,
+    candidates: Vec<SocketAddr>,
+    offers: NetworkRates,
+}
+
+impl Traversal {
+    /// Starts to listen for probes on the endpoint. Must be called within a tokio runtime.
+    #[must_use]
+    pub fn new(endpoint: &Endpoint) -> Self {
+        let table = Table {
+            by_peer: HashMap::new(),
+            by_id: HashMap::new(),
+            by_leg: HashMap::new(),
+            sessions: Vec::new(),
+            candidates: Vec::new(),
+            offers: NetworkRates::new(OFFERS_MAX, OFFERS_WINDOW),
+        };
+        let shared = Arc::new(Shared {
+            endpoint: endpoint.clone(),
+            table: Mutex::new(table),
+            networks: NetworkShares::default(),
+            started: Instant::now(),
+            tasks: Mutex::new(Some(JoinSet::new())),
+        });
+        shared.spawn(shared.clone().read_probes(endpoint.intercept(PathProbe::PREFIX)));
+        Self { shared }
+    }
+
+    /// Sets the addresses that peers should probe, best first. Relays add the one that they observe.
+    /// A change makes every route look for a path again.
+    pub fn set_candidates(&self, candidates: &[SocketAddr]) {
+        let candidates = &candidates[..candidates.len().min(NODE_ADDRESSES_MAX)];
+        let mut table = lock(&self.shared.table);
+        if table.candidates == candidates {
+            return;
+        }
+        table.candidates = candidates.to_vec();
+        let routes: Vec<_> = table.by_peer.values().cloned().collect();
+        drop(table);
+        for route in routes {
+            route.tunnel().doubt_direct();
+            self.shared.offer_again(&route);
+        }
+    }
+
+    /// Opens a session on a stream to a relay. The stream's connection must be of this endpoint and carry
+    /// nothing else. `websocket` is kept for as long as the session.
+    ///
+    /// # Errors
+    /// [`SessionError`].
+    pub async fn open_session(
+        &self,
+        stream: ControlStream,
+        mesh: MeshKey,
+        websocket: Option<WebSocketLink>,
+    ) -> Result<RelaySession, SessionError> {
+        let (session, io) = RelaySession::open(stream, mesh, websocket).await?;
+        let mut table = lock(&self.shared.table);
+        table.sessions.retain(|session| session.upgrade().is_some());
+        table.sessions.push(session.downgrade());
+        drop(table);
+        let shared = self.shared.clone();
+        self.shared
+            .spawn(io.run(session.downgrade(), move |session, frame| shared.clone().take(session, frame)));
+        Ok(session)
+    }
+
+    /// Offers a peer a path through a relay, and waits up to 5 s for its answer. Cancel safe.
+    ///
+    /// # Errors
+    /// [`ReachError`].
+    pub async fn reach(&self, peer: NodeId, session: &RelaySession) -> Result<PeerPath, ReachError> {
+        let route = self.shared.route_to(peer, session.address(), ());
+        let mut heard = route.heard();
+        for pause in OFFER_PAUSES_MS.map(Duration::from_millis) {
+            if session.is_closed() {
+                return Err(ReachError::SessionClosed);
+            }
+            route.touch();
+            session.send(&route.offer(None, self.shared.candidates()));
+            if timeout(pause, heard.changed()).await.is_ok() {
+                return Ok(PeerPath { route, endpoint: self.shared.endpoint.clone() });
+            }
+        }
+        Err(ReachError::NoAnswer)
+    }
+
+    /// Ends all sessions and routes. Close the endpoint first, so that peers are told.
+    pub fn close(&self) {
+        drop(lock(&self.shared.tasks).take());
+        let mut table = lock(&self.shared.table);
+        table.sessions.drain(..).filter_map(|session| session.upgrade()).for_each(|session| session.close());
+        table.by_peer.clear();
+        table.by_id.clear();
+        table.by_leg.clear();
+    }
+}
+
+impl Drop for Traversal {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl PeerPath {
+    /// Dials the peer.
+    ///
+    /// # Errors
+    /// [`ConnectError`].
+    pub async fn connect(&self) -> Result<Connection, ConnectError> {
+        self.endpoint.dial(Dial::through(self.route.tunnel()).expecting(Some(self.route.peer()))).await
+    }
+}
+
+impl Shared {
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        if let Some(tasks) = &mut *lock(&self.tasks) {
+            while tasks.try_join_next().is_some() {}
+            tasks.spawn(task);
+        }
+    }
+
+    fn candidates(&self) -> Vec<SocketAddr> {
+        lock(&self.table).candidates.clone()
+    }
+
+    /// The route to a peer. A new one holds `guard` until it ends.
+    fn route_to(
+        self: &Arc<Self>,
+        peer: NodeId,
+        address: SocketAddr,
+        guard: impl Send + 'static,
+    ) -> Arc<Route> {
+        let mut table = lock(&self.table);
+        if let Some(route) = table.by_peer.get(&peer) {
+            route.touch();
+            return route.clone();
+        }
+        let route = Arc::new(Route::new(peer, self.endpoint.open_tunnel(address)));
+        table.by_peer.insert(peer, route.clone());
+        table.by_id.insert(route.id(), route.clone());
+        drop(table);
+        let (shared, served, mut heard) = (self.clone(), route.clone(), route.heard());
+        self.spawn(async move {
+            while !shared.remove_if_expired(&served) {
+                served.maintain(&shared.endpoint, &mut heard, || shared.offer_again(&served)).await;
+            }
+            drop(guard);
+        });
+        route
+    }
+
+    /// Under the table's lock, so that a route that was just handed out stays.
+    fn remove_if_expired(&self, route: &Arc<Route>) -> bool {
+        let mut table = lock(&self.table);
+        let is_expired = route.is_expired();
+        if is_expired {
+            table.by_peer.remove(&route.peer());
+            table.by_id.remove(&route.id());
+            table.by_leg.retain(|_, other| !Arc::ptr_eq(other, route));
+        }
+        is_expired
+    }
+
+    /// Repeats a route's offer through the relays that it used, and through this node's own.
+    fn offer_again(&self, route: &Route) {
+        let own: Vec<_> = lock(&self.table).sessions.iter().filter_map(WeakRelaySession::upgrade).collect();
+        let mut sessions: Vec<_> = route.legs().into_iter().map(|leg| leg.session).collect();
+        sessions.extend(own.into_iter().filter(RelaySession::accepts_offers));
+        sessions.sort_by_key(RelaySession::id);
+        sessions.dedup_by_key(|session| session.id());
+        let offer = route.offer(None, self.candidates());
+        for session in sessions {
+            session.send(&offer);
+        }
+    }
+
+    async fn take(self: Arc<Self>, session: RelaySession, frame: RelayFrame) {
+        match frame {
+            RelayFrame::Packet { session: peer, datagram } => {
+                let leg = (session.id(), peer);
+                let route = lock(&self.table).by_leg.get(&leg).cloned();
+                if let Some(route) = route {
+                    route.take_packet(leg, datagram).await;
+                }
+            }
+            RelayFrame::Offer(offer) => self.take_offer(&session, &offer),
+            RelayFrame::SessionEnded(peer) => {
+                let leg = (session.id(), peer);
+                let route = lock(&self.table).by_leg.remove(&leg);
+                route.into_iter().for_each(|route| route.remove_leg(leg));
+            }
+            _ => {}
+        }
+    }
+
+    fn take_offer(self: &Arc<Self>, session: &RelaySession, offer: &PathOffer) {
+        let Some(observed) = offer.observed else { return };
+        let mut table = lock(&self.table);
+        if !table.offers.take(self.started.elapsed(), observed.ip()) {
+            return;
+        }
+        let known = table.by_peer.get(&offer.node).cloned().inspect(|route| route.touch());
+        drop(table);
+        let route = match known {
+            Some(route) => route,
+            None if offer.answer || !session.accepts_offers() => return,
+            None => match self.networks.take(observed.ip(), ROUTES_MAX) {
+                Some(share) => self.route_to(offer.node, observed, share),
+                None => return,
+            },
+        };
+        let leg = Leg { session: session.clone(), peer: offer.session, observed };
+        let mut table = lock(&self.table);
+        table.by_leg.insert(leg.id(), route.clone());
+        if let Some(evicted) = route.take_offer(leg, offer) {
+            table.by_leg.remove(&evicted);
+        }
+        if !offer.answer {
+            session.send(&route.offer(Some(offer.session), table.candidates.clone()));
+        }
+    }
+
+    async fn read_probes(self: Arc<Self>, mut datagrams: mpsc::Receiver<(SocketAddr, Bytes)>) {
+        while let Some((from, datagram)) = datagrams.recv().await {
+            let Ok(probe) = PathProbe::decode(&datagram) else { continue };
+            let route = lock(&self.table).by_id.get(&probe.route).cloned();
+            if let Some(route) = route {
+                route.take_probe(&self.endpoint, from, &probe);
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Traversal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Traversal")
+            .field("routes", &lock(&self.shared.table).by_peer.len())
+            .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for PeerPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.route.tunnel().fmt(f)
+    }
+}

@@ -1,0 +1,84 @@
+//! Carries an endpoint's datagrams over TLS and WebSocket, for networks that block UDP.
+//!
+//! Each binary message is one datagram. Both ends attach the socket to a [`Tunnel`], so the directory and
+//! relay protocols run over it unchanged and authenticate each other inside QUIC. The outer TLS exists to
+//! pass firewalls and proxies, and its certificate is not verified.
+
+mod client;
+mod listener;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{SinkExt as _, StreamExt as _};
+use peerchannel_transport::Tunnel;
+use peerchannel_wire::limits::RELAYED_DATAGRAM_MAX;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tokio_websockets::{Limits, Message, WebSocketStream};
+
+pub use self::client::{WebSocketError, WebSocketLink, prefer_udp};
+pub use self::listener::{TlsIdentity, WebSocketListener};
+use crate::framed::QUEUED_MAX;
+
+/// The path of the upgrade request, for reverse proxies to route by.
+const PATH: &str = "/peerchannel";
+
+/// A socket ends after this much silence, which no QUIC connection survives.
+const IDLE_MAX: Duration = Duration::from_secs(12);
+
+fn limits() -> Limits {
+    Limits::default().max_payload_len(Some(RELAYED_DATAGRAM_MAX))
+}
+
+/// Makes a TCP socket send at once and queue little. Either setting only affects latency.
+fn tune(socket: &TcpStream) {
+    let _ = socket.set_nodelay(true);
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(32 * 1024);
+}
+
+/// Routes a tunnel to a queue, which [`pump`] drains.
+fn attach(tunnel: &Tunnel, peer: SocketAddr) -> mpsc::Receiver<Bytes> {
+    let (queue, queued) = mpsc::channel(QUEUED_MAX);
+    tunnel.use_relay(peer, peer, move |datagram| drop(queue.try_send(Bytes::copy_from_slice(datagram))));
+    queued
+}
+
+/// Copies datagrams both ways until the socket fails or falls silent.
+async fn pump<S: AsyncRead + AsyncWrite + Unpin>(
+    socket: WebSocketStream<S>,
+    tunnel: &Tunnel,
+    mut queued: mpsc::Receiver<Bytes>,
+) {
+    let (mut sink, mut messages) = socket.split();
+    let read = async {
+        while let Some(Ok(message)) = messages.next().await {
+            if message.is_binary() {
+                tunnel.receive(message.into_payload().into()).await;
+            }
+        }
+    };
+    let write = async {
+        while let Some(datagram) = queued.recv().await {
+            if sink.feed(Message::binary(datagram)).await.is_err()
+                || (queued.is_empty() && sink.flush().await.is_err())
+            {
+                break;
+            }
+        }
+    };
+    let idle = async {
+        while let Some(left) = IDLE_MAX.checked_sub(tunnel.idle_for()).filter(|left| !left.is_zero()) {
+            sleep(left).await;
+        }
+    };
+    tokio::select! {
+        () = read => {}
+        () = write => {}
+        () = idle => {}
+    }
+}

@@ -1,0 +1,29 @@
+//! NATs, firewalls and lossy links in Linux network namespaces, and the scenarios that run in them.
+//!
+//! A [`Lab`] is a private Internet: nothing in it has a route to the machine's real interfaces. Its NATs are
+//! the kernel's, configured with nftables. Nodes run in this process, each on a runtime whose threads have
+//! entered its namespace. `cargo xtask netlab` prints the tables, and the tests run a selection.
+//!
+//! Needs root, iproute2 and nftables. On other systems the crate is empty.
+
+#![cfg(target_os = "linux")]
+#![allow(clippy::missing_errors_doc, reason = "every error is a sentence about a failed scenario")]
+
+mod lab;
+mod line;
+mod machine;
+mod member;
+pub mod meshes;
+pub mod pairs;
+pub mod port_mapping;
+mod service;
+pub mod wan;
+
+pub use lab::{Access, Host, Lab};
+pub use line::Shape;
+
+/// What went wrong, for people.
+pub type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// The result of a step or a scenario.
+pub type Result<T> = std::result::Result<T, Error>;

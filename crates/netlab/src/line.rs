@@ -1,0 +1,119 @@
+//! A line between two hosts with a rate, a queue, a delay and random loss.
+//!
+//! It is emulated between two TUN devices, since kernels do not always have netem.
+
+use std::net::Ipv4Addr;
+use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use tun_rs::{DeviceBuilder, SyncDevice};
+
+use crate::{Host, Result};
+
+/// The addresses of the two ends.
+pub(crate) const ENDS: [Ipv4Addr; 2] = [Ipv4Addr::new(11, 0, 1, 1), Ipv4Addr::new(11, 0, 1, 2)];
+
+/// Packets on their way in one direction: more than a second at 100 Mbit/s.
+const IN_FLIGHT_MAX: usize = 32_768;
+
+/// What a line does to packets, in each direction.
+#[derive(Debug, Clone, Copy)]
+pub struct Shape {
+    /// The round-trip time without queueing.
+    pub rtt: Duration,
+    /// The rate, in Mbit/s of IP packets.
+    pub mbit: f64,
+    /// The share of packets that are lost at random.
+    pub loss: f64,
+    /// A packet that would wait longer than this is dropped.
+    pub queue: Duration,
+}
+
+/// What the packets from the first host met.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Congestion {
+    pub(crate) forwarded: u32,
+    pub(crate) dropped: u32,
+    /// The sum of the forwarded packets' waits.
+    pub(crate) queued: Duration,
+}
+
+/// Dropping it removes the devices, which ends the threads.
+pub(crate) struct Line {
+    hosts: [Host; 2],
+    congestion: Arc<Mutex<Congestion>>,
+}
+
+impl Line {
+    pub(crate) fn new(hosts: [Host; 2], shape: Shape) -> Result<Self> {
+        let line = Self { hosts, congestion: Arc::default() };
+        let open = |end: usize| -> Result<Arc<SyncDevice>> {
+            let device = line.hosts[end].enter(|| Ok(DeviceBuilder::new().name("wan").build_sync()?))?;
+            line.hosts[end].ip(&format!(
+                "addr add {}/24 dev wan\nlink set wan mtu 1500 txqueuelen 10000 up",
+                ENDS[end]
+            ))?;
+            Ok(Arc::new(device))
+        };
+        let devices = [open(0)?, open(1)?];
+        for (seed, from, to, congestion) in [(1, 0, 1, line.congestion.clone()), (2, 1, 0, Arc::default())] {
+            let (from, to, (sender, receiver)) =
+                (devices[from].clone(), devices[to].clone(), mpsc::sync_channel(IN_FLIGHT_MAX));
+            thread::spawn(move || admit(&from, shape, StdRng::seed_from_u64(seed), &sender, &congestion));
+            thread::spawn(move || deliver(&to, &receiver));
+        }
+        Ok(line)
+    }
+
+    /// The figures since the last call.
+    pub(crate) fn take_congestion(&self) -> Congestion {
+        std::mem::take(&mut *self.congestion.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        for host in &self.hosts {
+            let _ = host.ip("link del wan");
+        }
+    }
+}
+
+/// A packet, and when it arrives.
+type InFlight = (Instant, Vec<u8>);
+
+fn admit(
+    from: &SyncDevice,
+    shape: Shape,
+    mut chance: StdRng,
+    line: &SyncSender<InFlight>,
+    congestion: &Mutex<Congestion>,
+) {
+    let (mut buffer, mut free_at) = ([0; 2048], Instant::now());
+    while let Ok(length) = from.recv(&mut buffer) {
+        let now = Instant::now();
+        let wait = free_at.saturating_duration_since(now);
+        let mut congestion = congestion.lock().unwrap_or_else(PoisonError::into_inner);
+        if wait > shape.queue {
+            congestion.dropped += 1;
+            continue;
+        }
+        congestion.forwarded += 1;
+        congestion.queued += wait;
+        free_at = now + wait + Duration::from_secs_f64(length as f64 * 8e-6 / shape.mbit);
+        if !chance.random_bool(shape.loss) {
+            let _ = line.try_send((free_at + shape.rtt / 2, buffer[..length].to_vec()));
+        }
+    }
+}
+
+fn deliver(to: &SyncDevice, line: &Receiver<InFlight>) {
+    for (arrival, packet) in line {
+        thread::sleep(arrival.saturating_duration_since(Instant::now()));
+        let _ = to.send(&packet);
+    }
+}

@@ -1,0 +1,176 @@
+//! Meshes that have no directory service: one public member, a DHT, a ticket, or a LAN.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use mainline::Dht;
+use peerchannel::{Config, Incoming, Mesh, Path};
+
+use crate::machine::Pending;
+use crate::member::{MESH, Member, PATIENCE};
+use crate::{Access, Host, Lab, Result};
+
+const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
+const DHT_PORT: u16 = 6881;
+
+/// Messages of each member in [`outlive_the_public_member`], and the pause after each.
+const MESSAGES: u64 = 10;
+const PAUSE: Duration = Duration::from_millis(300);
+
+/// How a mesh of NATed members fared.
+#[derive(Debug, Clone, Copy)]
+pub struct Survival {
+    /// From the last member's start until all had the minimum degree.
+    pub formed_after: Duration,
+    /// The least degree then.
+    pub degree_min: usize,
+    /// Messages that arrived, each once and in order. That is all of them.
+    pub deliveries: u64,
+}
+
+/// `count` members behind home NATs join through one public member. Once all have the minimum degree, they
+/// publish, and the public member is killed meanwhile.
+pub fn outlive_the_public_member(count: usize) -> Result<Survival> {
+    let mut lab = Lab::new()?;
+    let host = lab.public()?;
+    let public = Member::join(&host, "none")?;
+    let hosts = (0..count).map(|_| lab.host(Access::Home)).collect::<Result<Vec<_>>>()?;
+    let members =
+        hosts.iter().map(|home| Member::join(home, &fixed(&host, &public))).collect::<Result<Vec<_>>>()?;
+
+    let (started, wanted) = (Instant::now(), Config::default().mesh.neighbors_low.min(count));
+    let mut degree_min = usize::MAX;
+    for member in &members {
+        let is_linked = move |status: &peerchannel::Status| {
+            status.neighbors.iter().filter(|link| !matches!(link.path, Path::Relayed { .. })).count()
+                >= wanted
+        };
+        degree_min = degree_min.min(member.until("the minimum degree", PATIENCE, is_linked)?.neighbors.len());
+    }
+    let formed_after = started.elapsed();
+
+    let due = (count as u64 - 1) * MESSAGES;
+    let received: Vec<_> = members.iter().map(|member| receive(member, due)).collect();
+    let published: Vec<_> = members.iter().map(publish).collect();
+    sleep(PAUSE * 3);
+    drop(public);
+    published.into_iter().try_for_each(Pending::wait)?;
+    let deliveries = received.into_iter().map(Pending::wait).sum::<Result<u64>>()?;
+    Ok(Survival { formed_after, degree_min, deliveries })
+}
+
+fn publish(member: &Member) -> Pending<()> {
+    member.start("publishing", PATIENCE, async |mesh| {
+        for number in 0..MESSAGES {
+            mesh.channel("all").publish(number.to_string()).await?;
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
+    })
+}
+
+fn receive(member: &Member, due: u64) -> Pending<u64> {
+    let mut subscription = member.mesh().channel("all").subscribe();
+    member.start("all messages", PATIENCE, async move |_| {
+        let mut next = BTreeMap::new();
+        for _ in 0..due {
+            let item = subscription.next().await;
+            let Some(Incoming::Message(message)) = item else { return Err(format!("{item:?}").into()) };
+            let expected: &mut u64 = next.entry(message.from).or_default();
+            if message.text() != expected.to_string() {
+                return Err(format!("message {} in place of {expected}", message.text()).into());
+            }
+            *expected += 1;
+        }
+        Ok(next.values().sum())
+    })
+}
+
+/// Two members behind symmetric NATs talk through a public member, in a mesh with a password. The second
+/// knows only a ticket of the first. Returns the time until they are linked.
+pub fn relay_through_a_member() -> Result<Duration> {
+    let mut lab = Lab::new()?;
+    let (host, homes) = (lab.public()?, [lab.host(Access::Symmetric)?, lab.host(Access::Symmetric)?]);
+    let join = |resolver: &str| Mesh::join(MESH).password(PASSWORD).resolver(resolver);
+    let public = Member::join_with(&host, join("none"))?;
+    let ann = Member::join_with(&homes[0], join(&fixed(&host, &public)))?;
+    ann.until("a relay", PATIENCE, |status| !status.relays.is_empty())?;
+    let ticket = ann.start("a ticket", PATIENCE, async |mesh| Ok(mesh.invite(None).await?)).wait()?;
+    let bob = Member::join_with(&homes[1], Mesh::join_ticket(ticket).password(PASSWORD))?;
+    let linked_after = bob.link_to(&ann, PATIENCE)?;
+    ann.talk_to(&bob)?;
+    bob.talk_to(&ann)?;
+    let node = ann.mesh().node_id();
+    bob.until("a relayed path", PATIENCE, move |status| {
+        status.neighbors.iter().any(|link| link.node == node && matches!(link.path, Path::Relayed { .. }))
+    })?;
+    Ok(linked_after)
+}
+
+/// Two homes meet through a private DHT, the only public host. The second starts after `delay`. Returns the
+/// time from then until they are linked.
+pub fn meet_through_a_dht(delay: Duration) -> Result<Duration> {
+    let mut lab = Lab::new()?;
+    let (host, homes) = (lab.public()?, [lab.host(Access::Home)?, lab.host(Access::Home)?]);
+    let (entrance, _nodes) = start_dht(&host)?;
+    let join = || Mesh::join(MESH).password(PASSWORD).resolver(format!("dht:{entrance}"));
+    let ann = Member::join_with(&homes[0], join())?;
+    sleep(delay);
+    let bob = Member::join_with(&homes[1], join())?;
+    let linked_after = bob.link_to(&ann, PATIENCE * 2)?;
+    ann.talk_to(&bob)?;
+    bob.talk_to(&ann)?;
+    Ok(linked_after)
+}
+
+/// Starts four DHT nodes, each at an address of its own (BEP 42). Returns the first one's.
+fn start_dht(host: &Host) -> Result<(String, Vec<Dht>)> {
+    let [a, b, c, _] = host.ip.octets();
+    let addresses = [201, 202, 203, 204].map(|last| Ipv4Addr::new(a, b, c, last));
+    addresses.iter().try_for_each(|address| host.ip(&format!("addr add {address}/24 dev e0")))?;
+    host.enter(move || {
+        let (entrance, mut nodes) = (format!("{}:{DHT_PORT}", addresses[0]), Vec::new());
+        for address in addresses {
+            let mut builder = Dht::builder();
+            builder.server_mode().bind_address(address).public_ip(address).port(DHT_PORT).no_bootstrap();
+            if !nodes.is_empty() {
+                builder.bootstrap(&[&entrance]);
+            }
+            nodes.push(builder.build()?);
+        }
+        Ok((entrance, nodes))
+    })
+}
+
+/// Two machines of one LAN have the same 16 container bridges and no default route. The second also
+/// advertises a foreign address. Returns the time until they find each other by multicast.
+pub fn lan_with_container_bridges() -> Result<Duration> {
+    let mut lab = Lab::new()?;
+    let first = lab.host(Access::Home)?;
+    let hosts = [lab.beside(&first)?, first];
+    for host in &hosts {
+        let bridge = |n| {
+            format!(
+                "link add br-{n} type bridge\nlink add v{n} type veth peer name w{n}\nlink set v{n} master br-{n} up
+                 link set w{n} up\naddr add 172.{}.0.1/16 dev br-{n}\nlink set br-{n} up",
+                16 + n
+            )
+        };
+        host.ip(&(0..16).map(bridge).chain(["route del default".to_owned()]).collect::<Vec<_>>().join("\n"))?;
+    }
+    let ann = Member::join(&hosts[0], "lan")?;
+    let bob = Member::join_with(&hosts[1], Mesh::join(MESH).open().advertise("198.51.100.1:9".parse()?))?;
+    let linked_after = ann.link_to(&bob, PATIENCE)?;
+    let advertised = ann.until("a status", PATIENCE, |_| true)?.advertised;
+    if advertised.first().map(std::net::SocketAddr::ip) != Some(hosts[0].ip.into()) {
+        return Err(format!("the LAN address is not advertised first: {advertised:?}").into());
+    }
+    Ok(linked_after)
+}
+
+/// The resolver that names a public member.
+fn fixed(host: &Host, member: &Member) -> String {
+    format!("static:{}:{}", host.ip, member.mesh().local_address().port())
+}

@@ -1,0 +1,96 @@
+//! Two members with any two kinds of access, and the directory service as the only public host.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use peerchannel::{Path, Status};
+
+use crate::member::{Member, PATIENCE};
+use crate::service::Service;
+use crate::{Access, Lab, Result};
+
+/// The time within which every pair should be linked.
+pub const LINKED_WITHIN: Duration = Duration::from_secs(5);
+
+/// A link that cannot work any more has timed out after this long.
+const TIMED_OUT: Duration = Duration::from_secs(10);
+
+/// Longer than the shortest UDP timeout of a router.
+const FORGOTTEN: Duration = Duration::from_secs(25);
+
+const ALL: [Access; 9] = [
+    Access::Home,
+    Access::Double,
+    Access::Symmetric,
+    Access::Carrier,
+    Access::Timeout20,
+    Access::Rebinding,
+    Access::Mtu1280,
+    Access::Ipv6Firewall,
+    Access::Tcp443,
+];
+
+/// How a pair fared that carried everything.
+#[derive(Debug, Clone, Copy)]
+pub struct Outcome {
+    /// From the second member's start until both had the link.
+    pub linked_after: Duration,
+    /// The path at the end.
+    pub path: Path,
+}
+
+/// Every pairing, once.
+#[must_use]
+pub fn all() -> Vec<[Access; 2]> {
+    ALL.iter().enumerate().flat_map(|(index, one)| ALL[index..].iter().map(|other| [*one, *other])).collect()
+}
+
+/// Whether a direct path between the two exists.
+#[must_use]
+pub fn is_punchable(pair: [Access; 2]) -> bool {
+    let is_blocked =
+        |access: &Access| matches!(access, Access::Symmetric | Access::Tcp443 | Access::Ipv6Firewall);
+    pair == [Access::Ipv6Firewall; 2] || (pair != [Access::Carrier; 2] && !pair.iter().any(is_blocked))
+}
+
+/// Links the two, and has each send the other a broadcast, a private message, a request and a file. That is
+/// repeated after a rebinding, after 25 s of silence and, for a punchable pair, after the service was killed.
+/// The link must never be lost.
+pub fn run(pair: [Access; 2]) -> Result<Outcome> {
+    let mut lab = Lab::new()?;
+    let service = Service::start(&lab.public()?)?;
+    let hosts = [lab.host(pair[0])?, lab.host(pair[1])?];
+    let (mut ann, mut bob) =
+        (Member::join(&hosts[0], service.uri())?, Member::join(&hosts[1], service.uri())?);
+    let linked_after = ann.link_to(&bob, PATIENCE)?;
+    let talk = || ann.talk_to(&bob).and_then(|()| bob.talk_to(&ann));
+    let await_direct = || {
+        let is_direct =
+            |status: &Status| status.neighbors.iter().any(|link| !matches!(link.path, Path::Relayed { .. }));
+        let mut members = [&ann, &bob].into_iter().filter(|_| is_punchable(pair));
+        members.try_for_each(|member| member.until("a direct path", PATIENCE, is_direct).map(drop))
+    };
+    talk()?;
+    await_direct()?;
+    if pair.contains(&Access::Rebinding) {
+        for (host, _) in hosts.iter().zip(pair).filter(|(_, access)| *access == Access::Rebinding) {
+            lab.rebind(host)?;
+        }
+        talk().map_err(|error| format!("after rebinding: {error}"))?;
+        sleep(TIMED_OUT);
+        await_direct()?;
+    }
+    if pair.contains(&Access::Timeout20) {
+        sleep(FORGOTTEN);
+        talk().map_err(|error| format!("after silence: {error}"))?;
+    }
+    if is_punchable(pair) {
+        drop(service);
+        sleep(TIMED_OUT);
+        talk().map_err(|error| format!("without the service: {error}"))?;
+    }
+    let path = ann.path()?;
+    ann.check_no_link_was_lost()?;
+    bob.check_no_link_was_lost()?;
+    Ok(Outcome { linked_after, path })
+}

@@ -1,0 +1,105 @@
+//! Port mapping against miniupnpd, which runs on a home router.
+
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use peerchannel::Mesh;
+
+use crate::member::{MESH, Member, PATIENCE};
+use crate::{Access, Host, Lab, Result};
+
+/// Where Debian installs it.
+const MINIUPNPD: &str = "/usr/sbin/miniupnpd";
+
+/// The chains that miniupnpd fills, under their default names.
+const CHAINS: &str = "table inet filter {
+    chain miniupnpd { }
+    chain prerouting_miniupnpd { }
+    chain postrouting_miniupnpd { }
+    chain pre { type nat hook prerouting priority -100; jump prerouting_miniupnpd; }
+}";
+
+/// What the router speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    /// PCP. miniupnpd cannot offer NAT-PMP without it.
+    Pcp,
+    /// UPnP IGD.
+    Upnp,
+}
+
+/// Whether miniupnpd is installed.
+#[must_use]
+pub fn is_available() -> bool {
+    Path::new(MINIUPNPD).exists()
+}
+
+/// A member at home maps its port, and a stranger behind a symmetric NAT dials the mapped address. The
+/// mapping must be gone after the member leaves. Returns the time until the port was mapped.
+pub fn run(protocol: Protocol) -> Result<Duration> {
+    let mut lab = Lab::new()?;
+    let (home, other) = (lab.host(Access::Home)?, lab.host(Access::Symmetric)?);
+    let (router, folder) = (home.router()?, tempfile::tempdir()?);
+    let _daemon = Daemon::start(router, protocol, folder.path())?;
+    let ann = Member::join_with(&home, Mesh::join(MESH).open().resolver("none").port_mapping(true))?;
+    let mapped =
+        ann.until("a mapping", PATIENCE, |status| status.mapped.is_some())?.mapped.ok_or("no mapping")?;
+    let mapped_after = ann.started.elapsed();
+    ann.until("advertising it", PATIENCE, move |status| status.advertised.first() == Some(&mapped))?;
+    let bob = Member::join(&other, &format!("static:{mapped}"))?;
+    bob.link_to(&ann, PATIENCE)?;
+    bob.talk_to(&ann)?;
+    let is_mapped = || Ok(router.nft("list chain inet filter prerouting_miniupnpd")?.contains("dnat"));
+    until("the mapping is in the router", is_mapped)?;
+    let left = ann.start("leaving", PATIENCE, async |mesh| {
+        mesh.leave().await;
+        Ok(())
+    });
+    left.wait()?;
+    until("the mapping is released", || is_mapped().map(|is_mapped| !is_mapped))?;
+    Ok(mapped_after)
+}
+
+fn until(what: &str, holds: impl Fn() -> Result<bool>) -> Result<()> {
+    let started = Instant::now();
+    while !holds()? {
+        if started.elapsed() > PATIENCE {
+            return Err(format!("timed out waiting until {what}").into());
+        }
+        sleep(Duration::from_millis(50));
+    }
+    Ok(())
+}
+
+struct Daemon(Child);
+
+impl Daemon {
+    fn start(router: &Host, protocol: Protocol, folder: &Path) -> Result<Self> {
+        router.nft(CHAINS)?;
+        let (pcp, upnp, port) =
+            if protocol == Protocol::Pcp { ("yes", "no", 5351) } else { ("no", "yes", 1900) };
+        let config = folder.join("miniupnpd.conf");
+        std::fs::write(
+            &config,
+            format!(
+                "ext_ifname=e0\nlistening_ip=lan\nenable_natpmp={pcp}\nenable_upnp={upnp}\nsecure_mode=yes\n\
+                 uuid=3d3cec3a-8cf0-11e0-98ee-001a6bd2d07b\nallow 1024-65535 192.168.0.0/16 1024-65535\n"
+            ),
+        )?;
+        let mut command = router.command(MINIUPNPD);
+        command.arg("-d").arg("-f").arg(config).arg("-P").arg(folder.join("pid"));
+        let daemon = Self(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+        let sockets = || router.enter(|| Ok(std::fs::read_to_string("/proc/thread-self/net/udp")?));
+        until("miniupnpd listens", || Ok(sockets()?.contains(&format!(":{port:04X} "))))?;
+        Ok(daemon)
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

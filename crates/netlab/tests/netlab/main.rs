@@ -1,0 +1,86 @@
+//! A short selection of the lab's scenarios. `cargo xtask netlab` runs all of them and judges their times.
+
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, reason = "helpers of tests")]
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use peerchannel::Path;
+use peerchannel_netlab::port_mapping::{self, Protocol};
+use peerchannel_netlab::{Access, Lab, meshes, pairs};
+
+/// Whether the lab works here. If not, the test is reported as skipped.
+fn has_lab() -> bool {
+    Lab::new().inspect_err(|error| skip(&error.to_string())).is_ok()
+}
+
+fn skip(reason: &str) {
+    let line =
+        format!("{}: {}\n", std::thread::current().name().unwrap_or("netlab"), reason.replace('\n', " "));
+    eprint!("SKIPPED {line}");
+    if let Some(file) = std::env::var_os("PEERCHANNEL_SKIPS") {
+        let mut file = std::fs::OpenOptions::new().append(true).create(true).open(file).unwrap();
+        file.write_all(line.as_bytes()).unwrap();
+    }
+}
+
+fn check_pair(pair: [Access; 2], is_relayed: bool) {
+    if has_lab() {
+        assert_eq!(matches!(pairs::run(pair).unwrap().path, Path::Relayed { .. }), is_relayed);
+    }
+}
+
+#[test]
+fn two_homes_punch_a_path_that_survives_rebinding_and_the_service() {
+    check_pair([Access::Rebinding, Access::Mtu1280], false);
+}
+
+#[test]
+fn a_symmetric_nat_is_relayed() {
+    check_pair([Access::Double, Access::Symmetric], true);
+}
+
+#[test]
+fn a_network_without_udp_reaches_an_ipv6_only_one() {
+    check_pair([Access::Ipv6Firewall, Access::Tcp443], true);
+}
+
+#[test]
+fn nated_members_reach_their_degree_and_outlive_the_public_one() {
+    if has_lab() {
+        assert_eq!(meshes::outlive_the_public_member(8).unwrap().deliveries, 8 * 7 * 10);
+    }
+}
+
+#[test]
+fn a_ticket_leads_through_a_member_that_relays() {
+    if has_lab() {
+        meshes::relay_through_a_member().unwrap();
+    }
+}
+
+#[test]
+fn two_homes_meet_through_a_private_dht() {
+    if has_lab() {
+        meshes::meet_through_a_dht(Duration::ZERO).unwrap();
+    }
+}
+
+#[test]
+fn container_bridges_do_not_hide_a_machine_on_its_lan() {
+    if has_lab() {
+        meshes::lan_with_container_bridges().unwrap();
+    }
+}
+
+#[test]
+fn a_router_maps_a_port_and_releases_it() {
+    if !port_mapping::is_available() {
+        return skip("miniupnpd is not installed");
+    }
+    if has_lab() {
+        port_mapping::run(Protocol::Pcp).unwrap();
+        port_mapping::run(Protocol::Upnp).unwrap();
+    }
+}

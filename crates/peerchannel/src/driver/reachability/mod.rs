@@ -1,0 +1,185 @@
+//! Keeps this node reachable in one mesh, and says which addresses to advertise for that.
+//!
+//! Its tasks keep sessions with the directory services and, while the node cannot be dialed, with a
+//! reachable member. With the DHT they also keep holes open for registered nodes.
+
+#[cfg(feature = "dht")]
+mod dht;
+mod members;
+mod probe;
+mod service;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use peerchannel_mesh::Candidate;
+use peerchannel_nat::NatKind;
+use peerchannel_wire::RelayAddress;
+use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tracing::{Instrument as _, Span};
+
+use super::discovery::Rendezvous;
+use crate::net::{Exposure, Home, MeshEntry, NodeState};
+use crate::types::RelayInfo;
+
+pub(crate) use self::probe::NetworkProbe;
+
+/// Directory services that are used as relays, and relays that are advertised.
+const SERVICES_MAX: usize = 2;
+const ADVERTISED_MAX: usize = 3;
+
+pub(super) struct Reachability {
+    node: Arc<NodeState>,
+    rendezvous: Rendezvous,
+    homes: watch::Receiver<Vec<Home>>,
+    /// `None` for a node without NAT traversal.
+    exposure: Option<watch::Receiver<Exposure>>,
+    /// What nodes of the DHT see.
+    observed_by_dht: watch::Receiver<Vec<SocketAddr>>,
+    tasks: JoinSet<()>,
+}
+
+impl Reachability {
+    /// Starts the tasks, which log within `span`. `suggested` are addresses of possible relays.
+    pub(super) fn start(
+        (node, mesh): (&Arc<NodeState>, &Arc<MeshEntry>),
+        rendezvous: Rendezvous,
+        suggested: mpsc::Receiver<SocketAddr>,
+        span: &Span,
+    ) -> Self {
+        let _entered = span.enter();
+        let exposure = node.nat.as_ref().map(|nat| nat.exposure());
+        #[cfg_attr(not(feature = "dht"), expect(unused_variables))]
+        let (observed, observed_by_dht) = watch::channel(Vec::new());
+        let mut tasks = JoinSet::new();
+        if let Some(exposure) = &exposure {
+            for service in rendezvous.remote_services().take(SERVICES_MAX) {
+                tasks.spawn(service::keep(node.clone(), mesh.clone(), service).in_current_span());
+            }
+            tasks.spawn(
+                members::keep(node.clone(), mesh.clone(), exposure.clone(), suggested).in_current_span(),
+            );
+            #[cfg(feature = "dht")]
+            if let Some(resolver) = rendezvous.dht.clone() {
+                let meeting = dht::Meeting::new(node.clone(), resolver, mesh, exposure.clone());
+                tasks.spawn(meeting.run(rendezvous.mesh, observed).in_current_span());
+            }
+        }
+        Self { node: node.clone(), rendezvous, homes: mesh.relays.homes(), exposure, observed_by_dht, tasks }
+    }
+
+    /// Waits until [`advertise`](Self::advertise) may give another result. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        let Some(exposure) = &mut self.exposure else { return std::future::pending().await };
+        tokio::select! {
+            Ok(()) = self.homes.changed() => {}
+            Ok(()) = exposure.changed() => {}
+            Ok(()) = self.observed_by_dht.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+
+    /// The address list for others, given the node's `local` addresses: public addresses and relays are
+    /// added. Also tells hole punching about them.
+    pub(super) fn advertise(&self, local: &[SocketAddr]) -> Vec<SocketAddr> {
+        let Some(nat) = &self.node.nat else { return local.to_vec() };
+        let homes = self.homes.borrow();
+        let mapped = self.mapped();
+        nat.traversal.set_candidates(&[mapped.as_slice(), local].concat());
+        let mut observed: Vec<SocketAddr> = homes.iter().filter_map(|home| home.session.observed()).collect();
+        observed.extend(&*self.observed_by_dht.borrow());
+        if !self.node.advertise.is_empty() {
+            observed.clear();
+        }
+        let relays: Vec<RelayAddress> = homes.iter().filter_map(|home| home.address).collect();
+        compose(local, mapped, &observed, &relays)
+    }
+
+    pub(super) fn mapped(&self) -> Option<SocketAddr> {
+        self.exposure.as_ref()?.borrow().mapped
+    }
+
+    pub(super) fn relays(&self) -> Vec<RelayInfo> {
+        let info = |home: &Home| RelayInfo {
+            address: home.address.map_or_else(|| home.session.address(), RelayAddress::get),
+            websocket: home.session.is_websocket(),
+            observed: home.session.observed(),
+        };
+        self.homes.borrow().iter().map(info).collect()
+    }
+
+    /// The URIs of the mesh's directory services, for tickets.
+    pub(super) fn directories(&self) -> Vec<String> {
+        self.rendezvous.directories()
+    }
+
+    /// A test of the paths to the services, the relays, and `peers`.
+    pub(super) fn probe(&self, local: &[SocketAddr], peers: Vec<SocketAddr>) -> NetworkProbe {
+        NetworkProbe {
+            node: self.node.clone(),
+            local: local.to_vec(),
+            services: self.rendezvous.remote_services().flatten().map(|service| service.host).collect(),
+            members: self.relays().iter().map(|relay| relay.address).chain(peers).collect(),
+            observed_by_dht: self.observed_by_dht.borrow().clone(),
+        }
+    }
+
+    pub(super) async fn shut_down(mut self) {
+        self.tasks.shutdown().await;
+    }
+}
+
+/// The first direct address of each candidate.
+pub(super) fn first_addresses(candidates: &[Candidate]) -> Vec<SocketAddr> {
+    candidates
+        .iter()
+        .filter_map(|candidate| RelayAddress::split(&candidate.addresses).0.first().copied())
+        .collect()
+}
+
+/// Orders an address list so that its first four entries, which is all that DHT slots keep, hold a public
+/// address, a local one and a relay.
+fn compose(
+    local: &[SocketAddr],
+    mapped: Option<SocketAddr>,
+    observed: &[SocketAddr],
+    relays: &[RelayAddress],
+) -> Vec<SocketAddr> {
+    // Behind a symmetric NAT, an observed address works only for its observer.
+    let is_shared = NatKind::classify(local, observed) != NatKind::Symmetric;
+    let public = mapped.or(observed.iter().copied().find(|address| is_shared && !local.contains(address)));
+    let (best, rest) = local.split_at(local.len().min(1));
+    let relays = relays.iter().take(ADVERTISED_MAX).map(|relay| relay.to_entry());
+    let mut list = Vec::new();
+    for address in public.into_iter().chain(best.iter().copied()).chain(relays).chain(rest.iter().copied()) {
+        if !list.contains(&address) && list.len() < NODE_ADDRESSES_MAX {
+            list.push(address);
+        }
+    }
+    list
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(text: &str) -> SocketAddr {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn a_public_address_and_a_relay_come_early_however_many_interfaces_there_are() {
+        let local: Vec<_> = (0..16).map(|net| SocketAddr::from(([10, 0, net, 2], 4000))).collect();
+        let (public, relay) = (at("192.0.2.1:4000"), RelayAddress::new(at("192.0.2.7:4400")).unwrap());
+        let list = compose(&local, None, &[public, public], &[relay]);
+        assert_eq!((&list[..4], list.len()), (&[public, local[0], relay.to_entry(), local[1]][..], 16));
+    }
+
+    #[test]
+    fn the_addresses_of_a_symmetric_nat_are_not_advertised() {
+        let local = [at("10.0.0.2:4000")];
+        assert_eq!(compose(&local, None, &[at("192.0.2.1:5"), at("192.0.2.1:6")], &[]), local);
+    }
+}

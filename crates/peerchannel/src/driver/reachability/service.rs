@@ -1,0 +1,98 @@
+//! Keeps a session with the relay of one directory service, at whichever of its instances answers.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel_nat::UdpReach;
+use peerchannel_resolver::{DirectoryProof, ServiceAddress};
+use peerchannel_wire::RelayAddress;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::net::{Home, MeshEntry, NodeState, RelayTarget, first, relay_session};
+
+/// Hosts, and addresses of each host, that are tried.
+const HOSTS_MAX: usize = 4;
+const ADDRESSES_MAX: usize = 4;
+
+/// Head start of each host and address over the next (RFC 8305 section 5).
+const STAGGER: Duration = Duration::from_millis(250);
+
+/// The pause before the next attempt; it doubles up to the second value while sessions fail.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+
+/// How often a session over a WebSocket tests whether UDP works.
+const UDP_TEST_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) async fn keep(node: Arc<NodeState>, mesh: Arc<MeshEntry>, service: Vec<ServiceAddress>) {
+    let (mut pause, mut network) = (BACKOFF.0, node.network.subscribe());
+    loop {
+        if let Some(home) = connect(&node, &mesh, &service).await {
+            let since = Instant::now();
+            tracing::debug!(event = "relay_up", relay = %home.session.address(), websocket = home.session.is_websocket(), "a relay");
+            tokio::select! {
+                () = mesh.relays.keep_home(home.clone()) => {}
+                () = udp_works_again(&node, &home) => home.session.close(),
+            }
+            if since.elapsed() >= UDP_TEST_INTERVAL {
+                pause = BACKOFF.0;
+            }
+        }
+        tokio::select! {
+            () = sleep(pause.mul_f64(rand::random_range(0.5..1.0))) => pause = (pause * 2).min(BACKOFF.1),
+            Ok(()) = network.changed() => pause = BACKOFF.0,
+        }
+    }
+}
+
+async fn connect(node: &Arc<NodeState>, mesh: &Arc<MeshEntry>, service: &[ServiceAddress]) -> Option<Home> {
+    let mut hosts = JoinSet::new();
+    for (turn, instance) in (0..).zip(service.iter().take(HOSTS_MAX).cloned()) {
+        let (node, mesh) = (node.clone(), mesh.clone());
+        hosts.spawn(async move {
+            sleep(STAGGER * turn).await;
+            connect_to_host(node, mesh, instance).await
+        });
+    }
+    first(hosts).await
+}
+
+async fn connect_to_host(
+    node: Arc<NodeState>,
+    mesh: Arc<MeshEntry>,
+    instance: ServiceAddress,
+) -> Option<Home> {
+    let ServiceAddress { host, proof } = instance;
+    let expected = if let Some(DirectoryProof::Key(key)) = proof { Some(key) } else { None };
+    let addresses = match host.lookup().await {
+        Ok(found) => found.into_iter().filter(|address| RelayAddress::new(*address).is_some()).collect(),
+        // A proxy may still be able to resolve the name.
+        Err(_) => vec![SocketAddr::from((Ipv4Addr::UNSPECIFIED, host.port()))],
+    };
+    let mut attempts = JoinSet::new();
+    for (turn, address) in (0..).zip(addresses.into_iter().take(ADDRESSES_MAX)) {
+        let (node, mesh, target) =
+            (node.clone(), mesh.clone(), RelayTarget { address, host: host.host(), expected });
+        attempts.spawn(async move {
+            sleep(STAGGER * turn).await;
+            let session = relay_session(&node, &mesh, &target).await;
+            let session =
+                session.inspect_err(|error| tracing::debug!(%address, error, "no relay session")).ok()?;
+            Some(Home { session, address: RelayAddress::new(address) })
+        });
+    }
+    first(attempts).await
+}
+
+/// Completes when a session over a WebSocket could use UDP, which hole punching needs.
+async fn udp_works_again(node: &NodeState, home: &Home) {
+    if let Some((nat, address)) = node.nat.as_ref().zip(home.address).filter(|_| home.session.is_websocket())
+    {
+        while !matches!(nat.echo.test(address.get()).await, UdpReach::Open { .. }) {
+            sleep(UDP_TEST_INTERVAL).await;
+        }
+    } else {
+        std::future::pending().await
+    }
+}

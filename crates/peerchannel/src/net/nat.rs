@@ -1,0 +1,101 @@
+//! The part of NAT traversal that all meshes of a node share.
+
+use std::net::SocketAddr;
+#[cfg(feature = "port-mapping")]
+use std::sync::{Mutex, PoisonError};
+
+#[cfg(feature = "port-mapping")]
+use peerchannel_nat::PortMapper;
+use peerchannel_nat::{EchoService, Traversal};
+use peerchannel_transport::{Connection, Endpoint, is_public};
+use tokio::sync::watch;
+
+use crate::platform::addresses;
+
+/// Exists for a node with a port of the machine that is not bound to loopback.
+pub(crate) struct Nat {
+    pub(crate) traversal: Traversal,
+    pub(crate) echo: EchoService,
+    exposure: watch::Sender<Exposure>,
+    #[cfg(feature = "port-mapping")]
+    mapper: Mutex<Option<PortMapper>>,
+}
+
+/// What is known about whether others can dial this node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Exposure {
+    /// The application named the addresses to advertise.
+    is_configured: bool,
+    /// A host on another network has dialed without being contacted first.
+    was_dialed: bool,
+    /// The address that the router forwards.
+    pub(crate) mapped: Option<SocketAddr>,
+}
+
+impl Exposure {
+    /// Whether the node needs no member as a relay, and may be one.
+    pub(crate) fn is_reachable(self) -> bool {
+        self.is_configured || self.was_dialed || self.mapped.is_some_and(|mapped| is_public(mapped.ip()))
+    }
+}
+
+impl Nat {
+    pub(super) fn new(endpoint: &Endpoint, advertise: &[SocketAddr]) -> Self {
+        Self {
+            traversal: Traversal::new(endpoint),
+            echo: EchoService::new(endpoint),
+            exposure: watch::Sender::new(Exposure {
+                is_configured: !advertise.is_empty(),
+                ..Exposure::default()
+            }),
+            #[cfg(feature = "port-mapping")]
+            mapper: Mutex::default(),
+        }
+    }
+
+    /// Starts port mapping. The returned task keeps the exposure current.
+    #[cfg(feature = "port-mapping")]
+    pub(super) fn map_port(
+        &self,
+        port: std::num::NonZeroU16,
+        network: watch::Receiver<u64>,
+    ) -> impl Future<Output = ()> + use<> {
+        let mapper = PortMapper::start(port, network);
+        let (mut mapping, exposure) = (mapper.mapping(), self.exposure.clone());
+        *self.mapper.lock().unwrap_or_else(PoisonError::into_inner) = Some(mapper);
+        async move {
+            while mapping.changed().await.is_ok() {
+                let mapped = mapping.borrow().map(|mapping| mapping.external);
+                exposure.send_modify(|exposure| exposure.mapped = mapped);
+            }
+        }
+    }
+
+    /// Releases the mapped port, if there is one.
+    #[cfg(feature = "port-mapping")]
+    pub(super) async fn unmap_port(&self) {
+        let mapper = self.mapper.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(mapper) = mapper {
+            mapper.close().await;
+        }
+    }
+
+    pub(crate) fn exposure(&self) -> watch::Receiver<Exposure> {
+        self.exposure.subscribe()
+    }
+
+    /// Learns from a connection that another node opened.
+    pub(super) fn note_accepted(&self, connection: &Connection) {
+        let ip = connection.remote_address().ip();
+        // Hosts behind one firewall share a link, also with global IPv6 addresses.
+        let is_outside = || (ip.is_ipv4() && is_public(ip)) || !addresses::is_on_link(ip);
+        if connection.is_unsolicited() && !self.exposure.borrow().was_dialed && is_outside() {
+            self.exposure.send_modify(|exposure| exposure.was_dialed = true);
+        }
+    }
+
+    /// The machine is on another network, where it may be behind a NAT.
+    pub(crate) fn forget_exposure(&self) {
+        self.exposure.send_if_modified(|exposure| std::mem::take(&mut exposure.was_dialed));
+    }
+}

@@ -1,0 +1,124 @@
+//! Opens relay sessions, and reaches a peer through them.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use peerchannel_nat::{PeerPath, RelaySession, WebSocketLink, prefer_udp};
+use peerchannel_transport::{ConnectError, Connection, Dial};
+use peerchannel_wire::{MEMBER_RELAY_ALPN, NodeId, RELAY_ALPN, RelayAddress};
+use tokio::task::JoinSet;
+
+use super::opener::{Want, be_admitted};
+use super::state::{MeshEntry, NodeState};
+
+/// Relays of a peer that one dial tries: as many as a node advertises.
+const RELAYS_MAX: usize = 3;
+
+/// Where a relay is, and what must answer there.
+#[derive(Debug, Clone)]
+pub(crate) struct RelayTarget {
+    /// Its UDP address. Unspecified if only a proxy can resolve `host`.
+    pub(crate) address: SocketAddr,
+    /// The name or IP address for the WebSocket fallback.
+    pub(crate) host: String,
+    pub(crate) expected: Option<NodeId>,
+}
+
+impl From<SocketAddr> for RelayTarget {
+    fn from(address: SocketAddr) -> Self {
+        Self { address, host: address.ip().to_string(), expected: None }
+    }
+}
+
+/// The mesh's session with a relay, which is opened if there is none.
+pub(crate) async fn relay_session(
+    node: &NodeState,
+    mesh: &MeshEntry,
+    target: &RelayTarget,
+) -> Result<RelaySession, String> {
+    let slot = mesh.relays.slot(target.address);
+    let mut slot = slot.lock().await;
+    let is_expected =
+        |session: &RelaySession| target.expected.is_none_or(|expected| expected == session.relay());
+    if let Some(session) = slot.upgrade().filter(is_expected) {
+        return Ok(session);
+    }
+    let nat = node.nat.as_ref().ok_or("this node uses no relays")?;
+    let (connection, websocket) = connect(node, target).await.map_err(|error| error.to_string())?;
+    let stream = if connection.protocol().as_deref() == Some(MEMBER_RELAY_ALPN) {
+        be_admitted(node, &mesh.admission, &connection, Want::Bytes)
+            .await
+            .map_err(|ended| ended.to_string())?
+            .0
+    } else {
+        connection.open_control().await.map_err(|lost| lost.to_string())?
+    };
+    let session = nat.traversal.open_session(stream, mesh.relays.mesh, websocket).await;
+    let session = session.map_err(|error| error.to_string())?;
+    *slot = session.downgrade();
+    Ok(session)
+}
+
+async fn connect(
+    node: &NodeState,
+    target: &RelayTarget,
+) -> Result<(Connection, Option<WebSocketLink>), ConnectError> {
+    let dial = async |dial: Dial<'_>| {
+        node.endpoint.dial(dial.expecting(target.expected).protocols(&[RELAY_ALPN, MEMBER_RELAY_ALPN])).await
+    };
+    let udp = async { Ok((dial(Dial::to(target.address)).await?, None)) };
+    let websocket = async {
+        let link = WebSocketLink::connect(&node.endpoint, &target.host, target.address.port()).await;
+        let link = link.inspect_err(|error| tracing::debug!(%error, "no fallback for UDP")).ok()?;
+        Some((dial(Dial::through(link.tunnel())).await.ok()?, Some(link)))
+    };
+    let is_silence =
+        |error: &_| matches!(error, ConnectError::NoAnswer { .. } | ConnectError::InvalidAddress { .. });
+    prefer_udp(udp, websocket, is_silence).await
+}
+
+/// Connects through the peer's relays or this node's own, whichever the peer answers at first.
+pub(super) async fn connect_through_relays(
+    node: Arc<NodeState>,
+    mesh: Arc<MeshEntry>,
+    peer: NodeId,
+    relays: Vec<SocketAddr>,
+) -> Option<Connection> {
+    node.nat.as_ref()?;
+    let mut attempts = JoinSet::new();
+    for address in relays.iter().copied().take(RELAYS_MAX) {
+        let (node, mesh) = (node.clone(), mesh.clone());
+        attempts.spawn(async move {
+            let session = relay_session(&node, &mesh, &address.into()).await;
+            let session =
+                session.inspect_err(|error| tracing::debug!(%address, error, "no relay session")).ok()?;
+            mesh.relays.suggest(address);
+            reach(node, peer, session).await
+        });
+    }
+    // The peer's list may be older than its session with the relay that this node uses.
+    attempts.spawn(async move {
+        let mut attempts = JoinSet::new();
+        for home in mesh.relays.await_homes().await {
+            if !home.address.map(RelayAddress::get).is_some_and(|address| relays.contains(&address)) {
+                attempts.spawn(reach(node.clone(), peer, home.session));
+            }
+        }
+        first(attempts).await
+    });
+    first(attempts).await?.connect().await.ok()
+}
+
+async fn reach(node: Arc<NodeState>, peer: NodeId, session: RelaySession) -> Option<PeerPath> {
+    node.nat.as_ref()?.traversal.reach(peer, &session).await.ok()
+}
+
+/// The result of the first attempt that succeeds. The others end with the set.
+pub(crate) async fn first<T: 'static>(mut attempts: JoinSet<Option<T>>) -> Option<T> {
+    while let Some(ended) = attempts.join_next().await {
+        if let Ok(Some(result)) = ended {
+            return Some(result);
+        }
+    }
+    None
+}

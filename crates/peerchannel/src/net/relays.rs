@@ -1,0 +1,98 @@
+//! The relays of one mesh: sessions with other relays, and this node's own.
+//!
+//! A *home* relay is one that this node advertises and accepts offers from. Sessions with the home relays
+//! of others are opened for a dial, and last as long as a path uses them.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use peerchannel_nat::{Relay, RelayLimits, RelaySession, WeakRelaySession};
+use peerchannel_wire::{MeshKey, RelayAddress};
+use tokio::sync::{mpsc, watch};
+
+/// Clients of a member's relay, and the bytes per second of each (20 Mbit/s). A guess at what a member
+/// that did not set out to be a server can spare.
+const CLIENTS_MAX: usize = 256;
+const BYTES_PER_SECOND: u64 = 2_500_000;
+
+/// Addresses that wait to be considered as home relays. Further ones are dropped.
+const SUGGESTIONS_MAX: usize = 16;
+
+/// The session with the relay at one address. Locked while it is opened, so that dials share it.
+pub(super) type Slot = Arc<tokio::sync::Mutex<WeakRelaySession>>;
+
+pub(crate) struct Relays {
+    pub(super) mesh: MeshKey,
+    /// For other members.
+    pub(super) own: Relay,
+    /// Whether a directory service is expected to become a home relay.
+    has_service: bool,
+    slots: Mutex<HashMap<SocketAddr, Slot>>,
+    homes: watch::Sender<Vec<Home>>,
+    suggestions: mpsc::Sender<SocketAddr>,
+}
+
+/// A home relay.
+#[derive(Debug, Clone)]
+pub(crate) struct Home {
+    pub(crate) session: RelaySession,
+    /// Its UDP address. Unknown if only a proxy can resolve its name.
+    pub(crate) address: Option<RelayAddress>,
+}
+
+impl Relays {
+    /// Also returns the addresses of possible home relays, as dials come across them.
+    pub(crate) fn new(mesh: MeshKey, has_service: bool) -> (Arc<Self>, mpsc::Receiver<SocketAddr>) {
+        let mut limits = RelayLimits::default();
+        (limits.clients_max, limits.bytes_per_second) = (CLIENTS_MAX, BYTES_PER_SECOND);
+        let (suggestions, suggested) = mpsc::channel(SUGGESTIONS_MAX);
+        let (own, homes) = (Relay::new(limits), watch::Sender::default());
+        (Arc::new(Self { mesh, own, has_service, slots: Mutex::default(), homes, suggestions }), suggested)
+    }
+
+    pub(crate) fn homes(&self) -> watch::Receiver<Vec<Home>> {
+        self.homes.subscribe()
+    }
+
+    /// The home relays. If there is none but a service should become one, waits for it.
+    pub(super) async fn await_homes(&self) -> Vec<Home> {
+        let mut homes = self.homes();
+        let ready = homes.wait_for(|homes| !homes.is_empty() || !self.has_service).await;
+        ready.map(|homes| homes.clone()).unwrap_or_default()
+    }
+
+    /// Keeps a relay among the home relays until its session ends or the future is dropped.
+    pub(crate) async fn keep_home(&self, home: Home) {
+        struct Listed<'a>(&'a Relays, RelaySession);
+        impl Drop for Listed<'_> {
+            fn drop(&mut self) {
+                self.0.homes.send_modify(|homes| homes.retain(|home| home.session != self.1));
+            }
+        }
+        let listed = Listed(self, home.session.clone());
+        home.session.accept_offers();
+        let mut changed = home.session.changed();
+        self.homes.send_modify(|homes| homes.push(home));
+        loop {
+            changed.await;
+            changed = listed.1.changed();
+            if listed.1.is_closed() || !listed.1.is_reachable() {
+                return;
+            }
+            // The observed address is new.
+            self.homes.send_modify(|_| {});
+        }
+    }
+
+    pub(super) fn suggest(&self, address: SocketAddr) {
+        let _ = self.suggestions.try_send(address);
+    }
+
+    pub(super) fn slot(&self, address: SocketAddr) -> Slot {
+        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_live = |slot: &Slot| slot.try_lock().is_ok_and(|session| session.upgrade().is_some());
+        slots.retain(|_, slot| Arc::strong_count(slot) > 1 || is_live(slot));
+        slots.entry(address).or_default().clone()
+    }
+}

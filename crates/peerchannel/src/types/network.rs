@@ -1,0 +1,41 @@
+//! What a node reports about NATs, relays and paths.
+
+use std::net::SocketAddr;
+
+use peerchannel_nat::{NatKind, UdpReach};
+
+/// A relay through which others can reach this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RelayInfo {
+    /// Its address.
+    pub address: SocketAddr,
+    /// The session runs over a WebSocket, because the relay did not answer by UDP.
+    pub websocket: bool,
+    /// This node's address as the relay sees it. `None` over a WebSocket.
+    pub observed: Option<SocketAddr>,
+}
+
+/// The result of [`Mesh::probe_network`](crate::Mesh::probe_network).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NetworkReport {
+    /// The kind of NAT in front of this node.
+    pub nat: NatKind,
+    /// This node's address, as each host that answered sees it.
+    pub observed: Vec<SocketAddr>,
+    /// The hosts that were tested, directory services first.
+    pub paths: Vec<PathReport>,
+}
+
+/// The test of UDP to one host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PathReport {
+    /// The host.
+    pub address: SocketAddr,
+    /// It is a directory service, not a member.
+    pub is_directory: bool,
+    /// What got through.
+    pub udp: UdpReach,
+}
