@@ -247,7 +247,7 @@ impl Lease {
         match self {
             Self::Pcp(mapping) => drop(mapping.try_drop().await),
             Self::Upnp { gateway, external_port, .. } => {
-                drop(gateway.remove_port(PortMappingProtocol::UDP, external_port).await)
+                drop(gateway.remove_port(PortMappingProtocol::UDP, external_port).await);
             }
         }
     }

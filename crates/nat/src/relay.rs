@@ -51,11 +51,13 @@ pub struct RelayLimits {
     /// Bytes per second that one client may send; a faster one is slowed down. Default: 12.5 MB, which is
     /// 100 Mbit/s.
     pub bytes_per_second: u64,
+    /// The same for all clients together. Default: 125 MB, which is 1 Gbit/s.
+    pub total_bytes_per_second: u64,
 }
 
 impl Default for RelayLimits {
     fn default() -> Self {
-        Self { clients_max: 10_000, bytes_per_second: 12_500_000 }
+        Self { clients_max: 10_000, bytes_per_second: 12_500_000, total_bytes_per_second: 125_000_000 }
     }
 }
 
@@ -75,7 +77,7 @@ pub struct RelayMetrics {
     pub bytes: u64,
     /// Frames dropped: the receiver was slow or gone, or the sender made too many offers.
     pub dropped: u64,
-    /// Times that a client was paused for exceeding its byte rate.
+    /// Times that a client was paused for exceeding its byte rate or the total one.
     pub throttled: u64,
 }
 
@@ -91,6 +93,7 @@ struct Shared {
     unreachable: AtomicBool,
     clients: Mutex<Clients>,
     networks: NetworkShares,
+    total: Mutex<Pacer>,
     counters: Counters,
 }
 
@@ -108,9 +111,24 @@ fn count(counter: &AtomicU64, amount: usize) {
     counter.fetch_add(amount as u64, Ordering::Relaxed);
 }
 
+/// Holds a stream of bytes to a rate.
+#[derive(Debug, Default)]
+struct Pacer {
+    paid_until: Option<Instant>,
+}
+
+impl Pacer {
+    /// Counts bytes. Returns until when their sender must pause, if it is more than a burst ahead.
+    fn charge(&mut self, now: Instant, bytes: usize, per_second: u64) -> Option<Instant> {
+        let cost = Duration::from_nanos(bytes as u64 * 1_000_000_000 / per_second.max(1));
+        let paid_until = *self.paid_until.insert(self.paid_until.map_or(now, |until| until.max(now)) + cost);
+        (paid_until > now + BURST).then(|| paid_until - BURST / 2)
+    }
+}
+
 #[derive(Debug, Default)]
 struct Clients {
-    queues: HashMap<(MeshKey, SessionId), mpsc::Sender<Bytes>>,
+    queues: HashMap<(MeshKey, SessionId), (mpsc::Sender<Bytes>, Connection)>,
     sessions: HashMap<(MeshKey, NodeId), Vec<SessionId>>,
 }
 
@@ -136,6 +154,16 @@ impl Relay {
         }
         tracing::debug!(client = %connection.peer().short(), %reason, "relay session ended");
         connection.close(reason);
+    }
+
+    /// Ends the sessions of the nodes that `is_unwanted` selects.
+    pub fn disconnect(&self, is_unwanted: impl Fn(NodeId) -> bool) {
+        let clients = lock(&self.shared.clients);
+        for (_, connection) in
+            clients.queues.values().filter(|(_, connection)| is_unwanted(connection.peer()))
+        {
+            connection.close(CloseReason::Refused);
+        }
     }
 
     /// The counters now.
@@ -220,7 +248,7 @@ impl<'a> Client<'a> {
         let has_room = sessions.len() < SESSIONS_PER_NODE_MAX;
         if has_room {
             sessions.push(session);
-            clients.queues.insert((mesh, session), client.queue.clone());
+            clients.queues.insert((mesh, session), (client.queue.clone(), connection.clone()));
         }
         drop(clients);
         has_room.then_some(client)
@@ -254,7 +282,7 @@ impl<'a> Client<'a> {
     async fn forward(&self, mut reader: Reader) -> io::Result<()> {
         let (counters, started) = (&self.relay.counters, Instant::now());
         let mut offers = TokenBucket::new(OFFERS_MAX, OFFERS_WINDOW);
-        let mut paid_until = started;
+        let mut pacer = Pacer::default();
         loop {
             let mut cost = FRAME_COST_MIN;
             match reader.next().await? {
@@ -266,12 +294,11 @@ impl<'a> Client<'a> {
                 RelayFrame::Offer(_) => count(&counters.dropped, 1),
                 _ => {}
             }
-            let now = Instant::now();
-            let nanos = cost as u64 * 1_000_000_000 / self.relay.limits.bytes_per_second.max(1);
-            paid_until = paid_until.max(now) + Duration::from_nanos(nanos);
-            if paid_until > now + BURST {
+            let (now, limits) = (Instant::now(), &self.relay.limits);
+            let total = lock(&self.relay.total).charge(now, cost, limits.total_bytes_per_second);
+            if let Some(until) = pacer.charge(now, cost, limits.bytes_per_second).max(total) {
                 count(&counters.throttled, 1);
-                sleep_until(paid_until - BURST / 2).await;
+                sleep_until(until).await;
             }
         }
     }
@@ -295,8 +322,10 @@ impl<'a> Client<'a> {
     }
 
     fn deliver(&self, to: SessionId, frame: Bytes) -> bool {
-        let sent =
-            lock(&self.relay.clients).queues.get(&(self.mesh, to)).map(|queue| queue.try_send(frame).is_ok());
+        let sent = lock(&self.relay.clients)
+            .queues
+            .get(&(self.mesh, to))
+            .map(|(queue, _)| queue.try_send(frame).is_ok());
         if sent.is_none() {
             let _ = self.queue.try_send(RelayFrame::SessionEnded(to).encode());
         }

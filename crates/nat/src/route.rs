@@ -28,6 +28,9 @@ const IDLE_MAX: Duration = Duration::from_secs(12);
 /// Addresses of a peer that are probed. One offer causes at most 48 small datagrams.
 const CANDIDATES_MAX: usize = 8;
 
+/// Those of them with one IP address: a mapped port and an observed one.
+const CANDIDATES_PER_HOST_MAX: usize = 2;
+
 /// Probes that a route handles: a burst of this many, refilled within the window.
 const PROBES_MAX: u32 = 128;
 const PROBES_WINDOW: Duration = Duration::from_secs(4);
@@ -71,6 +74,8 @@ struct State {
     punch: Punch,
     /// The last one carries what this node sends.
     legs: Vec<Leg>,
+    /// The sessions through which this node offered a path last.
+    asked: Vec<u64>,
     candidates: Vec<SocketAddr>,
     probes: TokenBucket,
     /// When the peer last offered or answered, or this node last offered for a dial.
@@ -82,6 +87,7 @@ impl Route {
         let state = State {
             punch: Punch::new(rand::random(), rand::random()),
             legs: Vec::new(),
+            asked: Vec::new(),
             candidates: Vec::new(),
             probes: TokenBucket::new(PROBES_MAX, PROBES_WINDOW),
             touched: Instant::now(),
@@ -104,6 +110,18 @@ impl Route {
 
     pub(crate) fn heard(&self) -> watch::Receiver<()> {
         self.heard.subscribe()
+    }
+
+    /// Lets a relay speak for the peer, because this node dials the peer through it.
+    pub(crate) fn ask_through(&self, session: &RelaySession) {
+        let asked = &mut lock(&self.state).asked;
+        asked.retain(|other| *other != session.id());
+        asked.insert(0, session.id());
+        asked.truncate(LEGS_MAX);
+    }
+
+    pub(crate) fn was_asked_through(&self, session: &RelaySession) -> bool {
+        lock(&self.state).asked.contains(&session.id())
     }
 
     /// Keeps the route from ending as idle.
@@ -138,7 +156,13 @@ impl Route {
         state.touched = Instant::now();
         state.candidates.clear();
         for address in std::iter::once(&leg.observed).chain(&offer.candidates) {
-            let is_new = !state.candidates.contains(address) && state.candidates.len() < CANDIDATES_MAX;
+            let of_host = state
+                .candidates
+                .iter()
+                .filter(|other| other.ip().to_canonical() == address.ip().to_canonical());
+            let has_room =
+                of_host.count() < CANDIDATES_PER_HOST_MAX && state.candidates.len() < CANDIDATES_MAX;
+            let is_new = has_room && !state.candidates.contains(address);
             if is_new && is_dialable(address) && !address.ip().to_canonical().is_loopback() {
                 state.candidates.push(*address);
             }
@@ -214,12 +238,12 @@ impl Route {
         }
     }
 
-    /// Probes after each offer, and calls `offer` when a new one is due. Returns when the route is idle.
+    /// Sends probes after each offer, and calls `offer` when a new one is due. Returns when the route is idle.
     pub(crate) async fn maintain(
         &self,
-        endpoint: &Endpoint,
         heard: &mut watch::Receiver<()>,
         offer: impl Fn(),
+        send: impl Fn(SocketAddr, &[u8]),
     ) {
         let mut round = ROUNDS.len();
         let mut retry = RETRY.0;
@@ -244,19 +268,15 @@ impl Route {
             round = if pause.is_some() { round + 1 } else { ROUNDS.len() + 1 };
             due = Instant::now() + *pause.unwrap_or(&retry);
             if pause.is_some() {
-                self.probe(endpoint);
+                self.probes().iter().for_each(|(address, probe)| send(*address, probe));
             } else if self.legs().iter().any(|leg| !leg.session.is_closed()) {
                 self.tunnel.abandon_direct();
             }
         }
     }
 
-    fn probe(&self, endpoint: &Endpoint) {
+    fn probes(&self) -> Vec<(SocketAddr, Vec<u8>)> {
         let state = lock(&self.state);
-        for address in &state.candidates {
-            if let Some(probe) = state.punch.probe(*address) {
-                endpoint.punch(*address, &probe);
-            }
-        }
+        state.candidates.iter().filter_map(|address| Some((*address, state.punch.probe(*address)?))).collect()
     }
 }

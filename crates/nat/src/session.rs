@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_transport::{CloseReason, Connection, ControlStream, Path, StreamError};
-use peerchannel_wire::{MeshKey, NodeId, RelayFrame};
+use peerchannel_wire::{MEMBER_RELAY_ALPN, MeshKey, NodeId, RelayFrame};
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -109,6 +109,12 @@ impl RelaySession {
     #[must_use]
     pub fn relay(&self) -> NodeId {
         self.inner.connection.peer()
+    }
+
+    /// Whether the relay is a member of the mesh, not a directory service.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.inner.connection.protocol().as_deref() == Some(MEMBER_RELAY_ALPN)
     }
 
     /// Whether the session runs over a WebSocket.

@@ -31,6 +31,11 @@ const ROUTES_MAX: usize = 1024;
 const OFFERS_MAX: u32 = 256;
 const OFFERS_WINDOW: Duration = Duration::from_secs(8);
 
+/// Probes to unvalidated addresses in one subnet: a burst of this many, refilled within the window. Peers
+/// name those addresses, and must not be able to flood a third party through this node.
+const PROBES_MAX: u32 = 256;
+const PROBES_WINDOW: Duration = Duration::from_secs(16);
+
 /// Pauses between the offers of one dial, in ms. The peer may be about to connect to the relay.
 const OFFER_PAUSES_MS: [u64; 10] = [250, 250, 250, 250, 500, 500, 500, 500, 1000, 1000];
 
@@ -75,6 +80,7 @@ struct Table {
     sessions: Vec<WeakRelaySession>,
     candidates: Vec<SocketAddr>,
     offers: NetworkRates,
+    probes: NetworkRates,
 }
 
 impl Traversal {
@@ -88,6 +94,7 @@ impl Traversal {
             sessions: Vec::new(),
             candidates: Vec::new(),
             offers: NetworkRates::new(OFFERS_MAX, OFFERS_WINDOW),
+            probes: NetworkRates::new(PROBES_MAX, PROBES_WINDOW),
         };
         let shared = Arc::new(Shared {
             endpoint: endpoint.clone(),
@@ -145,6 +152,7 @@ impl Traversal {
     /// [`ReachError`].
     pub async fn reach(&self, peer: NodeId, session: &RelaySession) -> Result<PeerPath, ReachError> {
         let route = self.shared.route_to(peer, session.address(), ());
+        route.ask_through(session);
         let mut heard = route.heard();
         for pause in OFFER_PAUSES_MS.map(Duration::from_millis) {
             if session.is_closed() {
@@ -217,11 +225,20 @@ impl Shared {
         let (shared, served, mut heard) = (self.clone(), route.clone(), route.heard());
         self.spawn(async move {
             while !shared.remove_if_expired(&served) {
-                served.maintain(&shared.endpoint, &mut heard, || shared.offer_again(&served)).await;
+                served
+                    .maintain(&mut heard, || shared.offer_again(&served), |to, probe| shared.probe(to, probe))
+                    .await;
             }
             drop(guard);
         });
         route
+    }
+
+    fn probe(&self, to: SocketAddr, probe: &[u8]) {
+        let is_allowed = lock(&self.table).probes.take(self.started.elapsed(), to.ip());
+        if is_allowed {
+            self.endpoint.punch(to, probe);
+        }
     }
 
     /// Under the table's lock, so that a route that was just handed out stays.
@@ -274,11 +291,17 @@ impl Shared {
         if !table.offers.take(self.started.elapsed(), observed.ip()) {
             return;
         }
-        let known = table.by_peer.get(&offer.node).cloned().inspect(|route| route.touch());
+        let known = table.by_peer.get(&offer.node).cloned();
+        // A relay names the sender, so one that was dialed for one peer must not speak for others.
+        if !session.accepts_offers() && !known.as_ref().is_some_and(|route| route.was_asked_through(session))
+        {
+            return;
+        }
+        known.iter().for_each(|route| route.touch());
         drop(table);
         let route = match known {
             Some(route) => route,
-            None if offer.answer || !session.accepts_offers() => return,
+            None if offer.answer => return,
             None => match self.networks.take(observed.ip(), ROUTES_MAX) {
                 Some(share) => self.route_to(offer.node, observed, share),
                 None => return,

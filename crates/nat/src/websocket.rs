@@ -30,6 +30,10 @@ const PATH: &str = "/peerchannel";
 /// A socket ends after this much silence, which no QUIC connection survives.
 const IDLE_MAX: Duration = Duration::from_secs(12);
 
+/// Pings after which a socket is closed. The library queues a pong for each, whether or not the peer reads.
+/// A proxy that pings every 30 s causes a reconnect after eight hours.
+const PINGS_MAX: usize = 1024;
+
 fn limits() -> Limits {
     Limits::default().max_payload_len(Some(RELAYED_DATAGRAM_MAX))
 }
@@ -56,7 +60,11 @@ async fn pump<S: AsyncRead + AsyncWrite + Unpin>(
 ) {
     let (mut sink, mut messages) = socket.split();
     let read = async {
-        while let Some(Ok(message)) = messages.next().await {
+        let mut pings = 0;
+        while pings < PINGS_MAX
+            && let Some(Ok(message)) = messages.next().await
+        {
+            pings += usize::from(message.is_ping());
             if message.is_binary() {
                 tunnel.receive(message.into_payload().into()).await;
             }
@@ -80,5 +88,34 @@ async fn pump<S: AsyncRead + AsyncWrite + Unpin>(
         () = read => {}
         () = write => {}
         () = idle => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_security::Identity;
+    use peerchannel_transport::{Endpoint, EndpointConfig};
+    use tokio_websockets::{ClientBuilder, ServerBuilder};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_that_pings_and_never_reads_is_dropped() {
+        let mut config = EndpointConfig::default();
+        config.listen = ([127, 0, 0, 1], 0).into();
+        let endpoint = Endpoint::bind(&Identity::generate(), config).unwrap();
+        let (near, far) = tokio::io::duplex(1024);
+        let served = async {
+            let tunnel = endpoint.open_tunnel(endpoint.local_address());
+            pump(ServerBuilder::new().serve(near), &tunnel, attach(&tunnel, endpoint.local_address())).await;
+        };
+        let pinged = async {
+            let (mut client, mut sent) = (ClientBuilder::new().take_over(far), 0);
+            while sent < 10 * PINGS_MAX && client.send(Message::ping(vec![0; 100])).await.is_ok() {
+                sent += 1;
+            }
+            sent
+        };
+        assert!(tokio::join!(served, pinged).1 < 2 * PINGS_MAX);
     }
 }

@@ -395,6 +395,7 @@ fn endpoint_config(config: &ServerConfig) -> EndpointConfig {
     endpoint.data_lanes_max = 2;
     // Requests are small: what one client can make us hold. Only a relay session adds a stream window.
     endpoint.base_window = 64 * 1024;
+    endpoint.stream_window = 256 * 1024;
     endpoint.wan_window_budget = 0;
     if config.relay.is_some() {
         endpoint.other_protocols = vec![RELAY_ALPN.to_vec()];

@@ -18,7 +18,7 @@ use peerchannel_security::{Certification, Identity};
 use peerchannel_wire::{
     MeshKey, NodeId, RegistrationId, ResolverRefusal, ResolverRefusalKind, ResolverReply, ResolverRequest,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
@@ -70,6 +70,7 @@ struct Setup {
     certification: Option<Certification>,
     /// As the directory said last.
     can_share_referrals: AtomicBool,
+    proven_key: watch::Sender<Option<NodeId>>,
 }
 
 impl ServiceResolver {
@@ -85,7 +86,13 @@ impl ServiceResolver {
             );
         }
         let can_share_referrals = AtomicBool::new(true);
-        let setup = Setup { identity, addresses, certification: None, can_share_referrals };
+        let setup = Setup {
+            identity,
+            addresses,
+            certification: None,
+            can_share_referrals,
+            proven_key: watch::Sender::default(),
+        };
         Self { setup: Arc::new(setup), jobs: Mutex::default(), registrations: Mutex::default() }
     }
 
@@ -98,6 +105,13 @@ impl ServiceResolver {
             setup.certification = Some(certification);
         }
         self
+    }
+
+    /// The node key of the directory that last proved its [name](crate::DirectoryProof::Name). Other
+    /// connections to the service can be authenticated by it.
+    #[must_use]
+    pub fn proven_key(&self) -> watch::Receiver<Option<NodeId>> {
+        self.setup.proven_key.subscribe()
     }
 
     async fn ask(&self, request: ResolverRequest) -> Result<ResolverReply, ResolverError> {

@@ -53,9 +53,9 @@ pub struct EndpointConfig {
     /// Replaces `stream_window`, if it is larger, on connections to public addresses. Default 4 MiB:
     /// twice the bandwidth-delay product of 160 Mbit/s at 100 ms.
     pub wan_stream_window: u32,
-    /// Bytes for such windows, of which each connection reserves three. When they are used up, further
-    /// connections get `stream_window`. Default 256 MiB: 21 connections. Memory is only used while a
-    /// reader is behind.
+    /// Bytes for such windows. A connection reserves three, which is what one link needs; each further
+    /// link or byte stream on it adds its own. When they are used up, further connections get
+    /// `stream_window`. Default 256 MiB: 21 connections. Memory is only used while a reader is behind.
     pub wan_window_budget: usize,
     /// Receive window of a connection without links, in bytes: what an admitted or unknown
     /// peer can make us hold before a link is up. Each link that is up adds three stream
@@ -191,6 +191,7 @@ impl EndpointConfig {
             (self.base_window as usize >= CONTROL_FRAME_MAX, "base_window", "must be at least 64 KiB"),
             (self.send_window >= CONTROL_FRAME_MAX as u64, "send_window", "must be at least 64 KiB"),
             (self.control_streams_max >= 1, "control_streams_max", "must be at least 1"),
+            (self.data_lanes_max >= 2, "data_lanes_max", "must be at least 2"),
             (self.datagram_buffer >= 1500, "datagram_buffer", "must hold at least one datagram"),
             (holds_frames(&self.queues), "queues", "must hold the largest frame of each lane"),
             (holds_frames(&self.in_flight), "in_flight", "must hold the largest frame of each lane"),
@@ -235,6 +236,8 @@ mod tests {
         check(|c| c.keep_alive = c.idle_timeout, "keep_alive");
         check(|c| c.queues.bulk = 1000, "queues");
         check(|c| c.in_flight.control = 1000, "in_flight");
+        check(|c| c.data_lanes_max = 1, "data_lanes_max");
+        check(|c| c.other_protocols = vec![Vec::new()], "other_protocols");
         check(|c| c.handshakes_max = 0, "handshakes_max");
     }
 }

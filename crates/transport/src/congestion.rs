@@ -3,7 +3,7 @@
 //! Cubic takes every loss for congestion, so 1 % of random loss holds it at a tenth of a typical home
 //! link. The tolerant variant passes a loss on to Cubic only if a queue has built up or the loss rate is
 //! high. Telling the two kinds of loss apart by delay is the idea of TCP Veno (Fu and Liew, IEEE JSAC 2003).
-//! docs/decisions/0015 has the measurements.
+//! docs/nat.md has the measurements.
 
 use std::any::Any;
 use std::sync::Arc;

@@ -106,10 +106,14 @@ impl Routes {
     }
 
     pub(crate) fn remove_tunnel(&self, address: SocketAddr) {
-        let mut table = self.lock();
-        let entry = table.tunnels.remove(&address);
-        for alias in entry.iter().flat_map(|entry| &entry.aliases) {
-            table.aliases.remove(alias);
+        self.remove_aliases(address);
+        self.lock().tunnels.remove(&address);
+    }
+
+    pub(crate) fn remove_aliases(&self, tunnel: SocketAddr) {
+        let table = &mut *self.lock();
+        for alias in table.tunnels.get_mut(&tunnel).into_iter().flat_map(|entry| entry.aliases.drain(..)) {
+            table.aliases.remove(&alias);
         }
     }
 
@@ -267,6 +271,19 @@ mod tests {
         drop(old);
         assert_eq!(owner(&routes, at(1)), Some(new.address()));
         drop(new);
+        assert_eq!(owner(&routes, at(1)), None);
+    }
+
+    #[test]
+    fn an_abandoned_direct_address_is_free_for_another_process() {
+        let (routes, _) = Routes::new();
+        let tunnel = routes.open_tunnel(at(1));
+        assert!(tunnel.accept_direct(at(1)));
+        tunnel.use_direct(at(1));
+        tunnel.abandon_direct();
+        assert_eq!(owner(&routes, at(1)), Some(tunnel.address()), "it is not in doubt");
+        tunnel.doubt_direct();
+        tunnel.abandon_direct();
         assert_eq!(owner(&routes, at(1)), None);
     }
 

@@ -90,11 +90,14 @@ impl Tunnel {
         self.state.lock().in_doubt = true;
     }
 
-    /// Stops sending to a direct address that is in doubt.
+    /// Stops using a direct address that is in doubt. Its datagrams are no longer this tunnel's either,
+    /// since another process may have taken it over.
     pub fn abandon_direct(&self) {
         let mut route = self.state.lock();
-        if route.in_doubt {
-            route.direct = None;
+        let is_abandoned = route.in_doubt && route.direct.take().is_some();
+        drop(route);
+        if is_abandoned {
+            self.routes.remove_aliases(self.state.address);
         }
     }
 

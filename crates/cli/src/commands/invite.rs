@@ -77,6 +77,14 @@ async fn let_in(
     uses: NonZeroU32,
     out: Option<&Path>,
 ) -> Result<(), Failure> {
+    // The ticket names this node alone, and a member's relay would not admit its holder.
+    let relays = mesh.status().await?.relays;
+    if !relays.is_empty() && relays.iter().all(|relay| relay.is_member) {
+        tell(
+            "warning: this machine may be behind a NAT, and then only guests on its own network can use the \
+             ticket: use --admit, a directory service, or a machine that can be dialed",
+        );
+    }
     give(&mesh.admit_by_ticket(lifetime, Some(uses)).await.map_err(fault)?, out)?;
     tell(&format!("note: waiting for {uses} to come; the ticket ends with this command (Ctrl-C)"));
     let mut until = Instant::now() + lifetime;

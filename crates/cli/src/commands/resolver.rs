@@ -55,6 +55,7 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
     config.relay = config.relay.filter(|_| !args.no_relay);
     if let Some((limits, rate)) = config.relay.as_mut().zip(args.relay_rate) {
         limits.bytes_per_second = rate;
+        limits.total_bytes_per_second = limits.total_bytes_per_second.max(rate);
     }
     if !args.mesh.is_empty() {
         config.meshes = Some(args.mesh.iter().flat_map(mesh_keys).collect());

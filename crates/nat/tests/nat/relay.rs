@@ -1,10 +1,14 @@
 //! What a relay refuses and limits.
 
+use std::net::SocketAddr;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use peerchannel_nat::{ReachError, RelayLimits};
+use peerchannel_simnet::Socket;
+use peerchannel_transport::DatagramSocket as _;
 use peerchannel_wire::MeshKey;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::world::{MESH, UNSERVED, World, transfer};
 
@@ -45,4 +49,52 @@ async fn a_client_is_held_to_its_rate() {
     let (seconds, metrics) = (started.elapsed().as_secs_f64(), world.relay.metrics());
     assert!((3.9..6.0).contains(&seconds), "2 MB took {seconds} s");
     assert!(metrics.throttled > 0 && metrics.bytes > 2_000_000, "{metrics:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_clients_together_are_held_to_the_total_rate() {
+    let mut limits = RelayLimits::default();
+    limits.total_bytes_per_second = 500_000;
+    let world = World::new(limits);
+    let (ann, bob, cid) = (world.client(1).await, world.client(2).await, world.client(3).await);
+    let (one, other, started) = (ann.connect(&cid).await, bob.connect(&cid).await, Instant::now());
+    tokio::join!(transfer(&one, 1000, Duration::ZERO), transfer(&other, 1000, Duration::ZERO));
+    assert!(started.elapsed() > Duration::from_millis(3900), "2 MB took {:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_is_no_longer_wanted_is_disconnected_alone() {
+    let world = World::new(RelayLimits::default());
+    let (ann, bob) = (world.client(1).await, world.client(2).await);
+    world.relay.disconnect(|client| client == ann.id);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(
+        (ann.session.is_closed(), bob.session.is_closed(), world.relay.metrics().clients),
+        (true, false, 1)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_cannot_make_a_node_flood_the_addresses_that_it_names() {
+    let world = World::new(RelayLimits::default());
+    let victims: Vec<SocketAddr> = (1..=8).map(|host| ([203, 0, 113, host], 53).into()).collect();
+    let sockets: Vec<_> = victims.iter().map(|victim| world.network.socket(*victim)).collect();
+    let (ann, mut strangers) = (world.client(1).await, Vec::new());
+    for host in 2..50 {
+        let stranger = world.client(host).await;
+        stranger.traversal.set_candidates(&victims);
+        strangers.push(stranger);
+    }
+    let started = Instant::now();
+    for stranger in &strangers {
+        stranger.traversal.reach(ann.id, &stranger.session).await.unwrap();
+    }
+    sleep(Duration::from_secs(5)).await;
+    let mut context = Context::from_waker(Waker::noop());
+    let mut count = |socket: &Socket| {
+        (0..).take_while(|_| socket.poll_recv(&mut context, &mut [0; 1500]).is_ready()).count()
+    };
+    let probes: usize = sockets.iter().map(&mut count).sum();
+    let allowed = 256 + 16 * usize::try_from(started.elapsed().as_secs() + 1).unwrap();
+    assert!((100..=allowed).contains(&probes), "{probes} probes, {allowed} allowed");
 }

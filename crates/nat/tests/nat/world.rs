@@ -130,6 +130,10 @@ pub(crate) async fn until_path(connections: &[Connection; 2], path: Path, within
     assert!(timeout(within, changed).await.is_ok(), "not {path} within {within:?}");
 }
 
+fn is_client(address: SocketAddr) -> bool {
+    address.to_string().starts_with("198.51.")
+}
+
 #[derive(Debug)]
 struct Filtered {
     socket: Socket,
@@ -142,7 +146,7 @@ impl DatagramSocket for Filtered {
     }
 
     fn send(&self, to: SocketAddr, datagram: &[u8]) {
-        if to == relay_address() || !self.blocked.load(Ordering::Relaxed) {
+        if !is_client(to) || !self.blocked.load(Ordering::Relaxed) {
             self.socket.send(to, datagram);
         }
     }

@@ -88,6 +88,8 @@ impl Driver {
                 self.entry.admission.forget_former_password();
                 self.password_change = Some(PasswordChange::Settles(Instant::now() + ADMISSION_DEADLINE));
                 self.registry.event(MeshEvent::FormerPasswordEnded);
+                // Those that have the new password come back.
+                self.entry.relays.own.disconnect(|_| true);
                 for connection in self.links.connections() {
                     self.ask_for_password(connection);
                 }
@@ -128,9 +130,10 @@ impl Driver {
         }
     }
 
-    /// Ends what is no link: byte streams of a node that is not wanted any more. A connection that
+    /// Ends what is no link: the relay session and byte streams of a node that is not wanted any more. A connection that
     /// serves other meshes too is left to them.
     pub(super) fn end_connection(&self, node: NodeId) {
+        self.entry.relays.own.disconnect(|client| client == node);
         let state = self.node.state().clone();
         let connections = state.pool.all(node);
         state.clone().spawn(async move {

@@ -170,7 +170,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
     let (inbox_in, inbox) = mpsc::channel(INBOX_MAX);
     let (readiness, readiness_receiver) = watch::channel(Readiness::default());
-    let (relays, suggested) = Relays::new(rendezvous.mesh, rendezvous.remote_services().next().is_some());
+    let (relays, suggested) = Relays::new(rendezvous.mesh, !rendezvous.services.is_empty());
     let entry = Arc::new(MeshEntry {
         admission,
         inbox: inbox_in,

@@ -13,7 +13,7 @@ use peerchannel_security::{
     ADMISSION_DEADLINE, Admitted, Context, EXPORTER_LABEL, NetworkShares, Output, Reception, Refused,
     Responder,
 };
-use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError};
+use peerchannel_transport::{CloseReason, Connection, ControlStream, StreamError, is_public};
 use peerchannel_wire::{AdmissionFrame, Features, MEMBER_RELAY_ALPN, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -130,11 +130,11 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
                         return control.reject(CloseReason::DeadlinePassed);
                     }
                 },
-                Output::Admitted(admitted) if is_for_relay(control.connection()) => {
-                    return relay(&node, &admitted, control).await;
-                }
                 Output::Admitted(admitted) => {
                     tell_ticket(&node, &responder, peer, &admitted);
+                    if is_for_relay(control.connection()) {
+                        return relay(&node, &admitted, control).await;
+                    }
                     return hand_over(&node, &admitted, control, usage).await;
                 }
                 Output::Refused(refused) => {
@@ -201,7 +201,9 @@ async fn relay(node: &NodeState, admitted: &Admitted, control: ControlStream) {
     };
     let (relay, mesh, inbox) = (entry.relays.own.clone(), entry.relays.mesh, entry.inbox.clone());
     drop(entry);
-    relay.set_reachable(nat.exposure().borrow().is_reachable());
+    // A restarted node has dialed its members, whose connections then prove nothing.
+    let has_public_ipv4 = control.connection().local_ip().is_some_and(|ip| ip.is_ipv4() && is_public(ip));
+    relay.set_reachable(has_public_ipv4 || nat.exposure().borrow().is_reachable());
     tokio::select! {
         () = relay.serve(control, |named| *named == mesh) => {}
         () = inbox.closed() => {}

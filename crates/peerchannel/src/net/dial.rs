@@ -95,8 +95,14 @@ pub(crate) async fn dial(
 ) -> Result<Opened, DialError> {
     let (control, features, usage) = reach(node, mesh, candidate, Want::Link).await?;
     let connection = control.connection();
-    if node.nat.is_some() && connection.opened_by_us() && connection.path() == Path::Direct {
-        mesh.relays.suggest(connection.remote_address());
+    if node.nat.is_some() && connection.opened_by_us() {
+        match connection.path() {
+            Path::Direct => mesh.relays.suggest(connection.remote_address()),
+            _ => RelayAddress::split(&candidate.addresses)
+                .1
+                .into_iter()
+                .for_each(|relay| mesh.relays.suggest(relay)),
+        }
     }
     let peer = connection.peer();
     // In an open mesh the peer has proved nothing that would make it known.

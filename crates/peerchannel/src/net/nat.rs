@@ -33,7 +33,12 @@ pub(crate) struct Exposure {
 }
 
 impl Exposure {
-    /// Whether the node needs no member as a relay, and may be one.
+    /// Whether the node knows its public address without being told by a relay.
+    pub(crate) const fn knows_address(self) -> bool {
+        self.is_configured || self.mapped.is_some()
+    }
+
+    /// Whether others can dial the node, so that it may be a relay.
     pub(crate) fn is_reachable(self) -> bool {
         self.is_configured || self.was_dialed || self.mapped.is_some_and(|mapped| is_public(mapped.ip()))
     }

@@ -1,15 +1,20 @@
 //! Ownership of a running node: its background tasks and its identity file.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use peerchannel_mesh::Candidate;
 use peerchannel_security::EpochSource;
+use peerchannel_transport::CloseReason;
 use peerchannel_wire::{Epoch, MeshId};
 
 use super::admit;
 use super::state::{NodeSetup, NodeState};
 use crate::platform::{anchors, blocking, network, wall_ms};
 use crate::types::StartError;
+
+/// Time for the close of a relayed connection to enter its relay session, before that closes too.
+const RELAY_FLUSH: Duration = Duration::from_millis(20);
 
 /// A shared owner of a running node. The public `Node` and every driver hold one.
 #[derive(Clone)]
@@ -42,6 +47,11 @@ impl LocalNode {
     /// Stops the node's tasks, then closes its connections and its port.
     pub(crate) async fn close(&self) {
         let state = &self.owner.state;
+        let relayed = state.pool.relayed();
+        if !relayed.is_empty() {
+            relayed.iter().for_each(|connection| connection.close(CloseReason::Shutdown));
+            tokio::time::sleep(RELAY_FLUSH).await;
+        }
         state.shut_down_tasks().await;
         let unmapped = async {
             #[cfg(feature = "port-mapping")]

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use dashmap::DashMap;
-use peerchannel_transport::Connection;
+use peerchannel_transport::{Connection, Path};
 use peerchannel_wire::NodeId;
 use tokio::sync::Notify;
 
@@ -58,6 +58,15 @@ impl Pool {
     pub(crate) fn all(&self, node: NodeId) -> Vec<Connection> {
         let pooled = self.connections.get(&node);
         pooled.map_or_else(Vec::new, |pooled| pooled.iter().map(|one| one.connection.clone()).collect())
+    }
+
+    /// The connections whose packets go through a relay.
+    pub(crate) fn relayed(&self) -> Vec<Connection> {
+        let all = self
+            .connections
+            .iter()
+            .flat_map(|entry| entry.iter().map(|one| one.connection.clone()).collect::<Vec<_>>());
+        all.filter(|connection| matches!(connection.path(), Path::Relayed { .. })).collect()
     }
 
     /// Adds a connection; `None` if there are too many to that node.

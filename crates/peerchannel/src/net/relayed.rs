@@ -22,11 +22,14 @@ pub(crate) struct RelayTarget {
     /// The name or IP address for the WebSocket fallback.
     pub(crate) host: String,
     pub(crate) expected: Option<NodeId>,
+    /// Whether to try a WebSocket if UDP gets no answer.
+    pub(crate) may_use_tcp: bool,
 }
 
-impl From<SocketAddr> for RelayTarget {
-    fn from(address: SocketAddr) -> Self {
-        Self { address, host: address.ip().to_string(), expected: None }
+impl RelayTarget {
+    /// A relay that another node named. It may be a member, which has no WebSocket listener.
+    pub(crate) fn named(address: SocketAddr, mesh: &MeshEntry) -> Self {
+        Self { address, host: address.ip().to_string(), expected: None, may_use_tcp: !mesh.relays.has_udp() }
     }
 }
 
@@ -45,6 +48,9 @@ pub(crate) async fn relay_session(
     }
     let nat = node.nat.as_ref().ok_or("this node uses no relays")?;
     let (connection, websocket) = connect(node, target).await.map_err(|error| error.to_string())?;
+    if connection.peer() == node.id {
+        return Err("that is this node".to_owned());
+    }
     let stream = if connection.protocol().as_deref() == Some(MEMBER_RELAY_ALPN) {
         be_admitted(node, &mesh.admission, &connection, Want::Bytes)
             .await
@@ -68,6 +74,7 @@ async fn connect(
     };
     let udp = async { Ok((dial(Dial::to(target.address)).await?, None)) };
     let websocket = async {
+        target.may_use_tcp.then_some(())?;
         let link = WebSocketLink::connect(&node.endpoint, &target.host, target.address.port()).await;
         let link = link.inspect_err(|error| tracing::debug!(%error, "no fallback for UDP")).ok()?;
         Some((dial(Dial::through(link.tunnel())).await.ok()?, Some(link)))
@@ -89,10 +96,9 @@ pub(super) async fn connect_through_relays(
     for address in relays.iter().copied().take(RELAYS_MAX) {
         let (node, mesh) = (node.clone(), mesh.clone());
         attempts.spawn(async move {
-            let session = relay_session(&node, &mesh, &address.into()).await;
+            let session = relay_session(&node, &mesh, &RelayTarget::named(address, &mesh)).await;
             let session =
                 session.inspect_err(|error| tracing::debug!(%address, error, "no relay session")).ok()?;
-            mesh.relays.suggest(address);
             reach(node, peer, session).await
         });
     }

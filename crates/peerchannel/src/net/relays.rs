@@ -11,10 +11,11 @@ use peerchannel_nat::{Relay, RelayLimits, RelaySession, WeakRelaySession};
 use peerchannel_wire::{MeshKey, RelayAddress};
 use tokio::sync::{mpsc, watch};
 
-/// Clients of a member's relay, and the bytes per second of each (20 Mbit/s). A guess at what a member
-/// that did not set out to be a server can spare.
+/// Clients of a member's relay, and the bytes per second of each (20 Mbit/s) and of all (50 Mbit/s). A guess
+/// at what a member that did not set out to be a server can spare.
 const CLIENTS_MAX: usize = 256;
 const BYTES_PER_SECOND: u64 = 2_500_000;
+const TOTAL_BYTES_PER_SECOND: u64 = 6_250_000;
 
 /// Addresses that wait to be considered as home relays. Further ones are dropped.
 const SUGGESTIONS_MAX: usize = 16;
@@ -25,7 +26,7 @@ pub(super) type Slot = Arc<tokio::sync::Mutex<WeakRelaySession>>;
 pub(crate) struct Relays {
     pub(super) mesh: MeshKey,
     /// For other members.
-    pub(super) own: Relay,
+    pub(crate) own: Relay,
     /// Whether a directory service is expected to become a home relay.
     has_service: bool,
     slots: Mutex<HashMap<SocketAddr, Slot>>,
@@ -46,6 +47,7 @@ impl Relays {
     pub(crate) fn new(mesh: MeshKey, has_service: bool) -> (Arc<Self>, mpsc::Receiver<SocketAddr>) {
         let mut limits = RelayLimits::default();
         (limits.clients_max, limits.bytes_per_second) = (CLIENTS_MAX, BYTES_PER_SECOND);
+        limits.total_bytes_per_second = TOTAL_BYTES_PER_SECOND;
         let (suggestions, suggested) = mpsc::channel(SUGGESTIONS_MAX);
         let (own, homes) = (Relay::new(limits), watch::Sender::default());
         (Arc::new(Self { mesh, own, has_service, slots: Mutex::default(), homes, suggestions }), suggested)
@@ -62,7 +64,8 @@ impl Relays {
         ready.map(|homes| homes.clone()).unwrap_or_default()
     }
 
-    /// Keeps a relay among the home relays until its session ends or the future is dropped.
+    /// Keeps a relay among the home relays until its session ends or the future is dropped. Returns at
+    /// once if it is one already.
     pub(crate) async fn keep_home(&self, home: Home) {
         struct Listed<'a>(&'a Relays, RelaySession);
         impl Drop for Listed<'_> {
@@ -70,14 +73,22 @@ impl Relays {
                 self.0.homes.send_modify(|homes| homes.retain(|home| home.session != self.1));
             }
         }
-        let listed = Listed(self, home.session.clone());
-        home.session.accept_offers();
-        let mut changed = home.session.changed();
-        self.homes.send_modify(|homes| homes.push(home));
+        let session = home.session.clone();
+        session.accept_offers();
+        let mut changed = session.changed();
+        let is_new = self.homes.send_if_modified(|homes| {
+            let is_new = homes.iter().all(|other| other.session != session);
+            homes.extend(is_new.then_some(home));
+            is_new
+        });
+        if !is_new {
+            return;
+        }
+        let listed = Listed(self, session);
         loop {
             changed.await;
             changed = listed.1.changed();
-            if listed.1.is_closed() || !listed.1.is_reachable() {
+            if listed.1.is_closed() {
                 return;
             }
             // The observed address is new.
@@ -85,6 +96,13 @@ impl Relays {
         }
     }
 
+    /// Whether some home relay is reached by UDP, which is therefore not blocked.
+    pub(super) fn has_udp(&self) -> bool {
+        self.homes.borrow().iter().any(|home| !home.session.is_websocket())
+    }
+
+    /// Proposes a home relay. Only an admitted member may be the source, since home relays are trusted to
+    /// report addresses.
     pub(super) fn suggest(&self, address: SocketAddr) {
         let _ = self.suggestions.try_send(address);
     }

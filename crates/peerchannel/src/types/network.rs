@@ -10,6 +10,8 @@ use peerchannel_nat::{NatKind, UdpReach};
 pub struct RelayInfo {
     /// Its address.
     pub address: SocketAddr,
+    /// It is a member of the mesh, not a directory service.
+    pub is_member: bool,
     /// The session runs over a WebSocket, because the relay did not answer by UDP.
     pub websocket: bool,
     /// This node's address as the relay sees it. `None` over a WebSocket.

@@ -224,6 +224,7 @@ impl Client {
         if certified.name != expected {
             return Err(unproven(format!("its certificate is for {:?}", certified.name.as_str())));
         }
+        self.setup.proven_key.send_replace(Some(directory.connection.peer()));
         Ok(())
     }
 

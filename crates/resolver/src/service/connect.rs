@@ -324,6 +324,7 @@ mod tests {
             addresses: addresses.collect(),
             certification: None,
             can_share_referrals: AtomicBool::new(true),
+            proven_key: tokio::sync::watch::Sender::default(),
         }))
     }
 

@@ -14,25 +14,30 @@ pub(super) async fn examine(mesh: &Mesh) -> Vec<(&'static str, Finding)> {
 }
 
 fn udp(report: &NetworkReport, status: &Status) -> Option<Finding> {
-    let has_websocket = status.relays.iter().any(|relay| relay.websocket);
+    let websocket = status.relays.iter().find(|relay| relay.websocket);
     if let Some(path) = report.paths.iter().find(|path| matches!(path.udp, UdpReach::SmallOnly { .. })) {
         let text = format!(
             "the path MTU to {} is too small for QUIC: small datagrams pass, those of 1200 bytes do not; \
              raise the MTU of the VPN or tunnel to at least 1280",
             path.address
         );
-        return Some(if has_websocket || status.online { Finding::Warn(text) } else { Finding::Fail(text) });
+        return Some(if websocket.is_some() || status.online {
+            Finding::Warn(text)
+        } else {
+            Finding::Fail(text)
+        });
+    }
+    if let Some(relay) = websocket {
+        let text = format!(
+            "UDP to {} is blocked: all traffic is relayed over a WebSocket, which is slower",
+            relay.address
+        );
+        return Some(Finding::Warn(text));
     }
     if let Some(path) = report.paths.iter().find(|path| path.udp != UdpReach::Silent) {
         return Some(Finding::Ok(format!("datagrams of 1200 bytes pass to {} and back", path.address)));
     }
     let directory = report.paths.iter().find(|path| path.is_directory)?.address;
-    if has_websocket {
-        let text = format!(
-            "UDP to {directory} is blocked: all traffic is relayed over a WebSocket, which is slower"
-        );
-        return Some(Finding::Warn(text));
-    }
     // A directory of an older release answers lookups, but not the test.
     let has_answered = status.resolvers.iter().any(|resolver| resolver.found.is_some());
     (!has_answered).then(|| {

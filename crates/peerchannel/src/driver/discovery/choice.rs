@@ -8,7 +8,7 @@ use peerchannel_resolver::{
     ServiceAddress, ServiceResolver, StaticResolver, TicketResolver, parse_resolver_uri,
 };
 use peerchannel_security::{Certification, Identity, ResolverSecret, verify};
-use peerchannel_wire::{GrantTerms, MeshName, Ticket};
+use peerchannel_wire::{GrantTerms, MeshName, NodeId, Ticket};
 use tokio::sync::watch;
 
 use crate::platform::wall_ms;
@@ -27,10 +27,19 @@ pub(crate) struct Local<'a> {
 #[derive(Clone)]
 pub(crate) struct Rendezvous {
     pub(crate) mesh: MeshKey,
-    /// The instances of each directory service.
-    services: Vec<Vec<ServiceAddress>>,
+    /// Without their instances on loopback, which are of no use to other machines.
+    pub(crate) services: Vec<Service>,
     #[cfg(feature = "dht")]
     pub(crate) dht: Option<Arc<peerchannel_resolver::DhtResolver>>,
+}
+
+/// A directory service.
+#[derive(Clone)]
+pub(crate) struct Service {
+    /// Never empty.
+    pub(crate) instances: Vec<ServiceAddress>,
+    /// The node key that last proved the service's name.
+    pub(crate) proven_key: watch::Receiver<Option<NodeId>>,
 }
 
 impl Rendezvous {
@@ -43,16 +52,11 @@ impl Rendezvous {
         }
     }
 
-    /// The instances of each service that are not on loopback, where a relay would be of no use.
-    pub(crate) fn remote_services(&self) -> impl Iterator<Item = Vec<ServiceAddress>> {
-        let remote = |service: &Vec<ServiceAddress>| -> Vec<_> {
-            service.iter().filter(|instance| !instance.host.is_loopback()).cloned().collect()
-        };
-        self.services.iter().map(remote).filter(|service| !service.is_empty())
-    }
-
     pub(crate) fn directories(&self) -> Vec<String> {
-        self.services.iter().map(|service| ResolverUri::Service(service.clone()).to_string()).collect()
+        self.services
+            .iter()
+            .map(|service| ResolverUri::Service(service.instances.clone()).to_string())
+            .collect()
     }
 }
 
@@ -163,8 +167,12 @@ impl CheckedChoice {
             ResolverUri::None => Arc::new(StaticResolver::new([])),
             ResolverUri::Ticket(ticket) => Arc::new(TicketResolver::new(*ticket)),
             ResolverUri::Service(addresses) => {
-                rendezvous.services.push(addresses.clone());
+                let instances: Vec<_> =
+                    addresses.iter().filter(|instance| !instance.host.is_loopback()).cloned().collect();
                 let directory = ServiceResolver::new(local.identity.clone(), addresses);
+                if !instances.is_empty() {
+                    rendezvous.services.push(Service { instances, proven_key: directory.proven_key() });
+                }
                 Arc::new(match local.certification {
                     Some(certification) => directory.with_certification(certification.clone()),
                     None => directory,

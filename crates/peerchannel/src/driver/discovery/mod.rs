@@ -25,7 +25,7 @@ use self::health::Health;
 use crate::dispatch::Registry;
 use crate::types::{JoinError, ResolverInfo};
 
-pub(crate) use self::choice::{CheckedChoice, Local, Rendezvous, ResolverChoice};
+pub(crate) use self::choice::{CheckedChoice, Local, Rendezvous, ResolverChoice, Service};
 
 /// How long the resolvers together may take: above their own limits, so that their reasons
 /// are seen.

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::net::{Exposure, Home, MeshEntry, NodeState, relay_session};
+use crate::net::{Exposure, Home, MeshEntry, NodeState, RelayTarget, relay_session};
 use crate::platform::addresses;
 
 /// Home relays that a node wants, services included: with two, either may fail.
@@ -26,6 +26,8 @@ struct Known {
     address: RelayAddress,
     due: Instant,
     pause: Duration,
+    /// It has said that it is reachable. After a restart it may not know that yet.
+    was_home: bool,
 }
 
 pub(super) async fn keep(
@@ -38,8 +40,16 @@ pub(super) async fn keep(
     let mut homes = mesh.relays.homes();
     // One task per address in `used`, while it dials and while its relay is a home.
     let (mut sessions, mut used) = (JoinSet::new(), Vec::new());
+    let mut is_translated = false;
     loop {
-        let is_needed = !exposure.borrow_and_update().is_reachable();
+        let observed: Vec<_> = homes.borrow().iter().filter_map(|home| home.session.observed()).collect();
+        if !observed.is_empty() {
+            let own = addresses::of_machine();
+            is_translated = observed.iter().any(|address| !own.contains(&address.ip()));
+        }
+        // A node that can be dialed through a NAT still needs a relay to tell it the public address.
+        let now = *exposure.borrow_and_update();
+        let is_needed = !now.is_reachable() || (is_translated && !now.knows_address());
         if !is_needed {
             sessions.shutdown().await;
             used.clear();
@@ -54,14 +64,19 @@ pub(super) async fn keep(
             free.map(|(index, relay)| (relay.due, index)).min().filter(|_| is_needed && count < HOMES_WANTED);
         tokio::select! {
             Some(address) = suggested.recv() => remember(&mut known, address),
-            Some(ended) = sessions.join_next() => used.retain(|address| ended.as_ref().ok() != Some(address)),
+            Some(Ok((address, was_home))) = sessions.join_next() => {
+                used.retain(|other| *other != address);
+                if let Some(relay) = known.iter_mut().find(|relay| was_home && relay.address == address) {
+                    (relay.was_home, relay.pause) = (true, BACKOFF.0);
+                }
+            }
             Ok(()) = exposure.changed() => {}
             Ok(()) = homes.changed() => {}
             Some(index) = when_due(next) => {
                 let relay = &mut known[index];
                 (relay.due, relay.pause) = (Instant::now() + relay.pause, (relay.pause * 2).min(BACKOFF.1));
                 used.push(relay.address);
-                sessions.spawn(use_as_home(node.clone(), mesh.clone(), relay.address));
+                sessions.spawn(use_as_home(node.clone(), mesh.clone(), relay.address, relay.was_home));
             }
             else => return,
         }
@@ -74,28 +89,35 @@ async fn when_due(next: Option<(Instant, usize)>) -> Option<usize> {
     Some(index)
 }
 
+/// A member on this link is behind the same NAT, if there is one, and so is no relay.
 fn remember(known: &mut VecDeque<Known>, address: SocketAddr) {
-    let is_new = |address: &RelayAddress| known.iter().all(|relay| relay.address != *address);
-    // A member on this link is behind the same NAT, if there is one.
-    let Some(address) =
-        RelayAddress::new(address).filter(is_new).filter(|_| !addresses::is_on_link(address.ip()))
-    else {
-        return;
-    };
-    if known.len() >= KNOWN_MAX {
-        known.pop_front();
+    let Some(address) = RelayAddress::new(address) else { return };
+    if let Some(relay) = known.iter_mut().find(|relay| relay.address == address) {
+        // It has just answered a dial.
+        relay.due = relay.due.min(Instant::now() + BACKOFF.0);
+    } else if !addresses::is_on_link(address.get().ip()) {
+        if known.len() >= KNOWN_MAX {
+            known.pop_front();
+        }
+        known.push_back(Known { address, due: Instant::now(), pause: BACKOFF.0, was_home: false });
     }
-    known.push_back(Known { address, due: Instant::now(), pause: BACKOFF.0 });
 }
 
-async fn use_as_home(node: Arc<NodeState>, mesh: Arc<MeshEntry>, address: RelayAddress) -> RelayAddress {
-    match relay_session(&node, &mesh, &address.get().into()).await {
-        Ok(session) if session.is_reachable() => {
+/// Returns when the relay is of no use, and says whether it was.
+async fn use_as_home(
+    node: Arc<NodeState>,
+    mesh: Arc<MeshEntry>,
+    address: RelayAddress,
+    was_home: bool,
+) -> (RelayAddress, bool) {
+    match relay_session(&node, &mesh, &RelayTarget::named(address.get(), &mesh)).await {
+        Ok(session) if was_home || session.is_reachable() => {
             tracing::debug!(event = "relay_up", relay = %address.get(), websocket = session.is_websocket(), "a relay");
             mesh.relays.keep_home(Home { session, address: Some(address) }).await;
+            return (address, true);
         }
         Ok(_) => {}
         Err(error) => tracing::debug!(address = %address.get(), error, "no relay session"),
     }
-    address
+    (address, false)
 }

@@ -55,7 +55,7 @@ impl Reachability {
         let (observed, observed_by_dht) = watch::channel(Vec::new());
         let mut tasks = JoinSet::new();
         if let Some(exposure) = &exposure {
-            for service in rendezvous.remote_services().take(SERVICES_MAX) {
+            for service in rendezvous.services.iter().take(SERVICES_MAX).cloned() {
                 tasks.spawn(service::keep(node.clone(), mesh.clone(), service).in_current_span());
             }
             tasks.spawn(
@@ -104,6 +104,7 @@ impl Reachability {
     pub(super) fn relays(&self) -> Vec<RelayInfo> {
         let info = |home: &Home| RelayInfo {
             address: home.address.map_or_else(|| home.session.address(), RelayAddress::get),
+            is_member: home.session.is_member(),
             websocket: home.session.is_websocket(),
             observed: home.session.observed(),
         };
@@ -120,7 +121,13 @@ impl Reachability {
         NetworkProbe {
             node: self.node.clone(),
             local: local.to_vec(),
-            services: self.rendezvous.remote_services().flatten().map(|service| service.host).collect(),
+            services: self
+                .rendezvous
+                .services
+                .iter()
+                .flat_map(|service| &service.instances)
+                .map(|instance| instance.host.clone())
+                .collect(),
             members: self.relays().iter().map(|relay| relay.address).chain(peers).collect(),
             observed_by_dht: self.observed_by_dht.borrow().clone(),
         }

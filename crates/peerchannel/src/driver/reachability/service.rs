@@ -4,12 +4,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_nat::UdpReach;
-use peerchannel_resolver::{DirectoryProof, ServiceAddress};
-use peerchannel_wire::RelayAddress;
+use peerchannel_resolver::{DirectoryProof, HostPort};
+use peerchannel_transport::Dial;
+use peerchannel_wire::{NodeId, RELAY_ALPN, RelayAddress};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::driver::discovery::Service;
 use crate::net::{Home, MeshEntry, NodeState, RelayTarget, first, relay_session};
 
 /// Hosts, and addresses of each host, that are tried.
@@ -25,7 +26,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::fro
 /// How often a session over a WebSocket tests whether UDP works.
 const UDP_TEST_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) async fn keep(node: Arc<NodeState>, mesh: Arc<MeshEntry>, service: Vec<ServiceAddress>) {
+pub(super) async fn keep(node: Arc<NodeState>, mesh: Arc<MeshEntry>, service: Service) {
     let (mut pause, mut network) = (BACKOFF.0, node.network.subscribe());
     loop {
         if let Some(home) = connect(&node, &mesh, &service).await {
@@ -46,13 +47,18 @@ pub(super) async fn keep(node: Arc<NodeState>, mesh: Arc<MeshEntry>, service: Ve
     }
 }
 
-async fn connect(node: &Arc<NodeState>, mesh: &Arc<MeshEntry>, service: &[ServiceAddress]) -> Option<Home> {
+async fn connect(node: &Arc<NodeState>, mesh: &Arc<MeshEntry>, service: &Service) -> Option<Home> {
     let mut hosts = JoinSet::new();
-    for (turn, instance) in (0..).zip(service.iter().take(HOSTS_MAX).cloned()) {
-        let (node, mesh) = (node.clone(), mesh.clone());
+    for (turn, instance) in (0..).zip(service.instances.iter().take(HOSTS_MAX).cloned()) {
+        let (node, mesh, mut proven) = (node.clone(), mesh.clone(), service.proven_key.clone());
         hosts.spawn(async move {
             sleep(STAGGER * turn).await;
-            connect_to_host(node, mesh, instance).await
+            let expected = match instance.proof {
+                Some(DirectoryProof::Key(key)) => Some(key),
+                Some(DirectoryProof::Name(_)) => *proven.wait_for(Option::is_some).await.ok()?,
+                None => None,
+            };
+            connect_to_host(node, mesh, instance.host, expected).await
         });
     }
     first(hosts).await
@@ -61,10 +67,9 @@ async fn connect(node: &Arc<NodeState>, mesh: &Arc<MeshEntry>, service: &[Servic
 async fn connect_to_host(
     node: Arc<NodeState>,
     mesh: Arc<MeshEntry>,
-    instance: ServiceAddress,
+    host: HostPort,
+    expected: Option<NodeId>,
 ) -> Option<Home> {
-    let ServiceAddress { host, proof } = instance;
-    let expected = if let Some(DirectoryProof::Key(key)) = proof { Some(key) } else { None };
     let addresses = match host.lookup().await {
         Ok(found) => found.into_iter().filter(|address| RelayAddress::new(*address).is_some()).collect(),
         // A proxy may still be able to resolve the name.
@@ -72,8 +77,11 @@ async fn connect_to_host(
     };
     let mut attempts = JoinSet::new();
     for (turn, address) in (0..).zip(addresses.into_iter().take(ADDRESSES_MAX)) {
-        let (node, mesh, target) =
-            (node.clone(), mesh.clone(), RelayTarget { address, host: host.host(), expected });
+        let (node, mesh, target) = (
+            node.clone(),
+            mesh.clone(),
+            RelayTarget { address, host: host.host(), expected, may_use_tcp: true },
+        );
         attempts.spawn(async move {
             sleep(STAGGER * turn).await;
             let session = relay_session(&node, &mesh, &target).await;
@@ -87,12 +95,12 @@ async fn connect_to_host(
 
 /// Completes when a session over a WebSocket could use UDP, which hole punching needs.
 async fn udp_works_again(node: &NodeState, home: &Home) {
-    if let Some((nat, address)) = node.nat.as_ref().zip(home.address).filter(|_| home.session.is_websocket())
-    {
-        while !matches!(nat.echo.test(address.get()).await, UdpReach::Open { .. }) {
+    if let Some(address) = home.address.filter(|_| home.session.is_websocket()) {
+        // A whole handshake, since some firewalls pass UDP but filter QUIC.
+        while node.endpoint.dial(Dial::to(address.get()).protocols(&[RELAY_ALPN])).await.is_err() {
             sleep(UDP_TEST_INTERVAL).await;
         }
     } else {
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 }
