@@ -100,7 +100,7 @@ impl PortMapper {
         self.mapping.clone()
     }
 
-    /// Releases the mapping, waiting at most 150 ms.
+    /// Releases the mapping, waiting at most 150 ms. Dropping the future leaves it to expire.
     pub async fn close(self) {
         let Self { stop, mut task, .. } = self;
         drop(stop);

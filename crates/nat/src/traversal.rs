@@ -125,7 +125,7 @@ impl Traversal {
     }
 
     /// Opens a session on a stream to a relay. The stream's connection must be of this endpoint and carry
-    /// nothing else. `websocket` is kept for as long as the session.
+    /// nothing else. `websocket` is kept for as long as the session. Dropping the future opens nothing.
     ///
     /// # Errors
     /// [`SessionError`].
@@ -185,7 +185,7 @@ impl Drop for Traversal {
 }
 
 impl PeerPath {
-    /// Dials the peer.
+    /// Dials the peer. Dropping the future gives the attempt up.
     ///
     /// # Errors
     /// [`ConnectError`].

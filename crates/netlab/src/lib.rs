@@ -5,6 +5,20 @@
 //! entered its namespace. `cargo xtask netlab` prints the tables, and the tests run a selection.
 //!
 //! Needs root, iproute2 and nftables. On other systems the crate is empty.
+//!
+//! ```
+//! # #[cfg(target_os = "linux")]
+//! # fn main() -> peerchannel_netlab::Result<()> {
+//! use peerchannel_netlab::{Access, Lab};
+//!
+//! let Ok(mut lab) = Lab::new() else { return Ok(()) }; // not root
+//! let home = lab.host(Access::Home)?;
+//! assert!(home.ip.is_private() && !home.router()?.ip.is_private());
+//! # Ok(())
+//! # }
+//! # #[cfg(not(target_os = "linux"))]
+//! # fn main() {}
+//! ```
 
 #![cfg(target_os = "linux")]
 #![allow(clippy::missing_errors_doc, reason = "every error is a sentence about a failed scenario")]

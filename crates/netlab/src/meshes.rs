@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 pub struct Survival {
     /// From the last member's start until all had the minimum degree.
     pub formed_after: Duration,
-    /// The least degree then.
+    /// The least number of links of a member then.
     pub degree_min: usize,
     /// Messages that arrived, each once and in order. That is all of them.
     pub deliveries: u64,

@@ -9,7 +9,7 @@ use crate::member::{Member, PATIENCE};
 use crate::service::Service;
 use crate::{Access, Lab, Result};
 
-/// The time within which every pair should be linked.
+/// The time within which every pair should be linked: one handshake timeout fits.
 pub const LINKED_WITHIN: Duration = Duration::from_secs(5);
 
 /// A link that cannot work any more has timed out after this long.

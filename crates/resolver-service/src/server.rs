@@ -210,7 +210,7 @@ impl Server {
     }
 
     /// Also serves clients whose network blocks UDP, by TLS and WebSocket on a TCP address, which it
-    /// returns with the port filled in. Clients try port 443 and the number of the UDP port.
+    /// returns with the port filled in. Clients try port 443 and the number of the UDP port. Cancel safe.
     ///
     /// # Errors
     /// Those of binding the address.

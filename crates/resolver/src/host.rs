@@ -61,7 +61,7 @@ impl HostPort {
         }
     }
 
-    /// The addresses it stands for now; at most 16, at least one.
+    /// The addresses it stands for now; at most 16, at least one. Cancel safe.
     ///
     /// # Errors
     /// What the operating system's resolver said, for people; also if it took over 5 s.

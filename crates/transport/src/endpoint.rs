@@ -276,6 +276,7 @@ impl Endpoint {
     }
 
     /// Like [`connect`](Self::connect), through a tunnel or with other protocols.
+    /// Dropping the future gives the attempt up.
     ///
     /// # Errors
     /// [`ConnectError`].

@@ -174,13 +174,13 @@ const _: () = assert!(INTERACTIVE_BODY_MAX <= BATCH_BYTES_MAX && BATCH_BYTES_MAX
 const _: () = assert!(32 * CHUNKS_MAX < FRAMED_BODY_MAX, "a manifest fits a frame");
 const _: () = assert!(BULK_FRAME_MAX < 1 << 28, "four varint bytes of length");
 
-/// Longest datagram that a relay forwards: Ethernet's MTU.
+/// Longest datagram that a relay forwards, in bytes: Ethernet's MTU fits.
 pub const RELAYED_DATAGRAM_MAX: usize = 1500;
 
-/// Longest frame between a relay and a client: a datagram with its header.
+/// Longest frame between a relay and a client, in bytes: a datagram with its header fits.
 pub const RELAY_FRAME_MAX: usize = 2048;
 
-/// Most directory services in a ticket.
+/// Most directory services in a ticket (a guess: a mesh has one, and the text stays short).
 pub const TICKET_DIRECTORIES_MAX: usize = 2;
 
 /// Longest URI of a directory service in a ticket, in bytes: a key and four IPv6 addresses fit.

@@ -18,7 +18,7 @@ use crate::relay::key;
 pub struct PathProbe {
     /// Selects the receiver's probe key.
     pub route: u64,
-    /// To be echoed; 0 if no reply is wanted.
+    /// A number to be echoed; 0 if no reply is wanted.
     pub challenge: u64,
     /// The challenge that this probe answers, or 0.
     pub response: u64,

@@ -96,7 +96,7 @@ impl WebSocketLink {
 }
 
 /// Runs a dial over UDP, and beside it one over a WebSocket if the first takes more than 500 ms or fails
-/// with an error for which `is_silence` holds. The first success wins.
+/// with an error for which `is_silence` holds. The first success wins. Dropping the future drops both.
 ///
 /// # Errors
 /// That of the UDP dial.

@@ -70,7 +70,7 @@ pub struct WebSocketListener {
 
 impl WebSocketListener {
     /// Listens on a TCP address for at most `clients_max` sockets at a time. One subnet may use half of
-    /// those that the others leave.
+    /// those that the others leave. Cancel safe.
     ///
     /// # Errors
     /// Those of binding the address.

@@ -211,7 +211,7 @@ impl Join {
         self.of_node("offer")
     }
 
-    /// See [`NodeOptions::congestion_control`].
+    /// See [`NodeOptions::congestion_control`]. Default: [`CongestionControl::LossTolerant`].
     pub fn congestion_control(mut self, algorithm: CongestionControl) -> Self {
         self.options = self.options.congestion_control(algorithm);
         self.of_node("congestion_control")
