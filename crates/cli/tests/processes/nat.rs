@@ -74,9 +74,13 @@ fn a_ticket_alone_joins_from_another_home_after_its_nodes_are_gone() {
 
     let place = Place::open();
     let by_file = format!("--ticket-file {}", place.secret("ticket", &ticket).display());
-    for (host, mesh, path) in [(&second, ticket.as_str(), "punched"), (&third, &by_file, "relayed")] {
+    // Two homes that dial each other at the same moment need no introduction, and their path is direct.
+    for (host, mesh, paths) in
+        [(&second, ticket.as_str(), &["punched", "direct"][..]), (&third, &by_file, &["relayed"])]
+    {
         let status = Proc::start("status", on(host, &format!("status {mesh} --open --json --watch=100ms")));
-        let is_linked = |link: &Value| link["node"] == ann.id() && link["path"] == path;
+        let is_linked =
+            |link: &Value| link["node"] == ann.id() && paths.iter().any(|path| link["path"] == *path);
         let seen = status.wait_from(0, "status", ONLINE, |event| {
             event["neighbors"].as_array().unwrap().iter().any(is_linked)
         });
@@ -186,7 +190,7 @@ fn doctor_names_the_kind_of_nat_and_a_path_mtu_that_is_too_small() {
 fn without_any_relay_doctor_reports_the_split_and_both_ends_of_a_transfer_say_why_it_stalls() {
     let Some(mut lab) = lab() else { return };
     let public = lab.public().unwrap();
-    let (_service, uri) = service(&public, "--no-relay");
+    let (directory, uri) = service(&public, "--no-relay --report 100ms");
     let [one, other, cut_off] = [Access::Symmetric; 3].map(|access| lab.host(access).unwrap());
     let hub = Proc::start(
         "hub",
@@ -206,6 +210,7 @@ fn without_any_relay_doctor_reports_the_split_and_both_ends_of_a_transfer_say_wh
     let receiver = start(&one, format!("receive-files m --dir {}", folder.display()));
     hub.wait("online", ONLINE);
     let sender = start(&other, format!("send-file m {}", file.display()));
+    directory.wait_from(0, "metrics", ONLINE, |event| event["registrations"] == 4);
     let said = doctor(&public, &uri);
     assert!(said.contains("1 of 4 registered nodes cannot be reached"), "{said}");
     receiver.wait_stderr("is stalled: ", ONLINE);
