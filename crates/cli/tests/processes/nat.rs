@@ -197,11 +197,11 @@ fn without_any_relay_doctor_reports_the_split_and_both_ends_of_a_transfer_say_wh
         on(&public, &format!("node m --open --no-relay --listen {}:4000 --resolver {uri}", public.ip)),
     );
     hub.addr();
-    cut_off.router().unwrap().nft("insert rule ip lab through udp dport 4000 drop").unwrap();
+    cut_off.router().unwrap().nft("insert rule ip lab through iifname lan udp dport != 4400 drop").unwrap();
     let _alone = node(&cut_off, &uri);
 
-    let place = Place::open();
-    let (file, folder) = (place.secret("file", "content"), place.path(""));
+    let (place, downloads) = (Place::open(), Place::open());
+    let (file, folder) = (place.secret("file", "content"), downloads.path(""));
     let start = |host, args: String| {
         let mut process = Proc::start("files", on(host, &format!("{args} --open --resolver {uri}")));
         process.expect_text();
@@ -211,7 +211,8 @@ fn without_any_relay_doctor_reports_the_split_and_both_ends_of_a_transfer_say_wh
     hub.wait("online", ONLINE);
     let sender = start(&other, format!("send-file m {}", file.display()));
     directory.wait_from(0, "metrics", ONLINE, |event| event["registrations"] == 4);
-    let said = doctor(&public, &uri);
+    // It would otherwise become the relay that the others lack.
+    let said = doctor(&public, &format!("{uri} --no-relay"));
     assert!(said.contains("1 of 4 registered nodes cannot be reached"), "{said}");
     receiver.wait_stderr("is stalled: ", ONLINE);
     assert!(receiver.stderr().contains("no answer"), "{}", receiver.stderr());
