@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use crate::object::Object;
 use crate::offer::{Author, Offer, Receipt};
 use crate::serve::serve;
 use crate::shares::{Role, Shares};
-use crate::stall::Expected;
+use crate::stall::{Expected, STALLED_AFTER, no_answer};
 
 /// Members that one object is given to at a time. They pass it on: more would divide this node's
 /// bandwidth, not multiply the mesh's (a guess).
@@ -530,7 +531,20 @@ async fn give(
 ) -> Receipt {
     let (mut pause, mut is_reported, started) = (OFFER_PAUSE, false, Instant::now());
     loop {
-        match channel.open_stream(member).await {
+        let mut report = |why: String| {
+            let stalled = ContentEvent::Stalled { info: offer.info.clone(), why };
+            is_reported = is_reported || events.try_send(stalled).is_ok();
+        };
+        let mut opening = pin!(channel.open_stream(member));
+        // A dial with introductions may take longer than the user should wait for a word.
+        let opened = match timeout(STALLED_AFTER, &mut opening).await {
+            Ok(opened) => opened,
+            Err(_) => {
+                report(no_answer(member));
+                opening.await
+            }
+        };
+        match opened {
             Ok(mut stream) => {
                 is_reported = false;
                 let sent = frames::write(&mut stream, Say::Offer(InfoFrame::from(offer)));
@@ -541,11 +555,7 @@ async fn give(
                     return receipt;
                 }
             }
-            Err(error) if !is_reported && started.elapsed() >= OFFER_GRACE => {
-                let why = format!("{}: {error}", member.short());
-                is_reported =
-                    events.try_send(ContentEvent::Stalled { info: offer.info.clone(), why }).is_ok();
-            }
+            Err(error) if started.elapsed() >= OFFER_GRACE => report(format!("{}: {error}", member.short())),
             Err(error) => tracing::debug!(member = %member.short(), %error, "not taken yet"),
         }
         tokio::time::sleep(pause).await;

@@ -14,6 +14,7 @@ use crate::bits::Bits;
 use crate::frames::{self, Say};
 use crate::object::{Object, Rejected};
 use crate::offer::Receipt;
+use crate::stall::no_answer;
 
 /// Members that an object is fetched from at a time.
 const SOURCES_MAX: usize = 4;
@@ -189,6 +190,8 @@ pub(crate) async fn fetch(
 }
 
 async fn dial(object: Arc<Object>, dialer: Dialer, holder: NodeId, stored: Stored) -> (NodeId, Ended) {
+    // A dial with introductions may outlast the time after which a stall is reported.
+    dialer.cause.send_modify(|cause| _ = cause.get_or_insert_with(|| no_answer(holder)));
     let mut stream = match dialer.channel.open_stream(holder).await {
         Ok(stream) => stream,
         Err(error) => {
@@ -196,6 +199,7 @@ async fn dial(object: Arc<Object>, dialer: Dialer, holder: NodeId, stored: Store
             return (holder, Ended::Busy);
         }
     };
+    dialer.cause.send_replace(None);
     let asked = timeout(PATIENCE, frames::write(&mut stream, Say::Fetch(object.info.key().to_vec().into())));
     if !matches!(asked.await, Ok(Ok(()))) {
         return (holder, Ended::Busy);

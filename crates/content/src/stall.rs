@@ -9,11 +9,16 @@ use tokio::time::Instant;
 
 use crate::info::{Info, Key};
 
-/// A transfer is stalled after this long without progress. By then a dial has failed and named the cause.
-const STALLED_AFTER: Duration = Duration::from_secs(8);
+/// A transfer is stalled after this long without progress. A piece takes less at 0.3 Mbit/s.
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(8);
 
 /// Members that are expected to fetch (a guess). Further ones are not watched.
 const EXPECTED_MAX: usize = 256;
+
+/// The cause while a dial is still waiting.
+pub(crate) fn no_answer(member: NodeId) -> String {
+    format!("no answer from {}, directly or through a relay", member.short())
+}
 
 /// The progress of one download.
 pub(crate) struct Stall {
