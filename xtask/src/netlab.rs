@@ -1,8 +1,13 @@
 //! Runs the NAT and WAN scenarios of `crates/netlab` in an optimized build.
 
-use crate::process::{self, cargo};
+use std::process::Command;
+
+use crate::process::{self, cargo, target_dir};
 
 /// Runs `cargo xtask netlab ARGS`. The lab parses its own options.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
-    process::run(cargo(&["run", "--release", "--locked", "--package", "peerchannel-netlab", "--"]).args(args))
+    // With the command's package selected too, the dependencies are those of `cargo build --release`.
+    let packages = ["--package", "peerchannel-cli", "--package", "peerchannel-netlab"];
+    process::run(cargo(&["build", "--release", "--locked", "--bin", "netlab"]).args(packages))?;
+    process::run(Command::new(target_dir()?.join("release/netlab")).args(args))
 }
