@@ -24,13 +24,6 @@ pub enum ContentEvent {
         /// Bytes that are here.
         here: u64,
     },
-    /// A transfer to or from this node has made no progress for several seconds. It is still retried.
-    Stalled {
-        /// The object.
-        info: Info,
-        /// The cause, for people.
-        why: String,
-    },
     /// All of it is here and verified.
     Received {
         /// The object.
@@ -66,5 +59,12 @@ pub enum ContentEvent {
         info: Info,
         /// The member.
         member: NodeId,
+    },
+    /// A transfer to or from this node has made no progress for several seconds. It is still retried.
+    Stalled {
+        /// The object.
+        info: Info,
+        /// The cause, for people.
+        why: String,
     },
 }
