@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::limits::DIRECT_PAYLOAD_MAX;
-use peerchannel_wire::{ControlFrame, LinkKind, LinkPurpose, MemberStatus, NodeId};
+use peerchannel_wire::{
+    ControlFrame, DisconnectReason, Extension, LinkKind, LinkPurpose, MemberStatus, NodeId,
+};
 
 use super::{Direct, Env};
 use crate::context::{Context, Dial, DialPurpose, Leaving, Timer};
 use crate::input::{Candidate, LinkId};
 use crate::links::LinkState;
-use crate::output::{DirectError, Event, Output};
+use crate::output::{DirectError, Event, Farewell, Output};
 use crate::time::Time;
 
 /// Direct messages that may wait for their acknowledgement: with 32 KiB each, 32 MiB.
@@ -30,6 +32,12 @@ pub(crate) struct Pending {
     payload: Option<Bytes>,
     /// The link it was sent on.
     sent: Option<LinkId>,
+}
+
+/// Whether only the link ends: the two nodes are still willing to exchange messages.
+fn is_routine(reason: DisconnectReason) -> bool {
+    use DisconnectReason::{DuplicateNeighbor, Idle, NotUsefulNeighbor};
+    matches!(reason, DuplicateNeighbor | NotUsefulNeighbor | Idle)
 }
 
 impl Direct {
@@ -200,9 +208,83 @@ impl Direct {
         }
     }
 
+    /// Sends a link's farewell. A routine one waits for the acknowledgements that are due, because
+    /// nothing is read from the link afterwards.
+    pub(crate) fn finish_link(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
+        let routine = matches!(&farewell, Farewell::Disconnect(disconnect) if is_routine(disconnect.reason));
+        if routine && self.awaits_ack(link) {
+            self.farewells.insert(link, farewell);
+        } else {
+            cx.push_output(Output::Finish { link, farewell });
+        }
+    }
+
+    /// A link whose farewell waits still carries direct messages: the peer's may be waiting too.
+    pub(crate) fn on_finishing_link(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        id: LinkId,
+        frame: ControlFrame,
+    ) {
+        if !self.farewells.contains_key(&id) {
+            return;
+        }
+        match frame {
+            ControlFrame::Direct { nonce, payload } if nonce != Extension::NONCE => {
+                self.on_direct(env, now, id, nonce, payload);
+            }
+            ControlFrame::DirectAck { nonce } => self.on_direct_ack(env.cx, id, nonce),
+            ControlFrame::Disconnect(disconnect) => self.on_disconnect(env, now, id, disconnect.reason),
+            _ => {}
+        }
+    }
+
+    /// The peer acknowledges all that it accepts before its Disconnect, so the rest can be sent again
+    /// without being delivered twice.
+    pub(crate) fn on_disconnect(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        id: LinkId,
+        reason: DisconnectReason,
+    ) {
+        let Some(peer) = env.links.get(id).map(|link| link.peer) else { return };
+        if !is_routine(reason) || !self.awaits_ack(id) {
+            return;
+        }
+        for pending in self.pending.values_mut().filter(|pending| pending.sent == Some(id)) {
+            pending.sent = None;
+        }
+        self.release_farewell(env.cx, id);
+        if let Some(link) = env.links.up_to(peer).map(|link| link.id) {
+            return self.send_waiting_directs(env, now, peer, link);
+        }
+        env.cx.timers.set_by(Timer::Introduce(peer), now + HEAD_START);
+        match self.way_to(env, peer) {
+            Ok(candidate) if !env.links.reaches(peer) => self.dial_for_direct(env, peer, candidate),
+            Ok(_) | Err(DirectError::Unreachable) => {}
+            Err(error) => self.fail_directs(env.cx, |p| p.to == peer && p.sent.is_none(), error),
+        }
+    }
+
+    fn awaits_ack(&self, link: LinkId) -> bool {
+        self.pending.values().any(|pending| pending.sent == Some(link))
+    }
+
+    fn release_farewell(&mut self, cx: &mut Context, link: LinkId) {
+        if self.farewells.contains_key(&link)
+            && !self.awaits_ack(link)
+            && let Some(farewell) = self.farewells.remove(&link)
+        {
+            cx.push_output(Output::Finish { link, farewell });
+        }
+    }
+
     /// The link broke: what was not acknowledged may or may not have arrived.
     pub(crate) fn forget_link(&mut self, cx: &mut Context, id: LinkId) {
         self.introduction_limits.remove(id);
+        self.farewells.remove(&id);
         self.fail_directs(cx, |pending| pending.sent == Some(id), DirectError::Lost);
     }
 
@@ -284,7 +366,9 @@ impl Direct {
     }
 
     fn finish_direct(&mut self, cx: &mut Context, token: u64, result: Result<(), DirectError>) {
-        self.pending.remove(&token);
+        if let Some(link) = self.pending.remove(&token).and_then(|pending| pending.sent) {
+            self.release_farewell(cx, link);
+        }
         cx.timers.cancel(&Timer::Direct(token));
         cx.emit(Event::DirectDone { token, result });
     }

@@ -16,8 +16,10 @@ use std::collections::BTreeMap;
 use self::hole_punching::Introductions;
 use self::messages::Pending;
 use crate::context::{Context, TokenBucket};
+use crate::input::LinkId;
 use crate::links::{Links, PerLink};
 use crate::membership::Membership;
+use crate::output::Farewell;
 use crate::overlay::Overlay;
 use crate::policy::Policy;
 
@@ -27,6 +29,8 @@ pub(crate) struct Direct {
     next_token: u64,
     /// Messages that are not acknowledged yet, by token.
     pending: BTreeMap<u64, Pending>,
+    /// Farewells that wait for the acknowledgements of their links.
+    farewells: BTreeMap<LinkId, Farewell>,
     introductions: Introductions,
     /// Limits each neighbor's own introductions, and those that it forwards.
     introduction_limits: PerLink<(TokenBucket, TokenBucket)>,

@@ -8,7 +8,7 @@ use super::Links;
 use super::link::LinkState;
 use crate::context::{Context, Timer};
 use crate::input::{DialId, LinkId};
-use crate::output::{Farewell, NeighborLoss, Output};
+use crate::output::NeighborLoss;
 use crate::time::Time;
 
 /// How long messages may still come after a Disconnect.
@@ -35,17 +35,15 @@ impl Links {
         }
     }
 
-    /// Sends a farewell. Returns whether the application counted the peer as a neighbor until now.
-    pub(crate) fn finish(&mut self, cx: &mut Context, now: Time, id: LinkId, farewell: Farewell) -> bool {
-        let Some(link) = self.get_mut(id).filter(|link| link.state != LinkState::Finishing) else {
-            return false;
-        };
+    /// Takes a link out of use for its farewell. Returns whether the application counted the peer as a
+    /// neighbor until now, or `None` if no farewell is due.
+    pub(crate) fn finish(&mut self, cx: &mut Context, now: Time, id: LinkId) -> Option<bool> {
+        let link = self.get_mut(id).filter(|link| link.state != LinkState::Finishing)?;
         let was_present = link.is_present();
         link.state = LinkState::Finishing;
         cx.timers.cancel_link(id);
         cx.timers.set(Timer::Link(id), now + DRAIN_LIMIT + DRAIN_LIMIT);
-        cx.push_output(Output::Finish { link: id, farewell });
-        was_present
+        Some(was_present)
     }
 
     /// The peer sent Disconnect. Returns whether messages may still arrive on its data lanes.

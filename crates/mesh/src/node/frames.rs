@@ -23,7 +23,9 @@ impl Node {
         self.links.note_heard(now, id);
         let Some(link) = self.links.get(id) else { return };
         match (&link.state, frame) {
-            (LinkState::Finishing, _) => {}
+            (LinkState::Finishing, frame) => {
+                self.direct.on_finishing_link(&mut direct_env!(self), now, id, frame);
+            }
             (LinkState::Awaiting, ControlFrame::Connect(connect)) if !link.opened_by_us() => {
                 self.on_connect(now, id, connect);
             }

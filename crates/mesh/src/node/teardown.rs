@@ -5,6 +5,7 @@ use peerchannel_wire::{Disconnect, DisconnectReason, Epoch, LinkPurpose, NodeId,
 use super::Node;
 use crate::broadcast::broadcast_env;
 use crate::context::Leaving;
+use crate::direct::direct_env;
 use crate::history::history_env;
 use crate::input::{LinkId, LinkLoss};
 use crate::links::{Link, LinkState};
@@ -60,7 +61,9 @@ impl Node {
     }
 
     fn farewell(&mut self, now: Time, id: LinkId, farewell: Farewell) {
-        if self.links.finish(&mut self.cx, now, id, farewell) {
+        let Some(was_present) = self.links.finish(&mut self.cx, now, id) else { return };
+        self.direct.finish_link(&mut self.cx, id, farewell);
+        if was_present {
             self.after_link_down(now, id);
         }
     }
@@ -105,6 +108,7 @@ impl Node {
         self.broadcast.lose_edges(&mut broadcast_env!(self), now, id);
         self.publish.lose_calls(&mut publish_env!(self), now, id);
         self.broadcast.forget_uploads(&mut broadcast_env!(self), now, id);
+        self.direct.on_disconnect(&mut direct_env!(self), now, id, disconnect.reason);
         if !pending {
             self.end_draining(now, id);
         }

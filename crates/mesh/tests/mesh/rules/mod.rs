@@ -2,6 +2,7 @@
 
 mod amplification;
 mod candidates;
+mod direct;
 mod epochs;
 mod failure;
 mod far;
