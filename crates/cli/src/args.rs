@@ -9,6 +9,7 @@ mod general;
 mod layers;
 mod mesh;
 
+use std::ffi::OsString;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -247,13 +248,14 @@ as --count have it and nobody is still fetching. Members that do not run `receiv
 
   peerchannel send-file kitchen film.mp4 --password-file kitchen.pass
   peerchannel send-file ops release.tar --count 20 --timeout 10m --password-env OPS_PASSWORD")]
-#[command(allow_missing_positional = true)]
+#[command(override_usage = "peerchannel send-file [OPTIONS] [MESH] <FILE>")]
 pub(crate) struct SendFileArgs {
     /// The mesh's name, or a ticket; may be left out with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
-    pub(crate) mesh: Option<String>,
+    #[arg(value_name = "MESH")]
+    first: OsString,
     /// The file
-    pub(crate) file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "ticket_file")]
+    second: Option<PathBuf>,
     /// Only to this member: its name, or its node id
     #[arg(long, value_name = "MEMBER", conflicts_with = "count")]
     pub(crate) to: Option<String>,
@@ -268,6 +270,15 @@ pub(crate) struct SendFileArgs {
     pub(crate) channel: String,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
+}
+
+impl SendFileArgs {
+    /// The mesh and the file. clap's `allow_missing_positional` would reject options between the two.
+    pub(crate) fn operands(&self) -> Result<(Option<String>, PathBuf), &'static str> {
+        let Some(file) = &self.second else { return Ok((None, PathBuf::from(&self.first))) };
+        let mesh = self.first.to_str().ok_or("the mesh's name is not valid UTF-8")?;
+        Ok((Some(mesh.to_owned()), file.clone()))
+    }
 }
 
 /// `receive-files`.
@@ -553,5 +564,21 @@ mod tests {
     fn two_credentials_in_one_place_are_a_usage_fault() {
         let parsed = Cli::try_parse_from(["peerchannel", "members", "m", "--open", "--password-file", "f"]);
         assert!(parsed.unwrap_err().to_string().contains("--password-file"));
+    }
+
+    #[test]
+    fn send_file_takes_options_before_between_and_after_its_operands() {
+        let parse = |line: &str| {
+            let cli = Cli::try_parse_from(format!("peerchannel send-file {line}").split(' '))?;
+            let Command::SendFile(args) = cli.command else { panic!("another command") };
+            Ok::<_, clap::Error>(args.operands().unwrap())
+        };
+        for line in ["--open m f", "m --open f", "m --count 2 f", "m f --open", "m --ticket-file t f"] {
+            assert_eq!(parse(line).unwrap(), (Some("m".into()), "f".into()), "{line}");
+        }
+        for line in ["--ticket-file t f", "f --ticket-file t"] {
+            assert_eq!(parse(line).unwrap(), (None, "f".into()), "{line}");
+        }
+        assert!(parse("m --open").unwrap_err().to_string().contains("<FILE>"));
     }
 }

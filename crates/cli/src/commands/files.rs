@@ -27,18 +27,14 @@ const UNANSWERED: Duration = Duration::from_secs(8);
 /// Gives a file until enough members have it.
 pub(super) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
-    if !args.file.is_file() {
-        let why = if args.file.exists() { "not a file" } else { "there is no such file" };
-        return Err(Failure::runtime(format!("{}: {why}", args.file.display())));
+    let (name, file) = args.operands().map_err(Failure::usage)?;
+    if !file.is_file() {
+        let why = if file.exists() { "not a file" } else { "there is no such file" };
+        return Err(Failure::runtime(format!("{}: {why}", file.display())));
     }
-    let Some(mesh) = session::join_as(
-        peerchannel::Role::Transient,
-        args.mesh.as_deref(),
-        args.options,
-        settings,
-        &mut stop,
-    )
-    .await?
+    let Some(mesh) =
+        session::join_as(peerchannel::Role::Transient, name.as_deref(), args.options, settings, &mut stop)
+            .await?
     else {
         return Err(Failure::runtime(format!("interrupted: 0 of {} members have it", args.count)));
     };
@@ -47,7 +43,7 @@ pub(super) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
     mesh.channel(channel.as_str()).take_custody().await?;
     let mut given = Given::default();
     let sent = tokio::select! {
-        sent = give(&mesh, contents, args.file, args.to.as_deref(), args.count, &mut given) => sent,
+        sent = give(&mesh, contents, file, args.to.as_deref(), args.count, &mut given) => sent,
         () = after(args.timeout) => {
             let waited = args.timeout.unwrap_or_default();
             if mesh.is_online() { Err(Failure::runtime(format!("not given within {}", duration_text(waited)))) }
