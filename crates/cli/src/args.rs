@@ -251,8 +251,8 @@ as --count have it and nobody is still fetching. Members that do not run `receiv
 #[command(override_usage = "peerchannel send-file [OPTIONS] [MESH] <FILE>")]
 pub(crate) struct SendFileArgs {
     /// The mesh's name, or a ticket; may be left out with --ticket-file
-    #[arg(value_name = "MESH")]
-    first: OsString,
+    #[arg(value_name = "MESH", required_unless_present = "ticket_file")]
+    first: Option<OsString>,
     /// The file
     #[arg(value_name = "FILE", required_unless_present = "ticket_file")]
     second: Option<PathBuf>,
@@ -275,8 +275,9 @@ pub(crate) struct SendFileArgs {
 impl SendFileArgs {
     /// The mesh and the file. clap's `allow_missing_positional` would reject options between the two.
     pub(crate) fn operands(&self) -> Result<(Option<String>, PathBuf), &'static str> {
-        let Some(file) = &self.second else { return Ok((None, PathBuf::from(&self.first))) };
-        let mesh = self.first.to_str().ok_or("the mesh's name is not valid UTF-8")?;
+        let first = self.first.as_ref().ok_or("name the file to send")?;
+        let Some(file) = &self.second else { return Ok((None, PathBuf::from(first))) };
+        let mesh = first.to_str().ok_or("the mesh's name is not valid UTF-8")?;
         Ok((Some(mesh.to_owned()), file.clone()))
     }
 }

@@ -18,6 +18,15 @@ use crate::time::Time;
 /// Direct messages that may wait for their acknowledgement: with 32 KiB each, 32 MiB.
 const PENDING_MAX: usize = 1024;
 
+/// Unacknowledged bytes on one link: half of the control queue, which ends the link when it overflows.
+const WINDOW_BYTES: usize = 128 * 1024;
+
+/// What a message takes of the control queue beside its payload.
+const FRAME_BYTES: usize = 96;
+
+/// Links that one message may be sent on. A peer that keeps ending them cannot cause more dials.
+const ATTEMPTS_MAX: u8 = 3;
+
 /// How long a direct message may take in all.
 const DIRECT_LIMIT: Duration = Duration::from_secs(10);
 
@@ -32,12 +41,26 @@ pub(crate) struct Pending {
     payload: Option<Bytes>,
     /// The link it was sent on.
     sent: Option<LinkId>,
+    attempts: u8,
+}
+
+impl Pending {
+    fn cost(&self) -> usize {
+        self.payload.as_ref().map_or(0, |payload| payload.len() + FRAME_BYTES)
+    }
 }
 
 /// Whether only the link ends: the two nodes are still willing to exchange messages.
 fn is_routine(reason: DisconnectReason) -> bool {
     use DisconnectReason::{DuplicateNeighbor, Idle, NotUsefulNeighbor};
     matches!(reason, DuplicateNeighbor | NotUsefulNeighbor | Idle)
+}
+
+/// Whether a link to a node is up or being made.
+fn is_dialed(env: &Env<'_>, node: NodeId) -> bool {
+    let ends = |state: &LinkState| matches!(state, LinkState::Draining(_) | LinkState::Finishing);
+    env.links.iter().any(|link| link.peer == node && !ends(&link.state))
+        || env.cx.dials.values().any(|dial| dial.node == Some(node))
 }
 
 impl Direct {
@@ -96,11 +119,13 @@ impl Direct {
             return Err(DirectError::TooMany(PENDING_MAX));
         }
         let link = env.links.up_to(to).map(|link| link.id);
-        let is_dialed = || env.links.reaches(to) || env.cx.dials.values().any(|dial| dial.node == Some(to));
+
         if link.is_none() {
             match way {
-                Ok(candidate) if !is_dialed() => self.dial_for_direct(env, to, candidate),
-                Err(error) if !is_dialed() && !self.ask_for_introduction(env, now, to) => return Err(error),
+                Ok(candidate) if !is_dialed(env, to) => self.dial_for_direct(env, to, candidate),
+                Err(error) if !is_dialed(env, to) && !self.ask_for_introduction(env, now, to) => {
+                    return Err(error);
+                }
                 _ => {}
             }
             // Also where it is being dialed for another purpose, which may come to nothing.
@@ -117,7 +142,7 @@ impl Direct {
     fn expect(&mut self, cx: &mut Context, now: Time, to: NodeId, payload: Option<Bytes>) -> u64 {
         let token = self.next_token;
         self.next_token += 1;
-        self.pending.insert(token, Pending { to, payload, sent: None });
+        self.pending.insert(token, Pending { to, payload, sent: None, attempts: 0 });
         cx.timers.set(Timer::Direct(token), now + DIRECT_LIMIT);
         token
     }
@@ -161,23 +186,49 @@ impl Direct {
         Ok(Candidate { node: Some(member), addresses: address.addresses().to_vec() })
     }
 
+    /// Sends what waits for a peer, as far as the window allows. To keep the order, messages wait while
+    /// earlier ones are unacknowledged on another link.
     pub(crate) fn send_waiting_directs(&mut self, env: &mut Env<'_>, now: Time, peer: NodeId, id: LinkId) {
-        let waiting: Vec<(u64, Option<Bytes>)> = self
-            .pending
-            .iter_mut()
-            .filter(|(_, pending)| pending.to == peer && pending.sent.is_none())
-            .map(|(token, pending)| {
-                pending.sent = Some(id);
-                (*token, pending.payload.clone())
-            })
-            .collect();
-        for (nonce, payload) in waiting {
-            match payload {
-                Some(payload) => env.cx.send_control(id, ControlFrame::Direct { nonce, payload }),
-                None => self.finish_direct(env.cx, nonce, Ok(())),
+        let in_flight =
+            || self.pending.values().filter(|pending| pending.to == peer && pending.sent.is_some());
+        let mut open = in_flight().all(|pending| pending.sent == Some(id));
+        let mut bytes: usize = in_flight().map(Pending::cost).sum();
+        let mut linked = Vec::new();
+        let waiting =
+            self.pending.iter_mut().filter(|(_, pending)| pending.to == peer && pending.sent.is_none());
+        for (&nonce, pending) in waiting {
+            bytes += pending.cost();
+            open &= bytes <= WINDOW_BYTES;
+            match &pending.payload {
+                None => linked.push(nonce),
+                Some(payload) if open => {
+                    env.cx.send_control(id, ControlFrame::Direct { nonce, payload: payload.clone() });
+                    pending.sent = Some(id);
+                    pending.attempts += 1;
+                }
+                Some(_) => {}
             }
         }
+        for token in linked {
+            self.finish_direct(env.cx, token, Ok(()));
+        }
         env.links.keep_direct_link(env.cx, now, id);
+    }
+
+    /// Messages to a peer are no longer in flight: those that wait go on, over a new link if need be.
+    fn send_next(&mut self, env: &mut Env<'_>, now: Time, peer: NodeId) {
+        if !self.wants(peer) {
+            return;
+        }
+        if let Some(link) = env.links.up_to(peer).map(|link| link.id) {
+            return self.send_waiting_directs(env, now, peer, link);
+        }
+        env.cx.timers.set_by(Timer::Introduce(peer), now + HEAD_START);
+        match self.way_to(env, peer) {
+            Ok(candidate) if !is_dialed(env, peer) => self.dial_for_direct(env, peer, candidate),
+            Ok(_) | Err(DirectError::Unreachable) => {}
+            Err(error) => self.fail_directs(env.cx, |p| p.to == peer && p.sent.is_none(), error),
+        }
     }
 
     pub(crate) fn on_direct(
@@ -195,16 +246,19 @@ impl Direct {
         env.links.keep_direct_link(env.cx, now, from);
     }
 
-    pub(crate) fn on_direct_ack(&mut self, cx: &mut Context, from: LinkId, nonce: u64) {
-        if self.pending.get(&nonce).is_some_and(|pending| pending.sent == Some(from)) {
-            self.finish_direct(cx, nonce, Ok(()));
-        }
+    pub(crate) fn on_direct_ack(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, nonce: u64) {
+        let sent_here = self.pending.get(&nonce).filter(|pending| pending.sent == Some(from));
+        let Some(peer) = sent_here.map(|pending| pending.to) else { return };
+        self.finish_direct(env.cx, nonce, Ok(()));
+        self.send_next(env, now, peer);
     }
 
-    pub(crate) fn on_direct_deadline(&mut self, cx: &mut Context, token: u64) {
-        if let Some(pending) = self.pending.get(&token) {
-            let error = if pending.sent.is_some() { DirectError::Lost } else { DirectError::Unreachable };
-            self.finish_direct(cx, token, Err(error));
+    pub(crate) fn on_direct_deadline(&mut self, env: &mut Env<'_>, now: Time, token: u64) {
+        let Some(&Pending { to, sent, .. }) = self.pending.get(&token) else { return };
+        let error = if sent.is_some() { DirectError::Lost } else { DirectError::Unreachable };
+        self.finish_direct(env.cx, token, Err(error));
+        if sent.is_some() {
+            self.send_next(env, now, to);
         }
     }
 
@@ -213,10 +267,29 @@ impl Direct {
     pub(crate) fn finish_link(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
         let routine = matches!(&farewell, Farewell::Disconnect(disconnect) if is_routine(disconnect.reason));
         if routine && self.awaits_ack(link) {
-            self.farewells.insert(link, farewell);
+            self.farewells.insert(link, Some(farewell));
         } else {
             cx.push_output(Output::Finish { link, farewell });
         }
+    }
+
+    /// A fault ends a link whose routine farewell waits. The peer must not take it for routine: an
+    /// acknowledgement may have been dropped, and it would send that message again.
+    pub(crate) fn override_farewell(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
+        let fault = matches!(&farewell, Farewell::Disconnect(disconnect) if !is_routine(disconnect.reason));
+        if fault && self.farewells.get_mut(&link).and_then(Option::take).is_some() {
+            cx.push_output(Output::Finish { link, farewell });
+        }
+    }
+
+    /// A finishing link has reached its deadline. Returns whether its farewell was delayed, and so
+    /// needs more time.
+    pub(crate) fn end_delay(&mut self, cx: &mut Context, link: LinkId) -> bool {
+        let Some(delayed) = self.farewells.remove(&link) else { return false };
+        if let Some(farewell) = delayed {
+            cx.push_output(Output::Finish { link, farewell });
+        }
+        true
     }
 
     /// A link whose farewell waits still carries direct messages: the peer's may be waiting too.
@@ -227,14 +300,14 @@ impl Direct {
         id: LinkId,
         frame: ControlFrame,
     ) {
-        if !self.farewells.contains_key(&id) {
+        if self.farewells.get(&id).is_none_or(Option::is_none) {
             return;
         }
         match frame {
             ControlFrame::Direct { nonce, payload } if nonce != Extension::NONCE => {
                 self.on_direct(env, now, id, nonce, payload);
             }
-            ControlFrame::DirectAck { nonce } => self.on_direct_ack(env.cx, id, nonce),
+            ControlFrame::DirectAck { nonce } => self.on_direct_ack(env, now, id, nonce),
             ControlFrame::Disconnect(disconnect) => self.on_disconnect(env, now, id, disconnect.reason),
             _ => {}
         }
@@ -257,15 +330,9 @@ impl Direct {
             pending.sent = None;
         }
         self.release_farewell(env.cx, id);
-        if let Some(link) = env.links.up_to(peer).map(|link| link.id) {
-            return self.send_waiting_directs(env, now, peer, link);
-        }
-        env.cx.timers.set_by(Timer::Introduce(peer), now + HEAD_START);
-        match self.way_to(env, peer) {
-            Ok(candidate) if !env.links.reaches(peer) => self.dial_for_direct(env, peer, candidate),
-            Ok(_) | Err(DirectError::Unreachable) => {}
-            Err(error) => self.fail_directs(env.cx, |p| p.to == peer && p.sent.is_none(), error),
-        }
+        let exhausted = |p: &Pending| p.to == peer && p.sent.is_none() && p.attempts >= ATTEMPTS_MAX;
+        self.fail_directs(env.cx, exhausted, DirectError::Unreachable);
+        self.send_next(env, now, peer);
     }
 
     fn awaits_ack(&self, link: LinkId) -> bool {
@@ -275,22 +342,26 @@ impl Direct {
     fn release_farewell(&mut self, cx: &mut Context, link: LinkId) {
         if self.farewells.contains_key(&link)
             && !self.awaits_ack(link)
-            && let Some(farewell) = self.farewells.remove(&link)
+            && let Some(farewell) = self.farewells.get_mut(&link).and_then(Option::take)
         {
             cx.push_output(Output::Finish { link, farewell });
         }
     }
 
     /// The link broke: what was not acknowledged may or may not have arrived.
-    pub(crate) fn forget_link(&mut self, cx: &mut Context, id: LinkId) {
+    pub(crate) fn forget_link(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         self.introduction_limits.remove(id);
         self.farewells.remove(&id);
-        self.fail_directs(cx, |pending| pending.sent == Some(id), DirectError::Lost);
+        let Some(peer) = self.pending.values().find(|pending| pending.sent == Some(id)).map(|p| p.to) else {
+            return;
+        };
+        self.fail_directs(env.cx, |pending| pending.sent == Some(id), DirectError::Lost);
+        self.send_next(env, now, peer);
     }
 
     /// A member that was dialed for them did not answer: it may be able to dial this node.
     pub(crate) fn no_way_to(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
-        if self.wants(node) && !self.ask_for_introduction(env, now, node) {
+        if self.wants(node) && env.links.up_to(node).is_none() && !self.ask_for_introduction(env, now, node) {
             self.fail_waiting_directs(env.cx, node);
         }
     }
@@ -300,7 +371,7 @@ impl Direct {
         if !self.wants(node) {
             return;
         }
-        if !env.links.reaches(node) {
+        if !env.links.reaches(node) && env.links.up_to(node).is_none() {
             self.ask_for_introduction(env, now, node);
         }
         // A link that is being made may come to nothing, and an answer may be lost.
@@ -317,7 +388,7 @@ impl Direct {
 
     /// A member refused a link. Whoever has enough neighbors may still take a message.
     pub(crate) fn refused_by(&mut self, env: &mut Env<'_>, peer: NodeId, purpose: LinkPurpose) {
-        if !self.wants(peer) || env.links.reaches(peer) {
+        if !self.wants(peer) || env.links.reaches(peer) || env.links.up_to(peer).is_some() {
             return;
         }
         match self.way_to(env, peer) {
@@ -387,7 +458,7 @@ impl Direct {
         env.cx.push_output(Output::Dial { dial, candidate });
     }
 
-    /// Whether something waits for a link to a member.
+    /// Whether something waits for a link to a member, or for room in its window.
     pub(super) fn wants(&self, node: NodeId) -> bool {
         self.pending.values().any(|pending| pending.to == node && pending.sent.is_none())
     }

@@ -6,6 +6,7 @@
 //!
 //! # Invariants
 //! - Every accepted message ends in exactly one `Event::DirectDone`.
+//! - Messages to one member arrive in order and at most once.
 //! - Pending messages and introductions are bounded, and so is the rate of dials that others can cause.
 
 mod hole_punching;
@@ -29,8 +30,8 @@ pub(crate) struct Direct {
     next_token: u64,
     /// Messages that are not acknowledged yet, by token.
     pending: BTreeMap<u64, Pending>,
-    /// Farewells that wait for the acknowledgements of their links.
-    farewells: BTreeMap<LinkId, Farewell>,
+    /// Farewells that wait for the acknowledgements of their links. `None`: it waited, and is sent.
+    farewells: BTreeMap<LinkId, Option<Farewell>>,
     introductions: Introductions,
     /// Limits each neighbor's own introductions, and those that it forwards.
     introduction_limits: PerLink<(TokenBucket, TokenBucket)>,

@@ -35,10 +35,10 @@ fn only_the_link_that_carried_a_message_can_acknowledge_or_lose_it() {
     let (mut direct, env) = (Direct::default(), &mut direct_env!(lower));
     let token = direct.send_direct(env, Time::ZERO, NodeId::from_bytes([1; 32]), "x".into()).unwrap();
     env.cx.outputs.clear();
-    direct.on_direct_ack(env.cx, other, token);
-    direct.forget_link(env.cx, other);
+    direct.on_direct_ack(env, Time::ZERO, other, token);
+    direct.forget_link(env, Time::ZERO, other);
     assert!(env.cx.outputs.is_empty());
-    direct.forget_link(env.cx, carrier);
+    direct.forget_link(env, Time::ZERO, carrier);
     let lost = Event::DirectDone { token, result: Err(DirectError::Lost) };
     assert!(matches!(env.cx.outputs.pop_front(), Some(Output::Event(event)) if event == lost));
 }

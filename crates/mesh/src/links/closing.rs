@@ -14,6 +14,9 @@ use crate::time::Time;
 /// How long messages may still come after a Disconnect.
 const DRAIN_LIMIT: Duration = Duration::from_secs(2);
 
+/// How long a farewell may take.
+pub(crate) const FINISH_LIMIT: Duration = DRAIN_LIMIT.saturating_mul(2);
+
 /// What was known about a link when it closed.
 pub(crate) struct Closed {
     pub(crate) peer: NodeId,
@@ -42,7 +45,7 @@ impl Links {
         let was_present = link.is_present();
         link.state = LinkState::Finishing;
         cx.timers.cancel_link(id);
-        cx.timers.set(Timer::Link(id), now + DRAIN_LIMIT + DRAIN_LIMIT);
+        cx.timers.set(Timer::Link(id), now + FINISH_LIMIT);
         Some(was_present)
     }
 

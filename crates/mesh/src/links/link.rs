@@ -23,8 +23,8 @@
 //! A node that leaves or suspends closes links that are not yet up without a farewell. A link that is
 //! neither up nor refused after 10 s is closed, and a transport failure closes it in any state. So does a
 //! frame that the state does not allow, except that Draining ignores control frames and Finishing ignores
-//! all frames (docs/protocol.md section 3). A duplicate link that the peer dropped stays in Draining while
-//! its replacement is set up.
+//! all but those of direct messages (docs/protocol.md sections 3 and 5.6). A duplicate link that the peer
+//! dropped stays in Draining while its replacement is set up.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub(crate) enum LinkState {
     Up,
     /// Their Disconnect came; their data lanes may still bring messages.
     Draining(DisconnectReason),
-    /// Our farewell is on its way; nothing more is sent or believed.
+    /// Our farewell is on its way, or waits for the acknowledgements of direct messages.
     Finishing,
 }
 

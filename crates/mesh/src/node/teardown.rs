@@ -4,11 +4,11 @@ use peerchannel_wire::{Disconnect, DisconnectReason, Epoch, LinkPurpose, NodeId,
 
 use super::Node;
 use crate::broadcast::broadcast_env;
-use crate::context::Leaving;
+use crate::context::{Leaving, Timer};
 use crate::direct::direct_env;
 use crate::history::history_env;
 use crate::input::{LinkId, LinkLoss};
-use crate::links::{Link, LinkState};
+use crate::links::{FINISH_LIMIT, Link, LinkState};
 use crate::membership::membership_env;
 use crate::output::{CloseCause, Event, Farewell, NeighborLoss, Output};
 use crate::overlay::overlay_env;
@@ -61,7 +61,9 @@ impl Node {
     }
 
     fn farewell(&mut self, now: Time, id: LinkId, farewell: Farewell) {
-        let Some(was_present) = self.links.finish(&mut self.cx, now, id) else { return };
+        let Some(was_present) = self.links.finish(&mut self.cx, now, id) else {
+            return self.direct.override_farewell(&mut self.cx, id, farewell);
+        };
         self.direct.finish_link(&mut self.cx, id, farewell);
         if was_present {
             self.after_link_down(now, id);
@@ -139,6 +141,9 @@ impl Node {
                 let (old, connect) = (*old, connect.clone());
                 self.older_is_silent(now, id, old, &connect);
             }
+            LinkState::Finishing if self.direct.end_delay(&mut self.cx, id) => {
+                self.cx.timers.set(Timer::Link(id), now + FINISH_LIMIT);
+            }
             LinkState::Awaiting | LinkState::Connecting | LinkState::Finishing => {
                 self.cx.push_output(Output::Close { link: id, cause: CloseCause::TooLate });
                 self.on_link_closed(now, id, NeighborLoss::Lost(LinkLoss::TimedOut));
@@ -161,7 +166,6 @@ impl Node {
         self.broadcast.forget_link(id);
         self.epochs.forget_link(id);
         self.publish.forget_link(id);
-        self.direct.forget_link(&mut self.cx, id);
         self.membership.on_member_unlinked(&mut membership_env!(self), now, id, &closed);
         self.overlay.note_closed(&mut overlay_env!(self), now, id, &closed);
         if closed.loss == NeighborLoss::Disconnected(DisconnectReason::LeavingMesh)
@@ -170,6 +174,7 @@ impl Node {
         {
             self.overlay.forget_past(closed.peer);
         }
+        self.direct.forget_link(&mut direct_env!(self), now, id);
         self.sweep_replaced(now, closed.peer);
         self.finish_suspending(now);
         if self.cx.leaving == Leaving::Closing && self.links.is_empty() {

@@ -1,7 +1,7 @@
 //! The rules of docs/protocol.md section 5.6: a direct message outlives a link that ends in good order.
 
 use bytes::Bytes;
-use peerchannel_mesh::{Config, DirectError, Event, LinkId};
+use peerchannel_mesh::{Config, DirectError, Event, Input, Lane, LinkId};
 use peerchannel_wire::{ControlFrame, DisconnectReason};
 
 use crate::stage::{Answer, GREATER, SECOND, Stage, goodbye, id};
@@ -75,4 +75,76 @@ fn a_message_on_a_link_that_breaks_may_have_arrived_and_is_not_sent_again() {
     stage.lose(1);
     stage.opens(1, |_| ());
     assert_eq!((results(&stage), copies_sent(&stage)), (vec![Err(DirectError::Lost)], 1));
+}
+
+#[test]
+fn a_message_that_arrives_after_the_disconnect_was_sent_is_not_accepted() {
+    let (mut stage, loser, nonce) = with_message_in_flight();
+    stage.opens(1, |_| ());
+    stage.control(loser, ControlFrame::DirectAck { nonce });
+    stage.control(loser, ControlFrame::Direct { nonce: 7, payload: Bytes::new() });
+    assert_eq!(stage.sent(1, |frame| matches!(frame, ControlFrame::DirectAck { .. })), []);
+    assert!(!stage.events.iter().any(|event| matches!(event, Event::Direct { .. })));
+}
+
+#[test]
+fn a_message_that_crosses_a_disconnect_for_a_fault_is_not_sent_again() {
+    let (mut stage, ..) = with_message_in_flight();
+    stage.leaves(1, DisconnectReason::NodeTooSlow);
+    stage.run_for(SECOND * 3);
+    assert_eq!((results(&stage), copies_sent(&stage)), (vec![Err(DirectError::Lost)], 1));
+}
+
+#[test]
+fn a_full_control_queue_replaces_the_delayed_farewell() {
+    let (mut stage, loser, _) = with_message_in_flight();
+    stage.opens(1, |_| ());
+    stage.input(Input::QueueFull { link: loser, lane: Lane::Control });
+    assert_eq!(stage.drops(), [(stage.now, 1, DisconnectReason::NodeTooSlow)]);
+}
+
+#[test]
+fn a_delayed_farewell_is_sent_even_if_no_acknowledgement_comes() {
+    let (mut stage, ..) = with_message_in_flight();
+    stage.opens(1, |_| ());
+    let due = stage.now + SECOND * 4;
+    stage.run_for(SECOND * 5);
+    assert_eq!(stage.drops(), [(due, 1, DisconnectReason::DuplicateNeighbor)]);
+    assert_eq!(results(&stage), [Err(DirectError::Lost)]);
+}
+
+#[test]
+fn a_later_message_does_not_overtake_one_on_the_link_that_ends() {
+    let (mut stage, loser, nonce) = with_message_in_flight();
+    stage.opens(1, |_| ());
+    stage.node.send_direct(stage.now, id(1), Bytes::from_static(b"hello")).unwrap();
+    stage.drain();
+    assert_eq!(copies_sent(&stage), 1);
+    stage.control(loser, ControlFrame::DirectAck { nonce });
+    assert_eq!(copies_sent(&stage), 2);
+}
+
+#[test]
+fn a_burst_is_sent_as_acknowledgements_make_room() {
+    let (mut stage, link, _) = with_message_in_flight();
+    let large = Bytes::from(vec![1; 32 * 1024]);
+    let nonces = [(); 10].map(|()| stage.node.send_direct(stage.now, id(1), large.clone()).unwrap());
+    stage.drain();
+    let is_large = |frame: &_| matches!(frame, ControlFrame::Direct { payload, .. } if *payload == large);
+    for (acknowledged, nonce) in nonces.into_iter().enumerate() {
+        assert_eq!(stage.sent(1, is_large).len(), (acknowledged + 3).min(10));
+        stage.control(link, ControlFrame::DirectAck { nonce });
+    }
+    assert_eq!(results(&stage), [Ok(()); 10]);
+}
+
+#[test]
+fn a_peer_that_keeps_ending_links_is_sent_a_message_three_times() {
+    let (mut stage, ..) = with_message_in_flight();
+    for _ in 0..4 {
+        stage.leaves(1, DisconnectReason::Idle);
+        stage.opens(1, |_| ());
+    }
+    assert_eq!((results(&stage), copies_sent(&stage)), (vec![Err(DirectError::Unreachable)], 3));
+    assert_eq!(stage.dials_of(1).len(), 2, "the first link, and one dial for all attempts");
 }
