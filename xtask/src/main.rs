@@ -38,14 +38,10 @@ usage: cargo xtask COMMAND
                                  check against the pinned release: the public API (needs
                                  cargo-semver-checks) and meshes of old and new binaries;
                                  --old-binary uses FILE instead of building the release
-  bench [ROW...] [--quick]       this library beside raw QUIC on the same workloads, in one run;
-                                 `--help` names the options. --record keeps the figures and writes
-                                 docs/performance.md; --check measures what is recorded again and
-                                 fails where it became worse
-  bench rivals [ROW...] [--quick]
-                                 the same with iroh-gossip, gossipsub and zenoh; a long first build
+  bench [ROW...] [--quick]       this library beside raw quinn, zenoh and iroh-gossip; a long first
+                                 build. `--help` names the options. --check fails on a missed target;
+                                 --record writes the figures into docs/performance.md
   bench resolver [--quick]       the directory service; --record as above
-  bench page                     docs/performance.md anew from the recorded figures
   bench wire [FILTER]            encoding and decoding (criterion)
   fuzz [--seconds S] [--keep] [TARGET...]
                                  looks for inputs that break something, S (60) seconds for each

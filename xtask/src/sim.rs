@@ -5,7 +5,7 @@
 use std::process::{Command, ExitCode};
 
 use crate::process::{cargo_here, shown, target_dir};
-use crate::{performance, root};
+use crate::root;
 
 /// Runs `cargo xtask sim ARGS`; the exit status is the simulator's.
 pub(crate) fn run(args: &[&str]) -> Result<ExitCode, String> {
@@ -18,10 +18,7 @@ pub(crate) fn run(args: &[&str]) -> Result<ExitCode, String> {
     // Where the suite keeps what it has run, whatever folder this is called from.
     command.env("PEERCHANNEL_SIM_STORE", target_dir()?.join("sim"));
     let status = command.status().map_err(|e| format!("cannot start `{}`: {e}", shown(&command)))?;
-    if args.first() == Some(&"suite") {
-        // It shows some of what the suite has just written.
-        performance::write_page()?;
-    }
+
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
 }

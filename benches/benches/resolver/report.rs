@@ -146,8 +146,8 @@ impl Report {
                 "title": metric.title(),
                 "median": median,
                 "shown": shown(median),
-                "as_wanted": metric.wanted().map(|wanted| wanted.holds(median)),
-                "wanted": metric.wanted().map(Wanted::text),
+                "met": metric.wanted().map(|wanted| wanted.holds(median)),
+                "target": metric.wanted().map(Wanted::text),
             })
         });
         let goes = self.goes.iter().map(|go| {
@@ -158,9 +158,9 @@ impl Report {
         let ours = json!({
             "system": "ours",
             "medians": medians.collect::<Vec<_>>(),
-            "goes": goes.collect::<Vec<_>>(),
+            "runs": goes.collect::<Vec<_>>(),
         });
-        json!({ "void": [], "rows": [{ "row": "resolver", "title": self.title, "systems": [ours] }] })
+        json!({ "rows": [{ "row": "resolver", "title": self.title, "systems": [ours] }] })
     }
 }
 

@@ -9,6 +9,8 @@ pub(crate) mod raw;
 #[cfg(feature = "zenoh")]
 pub(crate) mod zenoh;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::tally::Ear;
@@ -18,13 +20,16 @@ pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
+/// The warm-up of a system with fixed routes.
+const SHORT_WARM_UP: Duration = Duration::from_millis(500);
+
 /// One system, with the settings it is measured with.
 pub(crate) trait Contender: Send + Sync + 'static {
     type Node: Node;
 
-    /// Messages of a flow-controlled row that may be on the way: as many as make it fast and it
-    /// still delivers without losses.
-    const WINDOW: u64 = 4096;
+    /// How long its nodes carry light traffic before the measurement. A system that builds its broadcast
+    /// trees from traffic needs longer than one with fixed routes.
+    const WARM_UP: Duration = Duration::from_secs(3);
 
     /// Starts a node for each ear, all at once, and returns them in that order. They need not be
     /// linked yet. Addresses are given by hand; where the system finds others by itself, each
@@ -42,6 +47,11 @@ pub(crate) trait Node: Send + Sync + 'static {
 
     /// How many neighbors it has, where that is not settled once it has started.
     fn neighbors(&self) -> impl Future<Output = Option<usize>> + Send {
+        std::future::ready(None)
+    }
+
+    /// How many batches it has sent, if the system reports that.
+    fn batches(&self) -> impl Future<Output = Option<u64>> + Send {
         std::future::ready(None)
     }
 }

@@ -13,6 +13,8 @@ pub(crate) enum Metric {
     DeliveriesPerSecond,
     /// CPU seconds of a million deliveries.
     CpuPerMillion,
+    /// Messages that share one signature, on average.
+    MessagesPerBatch,
     /// Bytes on the wire for each byte of payload that was delivered.
     WirePerPayload,
     /// Bytes on the wire for each delivery.
@@ -55,6 +57,7 @@ impl Metric {
         match self {
             Self::DeliveriesPerSecond => "deliveries/s",
             Self::CpuPerMillion => "CPU s per 10^6 deliveries",
+            Self::MessagesPerBatch => "messages per batch",
             Self::WirePerPayload => "wire bytes per payload byte",
             Self::WirePerDelivery => "wire bytes per delivery",
             Self::DeliveredShare => "delivered share",
@@ -74,9 +77,20 @@ impl Metric {
             Self::NeighborKib => "memory per neighbor, KiB",
         }
     }
+
+    /// Whether a value shows a broken guarantee, however fast the machine is.
+    pub(crate) fn is_fault(self, value: f64) -> bool {
+        match self {
+            Self::DeliveredShare | Self::WorksAfterwards => value < 1.0,
+            Self::Lost | Self::LostSilently => value > 0.0,
+            // The default of `Config::subscription_bytes`.
+            Self::WaitedKib => value > 16_384.0,
+            _ => false,
+        }
+    }
 }
 
-/// What one go of one row found.
+/// What one run of one row found.
 pub(crate) type Figures = BTreeMap<Metric, f64>;
 
 /// A number as people read it, in at most six characters.

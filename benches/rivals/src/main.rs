@@ -1,8 +1,8 @@
-//! This library beside raw QUIC, iroh-gossip, gossipsub and zenoh: the same workloads in one run.
+//! This library beside raw QUIC, iroh-gossip, gossipsub and zenoh, on the same workloads.
 //!
-//! `cargo xtask bench rivals` builds and runs it; docs/testing.md tells how to read the table.
-//! Every system is a [`contender::Contender`]; every workload works on nodes of any of them and
-//! counts their deliveries in one [`tally::Tally`]. Each go is a process of its own.
+//! `cargo xtask bench` builds and runs it; docs/performance.md has the method. Every system is a
+//! [`contender::Contender`]; every workload works on nodes of any of them and counts their deliveries in
+//! one [`tally::Tally`]. Each run is a process of its own.
 
 mod contender;
 mod figures;
@@ -12,38 +12,43 @@ mod rows;
 mod spawn;
 mod systems;
 mod tally;
+mod target;
 mod workload;
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
 use contender::Result;
 use report::Report;
 use rows::{Pace, ROWS, Row};
 use spawn::{Outcome, Spawner};
 use systems::System;
+use workload::Job;
 
-/// How often each system runs each row, unasked.
-const GOES: usize = 3;
+const RUNS: usize = 5;
 
 const USAGE: &str = "\
-usage: rivals [ROW...] [--quick] [--only SYSTEM,...] [--goes N] [--json FILE]
+usage: rivals [ROW...] [--all] [--quick] [--only SYSTEM,...] [--runs N] [--check] [--json FILE]
+       rivals run ROW SYSTEM [--quick | --messages N]
 
-  ROW       a row's name, `lone-2`, or the beginning of some, `lone`; without any, all of them
-  --quick   less than four minutes: fewer rows, shorter goes
-  --only    these systems alone: raw, ours, unsigned, password, iroh, gossipsub, zenoh
-  --goes    how often each system runs each row, however long it takes; without it three times
-  --json    writes every go to a file, too
-  --list    the rows
+  ROW       a row's name, `lone-2`, or a prefix, `lone`; default: the rows that --list marks
+  --all     every row
+  --quick   shorter measurements, and one run
+  --only    these systems: raw, ours, unsigned, password, iroh, gossipsub, zenoh
+  --runs    runs of each system and row (default 5)
+  --check   exit with 1 if a target is missed; a lost message always does
+  --json    write every run to a file
+  --list    list the rows
+  run       one run in this process, for a profiler; --messages fixes the length of a flood
 ";
 
-/// What a person asked for.
-#[derive(Debug)]
-struct Asked {
+#[derive(Debug, Default)]
+struct Options {
     rows: Vec<String>,
-    pace: Pace,
+    all: bool,
+    quick: bool,
+    check: bool,
     only: Vec<String>,
-    goes: Option<usize>,
+    runs: Option<usize>,
     json: Option<String>,
 }
 
@@ -51,13 +56,11 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let outcome = match words.as_slice() {
-        ["go", row, system, rest @ ..] => {
-            go(row, system, if rest.is_empty() { Pace::Full } else { Pace::Quick })
-        }
+        ["run", row, system, rest @ ..] => run(row, system, rest),
         // Beside what `cargo xtask bench` adds.
         words if words.contains(&"--list") => {
             for row in ROWS {
-                println!("{:<14}{}", row.name, row.title());
+                println!("{} {:<14}{}", if row.is_default { '*' } else { ' ' }, row.name, row.title());
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -65,7 +68,7 @@ fn main() -> ExitCode {
             print!("{USAGE}");
             Ok(ExitCode::SUCCESS)
         }
-        _ => parse(&args).and_then(|asked| compare(&asked)),
+        _ => parse(&args).and_then(|options| compare(&options)),
     };
     outcome.unwrap_or_else(|error| {
         eprintln!("rivals: {error}");
@@ -73,33 +76,41 @@ fn main() -> ExitCode {
     })
 }
 
-fn parse(args: &[String]) -> Result<Asked> {
-    let mut asked = Asked { rows: Vec::new(), pace: Pace::Full, only: Vec::new(), goes: None, json: None };
+fn parse(args: &[String]) -> Result<Options> {
+    let mut options = Options::default();
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let mut value = || args.next().cloned().ok_or_else(|| format!("{arg} needs a value\n\n{USAGE}"));
         match arg.as_str() {
-            "--quick" => asked.pace = Pace::Quick,
-            "--only" => asked.only = value()?.split(',').map(str::to_owned).collect(),
-            "--goes" => asked.goes = Some(value()?.parse()?),
-            "--json" => asked.json = Some(value()?),
-            row if ROWS.iter().any(|known| known.is_called(row)) => asked.rows.push(row.to_owned()),
+            "--all" => options.all = true,
+            "--quick" => options.quick = true,
+            "--check" => options.check = true,
+            "--only" => options.only = value()?.split(',').map(str::to_owned).collect(),
+            "--runs" | "--goes" => options.runs = Some(value()?.parse()?),
+            "--json" => options.json = Some(value()?),
+            row if ROWS.iter().any(|known| known.is_called(row)) => options.rows.push(row.to_owned()),
             other => return Err(format!("no row begins with `{other}`; --list shows them\n\n{USAGE}").into()),
         }
     }
-    if let Some(unknown) = asked.only.iter().find(|name| System::ALL.iter().all(|s| s.name() != **name)) {
+    if let Some(unknown) = options.only.iter().find(|name| System::ALL.iter().all(|s| s.name() != **name)) {
         return Err(format!("no system is called `{unknown}`\n\n{USAGE}").into());
     }
-    Ok(asked)
+    Ok(options)
 }
 
-/// One go, in the process that was started for it.
-fn go(row: &str, system: &str, pace: Pace) -> Result<ExitCode> {
+/// One run, in the process that was started for it.
+fn run(row: &str, system: &str, options: &[&str]) -> Result<ExitCode> {
     let row = ROWS.iter().find(|known| known.name == row).ok_or("an unknown row")?;
     let system = System::ALL.into_iter().find(|known| known.name() == system).ok_or("an unknown system")?;
+    let job = match options {
+        [] => row.job(Pace::Full),
+        ["--quick"] => row.job(Pace::Quick),
+        ["--messages", count] => Job { messages: Some(count.parse()?), ..row.job(Pace::Full) },
+        _ => return Err(USAGE.into()),
+    };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     // Spawned, so that nothing runs beside the two workers.
-    let outcome = match runtime.block_on(runtime.spawn(system.run(row.job(pace))))? {
+    let outcome = match runtime.block_on(runtime.spawn(system.run(job)))? {
         Ok(figures) => Outcome::Figures(figures),
         Err(error) => Outcome::Failed(error.to_string()),
     };
@@ -108,52 +119,44 @@ fn go(row: &str, system: &str, pace: Pace) -> Result<ExitCode> {
     std::process::exit(0)
 }
 
-/// Every row with every system, again and again, so that a slow minute of the machine hits all.
-fn compare(asked: &Asked) -> Result<ExitCode> {
-    let wanted = |row: &Row| match asked.rows.as_slice() {
-        [] => row.quick || asked.pace == Pace::Full,
+/// Interleaves rows and systems, so that a slow minute of the machine affects all alike.
+fn compare(options: &Options) -> Result<ExitCode> {
+    let is_named = |row: &Row| match options.rows.as_slice() {
+        [] => row.is_default || options.all,
         names => names.iter().any(|name| row.is_called(name)),
     };
-    let chosen = |system: &System| match asked.only.as_slice() {
+    let is_chosen = |system: &System| match options.only.as_slice() {
         [] => system.is_built(),
         names => names.iter().any(|name| name == system.name()),
     };
-    let systems: Vec<System> = System::ALL.into_iter().filter(chosen).collect();
+    let systems: Vec<System> = System::ALL.into_iter().filter(is_chosen).collect();
+    let (pace, runs) = if options.quick { (Pace::Quick, 1) } else { (Pace::Full, RUNS) };
     let spawner = Spawner::new()?;
     if !spawner.isolated {
         eprintln!("no network namespace: the bytes of other programs on loopback are counted, too");
     }
-    let (mut report, begun) = (Report::default(), Instant::now());
-    // Who says how many goes there are to be wants them all.
-    let budget = asked.pace.budget().filter(|_| asked.goes.is_none());
-    let left = || budget.map_or(Duration::MAX, |budget| budget.saturating_sub(begun.elapsed()));
-    for go in 1..=asked.goes.unwrap_or(GOES) {
-        for (at, row) in ROWS.iter().enumerate().filter(|(_, row)| wanted(row)) {
+    let mut report = Report::default();
+    for run in 1..=options.runs.unwrap_or(runs) {
+        for (at, row) in ROWS.iter().enumerate().filter(|(_, row)| is_named(row)) {
             for system in systems.iter().filter(|system| system.takes_part(row.workload, row.nodes)) {
-                let limit = asked.pace.limit().min(left());
-                if limit < Duration::from_secs(3) {
-                    continue;
-                }
-                eprintln!("go {go}: {} {}", row.name, system.name());
-                report.add(at, *system, spawner.go(row, *system, asked.pace, limit));
+                eprintln!("run {run}: {} {}", row.name, system.name());
+                report.add(at, *system, spawner.run(row, *system, pace));
             }
         }
     }
     print!("\n{}", report.table());
-    if let Some(file) = &asked.json {
+    if let Some(file) = &options.json {
         std::fs::write(file, serde_json::to_string_pretty(&report.json())?)?;
-        println!("\neach go: {file}");
+        println!("\nevery run: {file}");
     }
-    let void = report.void();
-    if void.is_empty() {
-        return Ok(ExitCode::SUCCESS);
+    let (faults, missed) = (report.faults(), report.missed());
+    for fault in &faults {
+        println!("fault: {fault}");
     }
-    println!("\nVOID: raw QUIC does too little here for any of these numbers to mean something");
-    for (row, share) in void {
-        println!(
-            "  {row}: {:.0} % of what it did on the machine the wanted numbers come from",
-            share * 100.0
-        );
-    }
-    Ok(ExitCode::FAILURE)
+    println!("targets missed: {missed}");
+    Ok(if faults.is_empty() && (missed == 0 || !options.check) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

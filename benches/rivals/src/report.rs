@@ -1,4 +1,4 @@
-//! All goes of a run: medians, what is wanted, the table and the JSON.
+//! The results of all runs: medians, ratios against the targets, the table and the JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -6,153 +6,154 @@ use std::fmt::Write as _;
 use serde_json::{Value, json};
 
 use crate::figures::{Metric, median, shown};
-use crate::rows::{ROWS, Row, Want};
+use crate::rows::ROWS;
 use crate::spawn::Outcome;
 use crate::systems::System;
-
-/// Below this share of what raw QUIC did on the machine the wants come from, nothing can be said.
-const VOID_BELOW: f64 = 0.7;
+use crate::target::{Bound, Reference};
 
 const METRIC_WIDTH: usize = 28;
 const WIDTH: usize = 11;
 
-/// Every go, by row (its place in [`ROWS`]) and system.
+/// Every run, by row (its index in [`ROWS`]) and system.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
-    goes: BTreeMap<(usize, System), Vec<Outcome>>,
+    runs: BTreeMap<(usize, System), Vec<Outcome>>,
+}
+
+/// A median compared with its target.
+#[derive(Debug, Clone, Copy)]
+struct Verdict {
+    ratio: f64,
+    bound: Bound,
 }
 
 impl Report {
     pub(crate) fn add(&mut self, row: usize, system: System, outcome: Outcome) {
-        self.goes.entry((row, system)).or_default().push(outcome);
-    }
-
-    /// The median of a metric over all goes that have it.
-    fn median(&self, row: usize, system: System, metric: Metric) -> Option<f64> {
-        let goes = self.goes.get(&(row, system))?;
-        let values = goes.iter().filter_map(|go| match go {
-            Outcome::Figures(figures) => figures.get(&metric).copied(),
-            Outcome::Failed(_) => None,
-        });
-        median(values.collect())
-    }
-
-    fn systems(&self) -> Vec<System> {
-        let found: BTreeSet<System> = self.goes.keys().map(|(_, system)| *system).collect();
-        found.into_iter().collect()
-    }
-
-    fn rows(&self) -> Vec<(usize, &'static Row)> {
-        let found: BTreeSet<usize> = self.goes.keys().map(|(row, _)| *row).collect();
-        found.into_iter().map(|row| (row, &ROWS[row])).collect()
-    }
-
-    fn metrics(&self, row: usize) -> Vec<Metric> {
-        let goes = self.goes.iter().filter(|((at, _), _)| *at == row).flat_map(|(_, goes)| goes);
-        let found: BTreeSet<Metric> = goes
-            .filter_map(|go| if let Outcome::Figures(figures) = go { Some(figures) } else { None })
-            .flat_map(|figures| figures.keys().copied())
-            .collect();
-        found.into_iter().collect()
-    }
-
-    /// Whether ours is where it is wanted; `None` if nothing is wanted or it cannot be said.
-    fn holds(&self, row: usize, system: System, metric: Metric) -> Option<bool> {
-        let want = wanted(&ROWS[row], metric)?;
-        let bound = match system {
-            System::Ours => want.signed,
-            System::Unsigned => want.unsigned,
-            _ => return None,
-        };
-        bound.holds(self.median(row, system, metric)?, self.median(row, System::Raw, metric))
-    }
-
-    /// Rows in which raw QUIC itself is too slow for any judgement, with its share of what it was.
-    pub(crate) fn void(&self) -> Vec<(&'static str, f64)> {
-        let shares = self.rows().into_iter().filter_map(|(at, row)| {
-            Some((row.name, self.median(at, System::Raw, Metric::DeliveriesPerSecond)? / row.raw?))
-        });
-        shares.filter(|(_, share)| *share < VOID_BELOW).collect()
+        self.runs.entry((row, system)).or_default().push(outcome);
     }
 
     pub(crate) fn table(&self) -> String {
-        let systems = self.systems();
+        let systems: BTreeSet<System> = self.runs.keys().map(|(_, system)| *system).collect();
         let mut text = format!("{:<METRIC_WIDTH$}", "");
         for system in &systems {
             let _ = write!(text, "{:>WIDTH$}", system.name());
         }
-        text += "  wanted of ours (unsigned)\n";
-        for (at, row) in self.rows() {
-            let goes = self.goes.iter().filter(|((row, _), _)| *row == at).map(|(_, goes)| goes.len()).max();
-            let _ = writeln!(text, "\n{}: {}; median of {}", row.name, row.title(), goes.unwrap_or(0));
-            for metric in self.metrics(at) {
-                let _ = write!(text, "  {:<width$}", metric.title(), width = METRIC_WIDTH - 2);
+        text += "  ratio (target) of ours; of unsigned\n";
+        for row in self.rows() {
+            let runs = self.of_row(row).map(|(_, runs)| runs.len()).max().unwrap_or(0);
+            let _ = writeln!(text, "\n{}: {}; median of {runs}", ROWS[row].name, ROWS[row].title());
+            for metric in self.metrics(row) {
+                let mut line = format!("  {:<width$}", metric.title(), width = METRIC_WIDTH - 2);
                 for system in &systems {
-                    let value = self.median(at, *system, metric).map_or("-".to_owned(), shown);
-                    let mark = if self.holds(at, *system, metric) == Some(false) { "!" } else { " " };
-                    let _ = write!(text, "{:>width$}{mark}", value, width = WIDTH - 1);
+                    let value = self.median(row, *system, metric).map_or("-".to_owned(), shown);
+                    let missed = self.verdict(row, *system, metric).is_some_and(|verdict| !verdict.holds());
+                    let _ =
+                        write!(line, "{value:>width$}{}", if missed { "!" } else { " " }, width = WIDTH - 1);
                 }
-                if let Some(Want { signed, unsigned, .. }) = wanted(row, metric) {
-                    let _ = write!(text, "  {}", signed.text());
-                    if signed != unsigned {
-                        let _ = write!(text, " ({})", unsigned.text());
-                    }
-                }
-                text = text.trim_end().to_owned() + "\n";
+                let verdicts = systems.iter().filter_map(|system| self.verdict(row, *system, metric));
+                line += &format!("  {}", verdicts.map(Verdict::text).collect::<Vec<_>>().join("; "));
+                let _ = writeln!(text, "{}", line.trim_end());
             }
-            text += &self.failures(at);
-        }
-        text
-    }
-
-    /// A line for each system that some go of the row has no figures of.
-    fn failures(&self, row: usize) -> String {
-        let mut text = String::new();
-        for ((_, system), goes) in self.goes.iter().filter(|((at, _), _)| *at == row) {
-            let reasons: Vec<&String> = goes
-                .iter()
-                .filter_map(|go| if let Outcome::Failed(why) = go { Some(why) } else { None })
-                .collect();
-            if let Some(why) = reasons.first() {
-                let _ = writeln!(
-                    text,
-                    "  {}: {} of {} goes failed: {why}",
-                    system.name(),
-                    reasons.len(),
-                    goes.len()
-                );
+            for (system, runs) in self.of_row(row) {
+                let failures: Vec<&str> = runs.iter().filter_map(Outcome::failure).collect();
+                if let Some(why) = failures.first() {
+                    let (name, failed, all) = (system.name(), failures.len(), runs.len());
+                    let _ = writeln!(text, "  {name}: {failed} of {all} runs failed: {why}");
+                }
             }
         }
         text
     }
 
-    /// Everything: medians, verdicts, and each go.
+    /// Medians, verdicts and every run.
     pub(crate) fn json(&self) -> Value {
-        let rows = self.rows().into_iter().map(|(at, row)| {
-            let systems = self.systems().into_iter().filter_map(|system| {
-                let goes = self.goes.get(&(at, system))?;
-                let medians = self.metrics(at).into_iter().filter_map(|metric| {
-                    let median = self.median(at, system, metric)?;
+        let rows = self.rows().into_iter().map(|row| {
+            let systems = self.of_row(row).map(|(system, runs)| {
+                let medians = self.metrics(row).into_iter().filter_map(|metric| {
+                    let (median, verdict) = (self.median(row, system, metric)?, self.verdict(row, system, metric));
                     Some(json!({
                         "metric": metric,
                         "title": metric.title(),
                         "median": median,
                         "shown": shown(median),
-                        "as_wanted": self.holds(at, system, metric),
-                        "wanted": wanted(&ROWS[at], metric).and_then(|want| want.text_for(system)),
+                        "met": verdict.map(Verdict::holds),
+                        "target": verdict.map(Verdict::text),
                     }))
                 });
-                Some(json!({ "system": system.name(), "medians": medians.collect::<Vec<_>>(), "goes": goes }))
+                json!({ "system": system.name(), "medians": medians.collect::<Vec<_>>(), "runs": runs })
             });
-            json!({ "row": row.name, "title": row.title(), "systems": systems.collect::<Vec<_>>() })
+            json!({ "row": ROWS[row].name, "title": ROWS[row].title(), "systems": systems.collect::<Vec<_>>() })
         });
-        let void: Vec<&str> = self.void().into_iter().map(|(row, _)| row).collect();
-        json!({ "void": void, "rows": rows.collect::<Vec<_>>() })
+        json!({ "rows": rows.collect::<Vec<_>>() })
+    }
+
+    /// Runs of this library that failed or broke a guarantee. A median does not hide them.
+    pub(crate) fn faults(&self) -> Vec<String> {
+        let ours = self.runs.iter().filter(|((_, system), _)| system.is_ours());
+        let faults = ours.flat_map(|((row, system), runs)| {
+            runs.iter().filter_map(|run| {
+                let why = match run {
+                    Outcome::Failed(why) => why.clone(),
+                    Outcome::Figures(figures) => {
+                        let (metric, value) =
+                            figures.iter().find(|(metric, value)| metric.is_fault(**value))?;
+                        format!("{} is {value}", metric.title())
+                    }
+                };
+                Some(format!("{}, {}: {why}", ROWS[*row].name, system.name()))
+            })
+        });
+        faults.collect()
+    }
+
+    /// How many targets were missed.
+    pub(crate) fn missed(&self) -> usize {
+        let verdicts = self.runs.keys().flat_map(|&(row, system)| {
+            ROWS[row].targets.iter().filter_map(move |target| self.verdict(row, system, target.metric))
+        });
+        verdicts.filter(|verdict| !verdict.holds()).count()
+    }
+
+    fn median(&self, row: usize, system: System, metric: Metric) -> Option<f64> {
+        let runs = self.runs.get(&(row, system))?;
+        median(runs.iter().filter_map(|run| run.figures()?.get(&metric).copied()).collect())
+    }
+
+    /// `None` if there is no target, or its reference was not measured.
+    fn verdict(&self, row: usize, system: System, metric: Metric) -> Option<Verdict> {
+        let bound = ROWS[row].targets.iter().find(|target| target.metric == metric)?.bound_for(system)?;
+        let reference = match bound.reference() {
+            Reference::System(other) => self.median(row, other, metric)?,
+            Reference::Row(name) => {
+                self.median(ROWS.iter().position(|row| row.name == name)?, system, metric)?
+            }
+            Reference::One => 1.0,
+        };
+        Some(Verdict { ratio: self.median(row, system, metric)? / reference, bound })
+    }
+
+    fn rows(&self) -> BTreeSet<usize> {
+        self.runs.keys().map(|(row, _)| *row).collect()
+    }
+
+    fn of_row(&self, row: usize) -> impl Iterator<Item = (System, &Vec<Outcome>)> {
+        self.runs.iter().filter(move |((at, _), _)| *at == row).map(|((_, system), runs)| (*system, runs))
+    }
+
+    fn metrics(&self, row: usize) -> BTreeSet<Metric> {
+        let figures = self.of_row(row).flat_map(|(_, runs)| runs).filter_map(Outcome::figures);
+        figures.flat_map(|figures| figures.keys().copied()).collect()
     }
 }
 
-fn wanted(row: &Row, metric: Metric) -> Option<&Want> {
-    row.wants.iter().find(|want| want.metric == metric)
+impl Verdict {
+    fn holds(self) -> bool {
+        self.bound.holds(self.ratio)
+    }
+
+    fn text(self) -> String {
+        format!("{:.2} ({})", self.ratio, self.bound)
+    }
 }
 
 #[cfg(test)]
@@ -160,34 +161,33 @@ mod tests {
     use super::*;
     use crate::figures::Figures;
 
-    /// `flood-256-2`: of the first row nobody knows what raw QUIC did elsewhere.
-    const ROW: usize = 1;
-
-    fn go(report: &mut Report, system: System, rate: f64) {
-        report.add(ROW, system, Outcome::Figures(Figures::from([(Metric::DeliveriesPerSecond, rate)])));
-    }
-
-    #[test]
-    fn ours_is_judged_by_raw_quic_of_the_same_run() {
-        let mut report = Report::default();
-        for rate in [1.0e6, 3.0e6, 2.0e6] {
-            go(&mut report, System::Raw, rate);
+    fn add(report: &mut Report, row: &str, system: System, metric: Metric, values: &[f64]) {
+        let row = ROWS.iter().position(|known| known.name == row).unwrap();
+        for value in values {
+            report.add(row, system, Outcome::Figures(Figures::from([(metric, *value)])));
         }
-        go(&mut report, System::Ours, 0.6e6);
-        go(&mut report, System::Unsigned, 0.6e6);
-        report.add(ROW, System::Iroh, Outcome::Failed("it hangs".into()));
-        let table = report.table();
-        let line = table.lines().find(|line| line.contains("deliveries/s")).unwrap();
-        assert!(line.contains("2.00 M") && line.contains("600.0 k ") && line.contains("600.0 k!"), "{table}");
-        assert!(table.contains("iroh: 1 of 1 goes failed: it hangs"), "{table}");
-        assert_eq!(report.json()["rows"][0]["systems"][1]["medians"][0]["as_wanted"], true);
-        assert!(report.void().is_empty());
     }
 
     #[test]
-    fn a_slow_baseline_makes_the_run_void() {
+    fn medians_are_compared_within_the_run() {
+        let (mut report, rate) = (Report::default(), Metric::DeliveriesPerSecond);
+        add(&mut report, "flood-64k-10", System::Raw, rate, &[10.0, 30.0, 20.0]);
+        add(&mut report, "flood-64k-10", System::Zenoh, rate, &[8.0]);
+        add(&mut report, "flood-64k-10", System::Ours, rate, &[10.0]);
+        add(&mut report, "flood-64k-10", System::Unsigned, rate, &[12.0]);
+        add(&mut report, "blast-64k-10", System::Ours, rate, &[5.0]);
+        let table = report.table();
+        assert!(table.contains("1.25 (>= 1 x zenoh); 0.60 (>= 0.75 x raw)"), "{table}");
+        assert!(table.contains("0.50 (>= 0.9 x flood-64k-10)"), "{table}");
+        assert_eq!(report.missed(), 2);
+        assert_eq!(report.json()["rows"][0]["systems"][1]["medians"][0]["met"], true);
+    }
+
+    #[test]
+    fn one_lossy_run_of_ours_is_a_fault() {
         let mut report = Report::default();
-        go(&mut report, System::Raw, 1.0e6);
-        assert_eq!(report.void().len(), 1);
+        add(&mut report, "blast-10", System::Iroh, Metric::DeliveredShare, &[0.5]);
+        add(&mut report, "blast-10", System::Ours, Metric::DeliveredShare, &[1.0, 0.99, 1.0]);
+        assert_eq!(report.faults(), ["blast-10, ours: delivered share is 0.99"]);
     }
 }

@@ -1,7 +1,7 @@
-//! Runs each go in a process of its own: memory, CPU and a hang are then that go's alone.
+//! Runs each run in a process of its own: memory, CPU and a hang are then that run's alone.
 //!
 //! On Linux it also gets a network of its own, which has nothing but a loopback interface: its
-//! counter sees only this go, and nothing can leave the machine.
+//! counter sees only this run, and nothing can leave the machine.
 
 use std::io::Read as _;
 use std::path::PathBuf;
@@ -15,16 +15,26 @@ use crate::figures::Figures;
 use crate::rows::{Pace, Row};
 use crate::systems::System;
 
-/// How often a running go is looked at.
+/// How often a running run is looked at.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// What a go left.
+/// What a run left.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {
     Figures(Figures),
     /// Why there are none.
     Failed(String),
+}
+
+impl Outcome {
+    pub(crate) const fn figures(&self) -> Option<&Figures> {
+        if let Self::Figures(figures) = self { Some(figures) } else { None }
+    }
+
+    pub(crate) fn failure(&self) -> Option<&str> {
+        if let Self::Failed(why) = self { Some(why) } else { None }
+    }
 }
 
 /// Starts the processes.
@@ -35,7 +45,7 @@ pub(crate) struct Spawner {
     pub(crate) isolated: bool,
 }
 
-/// What a shell does in the new network before it becomes the go. The address and the route lead
+/// What a shell does in the new network before it becomes the run. The address and the route lead
 /// nowhere: zenoh waits ten seconds where there are none.
 const ENTER: &str = "ip link set lo up && ip address add 192.0.2.1/32 dev lo && \
                      ip route add default dev lo && exec \"$0\" \"$@\"";
@@ -52,10 +62,10 @@ impl Spawner {
         Ok(Self { program: std::env::current_exe()?, isolated: probe.is_ok_and(|status| status.success()) })
     }
 
-    /// Runs one row with one system; no longer than `limit`.
-    pub(crate) fn go(&self, row: &Row, system: System, pace: Pace, limit: Duration) -> Outcome {
+    /// Runs one row with one system.
+    pub(crate) fn run(&self, row: &Row, system: System, pace: Pace) -> Outcome {
         let mut command = self.command();
-        command.args(["go", row.name, system.name()]).stdin(Stdio::null()).stdout(Stdio::piped());
+        command.args(["run", row.name, system.name()]).stdin(Stdio::null()).stdout(Stdio::piped());
         if pace == Pace::Quick {
             command.arg("--quick");
         }
@@ -63,7 +73,7 @@ impl Spawner {
             Ok(child) => child,
             Err(error) => return Outcome::Failed(format!("cannot start a process: {error}")),
         };
-        wait(child, limit)
+        wait(child, pace.limit())
     }
 
     fn command(&self) -> Command {

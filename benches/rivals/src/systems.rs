@@ -38,6 +38,11 @@ impl System {
         }
     }
 
+    /// Whether it is this library.
+    pub(crate) const fn is_ours(self) -> bool {
+        matches!(self, Self::Ours | Self::Unsigned | Self::Password)
+    }
+
     /// Whether this program was built with it.
     pub(crate) const fn is_built(self) -> bool {
         match self {

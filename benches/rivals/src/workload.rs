@@ -54,8 +54,8 @@ pub(crate) struct Job {
     pub(crate) size: usize,
     /// How long is measured.
     pub(crate) span: Duration,
-    /// How long the nodes run, with some traffic, before that.
-    pub(crate) warm_up: Duration,
+    /// Ends a flood after this many messages instead, for profilers that count events.
+    pub(crate) messages: Option<u64>,
     /// Without any delivery for so long, what is missing counts as lost.
     pub(crate) patience: Duration,
 }
@@ -89,11 +89,15 @@ pub(crate) async fn run<C: Contender>(contender: C, job: Job) -> Result<Figures>
     }
     let joined = stage.reach_all().await?.saturating_sub(begun);
     if job.workload == Workload::Join {
-        return Ok(Figures::from([(Metric::JoinMs, joined.as_secs_f64() * 1e3)]));
+        // Links are still being made when the first message has reached everyone.
+        sleep(job.span).await;
+        let figures =
+            [(Metric::JoinMs, Some(joined.as_secs_f64() * 1e3)), (Metric::MemoryKib, stage.memory_kib())];
+        return Ok(figures.into_iter().filter_map(|(metric, value)| Some((metric, value?))).collect());
     }
-    stage.warm_up().await;
+    stage.warm_up(C::WARM_UP).await;
     match job.workload {
-        Workload::Flood | Workload::Fan => flood::run(&stage, C::WINDOW).await,
+        Workload::Flood | Workload::Fan => flood::run(&stage).await,
         Workload::Blast => blast::run(&stage).await,
         Workload::Lone => lone::run(&stage).await,
         Workload::Chat => chat::run(&stage).await,
@@ -121,10 +125,15 @@ impl<N: Node> Stage<N> {
         }
     }
 
-    async fn warm_up(&self) {
+    /// Resident memory per node.
+    fn memory_kib(&self) -> Option<f64> {
+        Some((resident_kib()? - self.empty_kib?) * ratio(1, self.job.nodes as u64))
+    }
+
+    async fn warm_up(&self, span: Duration) {
         self.tally.begin(Note::Count, |node| node != 0);
         let (mut press, begun) = (self.tally.press(0, PROBE_SIZE), Instant::now());
-        while begun.elapsed() < self.job.warm_up {
+        while begun.elapsed() < span {
             let _ = timeout(self.job.patience, self.nodes[0].publish(press.next())).await;
             sleep(WARM_UP_PAUSE).await;
         }

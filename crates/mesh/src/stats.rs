@@ -106,4 +106,6 @@ pub struct Stats {
     pub audits: u64,
     /// Those of them that did not answer.
     pub audits_failed: u64,
+    /// Batches in which own reliable messages were sent. Each costs every receiver one signature check.
+    pub batches_sent: u64,
 }

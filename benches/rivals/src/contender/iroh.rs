@@ -41,9 +41,6 @@ pub(crate) struct Peer {
 impl Contender for Iroh {
     type Node = Peer;
 
-    /// It keeps 256 events for a subscriber and drops what is older.
-    const WINDOW: u64 = 256;
-
     async fn start(&self, ears: Vec<Ear>) -> Result<Vec<Peer>> {
         let addresses = MemoryLookup::new();
         // Like everybody's here; by default it would be ring, which is without the hybrid key exchange.

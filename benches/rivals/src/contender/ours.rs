@@ -76,6 +76,10 @@ impl Node for Member {
     async fn neighbors(&self) -> Option<usize> {
         self.mesh.status().await.ok().map(|status| status.neighbors.len())
     }
+
+    async fn batches(&self) -> Option<u64> {
+        self.mesh.stats().await.ok().map(|stats| stats.mesh.batches_sent)
+    }
 }
 
 fn member(mesh: Mesh, ear: Ear) -> Member {

@@ -63,6 +63,8 @@ pub(crate) struct Branch {
 impl Contender for Raw {
     type Node = Branch;
 
+    const WARM_UP: Duration = super::SHORT_WARM_UP;
+
     async fn start(&self, ears: Vec<Ear>) -> Result<Vec<Branch>> {
         let parent = |node: usize| self.fan_out.map(|fan_out| node.saturating_sub(1) / fan_out);
         let dials = |node: usize| parent(node).map_or(0..node, |parent| parent..node.min(parent + 1));

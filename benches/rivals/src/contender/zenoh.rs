@@ -5,6 +5,7 @@
 //! zenoh brings its own runtimes, of six threads in all.
 
 use std::net::UdpSocket;
+use std::time::Duration;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -30,7 +31,7 @@ pub(crate) struct Peer {
 }
 
 impl Drop for Peer {
-    /// Closing a session blocks for seconds: a go would not tell its result in time, and the publisher would
+    /// Closing a session blocks for seconds: a run would not tell its result in time, and the publisher would
     /// stand still while others are killed.
     fn drop(&mut self) {
         let session = self.session.take();
@@ -40,6 +41,8 @@ impl Drop for Peer {
 
 impl Contender for Zenoh {
     type Node = Peer;
+
+    const WARM_UP: Duration = super::SHORT_WARM_UP;
 
     async fn start(&self, ears: Vec<Ear>) -> Result<Vec<Peer>> {
         // Its TLS configurations want a provider for the whole process: it gets ours.

@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use tokio::time::timeout;
 
-use super::Stage;
+use super::{Stage, ratio};
 use crate::contender::{Node, Result};
 use crate::figures::{Figures, Metric};
 use crate::tally::Note;
 
-/// Most messages of a go: some systems take any number into memory.
+/// Most messages of a run: some systems take any number into memory.
 const MESSAGES_MAX: u64 = 200_000;
 
 pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
@@ -26,10 +26,12 @@ pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
             break;
         }
     }
-    tally.wait(press.made(), job.patience).await;
+    let heard = tally.wait(press.made(), job.patience).await;
+    let rate = ratio(tally.heard(), 1) / heard.at.duration_since(begun).as_secs_f64();
     let share = stage.share(press.made(), job.nodes - 1)?;
     let works = timeout(job.patience, stage.reach_all()).await.is_ok();
     Ok(Figures::from([
+        (Metric::DeliveriesPerSecond, rate),
         (Metric::DeliveredShare, share),
         (Metric::WorksAfterwards, f64::from(u8::from(works))),
     ]))

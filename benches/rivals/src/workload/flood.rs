@@ -10,13 +10,16 @@ use crate::figures::{Figures, Metric};
 use crate::measure::Meter;
 use crate::tally::Note;
 
-/// Bytes that may be on the way, where that is less than the system's window of messages.
-const WINDOW_BYTES: u64 = 4 << 20;
+/// Messages that may be outstanding, for every system. iroh-gossip drops what exceeds 256.
+const WINDOW_MESSAGES: u64 = 256;
 
-/// `window` is how many messages may be on the way.
-pub(super) async fn run<N: Node>(stage: &Stage<N>, window: u64) -> Result<Figures> {
+/// Bytes that may be outstanding, unless two messages are larger.
+const WINDOW_BYTES: u64 = 1 << 20;
+
+pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
     let (job, tally) = (stage.job, &stage.tally);
-    let half = window.min(WINDOW_BYTES / job.size as u64) / 2;
+    let half = (WINDOW_MESSAGES.min(WINDOW_BYTES / job.size as u64) / 2).max(1);
+    let batches_before = stage.nodes[0].batches().await;
     tally.begin(Note::Count, |node| node != 0);
     let mut press = tally.press(0, job.size);
     let (meter, begun) = (Meter::start(), Instant::now());
@@ -33,7 +36,7 @@ pub(super) async fn run<N: Node>(stage: &Stage<N>, window: u64) -> Result<Figure
         if !accepted || !heard.complete {
             break heard;
         }
-        if begun.elapsed() >= job.span {
+        if job.messages.map_or(begun.elapsed() >= job.span, |messages| press.made() >= messages) {
             break tally.wait(press.made(), job.patience).await;
         }
     };
@@ -47,6 +50,9 @@ pub(super) async fn run<N: Node>(stage: &Stage<N>, window: u64) -> Result<Figure
     ]);
     if let Some(wire) = used.wire {
         figures.insert(Metric::WirePerPayload, ratio(wire, deliveries * job.size as u64));
+    }
+    if let Some((after, before)) = stage.nodes[0].batches().await.zip(batches_before) {
+        figures.insert(Metric::MessagesPerBatch, ratio(press.made(), after - before));
     }
     Ok(figures)
 }

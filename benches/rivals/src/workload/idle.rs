@@ -5,7 +5,7 @@ use tokio::time::sleep;
 use super::{Stage, ratio};
 use crate::contender::{Node, Result};
 use crate::figures::{Figures, Metric};
-use crate::measure::{Meter, resident_kib};
+use crate::measure::Meter;
 
 pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
     let job = stage.job;
@@ -15,7 +15,7 @@ pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
     let meter = Meter::start();
     sleep(job.span).await;
     let wire = meter.read().wire.map(|wire| ratio(wire, 1) / nodes / job.span.as_secs_f64());
-    let memory = resident_kib().zip(stage.empty_kib).map(|(now, empty)| (now - empty) / nodes);
-    let figures = [(Metric::MemoryKib, memory), (Metric::IdleBytesPerSecond, wire)];
+
+    let figures = [(Metric::MemoryKib, stage.memory_kib()), (Metric::IdleBytesPerSecond, wire)];
     Ok(figures.into_iter().filter_map(|(metric, value)| Some((metric, value?))).collect())
 }

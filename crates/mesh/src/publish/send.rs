@@ -265,6 +265,7 @@ impl Publisher {
         let Some(batch) = outgoing.take_signing() else { return };
         let batch = Arc::new(batch.sign(signature));
         self.publishing.budget.note_signed(std::mem::take(&mut outgoing.signing_bytes));
+        env.cx.stats.batches_sent += 1;
         outgoing.flooded = batch.last();
         outgoing.spread.note(&batch);
         let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch);
