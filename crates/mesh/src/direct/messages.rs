@@ -247,18 +247,20 @@ impl Direct {
     }
 
     pub(crate) fn on_direct_ack(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, nonce: u64) {
-        let sent_here = self.pending.get(&nonce).filter(|pending| pending.sent == Some(from));
-        let Some(peer) = sent_here.map(|pending| pending.to) else { return };
-        self.finish_direct(env.cx, nonce, Ok(()));
-        self.send_next(env, now, peer);
+        if self.pending.get(&nonce).is_some_and(|pending| pending.sent == Some(from)) {
+            self.finish_direct(env.cx, nonce, Ok(()));
+        }
+        // Also a late one shows that the queue moves again.
+        if let Some(link) = env.links.get(from) {
+            self.send_next(env, now, link.peer);
+        }
     }
 
-    pub(crate) fn on_direct_deadline(&mut self, env: &mut Env<'_>, now: Time, token: u64) {
-        let Some(&Pending { to, sent, .. }) = self.pending.get(&token) else { return };
-        let error = if sent.is_some() { DirectError::Lost } else { DirectError::Unreachable };
-        self.finish_direct(env.cx, token, Err(error));
-        if sent.is_some() {
-            self.send_next(env, now, to);
+    /// No other message takes the place of an expired one, whose bytes may still be queued.
+    pub(crate) fn on_direct_deadline(&mut self, cx: &mut Context, token: u64) {
+        if let Some(pending) = self.pending.get(&token) {
+            let error = if pending.sent.is_some() { DirectError::Lost } else { DirectError::Unreachable };
+            self.finish_direct(cx, token, Err(error));
         }
     }
 
@@ -376,6 +378,13 @@ impl Direct {
         }
         // A link that is being made may come to nothing, and an answer may be lost.
         env.cx.timers.set(Timer::Introduce(node), now + HEAD_START);
+    }
+
+    /// No new link to a node can be made. With one that is up, messages only wait for their turn.
+    pub(crate) fn on_dial_refused(&mut self, env: &mut Env<'_>, node: NodeId) {
+        if env.links.up_to(node).is_none() {
+            self.fail_waiting_directs(env.cx, node);
+        }
     }
 
     pub(crate) fn fail_waiting_directs(&mut self, cx: &mut Context, node: NodeId) {

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - Every accepted message ends in exactly one `Event::DirectDone`.
-//! - Messages to one member arrive in order and at most once.
+//! - Messages to one member arrive at most once, and in order unless they are reported as lost.
 //! - Pending messages and introductions are bounded, and so is the rate of dials that others can cause.
 
 mod hole_punching;

@@ -153,7 +153,7 @@ impl Node {
                 self.direct.on_direct(&mut direct_env!(self), now, id, nonce, payload);
             }
             ControlFrame::DirectAck { nonce } => {
-                self.direct.on_direct_ack(&mut direct_env!(self), now, id, nonce)
+                self.direct.on_direct_ack(&mut direct_env!(self), now, id, nonce);
             }
             ControlFrame::Shuffle(shuffle) => {
                 self.overlay.on_shuffle(&mut overlay_env!(self), now, id, &shuffle);

@@ -62,7 +62,7 @@ impl Node {
                 self.direct.no_way_to(&mut direct_env!(self), now, node);
             }
             // A node that refused would refuse again.
-            (DialPurpose::Direct, Some(node), _) => self.direct.fail_waiting_directs(&mut self.cx, node),
+            (DialPurpose::Direct, Some(node), _) => self.direct.on_dial_refused(&mut direct_env!(self), node),
             (DialPurpose::Direct | DialPurpose::Neighbor, ..) => {}
         }
         // A member that has left meanwhile is not expected to answer.

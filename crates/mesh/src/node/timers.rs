@@ -71,7 +71,7 @@ impl Node {
                 Timer::Reservoir => self.overlay.probe_past(&mut overlay_env!(self), now),
                 Timer::Liveness => self.overlay.probe_liveness(&mut overlay_env!(self), now),
                 Timer::History(token) => self.history.pursue_history(&mut history_env!(self), now, token),
-                Timer::Direct(token) => self.direct.on_direct_deadline(&mut direct_env!(self), now, token),
+                Timer::Direct(token) => self.direct.on_direct_deadline(&mut self.cx, token),
                 Timer::JustFailed(node) => self.membership.on_failed_for_a_while(&mut self.cx, node),
                 Timer::Introduce(node) => self.direct.on_head_start_over(&mut direct_env!(self), now, node),
                 Timer::Custody => self.publish.after_acknowledgement(&mut publish_env!(self), now),

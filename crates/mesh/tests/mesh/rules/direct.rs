@@ -148,3 +148,17 @@ fn a_peer_that_keeps_ending_links_is_sent_a_message_three_times() {
     assert_eq!((results(&stage), copies_sent(&stage)), (vec![Err(DirectError::Unreachable)], 3));
     assert_eq!(stage.dials_of(1).len(), 2, "the first link, and one dial for all attempts");
 }
+
+#[test]
+fn expired_messages_make_no_room_in_the_window() {
+    let (mut stage, ..) = with_message_in_flight();
+    let large = Bytes::from(vec![1; 32 * 1024]);
+    for _ in 0..10 {
+        stage.node.send_direct(stage.now, id(1), large.clone()).unwrap();
+    }
+    stage.drain();
+    stage.run_for(SECOND * 11);
+    let is_large = |frame: &_| matches!(frame, ControlFrame::Direct { payload, .. } if *payload == large);
+    assert_eq!(stage.sent(1, is_large).len(), 3);
+    assert_eq!(results(&stage)[4..], [Err(DirectError::Unreachable); 7]);
+}
