@@ -11,6 +11,30 @@ use peerchannel_wire::{NodeId, Signature};
 /// that is no point of the curve verifies nothing.
 #[must_use]
 pub fn verify(node: &NodeId, transcript: &[u8], signature: &Signature) -> bool {
+    #[cfg(feature = "aws-lc-rs")]
+    if !is_edge_case(node.as_bytes()) && !signature.as_bytes().first_chunk().is_some_and(is_edge_case) {
+        use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+        let key = UnparsedPublicKey::new(&ED25519, node.as_bytes());
+        return key.verify(transcript, signature.as_bytes()).is_ok();
+    }
+    verify_strict(node, transcript, signature)
+}
+
+/// Whether a point may have small order or a non-canonical encoding.
+///
+/// AWS-LC and `verify_strict` check the same cofactorless equation, range of S and encoding of R. They
+/// differ only on these points, so the faster AWS-LC gets all others.
+#[cfg(feature = "aws-lc-rs")]
+fn is_edge_case(point: &[u8; 32]) -> bool {
+    /// Bytes 1 to 8 of the two y that points of order 8 have.
+    const ORDER_8: [[u8; 8]; 2] =
+        [[0x17, 0x6a, 0x70, 0x3d, 0x4d, 0xd8, 0x4f, 0xba], [0xe8, 0x95, 0x8f, 0xc2, 0xb2, 0x27, 0xb0, 0x45]];
+    let sample = &point[1..9];
+    // The other small orders have y of 0, 1 or p - 1, and a non-canonical y is p or more.
+    [[0; 8], [0xff; 8]].iter().chain(&ORDER_8).any(|bytes| bytes == sample)
+}
+
+fn verify_strict(node: &NodeId, transcript: &[u8], signature: &Signature) -> bool {
     let signature = ed25519_dalek::Signature::from_bytes(signature.as_bytes());
     VerifyingKey::from_bytes(node.as_bytes())
         .is_ok_and(|key| key.verify_strict(transcript, &signature).is_ok())
@@ -18,8 +42,66 @@ pub fn verify(node: &NodeId, transcript: &[u8], signature: &Signature) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use curve25519_dalek::constants::EIGHT_TORSION;
+    use curve25519_dalek::{EdwardsPoint, Scalar};
+    use ed25519_dalek::Verifier as _;
+    use sha2::{Digest as _, Sha512};
+
     use super::*;
     use crate::Identity;
+
+    /// Keys and commitments with every small-order component, alone or added to an ordinary point.
+    #[test]
+    fn verification_agrees_with_the_strict_rule_on_every_torsion_component() {
+        let secrets = [Scalar::ZERO, Scalar::from(12_345_u32)];
+        let points = || {
+            secrets.iter().flat_map(|secret| {
+                EIGHT_TORSION
+                    .map(|torsion| (*secret, (EdwardsPoint::mul_base(secret) + torsion).compress().0))
+            })
+        };
+        let (mut accepted, mut only_lax) = (0, 0);
+        for ((a, key), (r, commitment)) in points().flat_map(|key| points().map(move |r| (key, r))) {
+            for message in [b"one", b"two"] {
+                let hash = Sha512::new().chain_update(commitment).chain_update(key).chain_update(message);
+                let s = r + Scalar::from_bytes_mod_order_wide(&hash.finalize().into()) * a;
+                let bytes = [commitment, s.to_bytes()].concat().try_into().unwrap();
+                let (node, signature) = (NodeId::from_bytes(key), Signature::from_bytes(bytes));
+                let strict = verify_strict(&node, message, &signature);
+                assert_eq!(verify(&node, message, &signature), strict, "{node} {bytes:02x?}");
+                let lax = VerifyingKey::from_bytes(&key).unwrap().verify(message, &(&bytes).into()).is_ok();
+                accepted += usize::from(strict);
+                only_lax += usize::from(lax && !strict);
+            }
+        }
+        assert!(accepted > 0 && only_lax > 0, "{accepted} accepted, {only_lax} by the lax rule alone");
+    }
+
+    #[test]
+    fn a_signature_with_the_group_order_added_is_refused() {
+        let ann = Identity::from_seed(&[1; 32]);
+        let mut bytes = *ann.sign(b"hello").as_bytes();
+        // The order is -1 + 1.
+        let mut carry = 1;
+        for (byte, order) in bytes[32..].iter_mut().zip((-Scalar::ONE).to_bytes()) {
+            let [low, high] = (u16::from(*byte) + u16::from(order) + carry).to_le_bytes();
+            (*byte, carry) = (low, u16::from(high));
+        }
+        assert!(!verify(&ann.node_id(), b"hello", &Signature::from_bytes(bytes)));
+    }
+
+    #[cfg(feature = "aws-lc-rs")]
+    #[test]
+    fn small_orders_and_non_canonical_encodings_are_edge_cases() {
+        let non_canonical =
+            (0xed..=0xff).map(|low| std::array::from_fn(|at| if at == 0 { low } else { 0xff }));
+        for mut point in EIGHT_TORSION.map(|point| point.compress().0).into_iter().chain(non_canonical) {
+            assert!(is_edge_case(&point), "{point:02x?}");
+            point[31] ^= 0x80;
+            assert!(is_edge_case(&point), "{point:02x?}");
+        }
+        assert!(!is_edge_case(Identity::from_seed(&[1; 32]).node_id().as_bytes()));
+    }
 
     #[test]
     fn only_the_signer_and_only_that_text_verify() {
