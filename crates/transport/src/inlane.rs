@@ -11,10 +11,14 @@ use peerchannel_wire::{DecodeError, FrameDecoder};
 use quinn::{ConnectionError, ReadError, RecvStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::readiness::Readiness;
 use crate::reason::CloseReason;
 
 /// Chunks taken from QUIC at a time, each about a packet: some 90 KB.
 const READ_CHUNKS: usize = 64;
+
+/// The same on a quiet lane: room for chunks costs time even when it stays empty.
+const READ_CHUNKS_QUIET: usize = 4;
 
 /// What a frame costs beside its bytes, so that many tiny frames are bounded too.
 const FRAME_COST: usize = 64;
@@ -49,6 +53,9 @@ pub(crate) enum Step {
 #[derive(Debug)]
 pub(crate) struct InLane {
     stream: RecvStream,
+    readiness: Readiness,
+    // The last read took many chunks, so the next one probably will.
+    busy: bool,
     decoder: FrameDecoder,
     // Complete frames that wait for a permit. Invariant: nothing is read while there are any.
     ready: VecDeque<Bytes>,
@@ -69,6 +76,8 @@ impl InLane {
     pub(crate) fn new(stream: RecvStream, decoder: FrameDecoder, budget_max: usize) -> Self {
         let mut lane = Self {
             stream,
+            readiness: Readiness::new(),
+            busy: false,
             decoder,
             ready: VecDeque::new(),
             end: None,
@@ -104,7 +113,14 @@ impl InLane {
                     End::Invalid(error) => Step::Invalid(error),
                 };
             }
-            match poll_fn(|context| self.poll_read(context)).await {
+            let read = poll_fn(|context| {
+                if self.busy {
+                    self.poll_read::<READ_CHUNKS>(context)
+                } else {
+                    self.poll_read::<READ_CHUNKS_QUIET>(context)
+                }
+            });
+            match read.await {
                 Ok(true) => {}
                 Ok(false) => self.end = Some(End::Finished),
                 Err(error) => {
@@ -126,10 +142,14 @@ impl InLane {
     ///
     /// The chunks are on the stack of one poll: a link waits for three lanes at once, and its task would
     /// hold room for all of them as long as it lives.
-    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, ReadError>> {
-        let mut chunks = [const { Bytes::new() }; READ_CHUNKS];
-        let count = ready!(pin!(self.stream.read_chunks(&mut chunks)).poll(context))?;
-        for chunk in chunks.iter().take(count.unwrap_or(0)) {
+    fn poll_read<const N: usize>(&mut self, context: &Context<'_>) -> Poll<Result<bool, ReadError>> {
+        let mut chunks = None;
+        let polled = self.readiness.poll(context, |context| {
+            pin!(self.stream.read_chunks(chunks.insert([const { Bytes::new() }; N]))).poll(context)
+        });
+        let count = ready!(polled)?;
+        self.busy = count.is_some_and(|count| count >= READ_CHUNKS_QUIET);
+        for chunk in chunks.iter().flatten().take(count.unwrap_or(0)) {
             self.decoder.push(chunk);
             self.cut();
         }

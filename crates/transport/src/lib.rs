@@ -83,6 +83,7 @@ mod path;
 mod queue;
 mod quic;
 mod reader;
+mod readiness;
 mod reason;
 mod registry;
 mod routed_socket;

@@ -330,6 +330,7 @@ pub(crate) struct LinkShared {
     pub(crate) established: AtomicBool,
     // One bit per lane whose notice is due.
     drained: AtomicU8,
+    // Wakes the reader: a lane drained, or the link was established or is over.
     pub(crate) notice: Notify,
     goodbye: Mutex<GoodbyeState>,
     // Held until the reader is done: a lane may find its link after the peer closed its end.
@@ -387,6 +388,7 @@ impl LinkShared {
             for queue in &self.queues {
                 queue.close();
             }
+            self.notice.notify_one();
             // Dropped outside of the lock: it may hold the last handle of the connection.
             let goodbye = std::mem::replace(&mut *self.goodbye(), GoodbyeState::Taken);
             drop(goodbye);
@@ -467,6 +469,9 @@ impl LinkShared {
 
     /// The most important lane whose notice is due, once.
     pub(crate) fn take_drained(&self) -> Option<Lane> {
+        if self.drained.load(Ordering::Acquire) == 0 {
+            return None;
+        }
         Lane::ALL.into_iter().find(|lane| {
             let bit = 1 << lane.index();
             self.drained.fetch_and(!bit, Ordering::AcqRel) & bit != 0

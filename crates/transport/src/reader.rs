@@ -79,7 +79,6 @@ enum Turn {
     NewLane(Box<IncomingLane>),
     Datagram(Bytes),
     Noticed,
-    Over,
     DeadlinePassed,
 }
 
@@ -128,6 +127,9 @@ impl LinkReader {
             if let Some(lost) = self.shared.lost().filter(ends_at_once) {
                 return self.close(lost);
             }
+            if self.shared.is_over() {
+                self.begin_ending();
+            }
             if let Some(lane) = self.shared.take_drained() {
                 return LinkEvent::Drained(lane);
             }
@@ -162,7 +164,6 @@ impl LinkReader {
 
     async fn turn(&mut self) -> Turn {
         let deadline = self.deadline;
-        let ending = deadline.is_some();
         // Nothing of control may overtake what is held, nor the lanes that a Welcome announced.
         let waits = self.held.is_some() || self.awaits_lanes();
         let control = self.control.as_mut().filter(|_| !waits);
@@ -174,7 +175,6 @@ impl LinkReader {
             step = step(self.interactive.as_mut()) => Turn::Lane(Lane::Interactive, step),
             Some(datagram) = self.datagrams.recv() => Turn::Datagram(datagram),
             step = step(self.bulk.as_mut()) => Turn::Lane(Lane::Bulk, step),
-            _ = self.shared.over(), if !ending || self.shared.lost().is_none() => Turn::Over,
             () = sleep_or_never(deadline) => Turn::DeadlinePassed,
         }
     }
@@ -196,7 +196,6 @@ impl LinkReader {
                 return Some(LinkEvent::Datagram(datagram));
             }
             Turn::Noticed => {}
-            Turn::Over => self.begin_ending(),
             Turn::DeadlinePassed => {
                 // A Disconnect whose sender never ended its data lanes, or a link whose
                 // streams did not all end.
