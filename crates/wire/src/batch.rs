@@ -8,6 +8,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use prost::Message as _;
+use prost::encoding::{
+    DecodeContext, WireType, check_wire_type, decode_key, decode_varint, encode_key, encode_varint,
+};
 
 use crate::error::{DecodeError, limit};
 use crate::frame::{count_field, framed_len};
@@ -37,6 +40,13 @@ pub enum Body {
 }
 
 impl Body {
+    fn as_slice(&self) -> &[u8] {
+        match self {
+            Self::Payload(payload) => payload,
+            Self::Withheld(hash) => hash,
+        }
+    }
+
     fn hash(&self) -> [u8; 32] {
         match self {
             Self::Payload(payload) => *blake3::hash(payload).as_bytes(),
@@ -145,41 +155,31 @@ impl UnsignedBatch {
     /// Completes the batch; `None` where the mesh runs without origin authentication.
     #[must_use]
     pub fn sign(self, signature: Option<Signature>) -> Batch {
-        let header = self.header.clone();
-        let encoded = proto::Batch {
-            header: self.header.encoded.clone(),
+        let Self { header, mut bodies } = self;
+        let front = proto::Batch {
+            header: header.encoded.clone(),
             signature: Signature::encode_optional(signature.as_ref()),
-            bodies: self
-                .bodies
-                .iter()
-                .map(|body| match body {
-                    Body::Payload(payload) => payload.clone(),
-                    Body::Withheld(hash) => Bytes::copy_from_slice(hash),
-                })
-                .collect(),
-            withheld: Vec::new(),
-        }
-        .encode_to_vec();
-        let encoded = Bytes::from(encoded);
-        Batch { bodies: self.into_slices(&encoded), header, signature, encoded, manifest: OnceLock::new() }
-    }
-
-    /// The bodies as parts of the encoded batch: whoever retains it does not retain the
-    /// publisher's memory too.
-    fn into_slices(self, encoded: &Bytes) -> Vec<Body> {
-        // They are its last field: each is a tag of one byte, a length, and the body.
-        let of = |body: &Body| if let Body::Payload(payload) = body { payload.len() } else { 0 };
-        let field = |length: usize| 1 + framed_len(length);
-        let mut end = encoded.len() - self.bodies.iter().map(|body| field(of(body))).sum::<usize>();
-        let slice = |body: Body| {
-            let length = of(&body);
-            end += field(length);
-            match body {
-                Body::Payload(_) => Body::Payload(encoded.slice(end - length..end)),
-                withheld @ Body::Withheld(_) => withheld,
-            }
+            ..Default::default()
         };
-        self.bodies.into_iter().map(slice).collect()
+        // The bodies are the last field: each is a tag of one byte, a length, and the body.
+        let field = |body: &Body| 1 + framed_len(body.as_slice().len());
+        let mut encoded = Vec::with_capacity(front.encoded_len() + bodies.iter().map(field).sum::<usize>());
+        front.encode_raw(&mut encoded);
+        let mut end = encoded.len();
+        for body in &bodies {
+            encode_key(BODIES_FIELD, WireType::LengthDelimited, &mut encoded);
+            encode_varint(body.as_slice().len() as u64, &mut encoded);
+            encoded.extend_from_slice(body.as_slice());
+        }
+        let encoded = Bytes::from(encoded);
+        // Whoever retains the batch must not retain the publisher's memory too.
+        for body in &mut bodies {
+            end += field(body);
+            if let Body::Payload(payload) = body {
+                *payload = encoded.slice(end - payload.len()..end);
+            }
+        }
+        Batch::new(header, bodies, signature, encoded)
     }
 }
 
@@ -191,10 +191,35 @@ impl UnsignedBatch {
 pub struct Batch {
     header: Header,
     bodies: Vec<Body>,
+    totals: Totals,
     signature: Option<Signature>,
     encoded: Bytes,
     // Made when it is first asked for.
     manifest: OnceLock<Arc<Manifest>>,
+}
+
+/// Sums over the bodies, which every hop asks for several times.
+#[derive(Clone, Copy, Default)]
+struct Totals {
+    bytes: u32,
+    largest: u32,
+    withheld: bool,
+}
+
+impl Totals {
+    fn of(bodies: &[Body]) -> Self {
+        bodies.iter().fold(Self::default(), |totals, body| match body {
+            Body::Payload(payload) => {
+                let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
+                Self {
+                    bytes: totals.bytes.saturating_add(bytes),
+                    largest: totals.largest.max(bytes),
+                    ..totals
+                }
+            }
+            Body::Withheld(_) => Self { withheld: true, ..totals },
+        })
+    }
 }
 
 impl PartialEq for Batch {
@@ -206,6 +231,10 @@ impl PartialEq for Batch {
 impl Eq for Batch {}
 
 impl Batch {
+    fn new(header: Header, bodies: Vec<Body>, signature: Option<Signature>, encoded: Bytes) -> Self {
+        Self { header, totals: Totals::of(&bodies), bodies, signature, encoded, manifest: OnceLock::new() }
+    }
+
     /// The sequence of the first message.
     #[must_use]
     pub const fn first(&self) -> Sequence {
@@ -299,7 +328,7 @@ impl Batch {
     pub(crate) fn assembled(manifest: Arc<Manifest>, encoded: Bytes, body_at: usize) -> Self {
         let (header, signature) = (manifest.header.clone(), manifest.signature().copied());
         let bodies = vec![Body::Payload(encoded.slice(body_at..))];
-        Self { header, bodies, signature, encoded, manifest: manifest.into() }
+        Self { manifest: manifest.into(), ..Self::new(header, bodies, signature, encoded) }
     }
 
     /// The memory it occupies: the encoded bytes and the decoded index of bodies and keys, which
@@ -324,7 +353,7 @@ impl Batch {
     pub fn is_bulk(&self) -> bool {
         self.header.background
             || self.encoded.len() > INTERACTIVE_BODY_MAX + BATCH_BYTES_MAX
-            || self.bodies.iter().any(|b| matches!(b, Body::Payload(p) if p.len() > INTERACTIVE_BODY_MAX))
+            || self.largest_payload() > INTERACTIVE_BODY_MAX
     }
 
     /// Whether it can travel in one frame. One that cannot goes in chunks.
@@ -335,8 +364,20 @@ impl Batch {
 
     /// Bytes of the payloads it holds.
     #[must_use]
-    pub fn payload_bytes(&self) -> usize {
-        self.bodies.iter().map(|b| if let Body::Payload(p) = b { p.len() } else { 0 }).sum()
+    pub const fn payload_bytes(&self) -> usize {
+        self.totals.bytes as usize
+    }
+
+    /// Bytes of the largest payload it holds.
+    #[must_use]
+    pub const fn largest_payload(&self) -> usize {
+        self.totals.largest as usize
+    }
+
+    /// Whether it holds the payload of every message: none was withheld on the way.
+    #[must_use]
+    pub const fn is_complete(&self) -> bool {
+        !self.totals.withheld
     }
 
     /// The batch with the bodies of some messages replaced by their hashes; the signature
@@ -374,24 +415,17 @@ impl Batch {
             return Some(batch);
         }
         let (header, signature) = (self.header.clone(), self.signature);
-        Some(Self { header, bodies, signature, encoded, manifest: OnceLock::new() })
+        Some(Self::new(header, bodies, signature, encoded))
     }
 
     pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
-        // Counted before they are taken apart: an empty body is 2 bytes here, 32 in memory.
-        limit("batch", count_field(&encoded, BODIES_FIELD)?, BATCH_MESSAGES_MAX)?;
-        let message = proto::Batch::decode(encoded.clone())?;
+        let (message, mut bodies) = split_bodies(&encoded)?;
         let header = Header::decode(message.header)?;
-        limit("withheld", message.withheld.len(), message.bodies.len())?;
-        if header.count as usize != message.bodies.len() {
+        limit("withheld", message.withheld.len(), bodies.len())?;
+        if header.count as usize != bodies.len() {
             return Err(DecodeError::Invalid { field: "count", why: "not the number of bodies" });
         }
         let signature = Signature::decode_optional(&message.signature)?;
-        let mut bodies = Vec::with_capacity(message.bodies.len());
-        for body in message.bodies {
-            limit("body", body.len(), FRAMED_BODY_MAX)?;
-            bodies.push(Body::Payload(body));
-        }
         for index in message.withheld {
             let slot = bodies
                 .get_mut(index as usize)
@@ -400,7 +434,7 @@ impl Batch {
                 *slot = Body::Withheld(crate::id::array("withheld hash", hash)?);
             }
         }
-        Ok(Self { header, bodies, signature, encoded, manifest: OnceLock::new() })
+        Ok(Self::new(header, bodies, signature, encoded))
     }
 }
 
@@ -408,6 +442,33 @@ impl std::fmt::Debug for Batch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Batch[{}..={}, {} bytes]", self.first(), self.last(), self.encoded.len())
     }
+}
+
+/// Decodes a batch, with its bodies apart from the other fields. Unlike the generated decoder, this
+/// allocates their list once and touches each body's reference count once.
+fn split_bodies(encoded: &Bytes) -> Result<(proto::Batch, Vec<Body>), DecodeError> {
+    // Counted first: an empty body is 2 bytes here, 40 in memory.
+    let count = count_field(encoded, BODIES_FIELD)?;
+    limit("batch", count, BATCH_MESSAGES_MAX)?;
+    let (mut message, mut bodies) = (proto::Batch::default(), Vec::with_capacity(count));
+    let mut rest = &encoded[..];
+    while !rest.is_empty() {
+        let (field, wire_type) = decode_key(&mut rest)?;
+        if field != BODIES_FIELD {
+            let mut shared = encoded.slice(encoded.len() - rest.len()..);
+            message.merge_field(field, wire_type, &mut shared, DecodeContext::default())?;
+            rest = &encoded[encoded.len() - shared.len()..];
+            continue;
+        }
+        check_wire_type(WireType::LengthDelimited, wire_type)?;
+        let length = usize::try_from(decode_varint(&mut rest)?).unwrap_or(usize::MAX);
+        limit("body", length, FRAMED_BODY_MAX)?;
+        let (body, after) =
+            rest.split_at_checked(length).ok_or(DecodeError::Invalid { field: "body", why: "truncated" })?;
+        bodies.push(Body::Payload(encoded.slice_ref(body)));
+        rest = after;
+    }
+    Ok((message, bodies))
 }
 
 /// The keys of a batch. What an origin wrote there wrongly is not the fault of those who pass it
@@ -428,11 +489,13 @@ pub(crate) fn transcript(
     mesh: &MeshId,
     stream: &StreamId,
     header: &[u8],
-    bodies: impl IntoIterator<Item = [u8; 32]>,
+    bodies: impl IntoIterator<Item = [u8; 32], IntoIter: ExactSizeIterator>,
 ) -> Transcript {
     let mut transcript = Transcript::new(CONTEXT, Some(mesh));
     transcript.stream(stream);
     transcript.part(header);
+    let bodies = bodies.into_iter();
+    transcript.reserve_parts(bodies.len(), blake3::OUT_LEN);
     for hash in bodies {
         transcript.part(&hash);
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message as _;
-use prost::encoding::encode_varint;
+use prost::encoding::{encode_varint, encoded_len_varint};
 
 use crate::aside::{Aside, AsideKind};
 use crate::batch::Batch;
@@ -289,19 +289,17 @@ const DATA_CHUNK_TAG: u32 = 21 << 3 | 2;
 
 /// A data frame of this kind, built by hand around shared bytes, which must be the last field.
 fn around(kind: u32, fields: &impl prost::Message, body: &Bytes) -> EncodedFrame {
-    let mut inner = BytesMut::with_capacity(fields.encoded_len() + 8);
-    fields.encode_raw(&mut inner);
-    encode_varint(u64::from(BODY_TAG), &mut inner);
-    encode_varint(body.len() as u64, &mut inner);
-    let length = inner.len() + body.len();
-    let mut oneof = BytesMut::with_capacity(8);
-    encode_varint(u64::from(kind), &mut oneof);
-    encode_varint(length as u64, &mut oneof);
-    let mut head = BytesMut::with_capacity(oneof.len() + inner.len() + 4);
-    encode_varint((oneof.len() + length) as u64, &mut head);
-    head.extend_from_slice(&oneof);
-    head.extend_from_slice(&inner);
-    EncodedFrame { head: head.freeze(), body: body.clone() }
+    let inner = fields.encoded_len() + encoded_len_varint(u64::from(BODY_TAG)) + framed_len(body.len());
+    let frame = encoded_len_varint(u64::from(kind)) + framed_len(inner);
+    // Of its exact size, so that it becomes `Bytes` without a second allocation.
+    let mut head = Vec::with_capacity(framed_len(frame) - body.len());
+    for number in [frame as u64, u64::from(kind), inner as u64] {
+        encode_varint(number, &mut head);
+    }
+    fields.encode_raw(&mut head);
+    encode_varint(u64::from(BODY_TAG), &mut head);
+    encode_varint(body.len() as u64, &mut head);
+    EncodedFrame { head: head.into(), body: body.clone() }
 }
 
 /// Decodes the frames of one data lane, in the order they arrive.

@@ -27,6 +27,11 @@ impl Transcript {
         self.part(stream.channel.as_str().as_bytes());
     }
 
+    /// Makes room for parts of equal length.
+    pub(crate) fn reserve_parts(&mut self, count: usize, length: usize) {
+        self.0.reserve(count * (size_of::<u32>() + length));
+    }
+
     /// Appends a length (4 bytes, big endian) and the bytes.
     pub(crate) fn part(&mut self, bytes: &[u8]) {
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
