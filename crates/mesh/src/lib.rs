@@ -60,6 +60,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod batched;
 mod best_effort;
 mod broadcast;
 mod config;
@@ -82,6 +83,7 @@ mod stats;
 mod store;
 mod time;
 
+pub use batched::{Batched, Deliveries};
 pub use broadcast::Interest;
 pub use config::{Config, ConfigError, NEIGHBORS_MAX, TIME_MAX};
 pub use context::STOPPED;

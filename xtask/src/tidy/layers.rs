@@ -41,6 +41,7 @@ const CRATES: &[Layout] = &[
             "incomplete",
             "input",
             "output",
+            "batched",
             "publish_error",
             // Components.
             "context",

@@ -4,6 +4,7 @@
 //! whose signature verifies (docs/protocol.md section 4). A neighbor whose queue is not low gets an
 //! announcement instead, and pulls.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use super::tree::fallback::PUSHED_MAX;
 use super::tree::interest::POSITIONS_EVERY;
 use super::tree::state::TreeState;
 use super::{Broadcast, BroadcastEvent, Env};
+use crate::batched::Deliveries;
 use crate::context::{Context, Job, Timer};
 use crate::input::LinkId;
 use crate::links::{Level, Link, Links};
@@ -40,6 +42,16 @@ const TOLD: usize = 2;
 /// Where every member is every other's neighbor, a newcomer is so after a few dials. Until then
 /// what is published is passed on to it.
 const NEWCOMER: Duration = Duration::from_secs(10);
+
+/// What became of the messages of an accepted batch.
+struct Intake {
+    /// How many were new.
+    fresh: u64,
+    /// Those that the filter bars from being forwarded.
+    barred: Vec<Sequence>,
+    /// All of them, if they bypassed the hold-back.
+    in_order: Option<Deliveries>,
+}
 
 impl Broadcast {
     pub(crate) fn on_flood(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
@@ -147,7 +159,7 @@ impl Broadcast {
         self.learn_reorder_delay(&stream, &batch, sources);
         self.learn_who_keeps_back(env, now, &stream, &batch, sources);
         self.skip_unsubscribed(&stream, batch.first());
-        let (fresh, barred) = self.take_in(env, &stream, &batch, hops, sources);
+        let Intake { fresh, barred, in_order } = self.take_in(env, &stream, &batch, hops, sources);
         if fresh > 0
             && let Some(inbound) = self.streams.get_mut(&stream)
         {
@@ -172,7 +184,7 @@ impl Broadcast {
             // What brought nothing new was passed on before: without this, copies of a batch
             // with a withheld body would circle for as long as that body is missing.
             if fresh > 0 {
-                let have = [sources, told].concat();
+                let have = if told.is_empty() { Cow::from(sources) } else { [sources, told].concat().into() };
                 let flood = Flood { stream: stream.clone(), hops, route, batch };
                 waits = self.forward(env, now, &flood, &have) || !told.is_empty();
             }
@@ -183,19 +195,23 @@ impl Broadcast {
         if fresh > 0 && (used || !keyed) {
             self.judge_use(env, now, &stream, sources, used);
         }
-        self.advance(env, now, &stream);
+        let Some(deliveries) = in_order else { return self.advance(env, now, &stream) };
+        env.cx.stats.delivered += fresh;
+        env.cx.outputs.deliver(deliveries);
+        self.acknowledge(now, &stream);
+        self.look_for_missing(env, now, &stream);
     }
 
-    /// Judges and holds the new messages of a batch. Returns how many there were, and which
-    /// the filter bars from being passed on.
+    /// Takes the new messages of a batch: all at once if it can be delivered as it is, and otherwise one
+    /// by one, through the filter and the hold-back.
     fn take_in(
         &mut self,
         env: &mut Env<'_>,
         stream: &StreamId,
-        batch: &Batch,
+        batch: &Arc<Batch>,
         hops: u32,
         sources: &[LinkId],
-    ) -> (u64, Vec<Sequence>) {
+    ) -> Intake {
         let (mut fresh, mut barred) = (0, Vec::new());
         let asked = self.streams.get(stream).and_then(|i| i.repair.as_ref()).and_then(|r| r.asked);
         let repairing = asked.is_some_and(|asked| sources.contains(&asked));
@@ -203,7 +219,18 @@ impl Broadcast {
         let past = stream.origin == env.cx.me.node || self.take_as_history(env, stream, batch, sources);
         // Before the baseline is known nothing leaves the hold-back.
         let known = self.baseline == Baseline::Known;
-        // What comes in its turn, as the whole batch does as a rule, is delivered in a moment.
+        if known
+            && !past
+            && env.policy.passes_all(stream)
+            && self.streams.get_mut(stream).is_some_and(|inbound| inbound.take_whole(batch))
+        {
+            let fresh = batch.count() as u64;
+            env.cx.stats.payload_bytes_in += batch.payload_bytes() as u64;
+            env.cx.stats.repairs += if repairing { fresh } else { 0 };
+            let in_order = Some(Deliveries::new(stream.clone(), hops, batch.clone()));
+            return Intake { fresh, barred, in_order };
+        }
+        // What comes in its turn is delivered in a moment.
         let mut turn = self.streams.get(stream).map(|inbound| inbound.contiguous.next());
         for (sequence, body) in batch.messages() {
             let Body::Payload(payload) = body else { continue };
@@ -267,7 +294,7 @@ impl Broadcast {
             env.cx.stats.repairs += u64::from(repairing);
             fresh += 1;
         }
-        (fresh, barred)
+        Intake { fresh, barred, in_order: None }
     }
 
     /// Delivers what is complete, acknowledges it to its origin, and looks for what is missing.
@@ -411,22 +438,18 @@ impl Broadcast {
         env: &mut Env<'_>,
         now: Time,
         flood: &Flood,
-        others: Vec<LinkId>,
+        mut others: Vec<LinkId>,
         fallback: bool,
     ) {
         let (stream, first, last) = (&flood.stream, flood.batch.first(), flood.batch.last());
         let lacks = |id: &LinkId| self.streams.get(stream).is_none_or(|i| !i.sources.has(*id, last));
-        let others: Vec<LinkId> = others.into_iter().filter(lacks).collect();
-        let waits =
-            |id: &LinkId| env.links.get(*id).is_some_and(|l| self.peers.of(l).announce.contains_key(stream));
-        let waiting: Vec<LinkId> = others.iter().copied().filter(waits).collect();
-        let (told, after) = match waiting.is_empty() {
-            _ if fallback => (others, ANNOUNCE_MIN),
-            _ if flood.route != Route::OwnTree && flood.batch.payload_bytes() <= PUSHED_MAX => {
-                (others, TELL_AFTER)
-            }
-            true => (env.cx.rng.sample(others, TOLD), TELL_AFTER),
-            false => (waiting, TELL_AFTER),
+        others.retain(lacks);
+        let (told, after) = if fallback {
+            (others, ANNOUNCE_MIN)
+        } else if flood.route != Route::OwnTree && flood.batch.payload_bytes() <= PUSHED_MAX {
+            (others, TELL_AFTER)
+        } else {
+            (self.whom_to_tell(env.cx, stream, others), TELL_AFTER)
         };
         for id in told {
             let Some(link) = env.links.get(id) else { continue };
@@ -434,6 +457,19 @@ impl Broadcast {
             let delay = after.max(link.rtt / 4);
             env.cx.timers.set_by(Timer::Announce(id), now + delay);
         }
+    }
+
+    /// The few of these neighbors that hear of a stream's new messages. Those with a pending announcement
+    /// come first, so that the streams of many publishers share its packet.
+    fn whom_to_tell(&self, cx: &mut Context, stream: &StreamId, mut others: Vec<LinkId>) -> Vec<LinkId> {
+        let pending = |id: &LinkId| &self.peers.by_id(*id).announce;
+        if others.iter().any(|id| pending(id).contains_key(stream)) {
+            others.retain(|id| pending(id).contains_key(stream));
+            return others;
+        }
+        let mut told: Vec<LinkId> = others.extract_if(.., |id| !pending(id).is_empty()).take(TOLD).collect();
+        told.extend(cx.rng.sample(others, TOLD - told.len()));
+        told
     }
 
     /// Tells a neighbor of messages that it is not sent.

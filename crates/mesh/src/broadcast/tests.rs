@@ -49,7 +49,7 @@ fn batches_are_delivered_in_order_and_reported_once_the_hole_is_filled() {
             link,
             Flood { stream: stream.clone(), hops: 0, route: Route::AllLinks, batch: Arc::new(batch) },
         );
-        let delivered = env.cx.outputs.drain(..).filter_map(|output| match output {
+        let delivered = env.cx.outputs.by_ref().filter_map(|output| match output {
             Output::Deliver(delivery) => Some(delivery.sequence.get()),
             _ => None,
         });

@@ -14,6 +14,7 @@ mod health;
 mod invariants;
 mod jobs;
 mod lifecycle;
+mod outputs;
 mod ranges;
 mod rng;
 mod stream_list;
@@ -35,6 +36,7 @@ pub(crate) use self::invariants::{Depth, check_bound};
 pub(crate) use self::jobs::Job;
 use self::jobs::Jobs;
 pub(crate) use self::lifecycle::{Handoff, Leaving, Suspension};
+use self::outputs::Outputs;
 pub(crate) use self::ranges::{Span, united, without};
 pub(crate) use self::rng::Rng;
 pub(crate) use self::stream_list::{MessageId, StreamList, lower_bound};
@@ -70,7 +72,7 @@ pub(crate) struct Context {
     pub(crate) dials: BTreeMap<DialId, Dial>,
     next_dial: u64,
     pub(crate) stats: Stats,
-    pub(crate) outputs: VecDeque<Output>,
+    pub(crate) outputs: Outputs,
     violations: VecDeque<Violation>,
 }
 
@@ -91,14 +93,14 @@ impl Context {
             dials: BTreeMap::default(),
             next_dial: 0,
             stats: Stats::default(),
-            outputs: VecDeque::default(),
+            outputs: Outputs::default(),
             violations: VecDeque::default(),
             config,
         }
     }
 
     pub(crate) fn push_output(&mut self, output: Output) {
-        self.outputs.push_back(output);
+        self.outputs.push(output);
     }
 
     pub(crate) fn emit(&mut self, event: Event) {

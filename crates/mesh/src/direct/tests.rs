@@ -34,11 +34,11 @@ fn only_the_link_that_carried_a_message_can_acknowledge_or_lose_it() {
     let [carrier, other] = [1, 2].map(|n| lower.links.add_neighbor(&mut lower.cx, n));
     let (mut direct, env) = (Direct::default(), &mut direct_env!(lower));
     let token = direct.send_direct(env, Time::ZERO, NodeId::from_bytes([1; 32]), "x".into()).unwrap();
-    env.cx.outputs.clear();
+    env.cx.outputs.by_ref().for_each(drop);
     direct.on_direct_ack(env, Time::ZERO, other, token);
     direct.forget_link(env, Time::ZERO, other);
     assert!(env.cx.outputs.is_empty());
     direct.forget_link(env, Time::ZERO, carrier);
     let lost = Event::DirectDone { token, result: Err(DirectError::Lost) };
-    assert!(matches!(env.cx.outputs.pop_front(), Some(Output::Event(event)) if event == lost));
+    assert!(matches!(env.cx.outputs.next(), Some(Output::Event(event)) if event == lost));
 }

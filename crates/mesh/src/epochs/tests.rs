@@ -36,6 +36,6 @@ fn higher_epoch_is_requested_and_messages_are_held_meanwhile() {
     assert_eq!(epochs.poll_event(), Some(EpochsEvent::Overtaking));
     assert!(epochs.drain_epoch(env, Time::ZERO, false) && epochs.recovery().holds_messages());
     assert!(
-        matches!(env.cx.outputs.pop_back(), Some(Output::Event(event)) if event == Event::EpochStale { known })
+        matches!(env.cx.outputs.by_ref().last(), Some(Output::Event(event)) if event == Event::EpochStale { known })
     );
 }

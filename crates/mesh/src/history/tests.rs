@@ -41,8 +41,8 @@ fn request_waits_for_the_baseline_and_then_asks_each_neighbor() {
     assert!(env.cx.outputs.is_empty());
     env.broadcast.fix_baseline(env.cx);
     histories.begin_histories(env, Time::ZERO);
-    let asked = env.cx.outputs.iter().filter_map(|output| match output {
-        Output::Control { link, frame: ControlFrame::HistoryAsk(_) } => Some(*link),
+    let asked = env.cx.outputs.by_ref().filter_map(|output| match output {
+        Output::Control { link, frame: ControlFrame::HistoryAsk(_) } => Some(link),
         _ => None,
     });
     assert!(asked.eq(links));

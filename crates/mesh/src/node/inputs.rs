@@ -96,7 +96,7 @@ impl Node {
             Input::Resumed { paused } => self.on_resumed(now, paused),
             Input::NetworkChanged => self.on_network_changed(now),
             // What a burst needed once is not kept for ever.
-            Input::Timeout => self.cx.outputs.shrink_to_fit(),
+            Input::Timeout => self.cx.outputs.shrink(),
         }
         self.dispatch(now);
         self.run_timers(now);

@@ -30,6 +30,7 @@ use std::sync::Arc;
 
 use self::timers::FORGET_INTERVAL;
 pub use self::view::NeighborView;
+use crate::batched::Batched;
 use crate::best_effort::BestEffort;
 use crate::broadcast::Broadcast;
 use crate::config::{Config, ConfigError};
@@ -121,7 +122,7 @@ impl Node {
     /// The next order, in the sequence in which they arose. Call until `None` after every
     /// other call.
     pub fn poll_output(&mut self) -> Option<Output> {
-        let output = self.cx.outputs.pop_front();
+        let output = self.cx.outputs.next();
         if self.cx.outputs.is_empty() {
             self.publish.on_outputs_taken();
         }
@@ -132,10 +133,13 @@ impl Node {
     /// behind a lock.
     pub fn take_outputs(&mut self, orders: &mut VecDeque<Output>) {
         self.publish.on_outputs_taken();
-        if orders.is_empty() {
-            std::mem::swap(orders, &mut self.cx.outputs);
-        } else {
-            orders.append(&mut self.cx.outputs);
-        }
+        orders.extend(&mut self.cx.outputs);
+    }
+
+    /// Like [`take_outputs`](Self::take_outputs), but a batch that arrived in order is one item instead
+    /// of one per message.
+    pub fn take_batched(&mut self, orders: &mut VecDeque<Batched>) {
+        self.publish.on_outputs_taken();
+        self.cx.outputs.move_to(orders);
     }
 }

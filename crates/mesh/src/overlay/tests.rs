@@ -33,7 +33,7 @@ fn knowing(members: u8) -> (Overlay, Lower) {
     for n in 1..=members {
         lower.membership.add_member(&mut membership_env!(lower), n);
     }
-    lower.cx.outputs.clear();
+    lower.cx.outputs.by_ref().for_each(drop);
     (Overlay::new(&mut lower.cx), lower)
 }
 
@@ -42,7 +42,7 @@ fn probed_member_is_wanted_as_a_neighbor_by_a_node_that_has_too_few() {
     let (mut overlay, mut lower) = knowing(1);
     let env = &mut overlay_env!(lower);
     overlay.probe_liveness(env, Time::ZERO);
-    let Some(Output::Dial { candidate, .. }) = env.cx.outputs.pop_front() else { unreachable!("no dial") };
+    let Some(Output::Dial { candidate, .. }) = env.cx.outputs.next() else { unreachable!("no dial") };
     assert!(overlay.lacks(env, candidate.node.unwrap()));
 }
 

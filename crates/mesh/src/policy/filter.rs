@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use peerchannel_wire::{ChannelName, NodeId};
+use peerchannel_wire::{ChannelName, NodeId, StreamId};
 
 use super::Policy;
 use super::bans::Bans;
@@ -148,6 +148,11 @@ impl Policy {
     /// What the filters and the bans allow for a message.
     pub(crate) fn judge(&mut self, message: &FilterView<'_>) -> Verdict {
         self.filters.judge(message, &self.bans)
+    }
+
+    /// Whether every message of a remote stream is delivered and forwarded, without being judged.
+    pub(crate) fn passes_all(&self, stream: &StreamId) -> bool {
+        !self.filters.judge_channel(&stream.channel) && !self.bans.has(stream.origin)
     }
 
     /// Whether a filter has to see the messages of a channel.

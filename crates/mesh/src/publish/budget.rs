@@ -14,7 +14,7 @@ use peerchannel_wire::{ChannelName, Flood};
 
 use super::window::Priority;
 use super::{Env, Publisher};
-use crate::context::{Leaving, Timer};
+use crate::context::{Context, Leaving, Timer};
 use crate::links::{Level, Link};
 use crate::time::Time;
 
@@ -70,6 +70,9 @@ impl Publisher {
             if !self.coalesces(env.cx, now, &channel) {
                 self.sign_batch(env, now, &channel);
             }
+            if self.publishing.budget.waiting.is_empty() {
+                env.cx.timers.cancel(&Timer::Waiting);
+            }
         }
     }
 
@@ -80,11 +83,16 @@ impl Publisher {
         if self.publishing.budget.waiting.is_empty() && !self.must_wait(env, now, bytes) {
             return false;
         }
+        self.get_in_line(env.cx, now, channel);
+        true
+    }
+
+    /// Leaves the next batch of a channel to `send_waiting`.
+    pub(super) fn get_in_line(&mut self, cx: &mut Context, now: Time, channel: &ChannelName) {
         if !self.publishing.budget.waiting.contains(channel) {
             self.publishing.budget.waiting.push_back(channel.clone());
         }
-        env.cx.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
-        true
+        cx.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
     }
 
     /// Bytes of the next batch of a channel, if it takes the queue for small messages.

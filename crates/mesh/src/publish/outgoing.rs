@@ -76,15 +76,13 @@ pub(crate) struct Spread {
     pub(super) reached: u64,
 }
 
-impl Spread {
-    /// Notes a batch that was sent.
-    pub(super) fn note(&mut self, batch: &Batch) {
-        let cost = |body: &Body| match body {
-            Body::Payload(payload) => payload.len().max(MESSAGE_COST_MIN) as u64,
-            Body::Withheld(_) => 0,
-        };
-        self.flooded += batch.messages().map(|(_, body)| cost(body)).sum::<u64>().max(BATCH_COST_MIN as u64);
-    }
+/// What a sent batch counts in the publish windows. Never zero.
+pub(super) fn window_cost(batch: &Batch) -> u64 {
+    let cost = |body: &Body| match body {
+        Body::Payload(payload) => payload.len().max(MESSAGE_COST_MIN) as u64,
+        Body::Withheld(_) => 0,
+    };
+    batch.messages().map(|(_, body)| cost(body)).sum::<u64>().max(BATCH_COST_MIN as u64)
 }
 
 impl Outgoing {
@@ -151,7 +149,8 @@ impl Outgoing {
             *cost += extra;
             self.unconfirmed_bytes += extra;
         }
-        self.turn = self.turn.max(now) + PACE;
+        // Full batches do not wait for their turn, and must not use up that of later ones.
+        self.turn = (self.turn.max(now) + PACE).min(now + BURST * PACE);
         let batch = UnsignedBatch::new(Sequence::new(first)?, published_ms, payloads)?
             .with_keys(keys)
             .in_background(self.priority == Priority::Background);
@@ -268,6 +267,18 @@ mod tests {
         outgoing.committed = flooded;
         outgoing.accept(Bytes::new(), Bytes::from(vec![0; WORTH_SIGNING]));
         assert_eq!(outgoing.gather_until(Time::ZERO), None, "enough gathered already");
+    }
+
+    #[test]
+    fn a_partial_batch_waits_at_most_one_pace_after_many_full_ones() {
+        let mut outgoing = Outgoing::default();
+        for _ in 0..100 {
+            outgoing.accept(Bytes::new(), Bytes::from(vec![0; WORTH_SIGNING]));
+            outgoing.next_batch(Time::ZERO, 0);
+            outgoing.flooded = outgoing.take_signing().unwrap().sign(None).last();
+        }
+        outgoing.accept(Bytes::new(), Bytes::from_static(b"x"));
+        assert_eq!(outgoing.gather_until(Time::ZERO), Some(Time::ZERO + PACE));
     }
 
     #[test]

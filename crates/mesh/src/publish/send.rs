@@ -7,6 +7,7 @@ use bytes::Bytes;
 use peerchannel_wire::limits::{HOPS_MAX, INTERACTIVE_BODY_MAX, KEY_MAX};
 use peerchannel_wire::{AsideContent, AsideKind, ChannelName, Sequence, Signature, StreamId, UnsignedAside};
 
+use super::outgoing::window_cost;
 use super::{Env, Publisher};
 use crate::broadcast::broadcast_env;
 use crate::context::{Context, Job, Leaving, Timer};
@@ -40,6 +41,38 @@ impl Publisher {
         key: Bytes,
         payload: Bytes,
     ) -> Result<Published, PublishError> {
+        let published = self.accept(env, now, channel, key, payload)?;
+        self.sign_next(env, now, channel);
+        Ok(published)
+    }
+
+    /// Implements `Node::enqueue`.
+    pub(crate) fn enqueue(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        channel: &ChannelName,
+        key: Bytes,
+        payload: Bytes,
+    ) -> Result<Published, PublishError> {
+        let published = self.accept(env, now, channel, key, payload)?;
+        if self.small_batch(channel).is_some() {
+            self.get_in_line(env.cx, now, channel);
+        } else {
+            self.sign_next(env, now, channel);
+        }
+        Ok(published)
+    }
+
+    /// Checks, filters and numbers a reliable message.
+    fn accept(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        channel: &ChannelName,
+        key: Bytes,
+        payload: Bytes,
+    ) -> Result<Published, PublishError> {
         if key.len() > KEY_MAX {
             return Err(PublishError::KeyTooLong { size: key.len(), limit: KEY_MAX });
         }
@@ -57,7 +90,6 @@ impl Publisher {
         env.cx.stats.published += 1;
         env.broadcast.note_published(now);
         self.echo(env.cx, verdict, &stream, sequence, DeliveryLane::Reliable, published_ms, key, payload);
-        self.sign_next(env, now, channel);
         Ok(Published { stream, sequence })
     }
 
@@ -267,7 +299,7 @@ impl Publisher {
         self.publishing.budget.note_signed(std::mem::take(&mut outgoing.signing_bytes));
         env.cx.stats.batches_sent += 1;
         outgoing.flooded = batch.last();
-        outgoing.spread.note(&batch);
+        outgoing.spread.flooded += window_cost(&batch);
         let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch);
         self.publishing.budget.note_sent(&flood);
         self.watch_slow(env, now);

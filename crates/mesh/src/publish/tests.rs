@@ -51,8 +51,6 @@ fn acknowledgement_commits_no_more_than_was_sent() {
         &[Position { stream: sent.stream, contiguous: Sequence::new(9).unwrap() }],
     );
     let committed = Event::Committed { channel, through: sent.sequence };
-    assert!(
-        env.cx.outputs.iter().any(|output| matches!(output, Output::Event(event) if *event == committed))
-    );
+    assert!(env.cx.outputs.any(|output| matches!(output, Output::Event(event) if event == committed)));
     assert!(publisher.all_committed());
 }

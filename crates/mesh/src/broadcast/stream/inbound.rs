@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use peerchannel_wire::{Route, Sequence};
+use peerchannel_wire::{Batch, Route, Sequence};
 
 use super::flow::Flow;
 use super::sources::Sources;
@@ -231,6 +231,20 @@ impl Inbound {
             self.verifying = BTreeMap::new();
         }
         Some(sources)
+    }
+
+    /// Moves past a batch if it is complete, is next in order, and nothing waits behind it.
+    pub(in crate::broadcast) fn take_whole(&mut self, batch: &Batch) -> bool {
+        let is_next = self.held.is_empty()
+            && self.stood() == self.contiguous
+            && batch.first() == self.contiguous.next();
+        let taken = is_next && batch.is_complete();
+        if taken {
+            self.contiguous = batch.last();
+            self.seen = self.seen.max(batch.last());
+            self.proven = true;
+        }
+        taken
     }
 
     pub(in crate::broadcast) fn hold(&mut self, sequence: Sequence, held: Held) {

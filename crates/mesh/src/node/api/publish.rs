@@ -91,6 +91,23 @@ impl Node {
         published
     }
 
+    /// Like [`publish_keyed`](Self::publish_keyed), but leaves the batch open until the next call of
+    /// [`send_waiting`](Self::send_waiting). A burst then shares one signature from its first message on.
+    ///
+    /// # Errors
+    /// [`PublishError`]; nothing was changed then.
+    pub fn enqueue(
+        &mut self,
+        now: Time,
+        channel: &ChannelName,
+        key: Bytes,
+        payload: Bytes,
+    ) -> Result<Published, PublishError> {
+        let published = self.publish.enqueue(&mut publish_env!(self), now, channel, key, payload);
+        self.dispatch(now);
+        published
+    }
+
     /// Sends a message to the nodes at most `hops` links away; 0 reaches only this node.
     ///
     /// It is delivered at most once and takes no number of the reliable sequence.

@@ -1,10 +1,11 @@
 //! The rules of docs/protocol.md section 4.6 for those who publish: what is on its way, and whose
 //! turn it is.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_mesh::{Config, Event, Input, JobId, Lane, Output, Priority, PublishError};
+use peerchannel_mesh::{Batched, Config, Event, Input, JobId, Lane, Output, Priority, PublishError};
 use peerchannel_wire::{
     ChannelName, ControlFrame, DataFrame, Epoch, Position, Sequence, Signature, StreamId,
 };
@@ -160,6 +161,34 @@ fn unsigned() -> Stage {
     stage.near([1, 2]);
     stage.drain();
     stage
+}
+
+#[test]
+fn an_enqueued_burst_is_one_batch() {
+    let mut stage = unsigned();
+    for _ in 0..100 {
+        stage.node.enqueue(stage.now, &channel("c"), Bytes::new(), Bytes::from_static(b"x")).unwrap();
+    }
+    assert_eq!(ordered(&mut stage), 0);
+    assert!(stage.node.send_waiting(stage.now));
+    assert_eq!((ordered(&mut stage), stage.node.stats().batches_sent), (2 * 100, 1));
+}
+
+#[test]
+fn a_batch_in_order_is_one_item_for_a_driver_that_takes_batches() {
+    let mut stage = unsigned();
+    stage.control(stage.link(1), ControlFrame::Baseline { positions: vec![], last: true });
+    stage.run_for(Duration::from_secs(6));
+    let (link, frame) = (stage.link(1), stage.flood(1, 3));
+    stage.node.handle(stage.now, Input::Data { link, frame });
+    let mut orders = VecDeque::new();
+    stage.node.take_batched(&mut orders);
+    let batches = orders.into_iter().filter_map(|order| match order {
+        Batched::Deliver(deliveries) => Some(deliveries.map(|delivery| delivery.sequence.get()).collect()),
+        Batched::Output(_) => None,
+    });
+    assert_eq!(batches.collect::<Vec<Vec<u64>>>(), [[1, 2, 3]]);
+    assert_eq!(stage.node.stats().delivered, 3);
 }
 
 /// "One channel does not wait for the burst of another."

@@ -1,0 +1,71 @@
+//! Outputs in which a whole batch of messages is one item, for drivers that care about throughput.
+
+use std::sync::Arc;
+
+use peerchannel_wire::{Batch, StreamId};
+
+use crate::output::{Delivery, DeliveryLane, Output};
+
+/// An item of [`Node::take_batched`](crate::Node::take_batched).
+#[derive(Debug)]
+pub enum Batched {
+    /// Any output, including the delivery of a single message.
+    Output(Output),
+    /// Stands for one [`Output::Deliver`] per message.
+    Deliver(Deliveries),
+}
+
+/// Consecutive reliable messages of one stream. Each [`Delivery`] is built when it is taken.
+#[derive(Debug, Clone)]
+pub struct Deliveries {
+    stream: StreamId,
+    hops: u32,
+    // Invariant: no body is withheld.
+    batch: Arc<Batch>,
+    taken: usize,
+}
+
+impl Deliveries {
+    pub(crate) const fn new(stream: StreamId, hops: u32, batch: Arc<Batch>) -> Self {
+        Self { stream, hops, batch, taken: 0 }
+    }
+
+    /// Their publisher, epoch and channel.
+    #[must_use]
+    pub const fn stream(&self) -> &StreamId {
+        &self.stream
+    }
+
+    /// The batch that holds them, including messages that were taken already.
+    #[must_use]
+    pub fn batch(&self) -> &Batch {
+        &self.batch
+    }
+}
+
+impl Iterator for Deliveries {
+    type Item = Delivery;
+
+    fn next(&mut self) -> Option<Delivery> {
+        let sequence = self.batch.first().plus(self.taken as u64);
+        let payload = self.batch.payload_of(sequence).filter(|_| self.len() > 0)?.clone();
+        self.taken += 1;
+        Some(Delivery {
+            stream: self.stream.clone(),
+            sequence,
+            lane: DeliveryLane::Reliable,
+            hops: self.hops,
+            published_ms: self.batch.published_ms(),
+            key: self.batch.key(sequence).cloned().unwrap_or_default(),
+            payload,
+            own: false,
+        })
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        let left = self.batch.count() - self.taken;
+        (left, Some(left))
+    }
+}
+
+impl ExactSizeIterator for Deliveries {}

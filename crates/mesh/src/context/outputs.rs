@@ -1,0 +1,62 @@
+//! The queue of outputs that wait for the driver.
+
+use std::collections::VecDeque;
+
+use crate::batched::{Batched, Deliveries};
+use crate::output::Output;
+
+/// Outputs in the order in which they arose. As an iterator, it takes batches apart.
+#[derive(Debug, Default)]
+pub(crate) struct Outputs {
+    // Invariant: no item is an exhausted batch.
+    items: VecDeque<Batched>,
+}
+
+impl Outputs {
+    pub(crate) fn push(&mut self, output: Output) {
+        self.items.push_back(Batched::Output(output));
+    }
+
+    pub(crate) fn deliver(&mut self, deliveries: Deliveries) {
+        self.items.push_back(Batched::Deliver(deliveries));
+    }
+
+    /// Appends all items to `to`, without copying if that is empty.
+    pub(crate) fn move_to(&mut self, to: &mut VecDeque<Batched>) {
+        if to.is_empty() {
+            std::mem::swap(to, &mut self.items);
+        } else {
+            to.append(&mut self.items);
+        }
+    }
+
+    /// Items, where a batch counts once.
+    pub(crate) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// Frees what a burst needed.
+    pub(crate) fn shrink(&mut self) {
+        self.items.shrink_to_fit();
+    }
+}
+
+impl Iterator for Outputs {
+    type Item = Output;
+
+    fn next(&mut self) -> Option<Output> {
+        if let Batched::Deliver(deliveries) = self.items.front_mut()?
+            && deliveries.len() > 1
+        {
+            return deliveries.next().map(Output::Deliver);
+        }
+        match self.items.pop_front()? {
+            Batched::Output(output) => Some(output),
+            Batched::Deliver(mut last) => last.next().map(Output::Deliver),
+        }
+    }
+}
