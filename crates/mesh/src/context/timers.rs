@@ -92,6 +92,8 @@ pub(crate) enum Timer {
     Custody,
     /// To send the next frame of timelines.
     Timelines(LinkId),
+    /// To check on neighbors that owe a roll call.
+    Lag,
 }
 
 /// No deadline.
@@ -175,6 +177,7 @@ impl Timer {
             | Self::Direct(_)
             | Self::Introduce(_)
             | Self::Custody
+            | Self::Lag
             | Self::Timelines(_)
             | Self::History(_) => {
                 return Slot::Ordered;

@@ -60,6 +60,7 @@ impl Node {
                 Timer::Rejoin => self.on_rejoin_deadline(now),
                 Timer::Hint => self.membership.hint(&mut membership_env!(self), now),
                 Timer::Calls => self.publish.tend_calls(&mut publish_env!(self), now),
+                Timer::Lag => self.publish.check_lag(&mut publish_env!(self), now),
                 Timer::Chunks => self.broadcast.tend_chunks(&mut broadcast_env!(self), now),
                 Timer::Bans => self.end_bans(now),
                 Timer::Waiting => self.publish.send_waiting(&mut publish_env!(self), now),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Position, Sequence, StreamId, StreamRange};
 
+use super::receipts::lag::Lag;
 use super::{Env, PublishEvent, Publisher};
 use crate::broadcast::broadcast_env;
 use crate::context::{Context, Leaving, Timer, TokenBucket};
@@ -30,6 +31,7 @@ pub(crate) struct Receiver {
     pub(super) keeps_up: bool,
     /// When the neighbor last acknowledged something new, or had nothing to acknowledge.
     pub(super) progress: Time,
+    pub(super) lag: Lag,
     /// Roll calls the neighbor may still pass on.
     pub(super) calls: TokenBucket,
     /// Limits its custody requests, or our probes if it lacks the feature.
@@ -42,6 +44,7 @@ impl Default for Receiver {
             slow: false,
             keeps_up: true,
             progress: Time::ZERO,
+            lag: Lag::default(),
             calls: TokenBucket::default(),
             requests: TokenBucket::default(),
         }
@@ -50,8 +53,8 @@ impl Default for Receiver {
 
 impl Receiver {
     /// Whether the publish window waits for this neighbor.
-    pub(super) const fn is_waited_for(&self) -> bool {
-        !self.slow && self.keeps_up
+    pub(super) fn is_waited_for(&self) -> bool {
+        !self.slow && self.keeps_up && !self.lag.is_lagging()
     }
 
     pub(super) fn admit_request(&mut self, now: Time) -> bool {

@@ -44,6 +44,13 @@ pub(crate) struct Retained {
     pub(crate) route: Route,
 }
 
+impl Retained {
+    /// The bytes of retention that it takes.
+    pub(crate) fn cost(&self) -> usize {
+        self.batch.memory_bytes() + ENTRY_OVERHEAD
+    }
+}
+
 /// The batches of one stream.
 #[derive(Debug, Default)]
 struct Ring {
@@ -76,6 +83,7 @@ pub(crate) struct Store {
     limit: usize,
     bytes: usize,
     next: u64,
+    kept: u64,
     // Invariant: no ring is empty.
     rings: StreamList<Ring>,
     // Bytes by origin.
@@ -91,6 +99,7 @@ impl Store {
             limit,
             bytes: 0,
             next: 0,
+            kept: 0,
             rings: StreamList::default(),
             origins: BTreeMap::new(),
             largest: BTreeSet::new(),
@@ -100,6 +109,18 @@ impl Store {
 
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes + self.values.bytes()
+    }
+
+    /// Bytes of all batches that were ever kept.
+    pub(crate) const fn kept(&self) -> u64 {
+        self.kept
+    }
+
+    /// Bytes that an origin may fill, at least, before its own batches are evicted.
+    pub(crate) fn room_for(&self, origin: NodeId) -> usize {
+        let own = self.origins.get(&origin).copied().unwrap_or(0);
+        let limit = self.limit - self.values.bytes();
+        limit.saturating_sub(self.bytes - own).max(limit / (self.origins.len() + 1))
     }
 
     /// Origins of which so many bytes are retained, or more.
@@ -119,7 +140,8 @@ impl Store {
         }
         let age = self.next;
         self.next += 1;
-        self.count(stream.origin, cost(&retained), 0);
+        self.kept += retained.cost() as u64;
+        self.count(stream.origin, retained.cost(), 0);
         let place = self.rings.place(stream);
         let place = place.unwrap_or_else(|_| self.rings.insert(stream.clone(), Ring::default()));
         self.rings.at_mut(place).insert(age, retained);
@@ -279,7 +301,7 @@ impl Store {
     /// Drops everything of a stream.
     fn forget(&mut self, stream: &StreamId) {
         let Some(ring) = self.rings.remove(stream) else { return };
-        let bytes = ring.batches.values().map(|(_, retained)| cost(retained)).sum();
+        let bytes = ring.batches.values().map(|(_, retained)| retained.cost()).sum();
         self.count(stream.origin, 0, bytes);
     }
 
@@ -306,7 +328,7 @@ impl Store {
         if ring.batches.is_empty() {
             self.rings.remove(stream);
         }
-        self.count(stream.origin, 0, cost(&retained));
+        self.count(stream.origin, 0, retained.cost());
     }
 
     /// Moves an origin's share.
@@ -339,10 +361,6 @@ fn newest_chains<'a>(
     }
     let oldest = *ranks.select_nth_unstable(LISTED_MAX).1;
     chains().filter(|chain| rank(*chain) <= oldest).flat_map(|(_, chain)| chain).copied().collect()
-}
-
-fn cost(retained: &Retained) -> usize {
-    retained.batch.memory_bytes() + ENTRY_OVERHEAD
 }
 
 fn payloads(batch: &Batch) -> usize {

@@ -17,10 +17,10 @@ const STEPS: usize = 400;
 
 /// Seed, nodes and hash.
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x572aca3fc85eab28),
-    (2, 14, 0x2ef714259876635e),
-    (3, 20, 0xa3d008b36b289f46),
-    (4, 32, 0x38681e9439add669),
+    (1, 5, 0xb03be6549e14373a),
+    (2, 14, 0x22d2168043ce27d8),
+    (3, 20, 0x5d05e2495d834b08),
+    (4, 32, 0x35c7d1c325419775),
 ];
 
 #[test]

@@ -98,6 +98,8 @@ pub(crate) struct Call {
     pub(super) asked: Vec<Asked>,
     /// Of an own call: how much of the stream it is about, in bytes from its beginning.
     pub(in crate::publish) bytes: u64,
+    /// The store's total of bytes ever kept, when the call began.
+    pub(super) kept: u64,
     /// What the asker was told last.
     pub(super) told: (Sequence, u32),
 }
@@ -277,6 +279,7 @@ mod tests {
             since: at(0),
             asked: asked.iter().map(|link| Asked::new(LinkId(*link), at(0), seq(10))).collect(),
             bytes: 0,
+            kept: 0,
             told: (Sequence::ZERO, 0),
         }
     }

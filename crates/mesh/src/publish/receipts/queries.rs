@@ -96,6 +96,12 @@ impl DeliveryQueries {
     }
 }
 
+/// Bytes that an origin publishes between two roll calls.
+pub(super) fn call_interval(cx: &Context) -> u64 {
+    let window = cx.config.publish_window_bytes;
+    (window / PARTS).max(PART_MIN).min(window / 4) as u64
+}
+
 impl Publisher {
     // ---- how many have a message -------------------------------------------
 
@@ -243,8 +249,7 @@ impl Publisher {
     /// Asks how far the members are, once another part of the window was published; and at once
     /// if somebody waits to publish more.
     pub(in crate::publish) fn ask_how_far(&mut self, env: &mut Env<'_>, now: Time) {
-        let window = env.cx.config.publish_window_bytes;
-        let part = (window / PARTS).max(PART_MIN).min(window / 4) as u64;
+        let part = call_interval(env.cx);
         let turned_away = self.publishing.turned_away;
         let due = |(_, outgoing): &(&ChannelName, &Outgoing)| {
             let more = outgoing.spread.flooded - outgoing.spread.called;
@@ -266,7 +271,12 @@ impl Publisher {
     /// way for longer; and half of this node's share of three quarters of what is retained, as those
     /// who published before it had larger ones. At least two of the largest messages.
     pub(in crate::publish) fn far_window(&self, cx: &Context) -> u64 {
-        let share = cx.config.retention_bytes / 8 * 3 / self.publishing.active_publishers.count();
+        self.far_window_of(cx, self.publishing.active_publishers.count())
+    }
+
+    /// The same for each of this many publishers.
+    pub(super) fn far_window_of(&self, cx: &Context, publishers: usize) -> u64 {
+        let share = cx.config.retention_bytes / 8 * 3 / publishers;
         (cx.config.publish_window_bytes * 2).min(share).max(cx.config.max_message * 2) as u64
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use peerchannel_wire::{ControlFrame, Features, Receipt, RollCall, Sequence, StreamId, StreamRange};
 
 use super::aggregation::{Asked, Before, Call, Pace};
+use super::lag::CHECK_EVERY;
 use crate::broadcast::{Broadcast, Inbound};
 use crate::context::Timer;
 use crate::input::LinkId;
@@ -84,7 +85,22 @@ impl Publisher {
         let RollCall { nonce, messages, count, .. } = call;
         let asked = to.into_iter().map(|link| Asked::new(link, now, here)).collect();
         let (had, told) = (env.broadcast.stands_at(env.cx, messages.stream()).0, (Sequence::ZERO, 0));
-        self.roll_calls.begin(Call { nonce, asker, messages, had, count, since: now, asked, bytes, told });
+        let kept = env.store.kept();
+        self.roll_calls.begin(Call {
+            nonce,
+            asker,
+            messages,
+            had,
+            count,
+            since: now,
+            asked,
+            bytes,
+            kept,
+            told,
+        });
+        if !count {
+            env.cx.timers.set_by(Timer::Lag, now + CHECK_EVERY);
+        }
         env.cx.timers.set_by(Timer::Calls, now + TICK);
         self.end_if_done(env, now, nonce);
     }
@@ -128,6 +144,13 @@ impl Publisher {
         if !env.links.supports(from, Features::RECEIPTS) {
             return env.cx.report_violation(from, "a receipt on a link without the feature");
         }
+        if let Some(link) =
+            env.links.get(from).filter(|link| complete && self.peers.of(link).lag.is_lagging())
+        {
+            self.peers.of_mut(link).lag.note_answer(nonce, env.cx.config.publish_window_bytes as u64 / 2);
+            // Retention may cover more calls now.
+            env.cx.timers.set_by(Timer::Lag, now);
+        }
         let Some((since, last)) = self.roll_calls.note(from, nonce, position, (members, complete), now)
         else {
             return;
@@ -141,11 +164,22 @@ impl Publisher {
         self.end_if_done(env, now, nonce);
     }
 
+    pub(super) fn end_calls_if_done(&mut self, env: &mut Env<'_>, now: Time) {
+        let nonces: Vec<u64> = self.roll_calls.iter().map(|call| call.nonce).collect();
+        for nonce in nonces {
+            self.end_if_done(env, now, nonce);
+        }
+    }
+
     /// Ends a call once this node, and all behind it that keep up, have come so far.
     fn end_if_done(&mut self, env: &mut Env<'_>, now: Time, nonce: u64) {
         let Some(call) = self.roll_calls.get(nonce) else { return };
         let patient = call.count && now.since(call.since) < GRACE;
-        let waits = |id| patient || env.links.get(id).is_some_and(|link| self.peers.of(link).keeps_up);
+        let waits = |id| {
+            patient
+                || env.links.get(id).is_some_and(|link| self.peers.of(link).keeps_up)
+                    && !self.may_excuse(env, id, call)
+        };
         let here = self.position_for(env, call) >= call.messages.last();
         if here && !call.owing().any(waits) || now.since(call.since) >= LIFETIME {
             self.end_call(env, now, nonce);
@@ -154,6 +188,7 @@ impl Publisher {
 
     fn end_call(&mut self, env: &mut Env<'_>, now: Time, nonce: u64) {
         let Some(call) = self.roll_calls.end(nonce) else { return };
+        self.note_excused(env, &call);
         match call.asker {
             Some(asker) => {
                 let (position, members) = self.count(env, &call);
@@ -183,10 +218,7 @@ impl Publisher {
     /// Looks after everything that is open.
     pub(crate) fn tend_calls(&mut self, env: &mut Env<'_>, now: Time) {
         self.judge_paces(env, now);
-        let nonces: Vec<u64> = self.roll_calls.iter().map(|call| call.nonce).collect();
-        for nonce in nonces {
-            self.end_if_done(env, now, nonce);
-        }
+        self.end_calls_if_done(env, now);
         self.tell_progress(env);
         self.tend_counts(env, now);
         if !self.roll_calls.is_empty() {
@@ -286,9 +318,6 @@ impl Publisher {
         for nonce in self.roll_calls.lose(id) {
             self.roll_calls.end(nonce);
         }
-        let nonces: Vec<u64> = self.roll_calls.iter().map(|call| call.nonce).collect();
-        for nonce in nonces {
-            self.end_if_done(env, now, nonce);
-        }
+        self.end_calls_if_done(env, now);
     }
 }

@@ -212,10 +212,14 @@ fn after_a_quiet_hour_a_neighbor_has_its_full_time_to_acknowledge() {
     world.run_for(3600 * SECOND);
     world.swallow(0, 1);
     world.publish(0, "second");
-    // Fills the window, so that publishing waits for the neighbor.
+    // Fills what retention covers, so that publishing waits for the neighbor.
     let large = "x".repeat(1 << 20);
-    while world.try_publish(0, &large) {}
-    world.run_for(8 * SECOND);
+    for _ in 0..20 {
+        while world.try_publish(0, &large) {}
+        world.run_for(SECOND / 20);
+    }
+    world.members[0].events.clear();
+    world.run_for(7 * SECOND);
     assert!(!world.saw(0, |e| matches!(e, Event::PublishReady)), "given up too soon");
     world.run_for(4 * SECOND);
     assert!(world.saw(0, |e| matches!(e, Event::PublishReady)));

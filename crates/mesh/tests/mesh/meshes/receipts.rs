@@ -194,13 +194,14 @@ fn a_slow_member_that_keeps_up_is_never_left_behind_though_it_pauses() {
         world.stop(far);
         world.run_for(3 * SECOND);
         world.cont(far);
-        let took = publish_all(&mut world, SIZE, 128);
+        // More than retention covers.
+        let took = publish_all(&mut world, SIZE, 256);
         assert!(took > 4 * SECOND, "nobody waited for it: {took:?}");
         world.run_for(30 * SECOND);
         for index in 0..count {
             assert_eq!(world.node(index).stats().left_behind, 0, "by node {index} of {count}, {far} is slow");
         }
-        assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM + 256, 0), "{count} nodes");
+        assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM + 384, 0), "{count} nodes");
     }
 }
 
@@ -215,6 +216,49 @@ fn a_member_that_stalls_costs_its_next_neighbors_two_seconds_each() {
         let most = (10 + 3 * (judges - 1)) * SECOND + SECOND;
         assert!(took < most, "{took:?} with {judges} neighbors that left it behind, of {count} nodes");
     }
+}
+
+/// Five members that are all neighbors, where node 0 sends 8 MiB/s in all.
+fn five(config: &Config) -> World {
+    let mut world = World::full(5, config);
+    world.run_for(30 * SECOND);
+    world.throttle_sending(0, 8 << 20);
+    world
+}
+
+#[test]
+fn a_frozen_neighbor_does_not_hold_up_what_retention_covers() {
+    let mut config = small();
+    config.retention_bytes = 8 << 20;
+    let usual = publish_all(&mut five(&config), SIZE, 850);
+    let mut world = five(&config);
+    world.stop(4);
+    let took = publish_all(&mut world, SIZE, 850);
+    assert!(took <= usual.mul_f64(1.2), "{took:?} instead of {usual:?}");
+    world.cont(4);
+    world.run_for(30 * SECOND);
+    for index in 1..5 {
+        assert_eq!((world.texts(index).len(), gaps(&world, index)), (850, 0), "node {index}");
+    }
+}
+
+#[test]
+fn a_frozen_member_is_waited_for_before_retention_evicts_what_it_lacks() {
+    let (mut world, far) = settled(60, &small());
+    world.stop(far);
+    let (text, mut published) = ("x".repeat(SIZE), 0);
+    for _ in 0..500 {
+        while published < 384 && world.try_publish(0, &text) {
+            published += 1;
+        }
+        world.run_for(SECOND / 100);
+    }
+    // The far window alone is 48 messages, and retention holds some 120.
+    assert!((80..120).contains(&published), "{published} messages");
+    world.cont(far);
+    publish_all(&mut world, SIZE, 384 - published);
+    world.run_for(30 * SECOND);
+    assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM + 384, 0));
 }
 
 /// Asks how many have the last message of node 0; the answer is in the events.

@@ -1,0 +1,136 @@
+//! Unresponsive neighbors, which publishers do not wait for while retention covers what they lack.
+//!
+//! ```text
+//!             owes a roll call,        no frame within         a frame, and back within
+//!             and is quiet             the timeout             half a publish window
+//!  Current ──────────────► Pinged ───────────────► Lagging ──────────────────────► Current
+//! ```
+//! A slow neighbor answers the ping, and paces the publisher as before. Roll calls end without a lagging
+//! one until retention is about to evict what it lacks (docs/protocol.md section 4.6).
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use peerchannel_wire::ControlFrame;
+use peerchannel_wire::limits::BATCH_BYTES_MAX;
+
+use super::aggregation::{CALLS_MAX, Call};
+use super::queries::call_interval;
+use crate::context::Timer;
+use crate::input::LinkId;
+use crate::links::Link;
+use crate::publish::outgoing::window_cost;
+use crate::publish::{Env, Publisher};
+use crate::time::Time;
+
+/// How often neighbors that owe a roll call are checked, and how long one may be quiet before a ping.
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(50);
+
+/// Least time between two pings on a link.
+const PING_PAUSE: Duration = Duration::from_millis(250);
+
+/// Least time to answer a ping; four round trips if that is longer (a guess).
+const TIMEOUT_MIN: Duration = Duration::from_millis(100);
+
+/// This part of retention is left for messages that were accepted and not yet sent.
+const RESERVE_DIVISOR: u64 = 32;
+
+/// At least one batch that is being signed and one that is being filled.
+const RESERVE_MIN: u64 = 2 * BATCH_BYTES_MAX as u64;
+
+/// How far one neighbor is behind the roll calls.
+#[derive(Debug, Default)]
+pub(crate) struct Lag {
+    pinged: Option<Time>,
+    silent: bool,
+    /// Calls that ended without its answer, oldest first: their nonces, and [`Call::kept`].
+    excused: VecDeque<(u64, u64)>,
+}
+
+impl Lag {
+    pub(in crate::publish) fn is_lagging(&self) -> bool {
+        self.silent || !self.excused.is_empty()
+    }
+
+    /// Bytes of retention that it may lack of what there was at a call.
+    fn bytes_at(&self, kept: u64) -> u64 {
+        self.excused.front().map_or(0, |(_, oldest)| kept.saturating_sub(*oldest))
+    }
+
+    /// It has completed a call. Within `tolerated` bytes of the newest one, it is current again.
+    pub(super) fn note_answer(&mut self, nonce: u64, tolerated: u64) {
+        self.silent = false;
+        self.excused.retain(|(excused, _)| *excused != nonce);
+        if self.excused.back().is_none_or(|(_, newest)| self.bytes_at(*newest) <= tolerated) {
+            self.excused = VecDeque::new();
+        }
+    }
+}
+
+impl Publisher {
+    /// Pings quiet neighbors that owe a roll call, and stops waiting for those that do not answer.
+    pub(crate) fn check_lag(&mut self, env: &mut Env<'_>, now: Time) {
+        let owes = |link: &Link| {
+            self.roll_calls.iter().any(|call| !call.count && call.owing().any(|id| id == link.id))
+        };
+        let (mut watching, mut lagging) = (false, false);
+        for link in env.links.flooding().filter(|link| owes(link)) {
+            let lag = &mut self.peers.of_mut(link).lag;
+            let unanswered = lag.pinged.filter(|pinged| link.heard < *pinged);
+            let silent = unanswered.is_some_and(|pinged| {
+                let timeout = TIMEOUT_MIN.max(link.rtt * 4) * env.cx.health.factor(now);
+                // If no neighbor answers, the cause is this node or its link.
+                let answers = |other: &Link| other.heard >= pinged || !owes(other);
+                now.since(pinged) >= timeout
+                    && now >= env.cx.withheld_until
+                    && env.links.flooding().any(answers)
+            });
+            let quiet = now.since(link.heard) >= CHECK_EVERY;
+            if unanswered.is_none()
+                && quiet
+                && lag.pinged.is_none_or(|pinged| now.since(pinged) >= PING_PAUSE)
+            {
+                lag.pinged = Some(now);
+                env.cx.send_control(link.id, ControlFrame::Ping(0));
+            }
+            lag.silent = silent;
+            watching |= !silent;
+            lagging |= lag.is_lagging();
+        }
+        if lagging {
+            self.end_calls_if_done(env, now);
+            self.recompute_confirmed(env);
+        }
+        if watching {
+            env.cx.timers.set_by(Timer::Lag, now + CHECK_EVERY);
+        }
+    }
+
+    /// Whether a call may end without a neighbor: retention will still hold what that one lacks when the
+    /// publisher has sent all that the end of this call allows.
+    pub(super) fn may_excuse(&self, env: &Env<'_>, id: LinkId, call: &Call) -> bool {
+        let lag = &self.peers.by_id(id).lag;
+        if call.count || !lag.is_lagging() || lag.excused.len() >= CALLS_MAX {
+            return false;
+        }
+        let stream = call.messages.stream();
+        let Some(latest) = env.store.find(stream, call.messages.last()) else { return false };
+        let batch = window_cost(&latest.batch);
+        // It also lacks the messages that its oldest call is about.
+        let ahead = self.far_window_of(env.cx, 1) + call_interval(env.cx) + batch;
+        let ahead = ahead * latest.cost() as u64 / batch;
+        let room = env.store.room_for(stream.origin) as u64;
+        let reserve = (room / RESERVE_DIVISOR).max(RESERVE_MIN);
+        lag.bytes_at(call.kept) + ahead + reserve <= room
+    }
+
+    /// Notes which lagging neighbors a call ends without.
+    pub(super) fn note_excused(&mut self, env: &Env<'_>, call: &Call) {
+        for link in call.owing().filter_map(|id| env.links.get(id)).filter(|_| !call.count) {
+            let lag = &mut self.peers.of_mut(link).lag;
+            if lag.is_lagging() && lag.excused.len() < CALLS_MAX {
+                lag.excused.push_back((call.nonce, call.kept));
+            }
+        }
+    }
+}
