@@ -4,6 +4,7 @@ use peerchannel_mesh::PastItem;
 use peerchannel_wire::{Sequence, StreamId, StreamRange};
 
 use super::backlog::{Backlog, all_gone};
+use super::items::Messages;
 use super::queue::{QueueSender, Queued};
 use crate::types::Incoming;
 
@@ -34,6 +35,11 @@ pub(crate) struct Feed {
 impl Feed {
     pub(crate) fn new(queue: QueueSender<Incoming>) -> Self {
         Self { queue, backlog: Backlog::default() }
+    }
+
+    /// Like [`Sink::send`], for a batch.
+    pub(crate) fn send_batch(&mut self, messages: Messages) -> bool {
+        self.queue.offer_run(messages).map_or_else(|messages| self.send(messages.collect()), |()| true)
     }
 
     /// Moves the backlog into the queue while there is room.

@@ -2,14 +2,58 @@
 
 use std::time::UNIX_EPOCH;
 
-use peerchannel_mesh::{GapReason, Reader};
-use peerchannel_wire::Sequence;
+use peerchannel_mesh::{Deliveries, GapReason, Reader};
+use peerchannel_wire::{ChannelName, MemberName, Sequence};
 
 use super::queue::Queued;
-use crate::types::{Gap, Incoming, IncomingDirect, Lane, MeshEvent};
+use super::runs::Run;
+use crate::types::{Gap, Incoming, IncomingDirect, Lane, MeshEvent, Message};
 
 /// What a queued item costs beside its payload: the struct, its queue slot, shared names.
 const ITEM_OVERHEAD: usize = 256;
+
+/// The messages of one batch, with the name of their publisher.
+#[derive(Debug, Clone)]
+pub(crate) struct Messages {
+    deliveries: Deliveries,
+    name: MemberName,
+}
+
+impl Messages {
+    pub(crate) const fn new(deliveries: Deliveries, name: MemberName) -> Self {
+        Self { deliveries, name }
+    }
+
+    pub(super) const fn channel(&self) -> &ChannelName {
+        &self.deliveries.stream().channel
+    }
+}
+
+impl Iterator for Messages {
+    type Item = Incoming;
+
+    fn next(&mut self) -> Option<Incoming> {
+        Some(Incoming::Message(Message::new(self.deliveries.next()?, self.name.clone())))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.deliveries.size_hint()
+    }
+}
+
+impl ExactSizeIterator for Messages {}
+
+impl Run<Incoming> for Messages {
+    fn total_size(&self) -> usize {
+        let batch = self.deliveries.batch();
+        let keys: usize = batch.keys().map(|(_, key)| key.len()).sum();
+        batch.count() * ITEM_OVERHEAD + batch.payload_bytes() + keys
+    }
+
+    fn largest(&self) -> usize {
+        self.deliveries.batch().largest_payload()
+    }
+}
 
 impl Queued for Incoming {
     fn lagged(missed: u64) -> Self {

@@ -13,6 +13,8 @@ mod feed;
 mod items;
 mod queue;
 mod registry;
+mod runs;
 
+pub(crate) use self::items::Messages;
 pub(crate) use self::queue::{Beginning, QueueLimits, QueueReceiver};
 pub(crate) use self::registry::Registry;

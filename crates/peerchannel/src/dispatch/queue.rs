@@ -6,13 +6,13 @@
 //!
 //! A lossless queue drops nothing. It refuses what does not fit, and wakes the driver when it has room.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use peerchannel_mesh::Reader;
 use tokio::sync::Notify;
 
+use super::runs::{Items, Run};
 use crate::types::Config;
 
 /// What can wait in a subscription's queue.
@@ -66,7 +66,7 @@ impl QueueLimits {
 /// A queue's two ends.
 pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueReceiver<T>) {
     let state = State {
-        items: VecDeque::new(),
+        items: Items::default(),
         bytes: 0,
         missed: 0,
         held: false,
@@ -87,7 +87,7 @@ pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueRec
 
 #[derive(Debug)]
 struct State<T> {
-    items: VecDeque<T>,
+    items: Items<T>,
     // Invariant: the sum of their costs.
     bytes: usize,
     // Dropped since the reader was last told.
@@ -139,6 +139,22 @@ impl<T: Queued> QueueSender<T> {
         })
     }
 
+    /// Appends a run as one entry if all of it fits. Otherwise gives it back, to be offered item by item.
+    pub(crate) fn offer_run<R: Run<T> + 'static>(&self, run: R) -> Result<(), R> {
+        let (state, limits) = (lock(&self.shared), self.limits);
+        let fits = state.items.len() + run.len() <= limits.entries
+            && state.bytes + run.total_size() <= limits.bytes
+            && run.largest() <= limits.largest;
+        if !fits || state.closed || state.behind || state.draining {
+            return Err(run);
+        }
+        Self::change(state, |state| {
+            state.bytes += run.total_size();
+            state.items.push_run(run);
+        });
+        Ok(())
+    }
+
     /// Everything that was refused has been pushed.
     pub(crate) fn caught_up(&self) {
         self.update(|state| state.behind = false);
@@ -155,7 +171,10 @@ impl<T: Queued> QueueSender<T> {
 
     /// Changes an open queue and wakes its reader.
     fn update<R>(&self, change: impl FnOnce(&mut State<T>) -> R) -> Option<R> {
-        let mut state = lock(&self.shared);
+        Self::change(lock(&self.shared), change)
+    }
+
+    fn change<R>(mut state: MutexGuard<'_, State<T>>, change: impl FnOnce(&mut State<T>) -> R) -> Option<R> {
         let result = (!state.closed).then(|| change(&mut state));
         let waker = state.reader.take();
         drop(state);
@@ -193,12 +212,12 @@ impl<T: Queued> State<T> {
     fn append(&mut self, item: T, limits: QueueLimits) {
         let Some(item) = item.within(limits.largest) else { return };
         self.bytes += limits.cost(item.size());
-        self.items.push_back(item);
+        self.items.push(item);
         while self.lossless.is_none()
             && self.items.len() > 1
             && (self.items.len() > limits.entries || self.bytes > limits.bytes)
         {
-            if let Some(oldest) = self.items.pop_front() {
+            if let Some(oldest) = self.items.pop() {
                 self.bytes -= limits.cost(oldest.size());
                 self.beginning = self.beginning.saturating_sub(1);
                 // A gap is as long as others say.
@@ -227,13 +246,13 @@ impl<T: Queued> Beginning<T> {
             let mut state = lock(&self.shared);
             if !state.closed {
                 state.held = false;
-                let held = std::mem::take(&mut state.items);
+                let mut held = std::mem::take(&mut state.items);
                 state.bytes = 0;
                 for item in first {
                     state.append(item, self.limits);
                 }
                 state.beginning = state.items.len();
-                for item in held {
+                while let Some(item) = held.pop() {
                     state.append(item, self.limits);
                 }
             }
@@ -328,7 +347,7 @@ impl<T> QueueReceiver<T> {
         if state.missed > 0 {
             return Some((self.lagged)(std::mem::take(&mut state.missed)));
         }
-        let item = state.items.pop_front()?;
+        let item = state.items.pop()?;
         state.beginning = state.beginning.saturating_sub(1);
         state.bytes -= self.limits.cost((self.size)(&item));
         if state.has_room(self.limits) {
@@ -342,7 +361,7 @@ impl<T> Drop for QueueReceiver<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.shared);
         state.closed = true;
-        state.items.clear();
+        state.items = Items::default();
         state.request_catch_up();
         state.bytes = 0;
     }
@@ -404,6 +423,45 @@ mod tests {
         let nine = limits(9, 100);
         check(nine, &[1, 500, 2], &[1, 500, 2].map(Item::Bytes));
         check(nine, &[500, 600, 700, 2], &[Item::Lagged(2), Item::Bytes(700), Item::Bytes(2)]);
+    }
+
+    type Sizes = std::iter::Map<std::ops::Range<usize>, fn(usize) -> Item>;
+
+    impl Run<Item> for Sizes {
+        fn total_size(&self) -> usize {
+            self.clone().map(|item| item.size()).sum()
+        }
+
+        fn largest(&self) -> usize {
+            self.clone().map(|item| item.size()).max().unwrap_or(0)
+        }
+    }
+
+    fn run(sizes: std::ops::Range<usize>) -> Sizes {
+        sizes.map(Item::Bytes)
+    }
+
+    #[test]
+    fn a_run_is_read_and_dropped_item_by_item() {
+        let (sender, receiver) = queue(limits(4, 100));
+        sender.offer_run(run(1..5)).unwrap();
+        sender.push([Item::Bytes(5)]);
+        assert_eq!(receiver.try_next(), Some(Item::Lagged(1)));
+        let seen: Vec<Item> = std::iter::from_fn(|| receiver.try_next()).collect();
+        assert_eq!(seen, [2, 3, 4, 5].map(Item::Bytes));
+        assert_eq!(lock(&sender.shared).bytes, 0);
+    }
+
+    #[test]
+    fn a_run_that_exceeds_a_limit_or_would_overtake_is_given_back() {
+        let (sender, receiver) = queue(QueueLimits { largest: 60, ..limits(4, 100) });
+        for refused in [1..6, 50..52, 61..62] {
+            assert!(sender.offer_run(run(refused)).is_err());
+        }
+        receiver.set_lossless(Arc::default());
+        assert_eq!(sender.offer(run(1..6).collect()).unwrap().len(), 1);
+        receiver.try_next();
+        assert!(sender.offer_run(run(6..7)).is_err(), "the refused item comes first");
     }
 
     #[test]

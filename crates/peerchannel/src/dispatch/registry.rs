@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::feed::{Feed, Sink};
+use super::items::Messages;
 use super::queue::{Beginning, QueueLimits, QueueReceiver, QueueSender, Queued as _, queue};
 use crate::types::{Incoming, IncomingDirect, Incomplete, MeshEvent, Refusal};
 
@@ -180,7 +181,7 @@ impl Registry {
         let channel = report.channel.clone();
         let items = vec![Incoming::Incomplete(report)];
         match channel {
-            Some(channel) => self.deliver(&channel, items),
+            Some(channel) => self.deliver(&channel, &items),
             None => self.lock().feeds().for_each(|feed| _ = feed.send(items.clone())),
         }
     }
@@ -196,7 +197,7 @@ impl Registry {
 
     /// Whether it may be another since this was asked last.
     pub(crate) fn take_interest_change(&self) -> bool {
-        self.interest_changed.swap(false, Ordering::AcqRel)
+        self.interest_changed.load(Ordering::Acquire) && self.interest_changed.swap(false, Ordering::AcqRel)
     }
 
     /// Waits until somebody subscribes. Cancel safe.
@@ -211,10 +212,36 @@ impl Registry {
     }
 
     /// Items of one channel, in their order.
-    pub(crate) fn deliver(&self, channel: &ChannelName, items: Vec<Incoming>) {
+    pub(crate) fn deliver(&self, channel: &ChannelName, items: &[Incoming]) {
+        self.deliver_with(
+            channel,
+            |feed| feed.send(items.to_vec()),
+            |early| items.iter().for_each(|item| early.keep(channel, item.clone())),
+        );
+    }
+
+    /// A batch, which each subscription queues as one entry.
+    pub(crate) fn deliver_batch(&self, messages: &Messages) {
+        self.deliver_with(
+            messages.channel(),
+            |feed| feed.send_batch(messages.clone()),
+            |early| messages.clone().for_each(|item| early.keep(messages.channel(), item)),
+        );
+    }
+
+    fn deliver_with(
+        &self,
+        channel: &ChannelName,
+        send: impl FnMut(&mut Feed) -> bool,
+        keep: impl FnOnce(&mut Early),
+    ) {
         let mut subscribed = self.lock();
         let before = (subscribed.channels.len(), subscribed.all.is_empty(), subscribed.early.is_some());
-        subscribed.deliver(channel, items);
+        if !subscribed.deliver(channel, send)
+            && let Some(early) = subscribed.early()
+        {
+            keep(early);
+        }
         let after = (subscribed.channels.len(), subscribed.all.is_empty(), subscribed.early.is_some());
         if before != after {
             self.interest_may_differ();
@@ -262,23 +289,18 @@ impl Subscribers {
         self.channels.values_mut().flatten().chain(&mut self.all)
     }
 
-    fn deliver(&mut self, channel: &ChannelName, items: Vec<Incoming>) {
+    /// Calls `send` for every subscription to a channel, and forgets those for which it returns `false`.
+    /// Returns whether any is left.
+    fn deliver(&mut self, channel: &ChannelName, mut send: impl FnMut(&mut Feed) -> bool) -> bool {
+        self.all.retain_mut(&mut send);
         if let Some(list) = self.channels.get_mut(channel) {
-            // The usual case, without a copy.
-            if self.all.is_empty() && list.iter().any(Sink::is_open) {
-                return push(list, items);
-            }
-            push(list, items.clone());
+            list.retain_mut(send);
             if !list.is_empty() {
-                return push(&mut self.all, items);
+                return true;
             }
             self.channels.remove(channel);
         }
-        if !self.all.is_empty() {
-            push(&mut self.all, items);
-        } else if let Some(early) = self.early() {
-            items.into_iter().for_each(|item| early.keep(channel, item));
-        }
+        !self.all.is_empty()
     }
 
     /// What was delivered early, for as long as it is kept.
@@ -379,18 +401,18 @@ mod tests {
     async fn who_subscribes_first_gets_what_came_in_the_second_after_the_join() {
         let registry = registry();
         for name in ["a", "a", "b"] {
-            registry.deliver(&channel(name), vec![Incoming::Lagged(1)]);
+            registry.deliver(&channel(name), &[Incoming::Lagged(1)]);
         }
         let (only_a, all) =
             (registry.messages(Some(&channel("a")), usize::MAX), registry.messages(None, usize::MAX));
         assert_eq!((read(&only_a), read(&all)), (2, 1), "once each");
-        registry.deliver(&channel("a"), vec![Incoming::Lagged(1)]);
+        registry.deliver(&channel("a"), &[Incoming::Lagged(1)]);
         assert_eq!((read(&only_a), read(&all)), (1, 1));
         drop((only_a, all));
-        registry.deliver(&channel("b"), vec![Incoming::Lagged(1)]);
+        registry.deliver(&channel("b"), &[Incoming::Lagged(1)]);
         tokio::time::sleep(EARLY_FOR).await;
         let late = registry.messages(None, usize::MAX);
-        registry.deliver(&channel("a"), vec![Incoming::Lagged(1)]);
+        registry.deliver(&channel("a"), &[Incoming::Lagged(1)]);
         assert_eq!(read(&late), 1);
     }
 
@@ -408,7 +430,7 @@ mod tests {
         registry.take_interest_change();
         drop((only_a, all));
         // It shows with the next message.
-        registry.deliver(&channel("a"), vec![Incoming::Lagged(1)]);
+        registry.deliver(&channel("a"), &[Incoming::Lagged(1)]);
         assert!(registry.take_interest_change());
         assert_eq!(registry.interest(), Interest::Only([].into()));
     }
@@ -419,7 +441,7 @@ mod tests {
         let item = Incoming::Lagged(7);
         let fit = EARLY_BYTES_MAX / item.size();
         for _ in 0..fit + 3 {
-            registry.deliver(&channel("a"), vec![item.clone()]);
+            registry.deliver(&channel("a"), std::slice::from_ref(&item));
         }
         assert_eq!(read(&registry.messages(Some(&channel("b")), usize::MAX)), 0);
         let subscription = registry.messages(None, usize::MAX);

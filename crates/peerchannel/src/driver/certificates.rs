@@ -98,17 +98,9 @@ impl Certificates {
         Ok(self.own())
     }
 
-    /// Waits until the files have changed. Cancel safe.
-    pub(super) async fn changed(certificates: &mut Option<Self>) {
-        match certificates {
-            Some(Self { changes, .. }) => {
-                // The reloader has the sender: it does not fail.
-                if changes.changed().await.is_err() {
-                    std::future::pending::<()>().await;
-                }
-            }
-            None => std::future::pending().await,
-        }
+    /// Changes with the files.
+    pub(super) fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.clone()
     }
 
     /// When to judge members again.

@@ -1,38 +1,115 @@
-//! Signature work the core ordered, done by the driver between two waits.
+//! Signature work that the core ordered.
 //!
-//! Orders wait until the commands at hand were taken: what is published while an order waits
-//! goes into one batch, under one signature.
+//! The driver does it between two waits, so what is published meanwhile shares the next signature. A
+//! backlog of verifications is spread over the runtime's workers, and answered in its original order.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use peerchannel_mesh::{Input, JobId};
-use peerchannel_security::{Identity, verify};
+use peerchannel_security::verify;
 use peerchannel_wire::{MemberRecord, NodeId, Signature, Transcript};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+
+/// Fewest verifications that are worth a task: about 0.4 ms of work.
+const PART_MIN: usize = 8;
 
 /// One order.
 #[derive(Debug)]
 pub(super) enum Job {
-    /// It needs nothing but keys.
-    Simple(KeyJob),
+    Sign {
+        job: JobId,
+        transcript: Transcript,
+    },
+    Verify {
+        job: JobId,
+        claim: Claim,
+    },
     /// It needs the authorities of the mesh.
-    VerifyMember { job: JobId, record: MemberRecord },
+    VerifyMember {
+        job: JobId,
+        record: MemberRecord,
+    },
 }
 
-/// An order that needs nothing but keys.
+/// That a node signed a transcript.
 #[derive(Debug)]
-pub(super) enum KeyJob {
-    Sign { job: JobId, transcript: Transcript },
-    Verify { job: JobId, signer: NodeId, transcript: Transcript, signature: Signature },
+pub(super) struct Claim {
+    pub(super) signer: NodeId,
+    pub(super) transcript: Transcript,
+    pub(super) signature: Signature,
 }
 
-impl KeyJob {
-    /// Does the work: about 20 µs for a signature, 50 µs for a verification, and the hashing.
-    pub(super) fn carry_out(self, identity: &Identity) -> Input {
-        match self {
-            Self::Sign { job, transcript } => {
-                Input::Signed { job, signature: identity.sign(transcript.as_bytes()) }
-            }
-            Self::Verify { job, signer, transcript, signature } => {
-                Input::Verified { job, valid: verify(&signer, transcript.as_bytes(), &signature) }
-            }
-        }
+impl Claim {
+    pub(super) fn holds(&self) -> bool {
+        verify(&self.signer, self.transcript.as_bytes(), &self.signature)
+    }
+}
+
+/// Carries out up to `most` verifications at the front of the queue in parallel, and returns their
+/// answers. Takes none unless they keep two workers busy.
+pub(super) async fn verify_backlog(jobs: &mut VecDeque<Job>, most: usize) -> Vec<Input> {
+    let count = jobs.iter().take(most).take_while(|job| matches!(job, Job::Verify { .. })).count();
+    let parts = match count / PART_MIN {
+        0 | 1 => 1,
+        parts => parts.min(Handle::current().metrics().num_workers()),
+    };
+    if parts == 1 {
+        return Vec::new();
+    }
+    let claim = |job| if let Job::Verify { job, claim } = job { Some((job, claim)) } else { None };
+    let (ids, claims): (Vec<JobId>, Vec<Claim>) = jobs.drain(..count).filter_map(claim).unzip();
+    let results = verify_in_parts(claims.into(), parts).await;
+    ids.into_iter().zip(results).map(|(job, valid)| Input::Verified { job, valid }).collect()
+}
+
+/// Whether each claim holds, with one task per part.
+async fn verify_in_parts(claims: Arc<[Claim]>, parts: usize) -> Vec<bool> {
+    let size = claims.len().div_ceil(parts);
+    let mut tasks = JoinSet::new();
+    for start in (0..claims.len()).step_by(size) {
+        let claims = claims.clone();
+        tasks.spawn(async move {
+            (start, claims[start..].iter().take(size).map(Claim::holds).collect::<Vec<_>>())
+        });
+    }
+    let mut results = vec![None; claims.len()];
+    while let Some(done) = tasks.join_next().await {
+        let Ok((start, part)) = done else { continue };
+        results[start..].iter_mut().zip(part).for_each(|(result, valid)| *result = Some(valid));
+    }
+    // A runtime that shuts down cancels tasks, and the core needs every answer.
+    results
+        .into_iter()
+        .zip(claims.iter())
+        .map(|(valid, claim)| valid.unwrap_or_else(|| claim.holds()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_security::Identity;
+    use peerchannel_wire::{ChannelName, Epoch, MeshId, Sequence, StreamId, UnsignedBatch};
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+    async fn parts_are_answered_in_the_order_of_the_claims() {
+        let identity = Identity::from_seed(&[1; 32]);
+        let signer = identity.node_id();
+        let stream = StreamId {
+            origin: signer,
+            epoch: Epoch::new(1).unwrap(),
+            channel: ChannelName::new("c").unwrap(),
+        };
+        let batch = UnsignedBatch::new(Sequence::ZERO.next(), 0, vec!["x".into()]).unwrap();
+        let transcript = batch.transcript(&MeshId::from_bytes([2; 32]), &stream);
+        let genuine: Vec<bool> = (0..41).map(|n| n % 3 != 0 && n != 40).collect();
+        let claim = |genuine: &bool| {
+            let signature = identity.sign(if *genuine { transcript.as_bytes() } else { b"other" });
+            Claim { signer, transcript: transcript.clone(), signature }
+        };
+        assert_eq!(verify_in_parts(genuine.iter().map(claim).collect(), 3).await, genuine);
     }
 }

@@ -43,29 +43,31 @@ mod reachability;
 mod rejoin;
 mod replies;
 mod shared;
+mod signals;
 mod start;
 mod unanswered;
 mod wake;
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use peerchannel_mesh::{DialFailure, Input, LinkId, LinkLoss, LinkOpened, Output, Role};
+use peerchannel_mesh::{Batched, DialFailure, Input, LinkId, LinkLoss, LinkOpened, Role};
 use peerchannel_transport::CloseReason;
 use peerchannel_wire::ControlFrame;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tracing::Instrument as _;
 
 use self::access::PasswordChange;
 use self::anchors::Anchors;
 use self::catch_up::Consumers;
 use self::certificates::Certificates;
-use self::crypto::Job;
+use self::crypto::{Job, verify_backlog};
 use self::discovery::Discovery;
 use self::history::Beginnings;
 use self::info::Readiness;
@@ -75,6 +77,7 @@ use self::publish::Publishing;
 use self::reachability::Reachability;
 use self::replies::PendingReplies;
 use self::shared::SharedCore;
+use self::signals::{Signal, Signals};
 use self::unanswered::Unanswered;
 use self::wake::{Done, Purpose, Wake};
 use crate::dispatch::Registry;
@@ -139,7 +142,7 @@ struct Driver {
     links: Links,
     next_link: u64,
     // Taken from the core and not yet carried out.
-    orders: VecDeque<Output>,
+    orders: VecDeque<Batched>,
     // Inputs that arose while orders were carried out.
     pending: VecDeque<Input>,
     jobs: VecDeque<Job>,
@@ -154,7 +157,6 @@ struct Driver {
     // What others are told: those, public addresses and relays.
     advertised: Vec<SocketAddr>,
     reachability: Reachability,
-    network: watch::Receiver<u64>,
     discovery: Discovery,
     // Only where the identity has a file.
     anchors: Option<Anchors>,
@@ -173,15 +175,25 @@ struct Driver {
 }
 
 impl Driver {
-    async fn run(mut self) {
+    async fn run(mut self, network: watch::Receiver<u64>) {
+        self.await_signal(Box::new(Signals {
+            network,
+            reachability: self.reachability.changes(),
+            certificates: self.certificates.as_ref().map(Certificates::changes),
+            registry: self.registry.clone(),
+        }));
         self.reachability_changed();
         self.drain();
-        self.carry_out_jobs();
+        self.carry_out_jobs().await;
         let mut sleep = SleepClock::new();
+        let mut timer = pin!(sleep_until(self.deadline()));
         while !self.is_over() {
             let deadline = self.deadline();
+            if deadline != timer.deadline() || timer.is_elapsed() {
+                timer.as_mut().reset(deadline);
+            }
             let pause = PauseWatch::begin(deadline);
-            let wake = self.wait(deadline).await;
+            let wake = self.wait(timer.as_mut()).await;
             let now = self.core.wake();
             // Before anything that came of it: lost links, time-outs.
             if let Some(paused) = pause.end() {
@@ -201,7 +213,7 @@ impl Driver {
             if self.core.with(|core, _| core.poll_timeout()).is_some_and(|at| at <= now) {
                 self.feed(Input::Timeout);
             }
-            self.carry_out_jobs();
+            self.carry_out_jobs().await;
             if self.consumers.awaits_own() {
                 self.catch_up();
             }
@@ -223,7 +235,7 @@ impl Driver {
     }
 
     /// Waits until there is something to do. Cancel safe, as each of its parts is.
-    async fn wait(&mut self, deadline: Instant) -> Wake {
+    async fn wait(&mut self, timer: Pin<&mut Sleep>) -> Wake {
         tokio::select! {
             command = self.commands.recv(), if !self.abandoned => {
                 command.map_or(Wake::Abandoned, Wake::Command)
@@ -233,15 +245,9 @@ impl Driver {
             () = self.core.published() => Wake::Published,
             Some(done) = self.tasks.join_next_with_id() => Wake::Done(done),
             Some(()) = self.discovery.registrar_ended() => Wake::RegistrarDone,
-            // The node's state has the sender.
-            Ok(()) = self.network.changed() => Wake::NetworkChanged,
-            () = self.reachability.changed() => Wake::ReachabilityChanged,
-            () = Certificates::changed(&mut self.certificates) => Wake::CertificatesChanged,
-            () = self.registry.interest_changes() => Wake::InterestChanged,
-            () = self.registry.catch_up_wanted() => Wake::CatchUp,
             // After whatever else is ready; a timer would be a millisecond late.
             () = yield_now(), if !self.jobs.is_empty() => Wake::Jobs,
-            () = sleep_until(deadline) => Wake::Deadline,
+            () = timer => Wake::Deadline,
         }
     }
 
@@ -300,15 +306,24 @@ impl Driver {
                     self.ended_without_result(purpose);
                 }
             }
-            Wake::NetworkChanged => self.network_changed(),
-            Wake::ReachabilityChanged => self.reachability_changed(),
             Wake::Published => self.drain(),
-            Wake::CatchUp => self.catch_up(),
             // What a burst needed once is not kept for ever.
             Wake::Deadline => self.orders.shrink_to_fit(),
             Wake::RegistrarDone | Wake::Jobs => {}
-            Wake::CertificatesChanged => self.certificates_changed(),
-            Wake::InterestChanged => {
+        }
+    }
+
+    fn await_signal(&mut self, mut signals: Box<Signals>) {
+        self.spawn(Purpose::Signals, async move { Done::Signaled(signals.next().await, signals) });
+    }
+
+    fn signaled(&mut self, signal: Signal) {
+        match signal {
+            Signal::NetworkChanged => self.network_changed(),
+            Signal::ReachabilityChanged => self.reachability_changed(),
+            Signal::CatchUp => self.catch_up(),
+            Signal::CertificatesChanged => self.certificates_changed(),
+            Signal::InterestChanged => {
                 self.heed_interest();
                 self.drain();
             }
@@ -395,6 +410,10 @@ impl Driver {
             }
             Done::AskedForPassword { node, proven } => self.asked_for_password(node, proven),
             Done::EpochStored(epoch) => self.rejoin(epoch),
+            Done::Signaled(signal, signals) => {
+                self.await_signal(signals);
+                self.signaled(signal);
+            }
             Done::Read | Done::AnchorsKept => {}
         }
     }
@@ -412,13 +431,13 @@ impl Driver {
                 self.closed(link, LinkLoss::ClosedLocally);
             }
             Purpose::AskForPassword(node) => self.asked_for_password(node, false),
-            Purpose::KeepAnchors | Purpose::StoreEpoch => {}
+            Purpose::KeepAnchors | Purpose::StoreEpoch | Purpose::Signals => {}
         }
     }
 
     /// Runs a task of the driver's, which ends with it. At most: one per link, one per dial of
-    /// the core (which limits both), one that resolves, one that keeps the anchors now and then, and
-    /// one that stores an epoch; after a change of the password one per link.
+    /// the core (which limits both), one that resolves, one that awaits signals, one that keeps the anchors
+    /// now and then, and one that stores an epoch; after a change of the password one per link.
     fn spawn(&mut self, purpose: Purpose, task: impl Future<Output = Done> + Send + 'static) {
         let id = self.tasks.spawn(task.in_current_span()).id();
         self.purposes.insert(id, purpose);
@@ -427,8 +446,7 @@ impl Driver {
     /// Gives the core a fact and carries out what it orders.
     fn feed(&mut self, input: Input) {
         self.heed_interest();
-        self.core.with(|core, now| core.handle(now, input));
-        self.drain();
+        self.drain_after(Some(input));
     }
 
     /// Tells the core what is subscribed to, before anything that comes later than a subscription.
@@ -451,14 +469,29 @@ impl Driver {
 
     /// Carries out orders, and feeds the facts that arise from them, until there are none.
     fn drain(&mut self) {
+        self.drain_after(None);
+    }
+
+    /// The same after an input, which shares the core's lock with taking its orders.
+    fn drain_after(&mut self, mut input: Option<Input>) {
         loop {
-            self.core.with(|core, _| core.take_outputs(&mut self.orders));
-            while let Some(output) = self.orders.pop_front() {
-                self.carry_out(output);
+            self.core.with(|core, now| {
+                if let Some(input) = input.take() {
+                    core.handle(now, input);
+                }
+                core.take_batched(&mut self.orders);
+            });
+            while let Some(order) = self.orders.pop_front() {
+                match order {
+                    Batched::Output(output) => self.carry_out(output),
+                    Batched::Deliver(deliveries) => self.deliver_batch(deliveries),
+                }
             }
-            if let Some(input) = self.pending.pop_front() {
-                self.core.with(|core, now| core.handle(now, input));
-            } else if std::mem::take(&mut self.publish_ready) {
+            input = self.pending.pop_front();
+            if input.is_some() {
+                continue;
+            }
+            if std::mem::take(&mut self.publish_ready) {
                 self.publishing.resume(&self.core);
             } else if !self.core.with(peerchannel_mesh::Node::send_waiting) {
                 return;
@@ -466,13 +499,18 @@ impl Driver {
         }
     }
 
-    fn carry_out_jobs(&mut self) {
-        let state = self.node.state().clone();
-        for _ in 0..JOBS_PER_WAKE {
-            let Some(job) = self.jobs.pop_front() else { return };
-            let done = match job {
-                Job::VerifyMember { job, record } => self.verify_member(job, &record),
-                Job::Simple(job) => job.carry_out(&state.identity),
+    async fn carry_out_jobs(&mut self) {
+        let answers = verify_backlog(&mut self.jobs, JOBS_PER_WAKE).await;
+        let left = JOBS_PER_WAKE - answers.len();
+        answers.into_iter().for_each(|answer| self.feed(answer));
+        for _ in 0..left {
+            let done = match self.jobs.pop_front() {
+                None => return,
+                Some(Job::Sign { job, transcript }) => {
+                    Input::Signed { job, signature: self.node.state().identity.sign(transcript.as_bytes()) }
+                }
+                Some(Job::Verify { job, claim }) => Input::Verified { job, valid: claim.holds() },
+                Some(Job::VerifyMember { job, record }) => self.verify_member(job, &record),
             };
             self.feed(done);
         }

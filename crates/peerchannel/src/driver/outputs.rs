@@ -1,14 +1,15 @@
 //! Carrying out the core's orders, and handing on what it tells.
 
-use peerchannel_mesh::{CloseCause, Delivery, Event, Output};
+use peerchannel_mesh::{Batched, CloseCause, Deliveries, Delivery, Event, Output};
 use peerchannel_transport::CloseReason;
 use peerchannel_wire::{MemberName, NodeId, StreamId};
 use tracing::field::display;
 
 use super::Driver;
-use super::crypto::{Job, KeyJob};
+use super::crypto::{Claim, Job};
 use super::replies::RouteReply;
 use super::wake::{Done, Purpose};
+use crate::dispatch::Messages;
 use crate::net::{DialError, PeerRoute, dial};
 use crate::platform::wall_ms;
 use crate::types::{
@@ -42,10 +43,10 @@ impl Driver {
                 self.spawn(Purpose::Resolve, async move { Done::Resolved(lookup.await) });
             }
             Output::Sign { job, transcript } => {
-                self.jobs.push_back(Job::Simple(KeyJob::Sign { job, transcript }));
+                self.jobs.push_back(Job::Sign { job, transcript });
             }
             Output::Verify { job, signer, transcript, signature } => {
-                self.jobs.push_back(Job::Simple(KeyJob::Verify { job, signer, transcript, signature }));
+                self.jobs.push_back(Job::Verify { job, claim: Claim { signer, transcript, signature } });
             }
             Output::VerifyMember { job, record } => self.jobs.push_back(Job::VerifyMember { job, record }),
             Output::Deliver(delivery) => self.deliver(delivery),
@@ -59,22 +60,25 @@ impl Driver {
     fn deliver(&mut self, first: Delivery) {
         let stream = first.stream.clone();
         let name = self.name_of(stream.origin);
-        let is_next = |output: &Output| matches!(output, Output::Deliver(next) if next.stream == stream);
-        let more = self.orders.iter().take_while(|output| is_next(output)).count();
-        let mut messages = Vec::with_capacity(1 + more);
+        let is_next = |order: &mut Batched| matches!(order, Batched::Output(Output::Deliver(next)) if next.stream == stream);
+        let mut messages = Vec::new();
         let mut take = |delivery: Delivery| {
-            let Delivery { stream, sequence, hops, payload, .. } = &delivery;
-            tracing::trace!(
-                event = "message_delivered", channel = %stream.channel, node = %stream.origin.short(),
-                sequence = sequence.get(), hops, bytes = payload.len(), "delivered"
-            );
+            trace_delivery(&delivery);
             messages.push(Incoming::Message(Message::new(delivery, name.clone())));
         };
         take(first);
-        while let Some(Output::Deliver(delivery)) = self.orders.pop_front_if(|output| is_next(output)) {
+        while let Some(Batched::Output(Output::Deliver(delivery))) = self.orders.pop_front_if(is_next) {
             take(delivery);
         }
-        self.registry.deliver(&stream.channel, messages);
+        self.registry.deliver(&stream.channel, &messages);
+    }
+
+    pub(super) fn deliver_batch(&self, deliveries: Deliveries) {
+        if tracing::enabled!(tracing::Level::TRACE) {
+            deliveries.clone().for_each(|delivery| trace_delivery(&delivery));
+        }
+        let name = self.name_of(deliveries.stream().origin);
+        self.registry.deliver_batch(&Messages::new(deliveries, name));
     }
 
     /// How a member is reached, for a stream of the application's own.
@@ -139,7 +143,7 @@ impl Driver {
                 let name = self.name_of(stream.origin);
                 let channel = stream.channel.clone();
                 let gap = Gap::new(stream, name, first, last, reason);
-                return self.registry.deliver(&channel, vec![Incoming::Gap(gap)]);
+                return self.registry.deliver(&channel, &[Incoming::Gap(gap)]);
             }
             Event::Committed { channel, through } => return self.core.committed(&channel, through),
             Event::Uncommitted { channel, first, last } => {
@@ -205,6 +209,13 @@ impl Driver {
             event.log();
         }
     }
+}
+
+fn trace_delivery(Delivery { stream, sequence, hops, payload, .. }: &Delivery) {
+    tracing::trace!(
+        event = "message_delivered", channel = %stream.channel, node = %stream.origin.short(),
+        sequence = sequence.get(), hops, bytes = payload.len(), "delivered"
+    );
 }
 
 /// What the peer is told.

@@ -5,7 +5,7 @@
 //! driver. A message then costs no task switch, and what is published while the driver is busy
 //! travels together.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -29,14 +29,18 @@ struct State {
     // Of the latest input: time never goes back for the core, whoever calls it.
     now: Time,
     // One per channel published in, which the core limits.
-    commitments: HashMap<ChannelName, watch::Sender<Commitment>>,
-    // Of the same channels: messages committed in earlier epochs. Position = offset + sequence.
-    offsets: HashMap<ChannelName, u64>,
+    channels: BTreeMap<ChannelName, OwnChannel>,
+}
+
+struct OwnChannel {
+    commitment: watch::Sender<Commitment>,
+    /// Messages committed in earlier epochs.
+    offset: u64,
 }
 
 impl SharedCore {
     pub(super) fn new(core: Node, clock: Clock) -> Self {
-        let state = State { core, now: clock.now(), commitments: HashMap::new(), offsets: HashMap::new() };
+        let state = State { core, now: clock.now(), channels: BTreeMap::new() };
         Self { state: Mutex::new(state), clock, published: Notify::new() }
     }
 
@@ -99,10 +103,10 @@ impl SharedCore {
 
     /// Messages of a channel up to this one are committed.
     pub(super) fn committed(&self, channel: &ChannelName, through: Sequence) {
-        let through = self.lock().position(channel, through);
-        let commitment = self.lock().commitments.get(channel).cloned();
+        let own =
+            self.lock().channels.get(channel).map(|own| (own.commitment.clone(), own.position(through)));
         // Not under the lock: whoever is woken may publish at once.
-        if let Some(commitment) = commitment {
+        if let Some((commitment, through)) = own {
             commitment.send_replace(Commitment { through });
         }
     }
@@ -112,8 +116,8 @@ impl SharedCore {
         let state = &mut *self.lock();
         let rejoined = state.core.rejoin(state.now, epoch, certificate);
         if rejoined {
-            for (channel, commitment) in &state.commitments {
-                state.offsets.insert(channel.clone(), commitment.borrow().through.get());
+            for own in state.channels.values_mut() {
+                own.offset = own.commitment.borrow().through.get();
             }
         }
         rejoined
@@ -121,7 +125,7 @@ impl SharedCore {
 
     /// The sequence of a position in the current epoch; zero if it belongs to an earlier one.
     pub(super) fn sequence_at(&self, channel: &ChannelName, position: Sequence) -> Sequence {
-        let offset = self.lock().offsets.get(channel).copied().unwrap_or(0);
+        let offset = self.lock().channels.get(channel).map_or(0, |own| own.offset);
         Sequence::new(position.get().saturating_sub(offset)).unwrap_or_default()
     }
 
@@ -150,25 +154,26 @@ fn tell_published(accepted: &Accepted, bytes: usize) {
 }
 
 impl State {
-    fn position(&self, channel: &ChannelName, sequence: Sequence) -> Sequence {
-        let offset = self.offsets.get(channel).filter(|_| sequence > Sequence::ZERO);
-        offset.and_then(|offset| Sequence::new(offset + sequence.get())).unwrap_or(sequence)
-    }
-
     fn publish(&mut self, channel: &ChannelName, key: Bytes, payload: Bytes) -> Result<Accepted, Rejection> {
-        let published = self.core.publish_keyed(self.now, channel, key, payload)?;
-        let commitment = match self.commitments.get(channel) {
-            Some(commitment) => commitment.subscribe(),
+        let published = self.core.enqueue(self.now, channel, key, payload)?;
+        let own = match self.channels.get(channel) {
+            Some(own) => own,
             None => {
-                let (sender, receiver) = watch::channel(Commitment { through: Sequence::ZERO });
-                self.commitments.insert(channel.clone(), sender);
-                receiver
+                let commitment = watch::Sender::new(Commitment { through: Sequence::ZERO });
+                self.channels.entry(channel.clone()).or_insert(OwnChannel { commitment, offset: 0 })
             }
         };
         Ok(Accepted {
-            position: self.position(channel, published.sequence),
+            position: own.position(published.sequence),
             published,
-            commitment: Some(commitment),
+            commitment: Some(own.commitment.subscribe()),
         })
+    }
+}
+
+impl OwnChannel {
+    /// A message's number over all epochs.
+    fn position(&self, sequence: Sequence) -> Sequence {
+        if sequence == Sequence::ZERO { sequence } else { sequence.plus(self.offset) }
     }
 }

@@ -189,6 +189,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         listeners: listeners.clone(),
         readiness: readiness_receiver,
     });
+    let network = state.network.subscribe();
     let driver = Driver {
         core,
         node,
@@ -218,7 +219,6 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         advertised: addresses.clone(),
         addresses,
         reachability,
-        network: state.network.subscribe(),
         discovery,
         anchors,
         certificates,
@@ -234,7 +234,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     };
     tracing::info!(parent: &span, event = "joined", epoch = epoch.get(), "joined");
     // Ends with the last handle or by leaving; ends everything it owns before.
-    tokio::spawn(driver.run().instrument(span));
+    tokio::spawn(driver.run(network).instrument(span));
     Ok(handle)
 }
 

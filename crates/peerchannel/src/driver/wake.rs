@@ -6,6 +6,7 @@ use peerchannel_mesh::{Candidate, DialFailure, DialId, Lane, LinkId};
 use peerchannel_wire::{Epoch, NodeId};
 
 use super::command::Command;
+use super::signals::{Signal, Signals};
 use crate::net::{Arrival, Opened};
 
 /// Why the driver woke up.
@@ -22,16 +23,7 @@ pub(super) enum Wake {
     Done(Result<(tokio::task::Id, Done), tokio::task::JoinError>),
     /// A task of a resolver ended.
     RegistrarDone,
-    /// The machine's network changed.
-    NetworkChanged,
-    /// A relay or a public address came or went.
-    ReachabilityChanged,
-    /// The files with certificates changed.
-    CertificatesChanged,
-    /// Somebody subscribed.
-    InterestChanged,
-    /// A lossless subscription fell behind or has room again.
-    CatchUp,
+
     /// Signature work waits.
     Jobs,
     /// The core's deadline, or the end of a leave.
@@ -47,6 +39,7 @@ pub(super) enum Purpose {
     KeepAnchors,
     StoreEpoch,
     AskForPassword(NodeId),
+    Signals,
 }
 
 /// How a task of the driver ended.
@@ -61,6 +54,7 @@ pub(super) enum Done {
     /// What it had to say is in the inbox.
     Read,
     AnchorsKept,
+    Signaled(Signal, Box<Signals>),
     EpochStored(Epoch),
     /// Whether a neighbor has the new password.
     AskedForPassword {

@@ -41,6 +41,26 @@ pub(super) struct Reachability {
     tasks: JoinSet<()>,
 }
 
+/// See [`Reachability::changes`].
+pub(super) struct Changes {
+    homes: watch::Receiver<Vec<Home>>,
+    exposure: Option<watch::Receiver<Exposure>>,
+    observed_by_dht: watch::Receiver<Vec<SocketAddr>>,
+}
+
+impl Changes {
+    /// Waits for the next change. Cancel safe.
+    pub(super) async fn next(&mut self) {
+        let Some(exposure) = &mut self.exposure else { return std::future::pending().await };
+        tokio::select! {
+            Ok(()) = self.homes.changed() => {}
+            Ok(()) = exposure.changed() => {}
+            Ok(()) = self.observed_by_dht.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+}
+
 impl Reachability {
     /// Starts the tasks, which log within `span`. `suggested` are addresses of possible relays.
     pub(super) fn start(
@@ -70,14 +90,12 @@ impl Reachability {
         Self { node: node.clone(), rendezvous, homes: mesh.relays.homes(), exposure, observed_by_dht, tasks }
     }
 
-    /// Waits until [`advertise`](Self::advertise) may give another result. Cancel safe.
-    pub(super) async fn changed(&mut self) {
-        let Some(exposure) = &mut self.exposure else { return std::future::pending().await };
-        tokio::select! {
-            Ok(()) = self.homes.changed() => {}
-            Ok(()) = exposure.changed() => {}
-            Ok(()) = self.observed_by_dht.changed() => {}
-            else => std::future::pending().await,
+    /// Watches for relays and public addresses that come or go.
+    pub(super) fn changes(&self) -> Changes {
+        Changes {
+            homes: self.homes.clone(),
+            exposure: self.exposure.clone(),
+            observed_by_dht: self.observed_by_dht.clone(),
         }
     }
 

@@ -1,0 +1,67 @@
+//! The items of a subscription queue, where a batch of messages is one entry until it is read.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+/// Items that are built one by one as the reader takes them.
+pub(crate) trait Run<T>: ExactSizeIterator<Item = T> + fmt::Debug + Send {
+    /// The sum of the items' [sizes](super::queue::Queued::size), before any was taken.
+    fn total_size(&self) -> usize;
+
+    /// Bytes of the largest payload.
+    fn largest(&self) -> usize;
+}
+
+/// A queue of items and runs of items.
+#[derive(Debug)]
+pub(super) struct Items<T> {
+    // Invariant: no run is empty.
+    entries: VecDeque<Entry<T>>,
+    len: usize,
+}
+
+#[derive(Debug)]
+enum Entry<T> {
+    One(T),
+    Run(Box<dyn Run<T>>),
+}
+
+impl<T> Default for Items<T> {
+    fn default() -> Self {
+        Self { entries: VecDeque::new(), len: 0 }
+    }
+}
+
+impl<T> Items<T> {
+    pub(super) fn push(&mut self, item: T) {
+        self.entries.push_back(Entry::One(item));
+        self.len += 1;
+    }
+
+    pub(super) fn push_run(&mut self, mut run: impl Run<T> + 'static) {
+        if run.len() > 1 {
+            self.len += run.len();
+            self.entries.push_back(Entry::Run(Box::new(run)));
+        } else if let Some(item) = run.next() {
+            self.push(item);
+        }
+    }
+
+    pub(super) fn pop(&mut self) -> Option<T> {
+        self.len = self.len.checked_sub(1)?;
+        if let Entry::Run(run) = self.entries.front_mut()?
+            && run.len() > 1
+        {
+            return run.next();
+        }
+        match self.entries.pop_front()? {
+            Entry::One(item) => Some(item),
+            Entry::Run(mut last) => last.next(),
+        }
+    }
+
+    /// Items, not entries.
+    pub(super) const fn len(&self) -> usize {
+        self.len
+    }
+}
