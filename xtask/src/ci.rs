@@ -24,6 +24,13 @@ const STEPS: &[Step] = &[
             "warnings",
         ]))
     }),
+    ("benchmark lints", || {
+        let manifest = ["--manifest-path", "benches/rivals/Cargo.toml"];
+        process::run(cargo(&["fmt", "--check"]).args(manifest))?;
+        let mut clippy = cargo(&["clippy", "--no-default-features", "--all-targets"]);
+        clippy.args(manifest).arg("--target-dir").arg(process::target_dir()?);
+        process::run(clippy.args(["--", "--deny", "warnings"]))
+    }),
     ("docs", || {
         let mut command = cargo(&["doc", "--workspace", "--no-deps", "--locked"]);
         process::run(command.env("RUSTDOCFLAGS", "--deny warnings"))
