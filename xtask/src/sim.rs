@@ -31,7 +31,7 @@ fn command(args: &[&str]) -> Command {
     let args = match args {
         ["--debug", rest @ ..] => rest,
         all => {
-            command.args(["--profile", "simulator"]);
+            command.arg("--release");
             all
         }
     };
@@ -46,8 +46,8 @@ mod tests {
     #[test]
     fn the_optimized_profile_is_used_unless_assertions_are_wanted() {
         let line = shown(&command(&["crash-30", "--seed", "4"]));
-        assert!(line.contains(" --profile simulator -- crash-30 --seed 4"), "{line}");
+        assert!(line.contains(" --release -- crash-30 --seed 4"), "{line}");
         let line = shown(&command(&["--debug", "crash-30"]));
-        assert!(!line.contains("--profile") && line.ends_with(" -- crash-30"), "{line}");
+        assert!(!line.contains("--release") && line.ends_with(" -- crash-30"), "{line}");
     }
 }
