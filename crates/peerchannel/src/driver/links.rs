@@ -8,10 +8,10 @@ use peerchannel_transport::{
     CloseReason, Connection, ConnectionLost, DatagramError, Lane, Link, LinkEvent as TransportEvent,
     LinkLost, LinkReader, Path, PushError, QueueLevel,
 };
-use peerchannel_wire::limits::CHANNEL_NAME_MAX;
+use peerchannel_wire::limits::{CHANNEL_NAME_MAX, POSITIONS_MAX};
 use peerchannel_wire::{
-    ControlFrame, DataFrame, EncodedFrame, LaneDecoder, LaneEncoder, LinkNumber, NodeId, decode_volatile,
-    encode_datagram,
+    ControlFrame, DataFrame, EncodedFrame, LaneDecoder, LaneEncoder, LinkNumber, NodeId, Position,
+    decode_volatile, encode_datagram,
 };
 use tokio::sync::mpsc;
 
@@ -29,6 +29,8 @@ pub(super) const DATAGRAM_MIN: usize = 1162;
 #[derive(Default)]
 pub(super) struct Links {
     entries: BTreeMap<LinkId, Entry>,
+    // The links with acknowledgements to send.
+    acknowledging: Vec<LinkId>,
     // What closed links carried.
     bytes_in: u64,
     bytes_out: u64,
@@ -44,6 +46,8 @@ struct Entry {
     bulk: LaneEncoder,
     // Lanes that the core was told of as high or full, by `Lane as usize`.
     high: [bool; Lane::ALL.len()],
+    // Acknowledgements of this wake: the latest position of each stream.
+    acks: Vec<Position>,
     _usage: Use,
 }
 
@@ -56,6 +60,7 @@ impl Links {
             interactive: LaneEncoder::new(),
             bulk: LaneEncoder::new(),
             high: [false; Lane::ALL.len()],
+            acks: Vec::new(),
             _usage: usage,
         };
         self.entries.insert(id, entry);
@@ -80,9 +85,29 @@ impl Links {
         }
     }
 
-    pub(super) fn control(&mut self, id: LinkId, frame: &ControlFrame, inputs: &mut VecDeque<Input>) {
-        if let Some(entry) = self.entries.get_mut(&id) {
-            entry.push(id, Lane::Control, frame.encode().into(), inputs);
+    /// Queues a control frame. Acknowledgements are coalesced until [`flush_acks`](Self::flush_acks), or
+    /// until another frame follows on their link.
+    pub(super) fn control(&mut self, id: LinkId, frame: ControlFrame, inputs: &mut VecDeque<Input>) {
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        let ControlFrame::Ack(positions) = frame else {
+            entry.flush_acks(id, inputs);
+            return entry.push(id, Lane::Control, frame.encode().into(), inputs);
+        };
+        if entry.acks.len() + positions.len() > POSITIONS_MAX {
+            entry.flush_acks(id, inputs);
+        }
+        if entry.acks.is_empty() {
+            self.acknowledging.push(id);
+        }
+        coalesce(&mut entry.acks, positions);
+    }
+
+    /// Sends one acknowledgement frame on each link that is owed any.
+    pub(super) fn flush_acks(&mut self, inputs: &mut VecDeque<Input>) {
+        for id in self.acknowledging.drain(..) {
+            if let Some(entry) = self.entries.get_mut(&id) {
+                entry.flush_acks(id, inputs);
+            }
         }
     }
 
@@ -106,8 +131,9 @@ impl Links {
         }
     }
 
-    pub(super) fn finish(&self, id: LinkId, farewell: Farewell) {
-        if let Some(entry) = self.entries.get(&id) {
+    pub(super) fn finish(&mut self, id: LinkId, farewell: Farewell, inputs: &mut VecDeque<Input>) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.flush_acks(id, inputs);
             // A link that is over already needs no farewell.
             let _ = entry.link.finish(ControlFrame::from(farewell).encode().into());
         }
@@ -184,7 +210,28 @@ impl Links {
     }
 }
 
+/// Adds positions to those of a pending acknowledgement, one per stream.
+fn coalesce(pending: &mut Vec<Position>, positions: Vec<Position>) {
+    if pending.is_empty() {
+        *pending = positions;
+        return;
+    }
+    for position in positions {
+        match pending.iter_mut().find(|earlier| earlier.stream == position.stream) {
+            Some(earlier) => earlier.contiguous = position.contiguous,
+            None => pending.push(position),
+        }
+    }
+}
+
 impl Entry {
+    fn flush_acks(&mut self, id: LinkId, inputs: &mut VecDeque<Input>) {
+        if !self.acks.is_empty() {
+            let frame = ControlFrame::Ack(std::mem::take(&mut self.acks));
+            self.push(id, Lane::Control, frame.encode().into(), inputs);
+        }
+    }
+
     fn is_high(&self, lane: CoreLane) -> bool {
         Lane::ALL.iter().any(|other| core_lane(*other) == lane && self.high[*other as usize])
     }
@@ -286,5 +333,26 @@ fn loss(lost: &LinkLost) -> LinkLoss {
             LinkLoss::ClosedByPeer(reason.to_string())
         }
         other => LinkLoss::ClosedByPeer(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::{ChannelName, Epoch, Sequence, StreamId};
+
+    use super::*;
+
+    #[test]
+    fn a_pending_acknowledgement_keeps_the_latest_position_of_each_stream() {
+        let at = |channel, sequence| {
+            let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
+            let stream = StreamId { origin, epoch, channel: ChannelName::new(channel).unwrap() };
+            Position { stream, contiguous: Sequence::new(sequence).unwrap() }
+        };
+        let mut pending = Vec::new();
+        for positions in [vec![at("a", 1)], vec![at("b", 7)], vec![at("a", 2), at("c", 1)]] {
+            coalesce(&mut pending, positions);
+        }
+        assert_eq!(pending, [at("a", 2), at("b", 7), at("c", 1)]);
     }
 }

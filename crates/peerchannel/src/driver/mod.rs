@@ -221,6 +221,12 @@ impl Driver {
             self.pursue_password_change();
             self.keep_anchors_if_due();
             self.tell_filter_panics();
+            self.links.flush_acks(&mut self.pending);
+            // A frame can change the level of a queue, and the core's reaction can be another acknowledgement.
+            while !self.pending.is_empty() {
+                self.drain();
+                self.links.flush_acks(&mut self.pending);
+            }
             if self.recording.is_due() {
                 self.recording.record(&self.stats());
             }

@@ -34,9 +34,9 @@ impl Driver {
             }
             Output::Knock(address) => self.node.state().endpoint.knock(address),
             Output::Establish { link, number } => self.links.establish(link, number),
-            Output::Control { link, frame } => self.links.control(link, &frame, &mut self.pending),
+            Output::Control { link, frame } => self.links.control(link, frame, &mut self.pending),
             Output::Data { link, frame } => self.links.data(link, &frame, &mut self.pending),
-            Output::Finish { link, farewell } => self.links.finish(link, farewell),
+            Output::Finish { link, farewell } => self.links.finish(link, farewell, &mut self.pending),
             Output::Close { link, cause } => self.links.close(link, close_reason(cause)),
             Output::Resolve => {
                 let lookup = self.discovery.resolve();
