@@ -60,6 +60,7 @@ impl Links {
             kind: dial.map_or(LinkKind::Near, |dial| dial.kind),
             level: Level::Low,
             high_since: now,
+            bulk_high_since: now,
             bulk: Level::Low,
             told_congested: false,
             replaced: false,

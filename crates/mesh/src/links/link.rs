@@ -30,8 +30,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use peerchannel_wire::{
-    Balance, Connect, Coordinate, DisconnectReason, Epoch, Features, LinkKind, LinkNumber, LinkPurpose,
-    NodeId,
+    Balance, Connect, Coordinate, DataLane, DisconnectReason, Epoch, Features, LinkKind, LinkNumber,
+    LinkPurpose, NodeId,
 };
 
 use super::status::NeighborStatus;
@@ -78,9 +78,10 @@ pub(crate) struct Link {
     pub(crate) kind: LinkKind,
     pub(crate) level: Level,
     /// Since when it is not low, if it is not.
-    pub(crate) high_since: Time,
+    pub(super) high_since: Time,
     /// The same of the bulk lane.
     pub(crate) bulk: Level,
+    pub(super) bulk_high_since: Time,
     /// We told the neighbor that we announce instead of pushing.
     pub(super) told_congested: bool,
     /// It is over, and only stands for its peer until the link that replaces it is up.
@@ -158,5 +159,13 @@ impl Link {
     /// Whether both ends compare tables.
     pub(crate) fn compares(&self) -> bool {
         self.carries_floods() && self.features.contains(Features::MEMBERSHIP)
+    }
+
+    /// Since when the queue of a lane is more than half full, if it is.
+    pub(crate) fn high_since(&self, lane: DataLane) -> Option<Time> {
+        match lane {
+            DataLane::Interactive => (self.level != Level::Low).then_some(self.high_since),
+            DataLane::Bulk => (self.bulk != Level::Low).then_some(self.bulk_high_since),
+        }
     }
 }

@@ -70,8 +70,11 @@ impl Links {
     }
 
     /// Records the level of the bulk lane. Returns whether it has drained and takes messages again.
-    pub(crate) fn set_bulk_level(&mut self, id: LinkId, level: Level) -> bool {
+    pub(crate) fn set_bulk_level(&mut self, now: Time, id: LinkId, level: Level) -> bool {
         let Some(link) = self.get_mut(id) else { return false };
+        if link.bulk == Level::Low {
+            link.bulk_high_since = now;
+        }
         link.bulk = if level == Level::Low { level } else { link.bulk.max(level) };
         level == Level::Low && link.carries_floods()
     }

@@ -247,7 +247,7 @@ impl Node {
             Lane::Data if self.links.set_data_level(&mut self.cx, now, id, level) => {
                 self.on_drained(now, id, lane);
             }
-            Lane::Bulk if self.links.set_bulk_level(id, level) => self.on_drained(now, id, lane),
+            Lane::Bulk if self.links.set_bulk_level(now, id, level) => self.on_drained(now, id, lane),
             Lane::Data | Lane::Bulk => {}
         }
     }

@@ -4,18 +4,20 @@
 //! only what is sure to fit, and the remaining channels wait their turn. So a burst reaches the neighbors at
 //! link speed and needs little repair.
 //!
-//! Large and background messages use the bulk queue and bypass the budget.
+//! Each data lane has its own budget, so large and background messages never delay small ones. Chunked
+//! messages bypass it: `broadcast::chunked` paces them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use peerchannel_wire::limits::{BATCH_BYTES_MAX, INTERACTIVE_BODY_MAX};
-use peerchannel_wire::{ChannelName, Flood};
+use peerchannel_wire::{ChannelName, DataLane, Flood};
 
 use super::window::Priority;
 use super::{Env, Publisher};
+use crate::broadcast::takes_turns;
 use crate::context::{Context, Leaving, Timer};
-use crate::links::{Level, Link};
+use crate::links::Link;
 use crate::time::Time;
 
 /// Bytes of own messages that are ordered before the driver takes them. It may take these while
@@ -32,6 +34,12 @@ const LOOK_AGAIN: Duration = Duration::from_millis(10);
 /// The bytes of own messages on their way to the driver, and the channels that wait for budget.
 #[derive(Debug, Default)]
 pub(crate) struct SendBudget {
+    interactive: LaneBudget,
+    bulk: LaneBudget,
+}
+
+#[derive(Debug, Default)]
+struct LaneBudget {
     /// Bytes ordered since the driver last took its orders.
     ordered: usize,
     /// Bytes that are being signed.
@@ -40,38 +48,75 @@ pub(crate) struct SendBudget {
     waiting: VecDeque<ChannelName>,
 }
 
+/// What one batch takes of the budget.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Cost {
+    pub(super) lane: DataLane,
+    pub(super) bytes: usize,
+}
+
 impl SendBudget {
-    pub(super) const fn note_signing(&mut self, bytes: usize) {
-        self.signing += bytes;
+    pub(super) fn note_signing(&mut self, cost: Option<Cost>) {
+        if let Some(Cost { lane, bytes }) = cost {
+            self.of_mut(lane).signing += bytes;
+        }
     }
 
-    pub(super) const fn note_signed(&mut self, bytes: usize) {
-        self.signing = self.signing.saturating_sub(bytes);
+    pub(super) fn note_signed(&mut self, cost: Option<Cost>) {
+        if let Some(Cost { lane, bytes }) = cost {
+            let budget = self.of_mut(lane);
+            budget.signing = budget.signing.saturating_sub(bytes);
+        }
     }
 
     /// Notes a batch that is about to be sent.
     pub(super) fn note_sent(&mut self, flood: &Flood) {
-        if !flood.is_bulk() {
-            self.ordered += flood.batch.encoded().len();
+        if !takes_turns(flood.batch.payload_bytes()) {
+            let lane = if flood.is_bulk() { DataLane::Bulk } else { DataLane::Interactive };
+            self.of_mut(lane).ordered += flood.batch.encoded().len();
         }
+    }
+
+    const fn of(&self, lane: DataLane) -> &LaneBudget {
+        match lane {
+            DataLane::Interactive => &self.interactive,
+            DataLane::Bulk => &self.bulk,
+        }
+    }
+
+    const fn of_mut(&mut self, lane: DataLane) -> &mut LaneBudget {
+        match lane {
+            DataLane::Interactive => &mut self.interactive,
+            DataLane::Bulk => &mut self.bulk,
+        }
+    }
+
+    fn any_waiting(&self) -> bool {
+        !self.interactive.waiting.is_empty() || !self.bulk.waiting.is_empty()
     }
 }
 
 impl Publisher {
     /// Implements `Node::send_waiting`.
     pub(crate) fn send_waiting(&mut self, env: &mut Env<'_>, now: Time) {
-        for _ in 0..self.publishing.budget.waiting.len() {
-            let Some(channel) = self.publishing.budget.waiting.front().cloned() else { break };
-            if self.small_batch(&channel).is_some_and(|bytes| self.must_wait(env, now, bytes)) {
-                env.cx.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
-                break;
-            }
-            self.publishing.budget.waiting.pop_front();
-            if !self.coalesces(env.cx, now, &channel) {
-                self.sign_batch(env, now, &channel);
-            }
-            if self.publishing.budget.waiting.is_empty() {
-                env.cx.timers.cancel(&Timer::Waiting);
+        for lane in [DataLane::Interactive, DataLane::Bulk] {
+            for _ in 0..self.publishing.budget.of(lane).waiting.len() {
+                let Some(channel) = self.publishing.budget.of(lane).waiting.front().cloned() else { break };
+                // A channel's priority may have changed since it got in line.
+                let cost = self.next_cost(&channel).filter(|cost| cost.lane == lane);
+                if cost.is_some_and(|cost| self.must_wait(env, now, cost)) {
+                    env.cx.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
+                    break;
+                }
+                self.publishing.budget.of_mut(lane).waiting.pop_front();
+                if cost.is_none() {
+                    self.sign_next(env, now, &channel);
+                } else if !self.coalesces(env, now, &channel) {
+                    self.sign_batch(env, now, &channel);
+                }
+                if !self.publishing.budget.any_waiting() {
+                    env.cx.timers.cancel(&Timer::Waiting);
+                }
             }
         }
     }
@@ -79,34 +124,39 @@ impl Publisher {
     /// Whether the next batch of a channel has to wait: for the driver, for the queues of links, or
     /// for other channels that do. It is sent in its turn then.
     pub(super) fn waits_in_line(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
-        let Some(bytes) = self.small_batch(channel) else { return false };
-        if self.publishing.budget.waiting.is_empty() && !self.must_wait(env, now, bytes) {
+        let Some(cost) = self.next_cost(channel) else { return false };
+        if self.publishing.budget.of(cost.lane).waiting.is_empty() && !self.must_wait(env, now, cost) {
             return false;
         }
-        self.get_in_line(env.cx, now, channel);
+        self.get_in_line(env.cx, now, cost.lane, channel);
         true
     }
 
     /// Leaves the next batch of a channel to `send_waiting`.
-    pub(super) fn get_in_line(&mut self, cx: &mut Context, now: Time, channel: &ChannelName) {
-        if !self.publishing.budget.waiting.contains(channel) {
-            self.publishing.budget.waiting.push_back(channel.clone());
+    pub(super) fn get_in_line(&mut self, cx: &mut Context, now: Time, lane: DataLane, channel: &ChannelName) {
+        let waiting = &mut self.publishing.budget.of_mut(lane).waiting;
+        if !waiting.contains(channel) {
+            waiting.push_back(channel.clone());
         }
         cx.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
     }
 
-    /// Bytes of the next batch of a channel, if it takes the queue for small messages.
-    pub(super) fn small_batch(&self, channel: &ChannelName) -> Option<usize> {
+    /// What the next batch of a channel takes at most. `None` if there is none, or it is chunked.
+    pub(super) fn next_cost(&self, channel: &ChannelName) -> Option<Cost> {
         let outgoing = self.publishing.channels.get(channel)?;
-        let small = outgoing.priority == Priority::Normal && outgoing.next_size()? <= INTERACTIVE_BODY_MAX;
-        small.then(|| outgoing.gathered_bytes().min(BATCH_BYTES_MAX))
+        let size = outgoing.next_size().filter(|size| !takes_turns(*size))?;
+        if size > INTERACTIVE_BODY_MAX {
+            return Some(Cost { lane: DataLane::Bulk, bytes: size });
+        }
+        let lane = if outgoing.priority == Priority::Normal { DataLane::Interactive } else { DataLane::Bulk };
+        Some(Cost { lane, bytes: outgoing.gathered_bytes().min(BATCH_BYTES_MAX) })
     }
 
-    fn must_wait(&self, env: &Env<'_>, now: Time, bytes: usize) -> bool {
-        let budget = &self.publishing.budget;
+    fn must_wait(&self, env: &Env<'_>, now: Time, Cost { lane, bytes }: Cost) -> bool {
+        let budget = self.publishing.budget.of(lane);
         let became_high = |link: &Link| {
             let waited_for = self.peers.of(link).is_waited_for() && env.cx.leaving == Leaving::No;
-            waited_for && link.level != Level::Low && now.since(link.high_since) < HIGH_MAX
+            waited_for && link.high_since(lane).is_some_and(|since| now.since(since) < HIGH_MAX)
         };
         let on_way = budget.ordered + budget.signing;
         (on_way > 0 && on_way + bytes > BUDGET_MAX) || env.links.flooding().any(became_high)
@@ -114,6 +164,7 @@ impl Publisher {
 
     /// The driver has taken all outputs, so the budget is free again.
     pub(crate) const fn on_outputs_taken(&mut self) {
-        self.publishing.budget.ordered = 0;
+        self.publishing.budget.interactive.ordered = 0;
+        self.publishing.budget.bulk.ordered = 0;
     }
 }

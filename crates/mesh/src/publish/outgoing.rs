@@ -9,7 +9,7 @@ use peerchannel_wire::limits::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, INTERACTIVE_
 use peerchannel_wire::{Batch, Body, ChannelName, Sequence, UnsignedBatch};
 
 use super::active_publishers::ActivePublishers;
-use super::budget::SendBudget;
+use super::budget::{Cost, SendBudget};
 use super::window::{Priority, TurnedAway};
 use crate::time::Time;
 
@@ -49,8 +49,8 @@ pub(crate) struct Outgoing {
     // When a batch would be due if each had waited for its turn.
     turn: Time,
     signing: Option<UnsignedBatch>,
-    /// What of it counts as being signed: nothing, if it takes another queue than small messages.
-    pub(super) signing_bytes: usize,
+    /// What it takes of the send budget.
+    pub(super) signing_cost: Option<Cost>,
     // (last sequence, bytes) of batches above `confirmed`.
     unconfirmed: VecDeque<(Sequence, usize)>,
     /// Payload bytes above `confirmed`, small messages counted as [`MESSAGE_COST_MIN`].

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use peerchannel_wire::limits::{HOPS_MAX, INTERACTIVE_BODY_MAX, KEY_MAX};
 use peerchannel_wire::{AsideContent, AsideKind, ChannelName, Sequence, Signature, StreamId, UnsignedAside};
 
+use super::budget::Cost;
 use super::outgoing::window_cost;
 use super::{Env, Publisher};
 use crate::broadcast::broadcast_env;
@@ -56,8 +57,8 @@ impl Publisher {
         payload: Bytes,
     ) -> Result<Published, PublishError> {
         let published = self.accept(env, now, channel, key, payload)?;
-        if self.small_batch(channel).is_some() {
-            self.get_in_line(env.cx, now, channel);
+        if let Some(cost) = self.next_cost(channel) {
+            self.get_in_line(env.cx, now, cost.lane, channel);
         } else {
             self.sign_next(env, now, channel);
         }
@@ -250,17 +251,17 @@ impl Publisher {
 
     /// Orders the signature of the next batch of a channel, if one is waiting.
     pub(crate) fn sign_next(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
-        if !self.coalesces(env.cx, now, channel) && !self.waits_in_line(env, now, channel) {
+        if !self.coalesces(env, now, channel) && !self.waits_in_line(env, now, channel) {
             self.sign_batch(env, now, channel);
         }
     }
 
-    /// Whether the next batch of a channel is worth waiting for more messages. If so, it is signed
-    /// in time.
-    pub(super) fn coalesces(&mut self, cx: &mut Context, now: Time, channel: &ChannelName) -> bool {
-        let outgoing = self.publishing.channels.get(channel);
-        let Some(until) = outgoing.and_then(|outgoing| outgoing.gather_until(now)) else { return false };
-        cx.timers.set_by(Timer::Sign(channel.clone()), until);
+    /// Whether the next batch of a channel waits for more messages. If so, a
+    /// timer signs it.
+    pub(super) fn coalesces(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
+        let gathers = self.publishing.channels.get(channel).and_then(|outgoing| outgoing.gather_until(now));
+        let Some(until) = gathers else { return false };
+        env.cx.timers.set_by(Timer::Sign(channel.clone()), until);
         true
     }
 
@@ -271,14 +272,15 @@ impl Publisher {
         }
         let published_ms = env.cx.wall_ms(now);
         let stream = env.cx.own_stream(channel);
-        let is_small = self.small_batch(channel).is_some();
+        let lane = self.next_cost(channel).map(|cost| cost.lane);
         let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return };
         let gathered = outgoing.gathered_bytes();
         let Some(batch) = outgoing.next_batch(now, published_ms) else { return };
         if env.cx.config.origin_auth {
             let transcript = batch.transcript(&env.cx.me.mesh, &stream);
-            outgoing.signing_bytes = if is_small { gathered - outgoing.gathered_bytes() } else { 0 };
-            self.publishing.budget.note_signing(outgoing.signing_bytes);
+            outgoing.signing_cost =
+                lane.map(|lane| Cost { lane, bytes: gathered - outgoing.gathered_bytes() });
+            self.publishing.budget.note_signing(outgoing.signing_cost);
             let job = env.cx.jobs.add(Job::SignBatch(channel.clone()));
             env.cx.push_output(Output::Sign { job, transcript });
         } else {
@@ -296,7 +298,7 @@ impl Publisher {
         let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return };
         let Some(batch) = outgoing.take_signing() else { return };
         let batch = Arc::new(batch.sign(signature));
-        self.publishing.budget.note_signed(std::mem::take(&mut outgoing.signing_bytes));
+        self.publishing.budget.note_signed(outgoing.signing_cost.take());
         env.cx.stats.batches_sent += 1;
         outgoing.flooded = batch.last();
         outgoing.spread.flooded += window_cost(&batch);
@@ -324,7 +326,7 @@ impl Publisher {
             let stream =
                 StreamId { origin: env.cx.me.node, epoch: env.cx.me.epoch, channel: channel.clone() };
             let committed = outgoing.committed;
-            self.publishing.budget.note_signed(outgoing.signing_bytes);
+            self.publishing.budget.note_signed(outgoing.signing_cost);
             outgoing.restart(env.store.take(&stream, committed.next(), outgoing.flooded));
             self.queries.renumber(now, channel, committed);
             positions.push((channel.clone(), outgoing.flooded));

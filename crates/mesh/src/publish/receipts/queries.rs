@@ -247,13 +247,13 @@ impl Publisher {
     // ---- how far all are ---------------------------------------------------
 
     /// Asks how far the members are, once another part of the window was published; and at once
-    /// if somebody waits to publish more.
+    /// if somebody waits to publish more and all that was accepted is sent.
     pub(in crate::publish) fn ask_how_far(&mut self, env: &mut Env<'_>, now: Time) {
         let part = call_interval(env.cx);
         let turned_away = self.publishing.turned_away;
         let due = |(_, outgoing): &(&ChannelName, &Outgoing)| {
             let more = outgoing.spread.flooded - outgoing.spread.called;
-            more >= part || (turned_away.any() && more > 0)
+            more >= part || (turned_away.any() && more > 0 && outgoing.flooded == outgoing.accepted)
         };
         let due = self.publishing.channels.iter().filter(due);
         let due: Vec<(ChannelName, Sequence)> =

@@ -119,15 +119,18 @@ fn carry_out(stage: &mut Stage, jobs: &mut Vec<JobId>) -> usize {
 fn a_burst_does_not_overflow_the_queues_of_neighbors() {
     const QUEUE: usize = 1 << 20;
     const BURST: usize = 2 * QUEUE;
-    for origin_auth in [false, true] {
+    let lanes = [(4096, Lane::Data), (SIZE, Lane::Bulk)];
+    for (origin_auth, (size, lane)) in
+        [false, true].into_iter().flat_map(|signed| lanes.map(|lane| (signed, lane)))
+    {
         let mut config = Config::default();
         config.origin_auth = origin_auth;
         let mut stage = Stage::new(&config);
         stage.near([1]);
         stage.drain();
         let link = stage.link(1);
-        for _ in 0..BURST / 4096 {
-            stage.node.publish(stage.now, &channel("c"), Bytes::from(vec![0; 4096])).unwrap();
+        for _ in 0..BURST / size {
+            stage.node.publish(stage.now, &channel("c"), Bytes::from(vec![0; size])).unwrap();
         }
         let (mut jobs, mut queue, mut sent) = (Vec::new(), QUEUE / 2, 0);
         while sent < BURST {
@@ -139,7 +142,7 @@ fn a_burst_does_not_overflow_the_queues_of_neighbors() {
                 stage.node.send_waiting(stage.now);
                 continue;
             }
-            stage.node.handle(stage.now, Input::QueueHigh { link, lane: Lane::Data });
+            stage.node.handle(stage.now, Input::QueueHigh { link, lane });
             while stage.node.send_waiting(stage.now) || !jobs.is_empty() {
                 let more = carry_out(&mut stage, &mut jobs);
                 (queue, sent) = (queue + more, sent + more);
@@ -148,7 +151,7 @@ fn a_burst_does_not_overflow_the_queues_of_neighbors() {
             queue = QUEUE / 4 - 1;
             // Meanwhile the rest may have gathered.
             stage.now = stage.now + Duration::from_millis(50);
-            stage.node.handle(stage.now, Input::QueueDrained { link, lane: Lane::Data });
+            stage.node.handle(stage.now, Input::QueueDrained { link, lane });
         }
         assert_eq!(sent, BURST);
     }
@@ -208,6 +211,16 @@ fn channels_take_turns() {
         }
         assert!(stage.node.send_waiting(stage.now));
     }
+}
+
+#[test]
+fn small_messages_do_not_wait_behind_large_ones() {
+    let mut stage = unsigned();
+    stage.node.enqueue(stage.now, &channel("large"), Bytes::new(), Bytes::from(vec![0; SIZE])).unwrap();
+    stage.node.handle(stage.now, Input::QueueHigh { link: stage.link(1), lane: Lane::Bulk });
+    stage.node.enqueue(stage.now, &channel("small"), Bytes::new(), Bytes::from_static(b"x")).unwrap();
+    stage.node.send_waiting(stage.now);
+    assert_eq!(ordered(&mut stage), 1);
 }
 
 /// "A burst waits 250 ms for a neighbor at the most, and not at all while leaving."
