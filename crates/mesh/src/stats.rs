@@ -108,4 +108,6 @@ pub struct Stats {
     pub audits_failed: u64,
     /// Batches in which own reliable messages were sent. Each costs every receiver one signature check.
     pub batches_sent: u64,
+    /// Own batches that one neighbor forwarded to the others, because this node's uplink was the limit.
+    pub batches_striped: u64,
 }

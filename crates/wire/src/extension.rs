@@ -15,7 +15,7 @@ use crate::error::{DecodeError, limit};
 use crate::features::Features;
 use crate::generated as proto;
 use crate::generated::extension::Kind;
-use crate::id::Sequence;
+use crate::id::{NodeId, Sequence};
 use crate::limits::{CHECKPOINTS_MAX, EXTENSION_STREAMS_MAX};
 use crate::stream::{
     Position, StreamId, StreamRange, positions_from_proto, positions_to_proto, ranges_from_proto,
@@ -52,6 +52,13 @@ pub enum Extension {
     PartitionLoss(Duration),
     /// Another join of an identity.
     EpochNotice(EpochNotice),
+    /// The sender's own batch goes to one neighbor only, which passes it on to the others.
+    Stripe {
+        /// The messages of the batch.
+        messages: StreamRange,
+        /// That neighbor.
+        forwarder: NodeId,
+    },
 }
 
 /// A neighbor's role and uptime.
@@ -117,6 +124,7 @@ impl Extension {
             | Self::PartitionLoss(_)
             | Self::HistoryTruncated(_) => Features::CUSTODY,
             Self::EpochNotice(_) => Features::EPOCH_RECOVERY,
+            Self::Stripe { .. } => Features::STRIPES,
         }
     }
 
@@ -149,6 +157,10 @@ impl Extension {
             Self::HistoryTruncated(nonce) => Kind::HistoryTruncated(*nonce),
             Self::PartitionLoss(age) => Kind::PartitionLossAgeUs(micros(*age)),
             Self::EpochNotice(notice) => Kind::EpochNotice(notice.to_proto()),
+            Self::Stripe { messages, forwarder } => Kind::Stripe(proto::Stripe {
+                messages: Some(messages.to_proto()),
+                forwarder: Bytes::copy_from_slice(forwarder.as_bytes()),
+            }),
         };
         let payload = proto::Extension { kind: Some(kind) }.encode_to_vec().into();
         ControlFrame::Direct { nonce: Self::NONCE, payload }
@@ -191,6 +203,10 @@ impl Extension {
             Kind::HistoryTruncated(nonce) => Self::HistoryTruncated(nonce),
             Kind::PartitionLossAgeUs(age) => Self::PartitionLoss(Duration::from_micros(age)),
             Kind::EpochNotice(notice) => Self::EpochNotice(EpochNotice::from_proto(&notice)?),
+            Kind::Stripe(stripe) => Self::Stripe {
+                messages: StreamRange::from_proto(&stripe.messages.unwrap_or_default())?,
+                forwarder: NodeId::decode("forwarder", &stripe.forwarder)?,
+            },
         }))
     }
 }
@@ -238,7 +254,7 @@ fn micros(duration: Duration) -> u64 {
 mod tests {
     use super::*;
     use crate::limits::{CHANNEL_NAME_MAX, DIRECT_PAYLOAD_MAX, SEQUENCE_MAX};
-    use crate::{ChannelName, Epoch, NodeId};
+    use crate::{ChannelName, Epoch};
 
     fn position(channel: &str, sequence: u64) -> Position {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1 << 50).unwrap());
@@ -274,6 +290,7 @@ mod tests {
                 ..PeerStatus::default()
             }),
             timelines(EXTENSION_STREAMS_MAX, CHECKPOINTS_MAX, SEQUENCE_MAX),
+            Extension::Stripe { messages: ranges[0].clone(), forwarder: stream.origin },
             Extension::TimelineRequest(stream),
             Extension::CustodyRequest(CustodyRequest { nonce: 1, ranges, hops_left: 2, transfer: true }),
             Extension::CustodyReply { nonce: 1, positions: vec![position("c", 7)] },

@@ -60,6 +60,10 @@ impl Features {
     /// messages (docs/protocol.md sections 4.15 and 4.16).
     pub const CUSTODY: Self = Self(1 << 10);
 
+    /// Stripes: members forward the batches of a publisher whose uplink is the limit
+    /// (docs/protocol.md section 4.17).
+    pub const STRIPES: Self = Self(1 << 11);
+
     /// Epoch recovery: members tell a restored or cloned node about other joins of its identity
     /// (docs/protocol.md section 3.12).
     pub const EPOCH_RECOVERY: Self = Self(1 << 20);
@@ -77,7 +81,8 @@ impl Features {
             | Self::INTEREST.0
             | Self::GRANTS.0
             | Self::INTRODUCTIONS.0
-            | Self::CUSTODY.0,
+            | Self::CUSTODY.0
+            | Self::STRIPES.0,
     );
 
     /// The set with these bits.

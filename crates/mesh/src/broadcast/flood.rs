@@ -9,35 +9,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_wire::{
-    Batch, Body, ControlFrame, DataFrame, Features, Flood, Large, NodeId, Route, Sequence, StreamId,
-    StreamRange, Supply, Tree,
+    Batch, Body, DataFrame, Features, Flood, Large, NodeId, Route, Sequence, StreamId, StreamRange, Supply,
+    Tree,
 };
 
 use super::chunked::upload::takes_turns;
 use super::stream::baseline::Baseline;
 use super::stream::inbound::{Held, Inbound};
 use super::stream::table::{Evidence, Unfollowed};
-use super::tree::fallback::PUSHED_MAX;
-use super::tree::interest::POSITIONS_EVERY;
 use super::tree::state::TreeState;
 use super::{Broadcast, BroadcastEvent, Env};
 use crate::batched::Deliveries;
-use crate::context::{Context, Job, Timer};
+use crate::context::{Context, Job};
 use crate::input::LinkId;
 use crate::links::{Level, Link, Links};
 use crate::output::{Delivery, DeliveryLane, Event, GapReason, Output};
 use crate::policy::{FilterView, Origination, Verdict};
 use crate::store::Retained;
 use crate::time::Time;
-
-/// Shortest delay before what was not pushed is announced.
-const ANNOUNCE_MIN: Duration = Duration::from_millis(5);
-
-/// After this long a few neighbors are told of what others push to them (a guess).
-const TELL_AFTER: Duration = Duration::from_millis(100);
-
-/// How many.
-const TOLD: usize = 2;
 
 /// Where every member is every other's neighbor, a newcomer is so after a few dials. Until then
 /// what is published is passed on to it.
@@ -140,6 +129,7 @@ impl Broadcast {
         sources: &[LinkId],
         told: &[LinkId],
     ) {
+        let is_bulk = flood.is_bulk();
         let Flood { stream, hops, route, batch } = flood;
         let hops = hops.saturating_add(1);
         let now_ms = env.cx.wall_ms(now);
@@ -149,7 +139,9 @@ impl Broadcast {
                 inbound.take_back((batch.first(), batch.last()), sources);
                 self.fingerprint = None;
             }
-            Ok(inbound) if !inbound.has_all(batch.first(), batch.last()) => {}
+            Ok(inbound) if !inbound.has_all(batch.first(), batch.last()) => {
+                inbound.flow.note_arrived(batch.last(), is_bulk);
+            }
             Err(Unfollowed::Full) => return self.refuse_stream(env.cx, now, &stream),
             Ok(_) | Err(Unfollowed::Stale) => return,
         }
@@ -170,7 +162,9 @@ impl Broadcast {
             if fresh > 0 {
                 env.policy.note_first_copies(env.links, now, *first, fresh);
             }
-            self.note_first_copy(env, *first, stream.origin, route);
+            if !self.is_striped(&stream, batch.first()) {
+                self.note_first_copy(env, *first, stream.origin, route);
+            }
         }
         let keyed = batch.keys().next().is_some();
         let passed_on = if barred.is_empty() {
@@ -186,7 +180,9 @@ impl Broadcast {
             if fresh > 0 {
                 let have = if told.is_empty() { Cow::from(sources) } else { [sources, told].concat().into() };
                 let flood = Flood { stream: stream.clone(), hops, route, batch };
-                waits = self.forward(env, now, &flood, &have) || !told.is_empty();
+                waits = self.forward_striped(env, now, &flood, &have)
+                    || self.forward(env, now, &flood, &have)
+                    || !told.is_empty();
             }
         }
         // On the tree of another it may be on the way of the next message, without a word before.
@@ -430,60 +426,8 @@ impl Broadcast {
         }
     }
 
-    /// Tells a few neighbors that this node has messages which others push to them: if a link of
-    /// the tree is dead, they notice long before the connection does. On a shared tree an origin tells
-    /// all of a small message: the few that it pushes to may keep it back from everybody.
-    fn lazy_push(
-        &mut self,
-        env: &mut Env<'_>,
-        now: Time,
-        flood: &Flood,
-        mut others: Vec<LinkId>,
-        fallback: bool,
-    ) {
-        let (stream, first, last) = (&flood.stream, flood.batch.first(), flood.batch.last());
-        let lacks = |id: &LinkId| self.streams.get(stream).is_none_or(|i| !i.sources.has(*id, last));
-        others.retain(lacks);
-        let (told, after) = if fallback {
-            (others, ANNOUNCE_MIN)
-        } else if flood.route != Route::OwnTree && flood.batch.payload_bytes() <= PUSHED_MAX {
-            (others, TELL_AFTER)
-        } else {
-            (self.whom_to_tell(env.cx, stream, others), TELL_AFTER)
-        };
-        for id in told {
-            let Some(link) = env.links.get(id) else { continue };
-            self.peers.of_mut(link).note_unsent(stream, first, last);
-            let delay = after.max(link.rtt / 4);
-            env.cx.timers.set_by(Timer::Announce(id), now + delay);
-        }
-    }
-
-    /// The few of these neighbors that hear of a stream's new messages. Those with a pending announcement
-    /// come first, so that the streams of many publishers share its packet.
-    fn whom_to_tell(&self, cx: &mut Context, stream: &StreamId, mut others: Vec<LinkId>) -> Vec<LinkId> {
-        let pending = |id: &LinkId| &self.peers.by_id(*id).announce;
-        if others.iter().any(|id| pending(id).contains_key(stream)) {
-            others.retain(|id| pending(id).contains_key(stream));
-            return others;
-        }
-        let mut told: Vec<LinkId> = others.extract_if(.., |id| !pending(id).is_empty()).take(TOLD).collect();
-        told.extend(cx.rng.sample(others, TOLD - told.len()));
-        told
-    }
-
-    /// Tells a neighbor of messages that it is not sent.
-    pub(super) fn tell_of(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, ranges: &[StreamRange]) {
-        let Some(link) = env.links.get(id).filter(|_| !ranges.is_empty()) else { return };
-        for range in ranges {
-            self.peers.of_mut(link).note_unsent(range.stream(), range.first(), range.last());
-        }
-        let delay = ANNOUNCE_MIN.max(link.rtt / 4);
-        env.cx.timers.set_by(Timer::Announce(id), now + delay);
-    }
-
     /// Pushes a batch to a neighbor, or notes that it is to be announced.
-    fn push(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, flood: &Flood) {
+    pub(super) fn push(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, flood: &Flood) {
         let (batch, hops) = (&flood.batch, flood.hops);
         let Some(link) = env.links.get(id) else { return };
         // All neighbors of an origin hold its messages for it, and all members the latest values.
@@ -514,52 +458,19 @@ impl Broadcast {
             env.cx.push_output(Output::Data { link: id, frame: DataFrame::Flood(flood.clone()) });
             return;
         }
-        self.peers.of_mut(link).note_unsent(&flood.stream, batch.first(), batch.last());
-        let delay = ANNOUNCE_MIN.max(link.rtt / 4);
-        env.cx.timers.set_by(Timer::Announce(id), now + delay);
-    }
-
-    /// A neighbor does without messages: it is told how far they are, in time. All neighbors of an
-    /// origin hold its messages for it.
-    fn spare(
-        &mut self,
-        env: &mut Env<'_>,
-        now: Time,
-        id: LinkId,
-        stream: &StreamId,
-        (first, last): (Sequence, Sequence),
-    ) {
-        let Some(link) = env.links.get(id) else { return };
-        env.cx.stats.spared += last.get() - first.get() + 1;
-        self.peers.of_mut(link).note_unsent(stream, first, last);
-        env.cx.timers.set_by(Timer::Announce(id), now + POSITIONS_EVERY);
-    }
-
-    pub(crate) fn send_announce(&mut self, env: &mut Env<'_>, id: LinkId) {
-        let Some(link) = env.links.get(id) else { return };
-        if !link.carries_floods() {
-            return;
-        }
-        let announced = std::mem::take(&mut self.peers.of_mut(link).announce);
-        let has = |stream: &StreamId, last: Sequence| {
-            stream.origin == env.cx.me.node
-                && stream.epoch == env.cx.me.epoch
-                && self.acked_by(id, &stream.channel) >= last
-        };
-        let ranges: Vec<StreamRange> = announced
-            .into_iter()
-            .filter(|(stream, (_, last))| !has(stream, *last))
-            .filter_map(|(stream, (first, last))| StreamRange::new(stream, first, last))
-            .collect();
-        if !ranges.is_empty() {
-            env.cx.send_control(id, ControlFrame::Announce(ranges));
-        }
+        self.tell_of(
+            env,
+            now,
+            id,
+            StreamRange::new(flood.stream.clone(), batch.first(), batch.last()).as_slice(),
+        );
     }
 
     /// A copy too many.
     fn on_duplicate(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: &Flood) {
         let was_asked_for = env.links.get(from).is_some_and(|link| self.peers.of(link).copies_due > 0);
-        if !was_asked_for && !self.goes_beside_tree(env, now, flood) {
+        let is_striped = self.is_striped(&flood.stream, flood.batch.first());
+        if !was_asked_for && !is_striped && !self.goes_beside_tree(env, now, flood) {
             self.cut_after_copy(env, now, from, flood.stream.origin, flood.route);
         }
         self.count_copies(env, now, from, flood.batch.count());

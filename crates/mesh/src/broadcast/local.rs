@@ -63,20 +63,25 @@ impl Broadcast {
         self.activity.note(now);
     }
 
-    /// Retains an own batch and sends it along the current route.
+    /// Retains an own batch and sends it along the current route, or through a forwarder.
     pub(crate) fn send_own(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
         channel: &ChannelName,
         batch: Arc<Batch>,
+        forwarder: Option<LinkId>,
     ) -> Flood {
         self.local.entry(channel.clone()).or_default().sent = batch.last();
         let (stream, route) = (env.cx.own_stream(channel), self.own_route(env, now));
         env.store.keep(&stream, Retained { batch: batch.clone(), hops: 0, route });
         self.note_activity(env, now);
         let flood = Flood { stream, hops: 0, route, batch };
-        self.forward(env, now, &flood, &[]);
+        if let Some(forwarder) = forwarder {
+            self.send_striped(env, now, &flood, forwarder);
+        } else {
+            self.forward(env, now, &flood, &[]);
+        }
         flood
     }
 

@@ -10,12 +10,14 @@
 //! - Nothing is delivered before the baseline is known, or forwarded before its signature is verified.
 //! - Streams, held-back bytes, trees and each neighbor's queues are bounded.
 
+mod announce;
 mod chunked;
 mod flood;
 mod local;
 mod neighbor;
 mod repair;
 mod stream;
+mod stripes;
 mod tree;
 mod uncertified;
 
@@ -24,12 +26,13 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Flood, NodeId, Position, StreamId};
 
+use self::announce::ANNOUNCE_MAX;
 use self::chunked::reassembly::Reassemblies;
 pub(crate) use self::chunked::upload::takes_turns;
 use self::chunked::upload::{UPLOADS_MAX, UploadQueue};
 use self::local::{Activity, LocalStream};
 pub(crate) use self::neighbor::Neighbor;
-use self::neighbor::{ANNOUNCE_MAX, SERVING_MAX};
+use self::neighbor::SERVING_MAX;
 pub(crate) use self::repair::digest::COMPARED_AFTER_END;
 use self::repair::digest::CachedFingerprint;
 use self::stream::absence::Absence;
@@ -38,6 +41,7 @@ pub(crate) use self::stream::baseline::Discovery;
 pub(crate) use self::stream::inbound::Inbound;
 use self::stream::reports::RecentReports;
 use self::stream::table::Streams;
+pub(crate) use self::stripes::STRIPE_TIMEOUT;
 pub use self::tree::interest::Interest;
 use self::tree::state::{TREES_MAX, Trees};
 use self::uncertified::Uncertified;

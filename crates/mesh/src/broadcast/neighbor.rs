@@ -6,7 +6,9 @@ use std::time::Duration;
 use peerchannel_wire::{ChannelName, Position, Sequence, StreamId, StreamRange};
 
 use super::Broadcast;
+use super::announce::Announcements;
 use super::stream::timeline_queue::TimelineQueue;
+use super::stripes::Notices;
 use crate::context::TokenBucket;
 use crate::input::LinkId;
 use crate::time::Time;
@@ -14,9 +16,6 @@ use crate::time::Time;
 /// Most ranges a neighbor's pulls may leave waiting. A pull beyond drops the oldest: the
 /// neighbor asks again.
 pub(super) const SERVING_MAX: usize = 256;
-
-/// Most streams with something to announce on a link; beyond, the digest tells.
-pub(super) const ANNOUNCE_MAX: usize = 256;
 
 /// Queues, positions and rate limits of one neighbor.
 #[derive(Debug, Default)]
@@ -32,14 +31,15 @@ pub(crate) struct Neighbor {
     /// It sent a baseline as a transient node, whose timelines lag behind.
     pub(super) provisional_baseline: bool,
     pub(super) timelines: TimelineQueue,
-    /// Ranges accepted while the level was not low, to be announced.
-    pub(super) announce: BTreeMap<StreamId, (Sequence, Sequence)>,
+    pub(super) announce: Announcements,
     /// Ranges the neighbor pulled and that are still to be served.
     pub(super) serving: VecDeque<StreamRange>,
     /// Streams the neighbor does without: it is told their positions.
     pub(super) unwanted: BTreeSet<StreamId>,
     /// Own streams: what the neighbor acknowledged.
     pub(super) acked: BTreeMap<ChannelName, Sequence>,
+    /// Which of its own batches come through a forwarder.
+    pub(super) notices: Notices,
     /// Tree probes it may still send.
     pub(super) probes: TokenBucket,
     /// The same of trees that carry nothing.
@@ -50,23 +50,6 @@ pub(crate) struct Neighbor {
     pub(super) grafts: TokenBucket,
     /// When it was last sent a chunk.
     pub(super) chunk_sent: Time,
-}
-
-impl Neighbor {
-    /// Notes that the neighbor should hear of a range it was not sent.
-    pub(super) fn note_unsent(&mut self, stream: &StreamId, first: Sequence, last: Sequence) {
-        if let Some(range) = self.announce.get_mut(stream) {
-            if first <= range.1.next() && range.0 <= last.next() {
-                *range = (range.0.min(first), range.1.max(last));
-            } else if last > range.1 {
-                // Nothing is said of what lies between: it may be missing here too. Of the earlier
-                // ones the neighbor learns by the gap.
-                *range = (first, last);
-            }
-        } else if self.announce.len() < ANNOUNCE_MAX {
-            self.announce.insert(stream.clone(), (first, last));
-        }
-    }
 }
 
 impl Broadcast {

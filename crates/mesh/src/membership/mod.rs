@@ -163,6 +163,13 @@ impl Membership {
     pub(crate) const fn is_synced(&self) -> bool {
         self.synced
     }
+
+    /// Whether this node has as many neighbors as there are other members.
+    pub(crate) fn are_all_neighbors(&self, links: &Links) -> bool {
+        // A newcomer knows its first neighbors and nobody else for a while.
+        let informed = self.is_synced() && self.members().is_complete();
+        informed && (1..=links.flooding().count()).contains(&self.members().alive())
+    }
 }
 
 /// What this component reports to `node`, which routes it to other components.

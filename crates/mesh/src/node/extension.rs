@@ -46,6 +46,9 @@ impl Node {
             Extension::PartitionLoss(age) => {
                 self.broadcast.report_absence(&mut broadcast_env!(self), now, age);
             }
+            Extension::Stripe { messages, forwarder } => {
+                self.broadcast.on_stripe(&mut broadcast_env!(self), now, from, messages, forwarder);
+            }
             _ => {}
         }
     }

@@ -137,7 +137,7 @@ impl Publisher {
     pub(crate) fn on_ack(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, positions: &[Position]) {
         let Some(link) = env.links.get(id).filter(|link| link.carries_floods()) else { return };
         let from_custodian = link.status.is_custodian();
-        let mut committed = Vec::new();
+        let mut acked = Vec::new();
         for position in positions {
             if position.stream.origin != env.cx.me.node || position.stream.epoch != env.cx.me.epoch {
                 continue;
@@ -153,12 +153,13 @@ impl Publisher {
                 // One that does not read still stands in the way.
                 self.peers.of_mut(link).slow &= link.level != Level::Low;
             }
-            if from_custodian {
-                committed.push((channel, through));
-            }
+            acked.push((channel, through));
         }
-        for (channel, through) in committed {
-            self.commit(env, now, channel, through);
+        for (channel, through) in acked {
+            let committed = from_custodian && self.commit(env, now, channel, through);
+            if !committed && self.measure_delivery(env, now, channel) {
+                self.sign_next(env, now, channel);
+            }
         }
         self.after_acknowledgement(env, now);
     }
@@ -177,6 +178,7 @@ impl Publisher {
             return false;
         }
         outgoing.committed = through;
+        self.measure_delivery(env, now, channel);
         env.broadcast.note_committed(now, channel, through);
         // What gathered meanwhile may go.
         self.sign_next(env, now, channel);

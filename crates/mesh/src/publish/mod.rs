@@ -17,6 +17,7 @@ mod custody;
 mod outgoing;
 mod receipts;
 mod send;
+mod striping;
 mod window;
 
 use std::collections::VecDeque;

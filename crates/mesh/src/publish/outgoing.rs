@@ -10,6 +10,7 @@ use peerchannel_wire::{Batch, Body, ChannelName, Sequence, UnsignedBatch};
 
 use super::active_publishers::ActivePublishers;
 use super::budget::{Cost, SendBudget};
+use super::striping::Striping;
 use super::window::{Priority, TurnedAway};
 use crate::time::Time;
 
@@ -57,6 +58,7 @@ pub(crate) struct Outgoing {
     pub(super) unconfirmed_bytes: usize,
     /// What all members make of it.
     pub(super) spread: Spread,
+    pub(super) striping: Striping,
     /// How its messages stand to those of other channels.
     pub(super) priority: Priority,
     /// The last local and volatile message.

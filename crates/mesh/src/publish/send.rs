@@ -256,11 +256,11 @@ impl Publisher {
         }
     }
 
-    /// Whether the next batch of a channel waits for more messages. If so, a
+    /// Whether the next batch of a channel waits for more messages or for the striping window. If so, a
     /// timer signs it.
     pub(super) fn coalesces(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let gathers = self.publishing.channels.get(channel).and_then(|outgoing| outgoing.gather_until(now));
-        let Some(until) = gathers else { return false };
+        let Some(until) = gathers.or_else(|| self.waits_for_window(env, now, channel)) else { return false };
         env.cx.timers.set_by(Timer::Sign(channel.clone()), until);
         true
     }
@@ -302,7 +302,8 @@ impl Publisher {
         env.cx.stats.batches_sent += 1;
         outgoing.flooded = batch.last();
         outgoing.spread.flooded += window_cost(&batch);
-        let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch);
+        let forwarder = self.choose_forwarder(env, now, channel, &batch);
+        let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch, forwarder);
         self.publishing.budget.note_sent(&flood);
         self.watch_slow(env, now);
         self.ask_how_far(env, now);

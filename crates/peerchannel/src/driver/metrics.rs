@@ -57,6 +57,7 @@ const METRICS: &[Metric] = &[
     now("peerchannel_members", |s| s.mesh.members, "Members known to take part, this node included"),
     total("peerchannel_messages_published_total", |s| s.mesh.published, "Own messages accepted"),
     total("peerchannel_batches_sent_total", |s| s.mesh.batches_sent, "Batches in which own reliable messages were sent"),
+    total("peerchannel_batches_striped_total", |s| s.mesh.batches_striped, "Own batches that one neighbor forwarded to the others"),
     total("peerchannel_messages_delivered_total", |s| s.mesh.delivered, "Messages of others delivered to the application"),
     total("peerchannel_messages_missing_total", |s| s.mesh.gaps, "Messages reported as gaps"),
     total("peerchannel_messages_duplicate_total", |s| s.mesh.duplicates, "Messages received again"),

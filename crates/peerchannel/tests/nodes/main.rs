@@ -22,4 +22,5 @@ mod resolvers;
 mod routers;
 mod shutdown;
 mod streams;
+mod uplinks;
 mod world;

@@ -1231,7 +1231,7 @@ pub struct DhtEntry {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Extension {
-    #[prost(oneof = "extension::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 10")]
+    #[prost(oneof = "extension::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 10, 11")]
     pub kind: ::core::option::Option<extension::Kind>,
 }
 /// Nested message and enum types in `Extension`.
@@ -1258,7 +1258,19 @@ pub mod extension {
         /// Feature *epoch recovery* (features bit 20). May precede a Refuse.
         #[prost(message, tag = "10")]
         EpochNotice(super::EpochNotice),
+        /// Feature *stripes* (features bit 11).
+        #[prost(message, tag = "11")]
+        Stripe(super::Stripe),
     }
+}
+/// The sender's own batch goes to one of its neighbors only, which passes it on to the others.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Stripe {
+    #[prost(message, optional, tag = "1")]
+    pub messages: ::core::option::Option<StreamRange>,
+    /// The node id of that neighbor.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub forwarder: ::prost::bytes::Bytes,
 }
 /// Sent when a link comes up, and whenever `custodian` or `leaving` changes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

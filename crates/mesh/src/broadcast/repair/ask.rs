@@ -40,7 +40,10 @@ impl Broadcast {
             return env.cx.timers.set(Timer::Repair(stream.clone()), now + REPAIR_MIN);
         }
         self.try_another(env, now, stream);
-        let Some(holes) = self.open_holes(env, now, stream) else { return };
+        let Some(mut holes) = self.open_holes(env, now, stream) else { return };
+        if !self.skip_awaited_stripes(env, now, stream, &mut holes) {
+            return;
+        }
         let Some(lack) = self.due_now(env, now, stream, holes) else { return };
         self.note_who_failed(env, now, stream);
         let Some((neighbor, all_asked)) = self.whom_to_ask(env, stream, &lack) else {
@@ -144,7 +147,8 @@ impl Broadcast {
             }
         }
         let is_new = repair.asked.is_none() && repair.refused.is_empty();
-        let may_be_queued = !flows && is_last && is_new && !fallback && has_parent;
+        let by_parent = has_parent && !inbound.flow.is_striped(repair.missing);
+        let may_be_queued = !flows && is_last && is_new && !fallback && by_parent;
         if may_be_queued && inbound.flow.expect_backlog(now, &holes) {
             self.try_another(env, now, stream);
             env.cx.timers.set(Timer::Repair(stream.clone()), now + ANSWER_MIN);
@@ -160,7 +164,8 @@ impl Broadcast {
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let Some(repair) = &mut inbound.repair else { return };
         // Who pushes them slowly would send them slowly, too.
-        if repair.tried.is_empty() && inbound.flow.due(health).is_some_and(|due| due <= now) {
+        let overdue = inbound.flow.due(health).is_some_and(|due| due <= now);
+        if overdue && repair.tried.is_empty() && !inbound.flow.is_striped(repair.missing) {
             repair.tried.extend(parent);
         }
         // Who lacks it as well says nothing: only of those that said they have it an answer is due.
@@ -174,11 +179,14 @@ impl Broadcast {
     /// Whom to ask: the nearest that has it and was not asked yet; and whether every neighbor was asked
     /// once now. None if all said no, or some did and the others do not have it either.
     fn whom_to_ask(&mut self, env: &Env<'_>, stream: &StreamId, lack: &Lack) -> Option<(LinkId, bool)> {
+        // Only the publisher is sure to have a batch that its forwarder did not deliver.
+        let publisher =
+            lack.holes.first().and_then(|hole| self.striping_publisher(env.links, stream, hole.0));
         let inbound = self.streams.get_mut(stream)?;
         // Who fetches for others goes towards the origin: there somebody has it.
         let behind = inbound.stood() > inbound.contiguous;
         let towards = inbound.route.tree(stream.origin).filter(|_| behind).and_then(|t| self.trees.get(&t));
-        let towards = towards.and_then(|branch| branch.parent);
+        let towards = publisher.or(towards.and_then(|branch| branch.parent));
         let repair = inbound.repair.as_mut()?;
         // Who left a question open is asked after all others, and before them, where that happens, who
         // never sent anything new.
@@ -225,6 +233,7 @@ impl Broadcast {
         let is_hole = lack.flows && inbound.first_gap_end().is_some_and(|end| end < inbound.known_through());
         let route = inbound.route;
         let Some(repair) = &mut inbound.repair else { return };
+        let by_tree = !inbound.flow.is_striped(repair.missing);
         repair.tried.insert(neighbor);
         (repair.asked, repair.asked_at) = (Some(neighbor), now);
         repair.asked_to = lack.holes.last().map_or(repair.missing, |(_, last)| *last);
@@ -232,7 +241,7 @@ impl Broadcast {
         env.cx.send_control(neighbor, ControlFrame::Pull(lack.holes.into_iter().filter_map(range).collect()));
         // A parent that goes on with what comes behind a hole does push, and had the hole itself.
         let branch = route.tree(stream.origin).and_then(|tree| self.trees.get_mut(&tree));
-        if !(is_hole && branch.is_some_and(TreeState::forgive_hole)) {
+        if by_tree && !(is_hole && branch.is_some_and(TreeState::forgive_hole)) {
             self.graft_to_source(env, now, neighbor, stream.origin, route);
         }
         let answer_by = now + ANSWER_MIN.max(rtt * 4).max(lack.slowly.unwrap_or_default());

@@ -134,6 +134,10 @@ impl Broadcast {
         let parent = self.parent_of(stream);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let missing = inbound.contiguous.next();
+        if inbound.flow.is_striped(missing) {
+            // Stripes do not come from the parent, so its pace says nothing.
+            inbound.flow.backlog = None;
+        }
         let Some(backlog) = &mut inbound.flow.backlog else { return };
         if !backlog.is_due(now) {
             return;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Batch, Extension, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{Batch, Extension, Route, Sequence, StreamId, StreamRange};
 
 use crate::broadcast::chunked::reassembly::Reassembly;
 use crate::broadcast::stream::baseline::Baseline;
@@ -84,7 +84,11 @@ impl Broadcast {
             self.try_out(env, now, from, range.stream(), range.last());
             // Of a large one it may have a part so far.
             self.note_source(env, now, from, range.stream(), (range.first(), range.last()), false);
-            self.note_unsent(env.cx, now, from, range);
+            if self.is_striped(range.stream(), range.last()) {
+                self.pull_announced_stripes(env, from, range);
+            } else {
+                self.note_unsent(env.cx, now, from, range);
+            }
         }
     }
 
@@ -107,6 +111,7 @@ impl Broadcast {
         if let Some(repair) = &inbound.repair
             && repair.asked.is_none()
             && missing != Some(repair.missing)
+            && !inbound.flow.is_striped(repair.missing)
         {
             // It came by itself: that is how long it is worth waiting.
             self.reorder_delay = (self.reorder_delay * 7 / 8).max(now.since(repair.since)).min(REPAIR_MAX);
@@ -125,10 +130,20 @@ impl Broadcast {
             return;
         };
         inbound.flow.wait(now, inbound.contiguous, inbound.known_through());
-        let patience = (self.reorder_delay * 3 / 2)
-            .clamp(REPAIR_MIN, if fallback { FALLBACK_DELAY_MAX } else { REPAIR_MAX });
+        // On an own tree one parent sends everything, in order.
+        let is_hole = route == Route::OwnTree && inbound.flow.is_hole(missing);
+        let longest = match (fallback, is_hole) {
+            (true, _) => FALLBACK_DELAY_MAX,
+            (false, true) => ANSWER_MIN,
+            (false, false) => REPAIR_MAX,
+        };
+        let patience = (self.reorder_delay * 3 / 2).clamp(REPAIR_MIN, longest);
         match &mut inbound.repair {
-            Some(repair) if repair.missing == missing => {}
+            Some(repair) if repair.missing == missing => {
+                if is_hole && repair.asked.is_none() {
+                    env.cx.timers.set_by(Timer::Repair(stream.clone()), now + ANSWER_MIN);
+                }
+            }
             Some(repair) => {
                 // Progress: the neighbor that is serving goes on; refusals were about another.
                 let asked_to = repair.asked_to;

@@ -32,6 +32,11 @@ pub(crate) struct Flow {
     pub(in crate::broadcast) backlog: Option<Box<Backlog>>,
     /// The last message known of when the wait for it began, and when that was.
     awaited: Option<(Sequence, Time)>,
+    /// The last message that its publisher has striped.
+    striped: Sequence,
+    /// The last message that arrived and cannot have overtaken another.
+    passed: Sequence,
+    has_bulk: bool,
 }
 
 impl Flow {
@@ -39,6 +44,30 @@ impl Flow {
     pub(in crate::broadcast) fn note(&mut self, now: Time, batch: &Batch) {
         self.came = now;
         self.usual_bytes = (batch.payload_bytes() / batch.count().max(1)) as u64;
+    }
+
+    /// Notes a striped batch, and returns the end of the previous one. `None` unless it follows that one.
+    pub(in crate::broadcast) fn note_striped(&mut self, first: Sequence, last: Sequence) -> Option<Sequence> {
+        (first > self.striped).then(|| std::mem::replace(&mut self.striped, last))
+    }
+
+    /// A batch arrived, whether or not there is room for it.
+    pub(in crate::broadcast) fn note_arrived(&mut self, last: Sequence, is_bulk: bool) {
+        self.has_bulk |= is_bulk;
+        // Small messages overtake those on the bulk lane.
+        if is_bulk || !self.has_bulk {
+            self.passed = self.passed.max(last);
+        }
+    }
+
+    /// Whether a missing message is not queued at the parent, because a later one has arrived.
+    pub(in crate::broadcast) fn is_hole(&self, missing: Sequence) -> bool {
+        missing < self.passed && !self.is_striped(missing)
+    }
+
+    /// Whether a message may come through a forwarder, and so out of order.
+    pub(in crate::broadcast) fn is_striped(&self, sequence: Sequence) -> bool {
+        sequence <= self.striped
     }
 
     /// The parent tells of these instead of pushing them. Gives the first of those that are news.

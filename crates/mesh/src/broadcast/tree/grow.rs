@@ -65,10 +65,7 @@ impl Broadcast {
         if !env.cx.config.trees {
             return Route::AllLinks;
         }
-        let links = env.links.flooding().count();
-        // A newcomer knows its first neighbors and nobody else for a while.
-        let informed = env.membership.is_synced() && env.membership.members().is_complete();
-        let everybody = informed && (1..=links).contains(&env.membership.members().alive());
+        let everybody = env.membership.are_all_neighbors(env.links);
         let active = self.activity.is_high(now);
         if (everybody || active) && self.own_tree_stands(env, now, everybody) {
             return Route::OwnTree;

@@ -49,6 +49,8 @@ impl Publisher {
         if !self.custody.is_custodian() {
             self.announce_status(env, now);
         }
+        // The striping window holds nothing back any more.
+        self.sign_all(env, now);
         self.update_custody(env, now);
     }
 

@@ -15,6 +15,7 @@ mod neighbors;
 mod receipts;
 mod splits;
 mod streams;
+mod stripes;
 mod told;
 mod trees;
 mod verdicts;

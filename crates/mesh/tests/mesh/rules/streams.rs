@@ -324,3 +324,38 @@ fn many_pulls_in_a_row_are_all_served_once_the_queue_has_room() {
     stage.run_for(SECOND);
     assert_eq!(stage.node.stats().served, 1000);
 }
+
+/// Messages that queue behind a burst teach a node to be patient. A hole is in no such queue.
+#[test]
+fn a_hole_on_an_own_tree_is_pulled_soon_however_late_messages_have_been() {
+    let mut config = Config::default();
+    config.origin_auth = false;
+    let mut stage = Stage::new(&config);
+    stage.near([1, 2]);
+    stage.control(stage.link(1), ControlFrame::Baseline { positions: vec![], last: true });
+    stage.run_for(6 * SECOND);
+    let flood = |stage: &Stage, sequence| match stage.flood(sequence, 1) {
+        DataFrame::Flood(flood) => Flood { route: Route::OwnTree, ..flood },
+        other => unreachable!("{other:?}"),
+    };
+    let push = |stage: &mut Stage, sequence| {
+        stage.input(Input::Data { link: stage.link(1), frame: DataFrame::Flood(flood(stage, sequence)) });
+    };
+    let pulls = |stage: &Stage| {
+        stage.log.iter().filter(|(.., did)| matches!(did, Did::Send(ControlFrame::Pull(_)))).count()
+    };
+    push(&mut stage, 1);
+    let mut waited = SECOND / 100;
+    for sequence in 2..16 {
+        let Flood { stream, batch, .. } = flood(&stage, sequence);
+        let announced = StreamRange::new(stream, batch.first(), batch.last()).unwrap();
+        stage.control(stage.link(2), ControlFrame::Announce(vec![announced]));
+        stage.run_for(waited);
+        push(&mut stage, sequence);
+        waited = waited * 7 / 5;
+    }
+    assert_eq!(pulls(&stage), 0, "it has learned to wait for most of a second");
+    push(&mut stage, 17);
+    stage.run_for(SECOND * 3 / 10);
+    assert_eq!(pulls(&stage), 1);
+}

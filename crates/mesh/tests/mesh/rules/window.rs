@@ -220,7 +220,7 @@ fn small_messages_do_not_wait_behind_large_ones() {
     stage.node.handle(stage.now, Input::QueueHigh { link: stage.link(1), lane: Lane::Bulk });
     stage.node.enqueue(stage.now, &channel("small"), Bytes::new(), Bytes::from_static(b"x")).unwrap();
     stage.node.send_waiting(stage.now);
-    assert_eq!(ordered(&mut stage), 1);
+    assert_eq!(ordered(&mut stage), 2, "one byte for each neighbor");
 }
 
 /// "A burst waits 250 ms for a neighbor at the most, and not at all while leaving."

@@ -1,0 +1,263 @@
+//! The rules of docs/protocol.md section 4.17, seen from one node.
+
+use bytes::Bytes;
+use peerchannel_mesh::{Config, Input, Lane};
+use peerchannel_wire::{
+    ChannelName, ControlFrame, DataFrame, DisconnectReason, Epoch, Extension, Features, Flood, NodeId,
+    Position, Route, Sequence, StreamId, StreamRange,
+};
+
+use crate::stage::{Did, ME, SECOND, Stage, id};
+
+/// The publisher, among the neighbors 1 to 4.
+const PUBLISHER: u16 = 1;
+
+/// A neighbor of the first release.
+const RELEASED: u16 = 4;
+
+fn stream_of(origin: NodeId) -> StreamId {
+    StreamId { origin, epoch: Epoch::new(1).unwrap(), channel: ChannelName::new("c").unwrap() }
+}
+
+/// A node whose neighbors are all members, and no longer newcomers.
+fn mesh() -> Stage {
+    let mut config = Config::default();
+    config.origin_auth = false;
+    let mut stage = Stage::without_audits(config);
+    stage.near(1..RELEASED);
+    stage.features = stage.features & !Features::STRIPES;
+    stage.near([RELEASED]);
+    stage.control(stage.link(PUBLISHER), ControlFrame::Baseline { positions: vec![], last: true });
+    stage.run_for(20 * SECOND);
+    stage
+}
+
+fn member() -> Stage {
+    let mut stage = mesh();
+    arrives(&mut stage, PUBLISHER, 1);
+    stage
+}
+
+fn range(first: u64, last: u64) -> StreamRange {
+    let [first, last] = [first, last].map(|sequence| Sequence::new(sequence).unwrap());
+    StreamRange::new(stream_of(id(PUBLISHER)), first, last).unwrap()
+}
+
+fn notice(stage: &mut Stage, by: u16, sequence: u64, forwarder: NodeId) {
+    let messages = range(sequence, sequence);
+    stage.control(stage.link(by), Extension::Stripe { messages, forwarder }.to_frame());
+}
+
+fn arrives(stage: &mut Stage, by: u16, sequence: u64) {
+    let DataFrame::Flood(flood) = stage.flood(sequence, 1) else { unreachable!() };
+    let flood = Flood { stream: stream_of(id(PUBLISHER)), route: Route::OwnTree, ..flood };
+    stage.input(Input::Data { link: stage.link(by), frame: DataFrame::Flood(flood) });
+}
+
+fn take_pushed(stage: &mut Stage) -> Vec<u16> {
+    stage.pushed.drain(..).map(|(to, _)| to).collect()
+}
+
+/// Each message that was pulled, and from whom.
+fn pulled(stage: &Stage) -> Vec<(u16, u64)> {
+    let mut pulled = Vec::new();
+    for (_, from, did) in &stage.log {
+        let Did::Send(ControlFrame::Pull(ranges)) = did else { continue };
+        pulled.extend(
+            ranges.iter().flat_map(|range| range.first().get()..=range.last().get()).map(|n| (*from, n)),
+        );
+    }
+    pulled
+}
+
+#[test]
+fn a_forwarder_passes_a_batch_on_once_whether_it_or_its_notice_comes_first() {
+    let mut stage = member();
+    notice(&mut stage, PUBLISHER, 2, ME);
+    arrives(&mut stage, PUBLISHER, 2);
+    assert_eq!(take_pushed(&mut stage), [2, 3]);
+
+    arrives(&mut stage, PUBLISHER, 3);
+    for sequence in [3, 3, 2, 1] {
+        notice(&mut stage, PUBLISHER, sequence, ME);
+    }
+    assert_eq!(take_pushed(&mut stage), [2, 3]);
+
+    notice(&mut stage, PUBLISHER, 4, id(2));
+    arrives(&mut stage, 2, 4);
+    assert_eq!(take_pushed(&mut stage), [], "another member's stripe");
+}
+
+/// Messages 2 and 5 are to come by neighbor 2, and 3 by neighbor 3. Only 4 has come.
+fn waiting() -> Stage {
+    let mut stage = member();
+    for (sequence, forwarder) in [(2, id(2)), (3, id(3)), (4, ME), (5, id(2))] {
+        notice(&mut stage, PUBLISHER, sequence, forwarder);
+    }
+    arrives(&mut stage, PUBLISHER, 4);
+    stage
+}
+
+#[test]
+fn only_the_stripes_of_a_silent_forwarder_are_pulled_and_from_the_publisher() {
+    let mut stage = waiting();
+    stage.run_for(SECOND * 19 / 10);
+    assert_eq!(pulled(&stage), []);
+    stage.run_until(SECOND / 2, "it pulls", |stage| !pulled(stage).is_empty());
+    assert_eq!(pulled(&stage), [(PUBLISHER, 2), (PUBLISHER, 5)]);
+
+    notice(&mut stage, PUBLISHER, 6, id(2));
+    notice(&mut stage, PUBLISHER, 7, id(3));
+    assert_eq!(pulled(&stage)[2..], [(PUBLISHER, 6)], "it is not waited for again");
+}
+
+#[test]
+fn announced_stripes_are_pulled_from_their_sender_at_once() {
+    let mut stage = waiting();
+    stage.control(stage.link(2), ControlFrame::Announce(vec![range(2, 5)]));
+    assert_eq!(pulled(&stage), [(2, 2), (2, 5)]);
+
+    stage.control(stage.link(3), ControlFrame::Announce(vec![range(6, 6)]));
+    notice(&mut stage, PUBLISHER, 6, id(3));
+    notice(&mut stage, PUBLISHER, 7, ME);
+    stage.control(stage.link(PUBLISHER), ControlFrame::Announce(vec![range(7, 7)]));
+    assert_eq!(pulled(&stage)[2..], [(3, 6), (PUBLISHER, 7)]);
+}
+
+#[test]
+fn a_congested_forwarder_announces_every_stripe() {
+    let mut stage = member();
+    stage.input(Input::QueueHigh { link: stage.link(2), lane: Lane::Data });
+    for (sequence, forwarder) in [(2, ME), (3, id(3)), (4, ME)] {
+        notice(&mut stage, PUBLISHER, sequence, forwarder);
+        arrives(&mut stage, if forwarder == ME { PUBLISHER } else { 3 }, sequence);
+    }
+    let announced = stage.log.iter().filter_map(|(_, to, did)| match did {
+        Did::Send(ControlFrame::Announce(ranges)) if *to == 2 => Some(ranges[0].last().get()),
+        _ => None,
+    });
+    assert_eq!(announced.collect::<Vec<_>>(), [2, 4]);
+}
+
+#[test]
+fn a_lost_tail_is_pulled_from_the_publisher_also_when_that_is_the_parent() {
+    let mut stage = member();
+    // A repair makes its source the parent.
+    stage.control(stage.link(PUBLISHER), ControlFrame::Announce(vec![range(2, 2)]));
+    stage.run_until(2 * SECOND, "it pulls", |stage| !pulled(stage).is_empty());
+    arrives(&mut stage, PUBLISHER, 2);
+    stage.log.clear();
+
+    (3..=5).for_each(|sequence| notice(&mut stage, PUBLISHER, sequence, id(2)));
+    stage.control(stage.link(3), ControlFrame::Announce(vec![range(5, 5)]));
+    stage.run_until(3 * SECOND, "it pulls", |stage| !pulled(stage).is_empty());
+    assert_eq!(pulled(&stage), [(PUBLISHER, 3), (PUBLISHER, 4), (PUBLISHER, 5)]);
+}
+
+#[test]
+fn direct_batches_that_the_first_notice_overtakes_are_not_pulled() {
+    let mut stage = member();
+    notice(&mut stage, PUBLISHER, 6, id(2));
+    arrives(&mut stage, 2, 6);
+    for sequence in 2..6 {
+        stage.run_for(SECOND);
+        arrives(&mut stage, PUBLISHER, sequence);
+    }
+    assert_eq!((pulled(&stage), stage.node.stats().delivered), (vec![], 6));
+}
+
+#[test]
+fn a_notice_that_does_not_match_a_batch_forwards_nothing() {
+    let mut stage = member();
+    arrives(&mut stage, PUBLISHER, 2);
+    stage.control(
+        stage.link(PUBLISHER),
+        Extension::Stripe { messages: range(2, 9), forwarder: ME }.to_frame(),
+    );
+    arrives(&mut stage, PUBLISHER, 3);
+    assert_eq!(take_pushed(&mut stage), []);
+}
+
+#[test]
+fn a_forwarder_that_left_is_not_waited_for() {
+    let mut stage = waiting();
+    stage.leaves(2, DisconnectReason::LeavingMesh);
+    stage.run_until(SECOND / 2, "it pulls", |stage| !pulled(stage).is_empty());
+    assert_eq!(pulled(&stage), [(PUBLISHER, 2), (PUBLISHER, 5)]);
+}
+
+#[test]
+fn without_a_link_to_the_forwarder_a_batch_is_pulled_at_once() {
+    let mut stage = member();
+    notice(&mut stage, PUBLISHER, 2, id(9));
+    assert_eq!(pulled(&stage), [(PUBLISHER, 2)]);
+}
+
+#[test]
+fn only_the_publisher_assigns_forwarders() {
+    let mut stage = member();
+    notice(&mut stage, 2, 1, ME);
+    assert_eq!((take_pushed(&mut stage), stage.node.stats().violations), (vec![], 1));
+}
+
+const BATCHES: u64 = 100;
+
+/// A node that has accepted more than its uplink carries.
+fn publisher() -> Stage {
+    let mut stage = mesh();
+    for n in 1..=RELEASED {
+        let mut status = peerchannel_wire::PeerStatus::default();
+        status.custodian = true;
+        stage.control(stage.link(n), Extension::Status(status).to_frame());
+    }
+    for _ in 0..BATCHES {
+        stage.node.publish(stage.now, &stream_of(ME).channel, Bytes::from(vec![0; 64 << 10])).unwrap();
+    }
+    stage
+}
+
+fn acknowledge(stage: &mut Stage, by: impl IntoIterator<Item = u16>, through: u64) {
+    stage.run_for(SECOND / 10);
+    let position = Position { stream: stream_of(ME), contiguous: Sequence::new(through).unwrap() };
+    by.into_iter().for_each(|n| stage.control(stage.link(n), ControlFrame::Ack(vec![position.clone()])));
+}
+
+/// A publisher that has begun to stripe, and what its neighbors have acknowledged.
+fn striping() -> (Stage, u64) {
+    let mut stage = publisher();
+    let through = (1..BATCHES).find(|through| {
+        acknowledge(&mut stage, 1..=RELEASED, *through);
+        stage.node.stats().batches_striped > 0
+    });
+    // The larger window fills.
+    stage.run_for(SECOND / 10);
+    (stage, through.unwrap())
+}
+
+#[test]
+fn a_neighbor_without_the_feature_gets_every_batch_from_the_publisher() {
+    let (mut stage, through) = striping();
+    (through..=BATCHES).for_each(|through| acknowledge(&mut stage, 1..=RELEASED, through));
+    let (pushed, striped) = (take_pushed(&mut stage), stage.node.stats().batches_striped);
+    let copies_to = |n| pushed.iter().filter(|to| **to == n).count() as u64;
+    assert_eq!(copies_to(RELEASED), BATCHES);
+    assert_eq!((1..RELEASED).map(copies_to).sum::<u64>(), 3 * BATCHES - 2 * striped);
+}
+
+/// A forwarder that withholds its stripes is the only one to acknowledge.
+#[test]
+fn one_forwarder_alone_does_not_keep_striping_going() {
+    let (mut stage, through) = striping();
+    let striped = stage.node.stats().batches_striped;
+    (through..through + 10).for_each(|through| acknowledge(&mut stage, [2], through));
+    assert_eq!(stage.node.stats().batches_striped, striped);
+}
+
+#[test]
+fn a_leaving_publisher_sends_the_rest_directly_and_at_once() {
+    let (mut stage, _) = striping();
+    let striped = stage.node.stats().batches_striped;
+    stage.node.leave_within(stage.now, 10 * SECOND);
+    stage.run_for(SECOND);
+    assert_eq!((stage.node.stats().batches_sent, stage.node.stats().batches_striped), (BATCHES, striped));
+}
