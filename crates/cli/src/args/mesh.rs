@@ -99,7 +99,7 @@ pub(crate) struct MeshOptions {
     pub(crate) echo: Option<bool>,
     /// Protocol features to offer: all (default), none (as the first release), or a list of
     /// neighborhood, membership, trees, history, receipts, byte-streams, large-messages, interest,
-    /// grants, introductions, custody, epoch-recovery; for rolling a release out or back node by node
+    /// grants, introductions, custody, stripes, epoch-recovery; for rolling a release out or back node by node
     #[arg(long, value_name = "LIST", help_heading = MESH, value_parser = parse_features)]
     #[serde(serialize_with = "features_text")]
     pub(crate) features: Option<Features>,
@@ -166,7 +166,7 @@ fn parse_preset(text: &str) -> Result<Preset, String> {
 }
 
 /// The features by their names.
-const FEATURES: [(&str, Features); 12] = [
+const FEATURES: [(&str, Features); 13] = [
     ("neighborhood", Features::NEIGHBORHOOD),
     ("membership", Features::MEMBERSHIP),
     ("trees", Features::TREES),
@@ -178,6 +178,7 @@ const FEATURES: [(&str, Features); 12] = [
     ("grants", Features::GRANTS),
     ("introductions", Features::INTRODUCTIONS),
     ("custody", Features::CUSTODY),
+    ("stripes", Features::STRIPES),
     ("epoch-recovery", Features::EPOCH_RECOVERY),
 ];
 
@@ -368,7 +369,7 @@ mod tests {
         assert_eq!(parse_features("all"), Ok(Features::SUPPORTED));
         assert_eq!(parse_features("none"), Ok(Features::NONE));
         let listed = "trees, membership, neighborhood,byte-streams,history,receipts,large-messages,interest,\
-                      grants,introductions,custody,epoch-recovery";
+                      grants,introductions,custody,stripes,epoch-recovery";
         assert_eq!(parse_features(listed), Ok(Features::SUPPORTED));
         assert!(parse_features("flight").unwrap_err().contains("\"flight\" is no feature"));
     }
