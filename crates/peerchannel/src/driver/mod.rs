@@ -186,17 +186,17 @@ impl Driver {
         self.drain();
         self.carry_out_jobs().await;
         let mut sleep = SleepClock::new();
-        let mut timer = pin!(sleep_until(self.deadline()));
+        let mut pause = PauseWatch::new();
+        let mut timer = pin!(sleep_until(self.deadline(&pause)));
         while !self.is_over() {
-            let deadline = self.deadline();
+            let deadline = self.deadline(&pause);
             if deadline != timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(deadline);
             }
-            let pause = PauseWatch::begin(deadline);
             let wake = self.wait(timer.as_mut()).await;
             let now = self.core.wake();
             // Before anything that came of it: lost links, time-outs.
-            if let Some(paused) = pause.end() {
+            if let Some(paused) = pause.wake(deadline) {
                 self.core.with(|core, _| core.clock_stood_still(sleep.take()));
                 self.resumed(paused);
             }
@@ -257,8 +257,11 @@ impl Driver {
         }
     }
 
-    fn deadline(&self) -> Instant {
-        let core = self.core.with(|core, _| core.poll_timeout()).map(|at| self.core.clock().instant(at));
+    fn deadline(&self, pause: &PauseWatch) -> Instant {
+        let (core, suspended) = self.core.with(|core, _| (core.poll_timeout(), core.is_suspended()));
+        let core = core.map(|at| self.core.clock().instant(at));
+        // A suspended node saves power.
+        let tick = (!suspended).then(|| pause.due());
         let leave = self.leaving.map(|since| {
             since + if self.left { UNREGISTER_MAX } else { self.leave_timeout + GOODBYE_MAX - LEAVE_CLOSING }
         });
@@ -267,6 +270,7 @@ impl Driver {
         let certificates = self.certificates.as_ref().map(Certificates::due);
         let password = self.password_change.map(PasswordChange::due);
         core.into_iter()
+            .chain(tick)
             .chain(leave)
             .chain(anchors)
             .chain(certificates)

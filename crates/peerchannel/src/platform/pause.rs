@@ -1,40 +1,50 @@
-//! Noticing that the driver did not run: the machine slept, or the process was stopped.
+//! Detects that the driver did not run: the machine slept, or the process was stopped.
 //!
-//! Two clocks tell. Where the monotonic one goes on (a stopped process; sleep on Windows), a
-//! wake comes long after its deadline. Where it stands still (sleep on Linux and macOS), the
-//! wall clock has run ahead of it. What to do about it is the core's to decide.
+//! Where the monotonic clock keeps running (a stopped process; sleep on Windows), a wake comes long after its
+//! deadline. Where it stands still (sleep on Linux and macOS), the wall clock has run ahead of it. The core
+//! decides what to do about it.
 //!
-//! On the monotonic clock a stop is only as long as it outlasts the deadline: one that ends
-//! before does not show, and most others look shorter than they were. The core has a deadline
-//! within a second or two, so that nearly every stop of 5 s is told (measured: 58 of 60), and
-//! what is not told made nothing late. Links are the transport's to keep: it reads what came
-//! meanwhile before it judges them.
+//! A stop shows only by how far it outlasts the deadline, and an idle core's deadline can be seconds away. So
+//! the driver wakes every [`TICK`], and every stop of [`STOPPED`] plus one tick is reported.
 
 use std::time::{Duration, SystemTime};
 
 use peerchannel_mesh::STOPPED;
 use tokio::time::Instant;
 
-/// Looks at both clocks before and after each wait.
+/// The most by which a stop is underestimated.
+const TICK: Duration = Duration::from_secs(1);
+
+/// Compares both clocks from one wake to the next.
 #[derive(Debug)]
 pub(crate) struct PauseWatch {
-    deadline: Instant,
+    tick: Instant,
     // Never tokio's, which tests stop while the wall clock runs.
     monotonic: std::time::Instant,
     wall: SystemTime,
 }
 
 impl PauseWatch {
-    /// The driver begins to wait until `deadline`, at the latest.
-    pub(crate) fn begin(deadline: Instant) -> Self {
-        Self { deadline, monotonic: std::time::Instant::now(), wall: SystemTime::now() }
+    pub(crate) fn new() -> Self {
+        Self { tick: Instant::now() + TICK, monotonic: std::time::Instant::now(), wall: SystemTime::now() }
     }
 
-    /// The driver woke up. How long it did not run, if that is worth telling: less is a busy
-    /// machine. A wall clock that somebody set forward looks the same, and does no harm.
-    pub(crate) fn end(self) -> Option<Duration> {
-        let late = Instant::now().saturating_duration_since(self.deadline);
-        let ahead = self.wall.elapsed().unwrap_or_default().saturating_sub(self.monotonic.elapsed());
+    /// When the driver has to wake at the latest.
+    pub(crate) const fn due(&self) -> Instant {
+        self.tick
+    }
+
+    /// The driver woke from a wait until `deadline`. Returns how long it did not run, unless a busy machine
+    /// could explain it. A wall clock that was set forward looks the same, and does no harm.
+    pub(crate) fn wake(&mut self, deadline: Instant) -> Option<Duration> {
+        let (now, monotonic, wall) = (Instant::now(), std::time::Instant::now(), SystemTime::now());
+        let late = now.saturating_duration_since(deadline);
+        let ahead =
+            wall.duration_since(self.wall).unwrap_or_default().saturating_sub(monotonic - self.monotonic);
+        (self.monotonic, self.wall) = (monotonic, wall);
+        if now >= self.tick {
+            self.tick = now + TICK;
+        }
         let paused = late.max(ahead);
         (paused >= STOPPED).then_some(paused)
     }
@@ -46,10 +56,10 @@ mod tests {
 
     fn check(late: Duration, ahead: Duration, expected: Option<u128>) {
         let now = Instant::now();
-        let mut watch = PauseWatch::begin(now - late);
+        let mut watch = PauseWatch::new();
         watch.wall -= ahead;
         assert_eq!(
-            watch.end().map(|paused| (paused.as_millis() + 500) / 1000),
+            watch.wake(now - late).map(|paused| (paused.as_millis() + 500) / 1000),
             expected,
             "{late:?} {ahead:?}"
         );
@@ -69,8 +79,8 @@ mod tests {
 
     #[test]
     fn a_wall_clock_that_was_set_back_is_no_pause() {
-        let mut watch = PauseWatch::begin(Instant::now());
+        let mut watch = PauseWatch::new();
         watch.wall += Duration::from_secs(3600);
-        assert_eq!(watch.end(), None);
+        assert_eq!(watch.wake(Instant::now()), None);
     }
 }

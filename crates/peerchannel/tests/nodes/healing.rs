@@ -96,6 +96,21 @@ fn a_node_that_was_stopped_for_a_minute_is_back_within_five_seconds() {
     assert!(world.members.iter().all(|member| member.gaps == 0), "nothing was lost");
 }
 
+#[test]
+fn every_stop_of_three_seconds_is_reported_by_an_idle_node() {
+    let mut world = World::new();
+    world.start(0, 0, Clock::Shared);
+    world.start(0, 0, Clock::Stoppable);
+    world.run(AWAY);
+    for phase in 0..10 {
+        world.run(ONLINE + TICK * 37 * phase);
+        world.members[1].paused = Duration::ZERO;
+        world.stoppable.block_on(advance(Duration::from_secs(3)));
+        world.run(TICK);
+        assert!(world.members[1].paused >= Duration::from_secs(2), "phase {phase}");
+    }
+}
+
 /// The runtime that a node runs on.
 #[derive(Clone, Copy)]
 enum Clock {
