@@ -418,8 +418,20 @@ impl Batch {
         Some(Self::new(header, bodies, signature, encoded))
     }
 
+    /// Parses what [`encoded`](Self::encoded) returned. The signature is not checked.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    pub fn from_bytes(encoded: Bytes) -> Result<Self, DecodeError> {
+        Self::decode_within(encoded, MESSAGE_MAX)
+    }
+
     pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
-        let (message, mut bodies) = split_bodies(&encoded)?;
+        Self::decode_within(encoded, FRAMED_BODY_MAX)
+    }
+
+    fn decode_within(encoded: Bytes, body_max: usize) -> Result<Self, DecodeError> {
+        let (message, mut bodies) = split_bodies(&encoded, body_max)?;
         let header = Header::decode(message.header)?;
         limit("withheld", message.withheld.len(), bodies.len())?;
         if header.count as usize != bodies.len() {
@@ -446,7 +458,7 @@ impl std::fmt::Debug for Batch {
 
 /// Decodes a batch, with its bodies apart from the other fields. Unlike the generated decoder, this
 /// allocates their list once and touches each body's reference count once.
-fn split_bodies(encoded: &Bytes) -> Result<(proto::Batch, Vec<Body>), DecodeError> {
+fn split_bodies(encoded: &Bytes, body_max: usize) -> Result<(proto::Batch, Vec<Body>), DecodeError> {
     // Counted first: an empty body is 2 bytes here, 40 in memory.
     let count = count_field(encoded, BODIES_FIELD)?;
     limit("batch", count, BATCH_MESSAGES_MAX)?;
@@ -462,7 +474,7 @@ fn split_bodies(encoded: &Bytes) -> Result<(proto::Batch, Vec<Body>), DecodeErro
         }
         check_wire_type(WireType::LengthDelimited, wire_type)?;
         let length = usize::try_from(decode_varint(&mut rest)?).unwrap_or(usize::MAX);
-        limit("body", length, FRAMED_BODY_MAX)?;
+        limit("body", length, body_max)?;
         let (body, after) =
             rest.split_at_checked(length).ok_or(DecodeError::Invalid { field: "body", why: "truncated" })?;
         bodies.push(Body::Payload(encoded.slice_ref(body)));

@@ -12,27 +12,29 @@ use thiserror::Error;
 use crate::error::{DecodeError, limit};
 use crate::generated as proto;
 use crate::id::{Epoch, NodeId, Sequence};
-use crate::limits::CURSOR_STREAMS_MAX;
+use crate::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
 use crate::name::ChannelName;
 use crate::stream::channel;
 
 const PREFIX: &str = "pcc";
 const VERSION: u32 = 1;
+/// The same encoding with more streams than version 1 allows.
+const WIDE_VERSION: u32 = 2;
 const CHECKSUM_LEN: usize = 4;
 
-/// How far the messages of a channel were read.
+/// How far the messages of a channel, or of the channels that match a pattern, were read.
 ///
 /// Opaque to applications: store [`to_bytes`](Self::to_bytes), or the text that `Display` gives
 /// and `FromStr` reads. It takes some 50 bytes for each author of the channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
-    /// The channel it is of.
+    /// The channel it is of, or the text of the pattern.
     pub channel: ChannelName,
     /// When the subscription began, by its node's clock, in ms since 1970. What was published
     /// before in streams that are not named was read, or is none of its business.
     pub since_ms: u64,
-    /// The last message that was read of each stream, by its origin and epoch; zero is none.
-    /// At most [`CURSOR_STREAMS_MAX`].
+    /// The last message that was read of each stream, by its [`author`](Self::author) and epoch; zero is
+    /// none. At most [`WIDE_CURSOR_STREAMS_MAX`].
     pub positions: BTreeMap<(NodeId, Epoch), Sequence>,
 }
 
@@ -47,7 +49,7 @@ pub enum ParseCursorError {
     #[error("the cursor is damaged: its checksum does not match")]
     Checksum,
     /// Made by a later release, with this version.
-    #[error("the cursor has version {0}, this release reads version 1: use the release that made it")]
+    #[error("the cursor has version {0}, this release reads versions 1 and 2: use the release that made it")]
     Version(u32),
     /// Intact, but what it says is not valid: a fault of the program that made it.
     #[error("the cursor is intact but not valid: {0}")]
@@ -55,6 +57,16 @@ pub enum ParseCursorError {
 }
 
 impl Cursor {
+    /// What stands for a publisher in [`positions`](Self::positions): its node id, or in the cursor of a
+    /// pattern a hash of that and the channel.
+    #[must_use]
+    pub fn author(&self, origin: NodeId, channel: &ChannelName) -> NodeId {
+        if *channel == self.channel {
+            return origin;
+        }
+        NodeId::from_bytes(blake3::keyed_hash(origin.as_bytes(), channel.as_str().as_bytes()).into())
+    }
+
     /// The cursor as bytes, for a database or a file.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -64,7 +76,7 @@ impl Cursor {
             sequence: sequence.get(),
         };
         let content = proto::Cursor {
-            version: VERSION,
+            version: if self.positions.len() > CURSOR_STREAMS_MAX { WIDE_VERSION } else { VERSION },
             channel: self.channel.as_str().to_owned(),
             since_ms: self.since_ms,
             streams: self.positions.iter().map(stream).collect(),
@@ -84,10 +96,12 @@ impl Cursor {
             return Err(ParseCursorError::Checksum);
         }
         let content = proto::Cursor::decode(body).map_err(DecodeError::from)?;
-        if content.version != VERSION {
-            return Err(ParseCursorError::Version(content.version));
-        }
-        limit("streams", content.streams.len(), CURSOR_STREAMS_MAX)?;
+        let streams_max = match content.version {
+            VERSION => CURSOR_STREAMS_MAX,
+            WIDE_VERSION => WIDE_CURSOR_STREAMS_MAX,
+            other => return Err(ParseCursorError::Version(other)),
+        };
+        limit("streams", content.streams.len(), streams_max)?;
         let mut positions = BTreeMap::new();
         for stream in &content.streams {
             let origin = NodeId::decode("origin", &stream.origin)?;
@@ -139,7 +153,7 @@ mod tests {
 
     #[test]
     fn it_survives_as_bytes_and_as_text() {
-        for streams in [0, 1, 10, CURSOR_STREAMS_MAX as u64] {
+        for streams in [0, 1, 10, CURSOR_STREAMS_MAX as u64, CURSOR_STREAMS_MAX as u64 + 1] {
             let cursor = cursor(streams);
             assert_eq!(Cursor::from_bytes(&cursor.to_bytes()), Ok(cursor.clone()));
             assert_eq!(format!(" {cursor}\n").parse(), Ok(cursor));
@@ -155,9 +169,9 @@ mod tests {
         check("hello", ParseCursorError::Prefix);
         check("pcc", ParseCursorError::Checksum);
         check(&text[..text.len() - 4], ParseCursorError::Checksum);
-        let mut later = proto::Cursor { version: 2, ..Default::default() }.encode_to_vec();
+        let mut later = proto::Cursor { version: 3, ..Default::default() }.encode_to_vec();
         later.extend(checksum(&later));
-        assert_eq!(Cursor::from_bytes(&later), Err(ParseCursorError::Version(2)));
+        assert_eq!(Cursor::from_bytes(&later), Err(ParseCursorError::Version(3)));
     }
 
     proptest! {

@@ -78,12 +78,15 @@ pub mod limits;
 mod member;
 mod name;
 mod neighborhood;
+mod pattern;
 mod probe;
 mod receipt;
 mod relay;
 mod relay_address;
+mod replay;
 mod resolver;
 mod roster;
+mod sequence_set;
 mod stream;
 mod ticket;
 mod transcript;
@@ -121,15 +124,20 @@ pub use large::{Assembly, Chunk, Large, Manifest, Put, Supply};
 pub use member::{Member, MemberFacts, MemberRecord, MemberStatus, UnsignedMember};
 pub use name::{ChannelName, MemberName, MeshName, NameError};
 pub use neighborhood::{Balance, Coordinate, LinkKind, Pong, Shuffle, ShuffledNode};
+pub use pattern::{ChannelPattern, Channels, PatternError};
 pub use probe::{Echo, PathProbe};
 pub use receipt::{Receipt, RollCall};
 pub use relay::{MEMBER_RELAY_ALPN, PathOffer, RELAY_ALPN, RelayFrame, SessionId};
 pub use relay_address::RelayAddress;
+pub use replay::{
+    Listed, LoggedBatch, PublisherRecord, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, Tier, Window,
+};
 pub use resolver::{
     MeshKey, RESOLVER_ALPN, RegistrationId, ResolverRefusal, ResolverRefusalKind, ResolverReply,
     ResolverRequest,
 };
 pub use roster::{MemberContent, MemberDigest, MemberMark, MemberRange, MemberSum};
+pub use sequence_set::SequenceSet;
 pub use stream::{Position, StreamId, StreamRange};
 pub use ticket::{ParseTicketError, Ticket, TicketError, TicketFacts, UnsignedTicket};
 pub use transcript::Transcript;

@@ -100,6 +100,9 @@ pub const CHECKPOINTS_MAX: usize = 16;
 /// there lately.
 pub const CURSOR_STREAMS_MAX: usize = 1024;
 
+/// Most streams in a cursor of version 2, which archives and patterns need: a guess, for 13 MiB.
+pub const WIDE_CURSOR_STREAMS_MAX: usize = 1 << 18;
+
 /// Trees that origins share which publish too rarely for one of their own. Each is rooted
 /// elsewhere, so that no node carries the messages of all of them (protocol.md section 4).
 pub const SHARED_TREES: u8 = 8;
@@ -185,3 +188,18 @@ pub const TICKET_DIRECTORIES_MAX: usize = 2;
 
 /// Longest URI of a directory service in a ticket, in bytes: a key and four IPv6 addresses fit.
 pub const TICKET_DIRECTORY_MAX: usize = 512;
+
+/// Most ranges in one read of a replay session: the longest then fit into [`REPLAY_REQUEST_MAX`].
+pub const REPLAY_RANGES_MAX: usize = 4096;
+
+/// Most ranges that describe what is held of one stream (a guess: each hole is an outage).
+pub const REPLAY_SPANS_MAX: usize = 1024;
+
+/// Longest request of a replay session, in bytes (a guess).
+pub const REPLAY_REQUEST_MAX: usize = 1024 * 1024;
+
+/// Longest reply of a replay session, in bytes: the largest message fits.
+pub const REPLAY_REPLY_MAX: usize = MESSAGE_MAX + BATCH_OVERHEAD_MAX;
+
+/// Longest reason for a failed replay session, in bytes: a few lines for a person.
+pub const REPLAY_FAILURE_MAX: usize = 1024;

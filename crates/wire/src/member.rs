@@ -72,7 +72,18 @@ impl MemberFacts {
 
     /// Like [`unsigned`](Self::unsigned), with an [instance](MemberRecord::instance).
     #[must_use]
-    pub fn unsigned_with_instance(mut self, instance: Option<NonZeroU32>) -> UnsignedMember {
+    pub fn unsigned_with_instance(self, instance: Option<NonZeroU32>) -> UnsignedMember {
+        self.encode(instance, false)
+    }
+
+    /// Like [`unsigned_with_instance`](Self::unsigned_with_instance), for an
+    /// [archive](MemberRecord::is_archive).
+    #[must_use]
+    pub fn unsigned_archive(self, instance: Option<NonZeroU32>) -> UnsignedMember {
+        self.encode(instance, true)
+    }
+
+    fn encode(mut self, instance: Option<NonZeroU32>, archive: bool) -> UnsignedMember {
         self.addresses.truncate(NODE_ADDRESSES_MAX);
         self.metadata.truncate(MEMBER_METADATA_MAX);
         let encoded = proto::MemberFacts {
@@ -86,15 +97,17 @@ impl MemberFacts {
             suspended: self.suspended,
             certificate: self.certificate.as_ref().map(|certificate| certificate.to_proto()),
             instance: instance.map_or(0, NonZeroU32::get),
+            archive,
         }
         .encode_to_vec();
-        UnsignedMember { facts: self, instance, encoded: encoded.into() }
+        UnsignedMember { facts: self, instance, archive, encoded: encoded.into() }
     }
 }
 
 /// Encoded facts that are not signed yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsignedMember {
+    archive: bool,
     instance: Option<NonZeroU32>,
     facts: MemberFacts,
     encoded: Bytes,
@@ -113,6 +126,7 @@ impl UnsignedMember {
         MemberRecord(Arc::new(Signed {
             facts: self.facts,
             instance: self.instance,
+            archive: self.archive,
             encoded: self.encoded,
             signature,
         }))
@@ -136,6 +150,7 @@ impl Eq for MemberRecord {}
 
 #[derive(Debug)]
 struct Signed {
+    archive: bool,
     instance: Option<NonZeroU32>,
     facts: MemberFacts,
     encoded: Bytes,
@@ -154,6 +169,26 @@ impl MemberRecord {
     #[must_use]
     pub fn instance(&self) -> Option<NonZeroU32> {
         self.0.instance
+    }
+
+    /// Whether the node keeps messages on disk and serves them.
+    #[must_use]
+    pub fn is_archive(&self) -> bool {
+        self.0.archive
+    }
+
+    /// The record as bytes, for a file.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.to_proto().encode_to_vec()
+    }
+
+    /// Parses what [`to_bytes`](Self::to_bytes) returned. The signature is not checked.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Self::from_field(Some(&proto::MemberRecord::decode(bytes)?))
     }
 
     /// The signature by the node's key.
@@ -194,8 +229,8 @@ impl MemberRecord {
         // A copy: a record lives long and must not pin the frame it came in.
         let encoded = Bytes::copy_from_slice(&message.facts);
         let facts = proto::MemberFacts::decode(encoded.clone())?;
-        let instance = NonZeroU32::new(facts.instance);
-        Ok(Self(Arc::new(Signed { facts: facts_from(facts)?, instance, encoded, signature })))
+        let (instance, archive) = (NonZeroU32::new(facts.instance), facts.archive);
+        Ok(Self(Arc::new(Signed { facts: facts_from(facts)?, instance, archive, encoded, signature })))
     }
 }
 

@@ -891,6 +891,9 @@ pub struct MemberFacts {
     /// 0: not stated.
     #[prost(fixed32, tag = "10")]
     pub instance: u32,
+    /// The node keeps messages on disk and serves them in replay sessions.
+    #[prost(bool, tag = "11")]
+    pub archive: bool,
 }
 /// Tells a node about another join of its identity (feature EPOCH_RECOVERY).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1695,6 +1698,162 @@ pub struct Echo {
     /// Present in a reply: the source address of the request.
     #[prost(message, optional, tag = "2")]
     pub observed: ::core::option::Option<SocketAddress>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayRequest {
+    /// Answer from the message store instead of from memory.
+    #[prost(bool, tag = "1")]
+    pub archive: bool,
+    #[prost(oneof = "replay_request::Kind", tags = "2, 3, 4, 5, 6, 7")]
+    pub kind: ::core::option::Option<replay_request::Kind>,
+}
+/// Nested message and enum types in `ReplayRequest`.
+pub mod replay_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// Answered by `listed` frames and `end`.
+        #[prost(message, tag = "2")]
+        List(super::ReplayQuery),
+        /// Answered by `publisher` and `batch` frames in the order of (channel, key), and `end`.
+        #[prost(message, tag = "3")]
+        Values(super::ReplayQuery),
+        /// An encoded ReplayRanges.
+        /// Answered by `publisher` and `batch` frames in the order of publish time, and `end`.
+        #[prost(bytes, tag = "4")]
+        Read(::prost::bytes::Bytes),
+        /// Answered by `end`. From then on the session takes only `watch` and `pull`.
+        #[prost(bool, tag = "5")]
+        Receipts(bool),
+        /// Answered by `declined`, or by `listed` after every sync that changes the stream.
+        #[prost(message, tag = "6")]
+        Watch(super::Stream),
+        /// The archive should fetch the sender's own messages from the sender's memory.
+        #[prost(bool, tag = "7")]
+        Pull(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayQuery {
+    /// A node id. Empty: every publisher.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub publisher: ::prost::bytes::Bytes,
+    /// Only what changed after this revision of the store.
+    #[prost(uint64, tag = "4")]
+    pub changed_after: u64,
+    /// Absent: all channels.
+    #[prost(oneof = "replay_query::Channels", tags = "1, 2")]
+    pub channels: ::core::option::Option<replay_query::Channels>,
+    /// What `start` of each listed stream refers to. Absent: since 0.
+    #[prost(oneof = "replay_query::Window", tags = "5, 6")]
+    pub window: ::core::option::Option<replay_query::Window>,
+}
+/// Nested message and enum types in `ReplayQuery`.
+pub mod replay_query {
+    /// Absent: all channels.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Channels {
+        #[prost(string, tag = "1")]
+        Channel(::prost::alloc::string::String),
+        #[prost(string, tag = "2")]
+        Pattern(::prost::alloc::string::String),
+    }
+    /// What `start` of each listed stream refers to. Absent: since 0.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Window {
+        #[prost(uint64, tag = "5")]
+        SinceMs(u64),
+        #[prost(uint32, tag = "6")]
+        Last(u32),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplayRanges {
+    /// At most 4096.
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<StreamRange>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayReply {
+    #[prost(oneof = "replay_reply::Kind", tags = "1, 2, 3, 4, 5, 6")]
+    pub kind: ::core::option::Option<replay_reply::Kind>,
+}
+/// Nested message and enum types in `ReplayReply`.
+pub mod replay_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// An encoded ReplayListed.
+        #[prost(bytes, tag = "1")]
+        Listed(::prost::bytes::Bytes),
+        #[prost(message, tag = "2")]
+        Publisher(super::ReplayPublisher),
+        #[prost(message, tag = "3")]
+        Batch(super::ReplayBatch),
+        #[prost(message, tag = "4")]
+        End(super::ReplayEnd),
+        /// The archive does not keep this channel.
+        #[prost(message, tag = "5")]
+        Declined(super::Stream),
+        /// Ends the session. At most 1024 bytes.
+        #[prost(string, tag = "6")]
+        Failed(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayListed {
+    #[prost(message, optional, tag = "1")]
+    pub stream: ::core::option::Option<Stream>,
+    /// Everything up to here has expired.
+    #[prost(uint64, tag = "2")]
+    pub expired: u64,
+    /// Ascending pairs of first and last sequence, at most 1024 pairs each.
+    /// `doubtful` is the part of `held` in which messages may be missing.
+    #[prost(uint64, repeated, tag = "3")]
+    pub held: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub doubtful: ::prost::alloc::vec::Vec<u64>,
+    /// Publish time of the last batch.
+    #[prost(uint64, tag = "5")]
+    pub last_ms: u64,
+    /// The first message within the query's window, and its publish time. 0: none.
+    #[prost(uint64, tag = "6")]
+    pub start: u64,
+    #[prost(uint64, tag = "7")]
+    pub start_ms: u64,
+}
+/// Precedes the batches of its node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayPublisher {
+    #[prost(message, optional, tag = "1")]
+    pub record: ::core::option::Option<MemberRecord>,
+    /// When the record was current.
+    #[prost(uint64, tag = "2")]
+    pub seen_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayBatch {
+    #[prost(message, optional, tag = "1")]
+    pub stream: ::core::option::Option<Stream>,
+    /// An encoded Batch, as it was signed.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub batch: ::prost::bytes::Bytes,
+    /// When an archive first stored it. 0: it comes from memory.
+    #[prost(uint64, tag = "3")]
+    pub stored_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayEnd {
+    /// Drawn at random when a store is created. 0: the answer came from memory.
+    #[prost(fixed64, tag = "1")]
+    pub store: u64,
+    /// The store's revision when the answer began.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// The store keeps some of the requested channels.
+    #[prost(bool, tag = "3")]
+    pub archived: bool,
+    /// Latest values were evicted.
+    #[prost(bool, tag = "4")]
+    pub truncated: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResolverRequest {

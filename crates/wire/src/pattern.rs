@@ -1,0 +1,179 @@
+//! Channel patterns with MQTT's wildcards (MQTT 5.0 section 4.7), and selections of channels.
+
+use std::fmt;
+use std::str::FromStr;
+
+use thiserror::Error;
+
+use crate::name::{ChannelName, NameError};
+
+/// A pattern over channel names, whose levels are separated by `/`.
+///
+/// `+` matches one level. `#` comes last and matches any number of levels, including none. A wildcard in
+/// the first level does not match names that begin with `$`.
+///
+/// ```
+/// use peerchannel_wire::{ChannelName, ChannelPattern};
+///
+/// let pattern = ChannelPattern::new("sensors/+/temperature")?;
+/// assert!(pattern.matches(&ChannelName::new("sensors/attic/temperature")?));
+/// assert!(!pattern.matches(&ChannelName::new("sensors/temperature")?));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ChannelPattern(ChannelName);
+
+/// Why a text is not a channel pattern.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum PatternError {
+    /// It breaks a rule of channel names.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// A wildcard shares its level with other characters.
+    #[error("in the pattern {0:?}, `+` and `#` must each be a whole level, as in \"sensors/+/temperature\"")]
+    PartOfLevel(String),
+    /// A level follows `#`.
+    #[error("in the pattern {0:?}, `#` must be the last level: use `+` for a single level")]
+    AfterHash(String),
+}
+
+impl ChannelPattern {
+    /// Parses a pattern. One without wildcards matches the channel of that name.
+    ///
+    /// # Errors
+    /// [`PatternError`].
+    pub fn new(pattern: &str) -> Result<Self, PatternError> {
+        let text = ChannelName::new(pattern)?;
+        if pattern.split('/').any(|level| level.len() > 1 && level.contains(['+', '#'])) {
+            return Err(PatternError::PartOfLevel(pattern.to_owned()));
+        }
+        if pattern.contains("#/") {
+            return Err(PatternError::AfterHash(pattern.to_owned()));
+        }
+        Ok(Self(text))
+    }
+
+    /// Whether a channel matches.
+    #[must_use]
+    pub fn matches(&self, channel: &ChannelName) -> bool {
+        if channel.as_str().starts_with('$') && self.as_str().starts_with(['+', '#']) {
+            return false;
+        }
+        let mut levels = channel.as_str().split('/');
+        for wanted in self.as_str().split('/') {
+            match (wanted, levels.next()) {
+                ("#", _) => return true,
+                ("+", Some(_)) => {}
+                (wanted, Some(level)) if wanted == level => {}
+                _ => return false,
+            }
+        }
+        levels.next().is_none()
+    }
+
+    /// Whether it contains `+` or `#`.
+    #[must_use]
+    pub fn has_wildcards(&self) -> bool {
+        self.as_str().contains(['+', '#'])
+    }
+
+    /// The pattern as it was written.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        self.0.as_str()
+    }
+
+    /// Its text as a name, which is how a [`Cursor`](crate::Cursor) refers to it.
+    #[must_use]
+    pub const fn as_name(&self) -> &ChannelName {
+        &self.0
+    }
+}
+
+impl FromStr for ChannelPattern {
+    type Err = PatternError;
+
+    fn from_str(pattern: &str) -> Result<Self, PatternError> {
+        Self::new(pattern)
+    }
+}
+
+impl fmt::Display for ChannelPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// A selection of channels.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Channels {
+    /// Every channel.
+    All,
+    /// The channels that match a pattern.
+    Matching(ChannelPattern),
+    /// One channel. `+` and `#` in its name are ordinary characters.
+    One(ChannelName),
+}
+
+impl Channels {
+    /// Whether a channel is selected.
+    #[must_use]
+    pub fn contains(&self, channel: &ChannelName) -> bool {
+        match self {
+            Self::All => true,
+            Self::Matching(pattern) => pattern.matches(channel),
+            Self::One(name) => name == channel,
+        }
+    }
+
+    /// What all selected names begin with, to narrow a search in sorted names.
+    #[must_use]
+    pub fn prefix(&self) -> &str {
+        match self {
+            Self::All => "",
+            Self::Matching(pattern) => {
+                let literal = pattern.as_str().split(['+', '#']).next().unwrap_or_default();
+                // `a/#` also matches `a`.
+                literal.strip_suffix('/').unwrap_or(literal)
+            }
+            Self::One(name) => name.as_str(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcards_follow_mqtt() {
+        let check = |pattern: &str, matching: &[&str], others: &[&str]| {
+            let channels = Channels::Matching(pattern.parse().unwrap());
+            for name in matching {
+                assert!(channels.contains(&ChannelName::new(name).unwrap()), "{pattern} and {name}");
+                assert!(name.starts_with(channels.prefix()), "prefix of {pattern}");
+            }
+            for name in others {
+                assert!(!channels.contains(&ChannelName::new(name).unwrap()), "{pattern} and {name}");
+            }
+        };
+        check("a/#", &["a", "a/", "a/b", "a/b/c"], &["ab", "b/a", "A/b"]);
+        check("a/+", &["a/b", "a/", "a/#"], &["a", "a/b/c"]);
+        check("+/+", &["/a", "a/b"], &["a"]);
+        check("+", &["a"], &["/a", "$a"]);
+        check("a/+/c/#", &["a/b/c", "a//c/d"], &["a/c", "a/b/d"]);
+        check("#", &["a", "/", "a/$b"], &["$sys/a"]);
+        check("$sys/#", &["$sys/a"], &["sys/a"]);
+        check("a/b", &["a/b"], &["a/b/", "a"]);
+    }
+
+    #[test]
+    fn misplaced_wildcards_are_rejected() {
+        for pattern in ["a#", "a/b+", "+a/b", "##"] {
+            assert_eq!(ChannelPattern::new(pattern), Err(PatternError::PartOfLevel(pattern.into())));
+        }
+        assert_eq!(ChannelPattern::new("a/#/b"), Err(PatternError::AfterHash("a/#/b".into())));
+        assert!(matches!(ChannelPattern::new(""), Err(PatternError::Name(_))));
+    }
+}

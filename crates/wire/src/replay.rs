@@ -1,0 +1,479 @@
+//! The frames of a replay session, in which a member reads what another one retains or archives
+//! (docs/protocol.md section 9).
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::batch::Batch;
+use crate::error::{DecodeError, limit};
+use crate::frame::{count_field, encode_framed};
+use crate::generated as proto;
+use crate::generated::{replay_query, replay_reply, replay_request};
+use crate::id::{NodeId, Sequence};
+use crate::limits::{REPLAY_FAILURE_MAX, REPLAY_RANGES_MAX, REPLAY_SPANS_MAX};
+use crate::member::MemberRecord;
+use crate::pattern::{ChannelPattern, Channels};
+use crate::sequence_set::SequenceSet;
+use crate::stream::{StreamId, StreamRange, channel, ranges_to_proto};
+
+/// `ReplayRanges.ranges`
+const RANGES_FIELD: u32 = 1;
+
+/// Where a member looks for the answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Tier {
+    /// Its retention, which every member has.
+    Memory,
+    /// Its message store.
+    Archive,
+}
+
+/// What the reading member sends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReplayRequest {
+    /// Which streams are held?
+    List(Tier, ReplayQuery),
+    /// The latest values, in the order of channel and key. Each is a batch with one body.
+    Values(Tier, ReplayQuery),
+    /// The batches of these ranges, in the order of publish time. At most [`REPLAY_RANGES_MAX`].
+    Read(Tier, Vec<StreamRange>),
+    /// Turns the session into one for receipts, which takes only the following two.
+    Receipts,
+    /// Report every synced change of a stream.
+    Watch(StreamId),
+    /// Fetch the sender's own messages from its memory.
+    Pull,
+}
+
+/// The streams or values that a request is about.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplayQuery {
+    /// Their channels.
+    pub channels: Channels,
+    /// Their publisher; `None` is any.
+    pub publisher: Option<NodeId>,
+    /// Leaves out what has not changed since this revision of the store.
+    pub changed_after: u64,
+    /// What [`Listed::start`] refers to.
+    pub window: Window,
+}
+
+impl ReplayQuery {
+    /// Everything in some channels.
+    #[must_use]
+    pub const fn new(channels: Channels) -> Self {
+        Self { channels, publisher: None, changed_after: 0, window: Window::Since(0) }
+    }
+
+    /// Whether a stream is selected.
+    #[must_use]
+    pub fn contains(&self, stream: &StreamId) -> bool {
+        self.channels.contains(&stream.channel) && self.publisher.is_none_or(|node| node == stream.origin)
+    }
+}
+
+/// The most recent part of some streams, by publish time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Window {
+    /// From this time on, in ms since 1970.
+    Since(u64),
+    /// So many messages of all streams together.
+    Last(u32),
+}
+
+/// What the serving member sends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReplayReply {
+    /// One stream.
+    Listed(Listed),
+    /// The publisher of batches that follow.
+    Publisher(PublisherRecord),
+    /// One batch. Nothing about it is verified yet.
+    Batch(LoggedBatch),
+    /// The answer is complete.
+    End(ReplayEnd),
+    /// The archive does not keep the channel of a watched stream.
+    Declined(StreamId),
+    /// The session ends for this reason, which is untrusted text.
+    Failed(String),
+}
+
+/// What a member holds of one stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listed {
+    /// The stream.
+    pub stream: StreamId,
+    /// Everything up to here has expired.
+    pub expired: Sequence,
+    /// The messages, in at most [`REPLAY_SPANS_MAX`] ranges.
+    pub held: SequenceSet,
+    /// The part of `held` that may lack messages: withheld bodies, and holes beyond that limit.
+    pub doubtful: SequenceSet,
+    /// The publish time of the last batch, in ms since 1970.
+    pub last_ms: u64,
+    /// The first message within the query's window, and its publish time.
+    pub start: Option<(Sequence, u64)>,
+}
+
+impl Listed {
+    /// A stream of which nothing is held.
+    #[must_use]
+    pub fn new(stream: StreamId) -> Self {
+        let (held, doubtful) = Default::default();
+        Self { stream, expired: Sequence::ZERO, held, doubtful, last_ms: 0, start: None }
+    }
+
+    /// Accounts for a batch.
+    pub fn add(&mut self, batch: &Batch) {
+        if batch.last() >= self.end() {
+            self.last_ms = batch.published_ms();
+        }
+        self.held.insert(batch.first(), batch.last());
+        self.doubtful.remove(batch.first(), batch.last());
+        if !batch.is_complete() {
+            let withheld = batch.messages().map(|(at, _)| at).filter(|at| batch.payload_of(*at).is_none());
+            withheld.for_each(|at| self.doubtful.insert(at, at));
+        }
+        self.held
+            .coarsen(REPLAY_SPANS_MAX)
+            .ranges()
+            .for_each(|(first, last)| self.doubtful.insert(first, last));
+        self.doubtful.coarsen(REPLAY_SPANS_MAX);
+    }
+
+    /// The last message that is held or has expired.
+    #[must_use]
+    pub fn end(&self) -> Sequence {
+        self.held.last().unwrap_or(self.expired)
+    }
+
+    /// The messages that are held for certain.
+    #[must_use]
+    pub fn certain(&self) -> SequenceSet {
+        self.held.without(&self.doubtful)
+    }
+}
+
+/// The member record of a publisher that may be long gone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PublisherRecord {
+    /// The record, with its name and certificate.
+    pub record: MemberRecord,
+    /// When it was current, in ms since 1970.
+    pub seen_ms: u64,
+}
+
+/// A batch with its stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LoggedBatch {
+    /// The stream.
+    pub stream: StreamId,
+    /// The batch as it was signed.
+    pub batch: Arc<Batch>,
+    /// When an archive first stored it, in ms since 1970; zero if none has.
+    pub stored_ms: u64,
+}
+
+/// The end of an answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ReplayEnd {
+    /// Identifies the store across restarts; `None` if the answer came from memory.
+    pub store: Option<NonZeroU64>,
+    /// The store's revision when the answer began.
+    pub revision: u64,
+    /// The store keeps some of the requested channels.
+    pub archived: bool,
+    /// Latest values were evicted.
+    pub truncated: bool,
+}
+
+impl ReplayRequest {
+    /// The frame with its length prefix.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        use replay_request::Kind;
+        let (tier, kind) = match self {
+            Self::List(tier, query) => (*tier, Kind::List(query.to_proto())),
+            Self::Values(tier, query) => (*tier, Kind::Values(query.to_proto())),
+            Self::Read(tier, ranges) => (
+                *tier,
+                Kind::Read(proto::ReplayRanges { ranges: ranges_to_proto(ranges) }.encode_to_vec().into()),
+            ),
+            Self::Receipts => (Tier::Archive, Kind::Receipts(true)),
+            Self::Watch(stream) => (Tier::Archive, Kind::Watch(stream.to_proto())),
+            Self::Pull => (Tier::Archive, Kind::Pull(true)),
+        };
+        encode_framed(&proto::ReplayRequest { archive: tier == Tier::Archive, kind: Some(kind) })
+    }
+
+    /// Parses a frame without its length prefix.
+    ///
+    /// # Errors
+    /// [`DecodeError`], also for a kind of a later release.
+    pub fn decode(frame: Bytes) -> Result<Self, DecodeError> {
+        use replay_request::Kind;
+        let message = proto::ReplayRequest::decode(frame)?;
+        let tier = if message.archive { Tier::Archive } else { Tier::Memory };
+        Ok(match message.kind.ok_or(DecodeError::Missing("kind"))? {
+            Kind::List(query) => Self::List(tier, ReplayQuery::from_proto(query)?),
+            Kind::Values(query) => Self::Values(tier, ReplayQuery::from_proto(query)?),
+            Kind::Read(read) => {
+                // Counted first: an empty range is 2 bytes here and about 100 in memory.
+                limit("ranges", count_field(&read, RANGES_FIELD)?, REPLAY_RANGES_MAX)?;
+                let read = proto::ReplayRanges::decode(read)?;
+                Self::Read(tier, read.ranges.iter().map(StreamRange::from_proto).collect::<Result<_, _>>()?)
+            }
+            Kind::Receipts(_) => Self::Receipts,
+            Kind::Watch(stream) => Self::Watch(StreamId::from_proto(&stream)?),
+            Kind::Pull(_) => Self::Pull,
+        })
+    }
+}
+
+impl ReplayQuery {
+    fn to_proto(&self) -> proto::ReplayQuery {
+        proto::ReplayQuery {
+            channels: match &self.channels {
+                Channels::All => None,
+                Channels::Matching(pattern) => Some(replay_query::Channels::Pattern(pattern.to_string())),
+                Channels::One(name) => Some(replay_query::Channels::Channel(name.to_string())),
+            },
+            publisher: self.publisher.map(|node| Bytes::copy_from_slice(node.as_bytes())).unwrap_or_default(),
+            changed_after: self.changed_after,
+            window: Some(match self.window {
+                Window::Since(ms) => replay_query::Window::SinceMs(ms),
+                Window::Last(count) => replay_query::Window::Last(count),
+            }),
+        }
+    }
+
+    fn from_proto(message: proto::ReplayQuery) -> Result<Self, DecodeError> {
+        let invalid = |_| DecodeError::Invalid { field: "pattern", why: "not a valid channel pattern" };
+        let publisher =
+            (!message.publisher.is_empty()).then(|| NodeId::decode("publisher", &message.publisher));
+        Ok(Self {
+            channels: match message.channels {
+                None => Channels::All,
+                Some(replay_query::Channels::Channel(name)) => Channels::One(channel(&name)?),
+                Some(replay_query::Channels::Pattern(text)) => {
+                    Channels::Matching(ChannelPattern::new(&text).map_err(invalid)?)
+                }
+            },
+            publisher: publisher.transpose()?,
+            changed_after: message.changed_after,
+            window: match message.window {
+                None => Window::Since(0),
+                Some(replay_query::Window::SinceMs(ms)) => Window::Since(ms),
+                Some(replay_query::Window::Last(count)) => Window::Last(count),
+            },
+        })
+    }
+}
+
+impl ReplayReply {
+    /// Appends the frame with its length prefix.
+    pub fn encode_into(&self, buffer: &mut Vec<u8>) {
+        use replay_reply::Kind;
+        let kind = match self {
+            Self::Listed(listed) => Kind::Listed(listed.to_proto().encode_to_vec().into()),
+            Self::Publisher(PublisherRecord { record, seen_ms }) => {
+                Kind::Publisher(proto::ReplayPublisher { record: Some(record.to_proto()), seen_ms: *seen_ms })
+            }
+            Self::Batch(LoggedBatch { stream, batch, stored_ms }) => Kind::Batch(proto::ReplayBatch {
+                stream: Some(stream.to_proto()),
+                batch: batch.encoded().clone(),
+                stored_ms: *stored_ms,
+            }),
+            Self::End(ReplayEnd { store, revision, archived, truncated }) => Kind::End(proto::ReplayEnd {
+                store: store.map_or(0, NonZeroU64::get),
+                revision: *revision,
+                archived: *archived,
+                truncated: *truncated,
+            }),
+            Self::Declined(stream) => Kind::Declined(stream.to_proto()),
+            Self::Failed(why) => Kind::Failed(why[..why.floor_char_boundary(REPLAY_FAILURE_MAX)].to_owned()),
+        };
+        let message = proto::ReplayReply { kind: Some(kind) };
+        prost::encoding::encode_varint(message.encoded_len() as u64, buffer);
+        message.encode_raw(buffer);
+    }
+
+    /// Parses a frame without its length prefix; `None` for a kind of a later release.
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    pub fn decode(frame: Bytes) -> Result<Option<Self>, DecodeError> {
+        use replay_reply::Kind;
+        let Some(kind) = proto::ReplayReply::decode(frame)?.kind else { return Ok(None) };
+        Ok(Some(match kind {
+            Kind::Listed(listed) => Self::Listed(Listed::decode(listed)?),
+            Kind::Publisher(publisher) => Self::Publisher(PublisherRecord {
+                record: MemberRecord::from_field(publisher.record.as_ref())?,
+                seen_ms: publisher.seen_ms,
+            }),
+            Kind::Batch(logged) => Self::Batch(LoggedBatch {
+                stream: StreamId::from_field(logged.stream.as_ref())?,
+                batch: Arc::new(Batch::from_bytes(logged.batch)?),
+                stored_ms: logged.stored_ms,
+            }),
+            Kind::End(proto::ReplayEnd { store, revision, archived, truncated }) => {
+                Self::End(ReplayEnd { store: NonZeroU64::new(store), revision, archived, truncated })
+            }
+            Kind::Declined(stream) => Self::Declined(StreamId::from_proto(&stream)?),
+            Kind::Failed(why) => {
+                limit("failed", why.len(), REPLAY_FAILURE_MAX)?;
+                Self::Failed(why)
+            }
+        }))
+    }
+}
+
+impl Listed {
+    fn to_proto(&self) -> proto::ReplayListed {
+        let (start, start_ms) = self.start.unwrap_or_default();
+        proto::ReplayListed {
+            stream: Some(self.stream.to_proto()),
+            expired: self.expired.get(),
+            held: self.held.to_bounds(),
+            doubtful: self.doubtful.to_bounds(),
+            last_ms: self.last_ms,
+            start: start.get(),
+            start_ms,
+        }
+    }
+
+    fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
+        // Two sets of two numbers per range, of at most 8 bytes each, and the other fields.
+        limit("listed", encoded.len(), 32 * REPLAY_SPANS_MAX + 512)?;
+        let message = proto::ReplayListed::decode(encoded)?;
+        let set = |field, bounds: &[u64]| {
+            limit(field, bounds.len(), 2 * REPLAY_SPANS_MAX)?;
+            SequenceSet::from_bounds(bounds)
+                .ok_or(DecodeError::Invalid { field, why: "not ascending ranges" })
+        };
+        let start = Sequence::decode("start", message.start)?;
+        Ok(Self {
+            stream: StreamId::from_field(message.stream.as_ref())?,
+            expired: Sequence::decode("expired", message.expired)?,
+            held: set("held", &message.held)?,
+            doubtful: set("doubtful", &message.doubtful)?,
+            last_ms: message.last_ms,
+            start: (start > Sequence::ZERO).then_some((start, message.start_ms)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use data_encoding::HEXLOWER;
+
+    use super::*;
+    use crate::batch::UnsignedBatch;
+    use crate::frame::FrameDecoder;
+    use crate::id::Epoch;
+    use crate::limits::{FRAMED_BODY_MAX, REPLAY_REPLY_MAX, REPLAY_REQUEST_MAX, SEQUENCE_MAX};
+    use crate::name::ChannelName;
+
+    fn seq(number: u64) -> Sequence {
+        Sequence::new(number).unwrap()
+    }
+
+    fn stream(channel: &str) -> StreamId {
+        let (origin, epoch) = (NodeId::from_bytes([7; 32]), Epoch::new(9).unwrap());
+        StreamId { origin, epoch, channel: ChannelName::new(channel).unwrap() }
+    }
+
+    fn batch(first: u64, bodies: Vec<Bytes>) -> Batch {
+        UnsignedBatch::new(seq(first), 5, bodies).unwrap().sign(None)
+    }
+
+    fn body(frame: &[u8], limit: usize) -> Bytes {
+        let mut decoder = FrameDecoder::new(limit);
+        decoder.push(frame);
+        decoder.next_frame().unwrap().unwrap()
+    }
+
+    fn requests() -> Vec<ReplayRequest> {
+        let query = ReplayQuery::new(Channels::Matching("a/#".parse().unwrap()));
+        let one = ReplayQuery::new(Channels::One(stream("a/#").channel));
+        vec![
+            ReplayRequest::List(
+                Tier::Archive,
+                ReplayQuery { window: Window::Last(3), changed_after: 4, ..query },
+            ),
+            ReplayRequest::Values(Tier::Memory, ReplayQuery { publisher: Some(stream("a").origin), ..one }),
+            ReplayRequest::Read(Tier::Archive, vec![StreamRange::new(stream("a"), seq(1), seq(2)).unwrap()]),
+            ReplayRequest::Receipts,
+            ReplayRequest::Watch(stream("a")),
+            ReplayRequest::Pull,
+        ]
+    }
+
+    fn replies() -> Vec<ReplayReply> {
+        let mut listed = Listed { expired: seq(1), start: Some((seq(3), 5)), ..Listed::new(stream("a")) };
+        let batch = batch(3, vec!["x".into(), "y".into()]).withhold(|at| at == seq(4)).unwrap();
+        listed.add(&batch);
+        let end = ReplayEnd { store: NonZeroU64::new(2), revision: 3, archived: true, truncated: true };
+        vec![
+            ReplayReply::Listed(listed),
+            ReplayReply::Batch(LoggedBatch { stream: stream("a"), batch: Arc::new(batch), stored_ms: 6 }),
+            ReplayReply::End(end),
+            ReplayReply::Declined(stream("a")),
+            ReplayReply::Failed("full".into()),
+        ]
+    }
+
+    fn encoded(reply: &ReplayReply) -> Vec<u8> {
+        let mut buffer = Vec::new();
+        reply.encode_into(&mut buffer);
+        buffer
+    }
+
+    #[test]
+    fn frames_round_trip_and_their_encoding_is_pinned() {
+        let mut all = blake3::Hasher::new();
+        for request in requests() {
+            all.update(&request.encode());
+            assert_eq!(ReplayRequest::decode(body(&request.encode(), REPLAY_REQUEST_MAX)), Ok(request));
+        }
+        for reply in replies() {
+            all.update(&encoded(&reply));
+            assert_eq!(ReplayReply::decode(body(&encoded(&reply), REPLAY_REPLY_MAX)), Ok(Some(reply)));
+        }
+        assert_eq!(HEXLOWER.encode(&all.finalize().as_bytes()[..8]), "350f33a2c53dba8e");
+    }
+
+    #[test]
+    fn the_largest_frames_fit_their_limits() {
+        let range = StreamRange::new(stream(&"c".repeat(127)), seq(SEQUENCE_MAX), seq(SEQUENCE_MAX)).unwrap();
+        let read = |count| ReplayRequest::Read(Tier::Archive, vec![range.clone(); count]).encode();
+        assert!(ReplayRequest::decode(body(&read(REPLAY_RANGES_MAX), REPLAY_REQUEST_MAX)).is_ok());
+        assert!(ReplayRequest::decode(body(&read(REPLAY_RANGES_MAX + 1), REPLAY_REQUEST_MAX)).is_err());
+
+        let mut listed = Listed::new(range.stream().clone());
+        for first in (0..3000).map(|n| SEQUENCE_MAX - 20_000 + 4 * n) {
+            listed.add(&batch(first, vec![Bytes::new(); 2]).withhold(|at| at == seq(first)).unwrap());
+        }
+        assert!(listed.certain().ranges().all(|(first, last)| first == last), "only bodies are certain");
+        let large = Arc::new(batch(1, vec![vec![0; FRAMED_BODY_MAX + 1].into()]));
+        let large = LoggedBatch { stream: stream("a"), batch: large, stored_ms: 0 };
+        for reply in [ReplayReply::Listed(listed), ReplayReply::Batch(large)] {
+            assert_eq!(ReplayReply::decode(body(&encoded(&reply), REPLAY_REPLY_MAX)), Ok(Some(reply)));
+        }
+    }
+
+    #[test]
+    fn a_truncated_frame_is_never_taken_for_the_whole() {
+        for reply in replies() {
+            let frame = body(&encoded(&reply), REPLAY_REPLY_MAX);
+            for length in 0..frame.len() {
+                assert_ne!(ReplayReply::decode(frame.slice(..length)), Ok(Some(reply.clone())));
+            }
+        }
+    }
+}
