@@ -24,7 +24,7 @@ mod uncertified;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use peerchannel_wire::{ChannelName, Flood, NodeId, Position, StreamId};
+use peerchannel_wire::{ChannelName, ChannelPattern, Channels, Flood, NodeId, Position, StreamId};
 
 use self::announce::ANNOUNCE_MAX;
 use self::chunked::reassembly::Reassemblies;
@@ -68,10 +68,12 @@ pub(crate) struct Broadcast {
     /// Whether this node is a custodian, as last set by `publish`.
     custodian: bool,
     interest: Interest,
+    /// The application also takes the channels that match these.
+    patterns: Vec<ChannelPattern>,
     /// Messages were skipped for lack of interest, so the store is not all there was.
     skipped: bool,
     /// By channel, the earliest time from which a subscription needs every message.
-    wanted_since: BTreeMap<ChannelName, Moment>,
+    wanted_since: BTreeMap<Channels, Moment>,
     trees: Trees,
     reassemblies: Reassemblies,
     uploads: UploadQueue,
@@ -121,6 +123,7 @@ impl Broadcast {
             absence: Absence::new(cx.started),
             custodian: true,
             interest: Interest::default(),
+            patterns: Vec::new(),
             skipped: false,
             wanted_since: BTreeMap::default(),
             trees: Trees::default(),
@@ -162,8 +165,8 @@ impl Broadcast {
         &self.streams
     }
 
-    pub(crate) const fn interest(&self) -> &Interest {
-        &self.interest
+    pub(crate) fn is_of_interest(&self, channel: &ChannelName) -> bool {
+        self.interest.includes(channel) || self.patterns.iter().any(|pattern| pattern.matches(channel))
     }
 
     pub(crate) const fn absence(&self) -> &Absence {

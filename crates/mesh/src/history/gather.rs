@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    ChannelName, ControlFrame, Cursor, Features, Flood, HistoryAnswer, HistoryAsk, HistoryList, HistoryPart,
-    HistoryPull, MemberStatus, NodeId, StreamId,
+    ChannelName, Channels, ControlFrame, Cursor, Features, Flood, HistoryAnswer, HistoryAsk, HistoryList,
+    HistoryPart, HistoryPull, MemberStatus, NodeId, StreamId,
 };
 
 use super::fetch::{Fetch, Key, Listing, Pulling, Wanted};
@@ -96,13 +96,19 @@ impl Histories {
         self.next += 1;
         let fetch = Fetch::new(channel.clone(), wanted, own, env.cx.config.echo, bytes_max);
         if let Some(since_ms) = fetch.since_ms().filter(|_| fetch.is_exhaustive()) {
-            env.broadcast.want_since(channel, env.cx.moment_of(now, since_ms));
+            env.broadcast.want_since(Channels::One(channel.clone()), env.cx.moment_of(now, since_ms));
         }
         self.fetches.insert(token, fetch);
         if env.broadcast.knows_baseline() {
             self.begin_history(env, now, token);
         }
         token
+    }
+
+    /// Implements `Node::cancel_history`.
+    pub(crate) fn cancel(&mut self, env: &mut Env<'_>, token: u64) {
+        self.fetches.remove(&token);
+        env.cx.timers.cancel(&Timer::History(token));
     }
 
     /// The baseline is known, and nothing was delivered yet.
@@ -476,7 +482,7 @@ impl Histories {
         fetch.asked.retain(|id, _| env.links.get(*id).is_some_and(|link| link.status.is_custodian()));
         if fetch.is_latest() && !fetch.coverage.has_custodian_answer() {
             // The members that keep the values may still turn up.
-            env.broadcast.want_since(&channel, Moment::EARLIEST);
+            env.broadcast.want_since(Channels::One(channel.clone()), Moment::EARLIEST);
         }
         if fetch.coverage.is_truncated() {
             env.cx.emit(Event::HistoryIncomplete { token, reason: IncompleteReason::HistoryTruncated });

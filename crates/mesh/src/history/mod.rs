@@ -22,7 +22,7 @@ use peerchannel_wire::StreamId;
 
 use self::fetch::Fetch;
 pub use self::gather::History;
-pub use self::reader::Reader;
+pub use self::reader::{CLOCKS_DIFFER_MS, Reader};
 use crate::broadcast::Broadcast;
 use crate::context::{Context, TokenBucket};
 use crate::links::{Links, PerLink};

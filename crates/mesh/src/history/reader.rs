@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
+use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
 use peerchannel_wire::{Cursor, Epoch, NodeId, Sequence};
 
-/// How far wall clocks of members may differ without harm to cursors (a guess, as for baselines).
-pub(super) const CLOCKS_DIFFER_MS: u64 = 60_000;
+/// How far wall clocks of members may differ, in ms, without harm to cursors (a guess, as for baselines).
+pub const CLOCKS_DIFFER_MS: u64 = 60_000;
+
+/// A stream without a message for a day may leave a large cursor (a guess: partitions heal sooner).
+const IDLE_MS: u64 = 24 * 3600 * 1000;
 
 /// How far a subscription to one channel was read.
 ///
@@ -19,6 +22,9 @@ pub struct Reader {
     published: BTreeMap<(NodeId, Epoch), u64>,
     // Where a stream stood before the gap that it ended in, of which a neighbor may have been wrong.
     before_gap: BTreeMap<(NodeId, Epoch), Sequence>,
+    streams_max: usize,
+    // How many streams the cursor must name before it is compacted again.
+    compact_above: usize,
 }
 
 impl Reader {
@@ -26,9 +32,44 @@ impl Reader {
     #[must_use]
     pub fn new(cursor: Cursor) -> Self {
         let published = cursor.positions.keys().map(|key| (*key, cursor.since_ms)).collect();
-        let mut reader = Self { cursor, published, before_gap: BTreeMap::new() };
+        Self::with_limit(cursor, published, CURSOR_STREAMS_MAX)
+    }
+
+    /// A reader whose cursor may name [`WIDE_CURSOR_STREAMS_MAX`] streams. `last_ms` tells when the last
+    /// message of a stream was published, where that is known.
+    #[must_use]
+    pub fn wide(cursor: Cursor, last_ms: &BTreeMap<(NodeId, Epoch), u64>) -> Self {
+        let time = |key: &(NodeId, Epoch)| (*key, last_ms.get(key).copied().unwrap_or(cursor.since_ms));
+        let published = cursor.positions.keys().map(time).collect();
+        Self::with_limit(cursor, published, WIDE_CURSOR_STREAMS_MAX)
+    }
+
+    fn with_limit(cursor: Cursor, published: BTreeMap<(NodeId, Epoch), u64>, streams_max: usize) -> Self {
+        let before_gap = BTreeMap::new();
+        let mut reader =
+            Self { cursor, published, before_gap, streams_max, compact_above: CURSOR_STREAMS_MAX };
         reader.shrink();
         reader
+    }
+
+    /// Keeps a wide cursor small: streams that were idle for a day count as read by their time instead.
+    /// Call it only when all history was read. `now_ms` gives the time in ms since 1970.
+    pub fn compact(&mut self, now_ms: impl FnOnce() -> u64) {
+        if self.cursor.positions.len() > self.compact_above {
+            self.forget_before(now_ms().saturating_sub(IDLE_MS));
+            self.compact_above = CURSOR_STREAMS_MAX.max(2 * self.cursor.positions.len());
+        }
+    }
+
+    fn forget_before(&mut self, before_ms: u64) {
+        // A stream that a cursor does not name counts as unread if its epoch is recent.
+        let last_ms = |key: &(NodeId, Epoch), at: u64| at.max(key.1.get());
+        for (key, at) in self.published.extract_if(.., |key, at| last_ms(key, *at) < before_ms) {
+            self.cursor.positions.remove(&key);
+            self.before_gap.remove(&key);
+            self.cursor.since_ms =
+                self.cursor.since_ms.max(last_ms(&key, at).saturating_add(CLOCKS_DIFFER_MS + 1));
+        }
     }
 
     /// Notes that the messages of a stream were read up to this one. `false`: they were before,
@@ -71,7 +112,13 @@ impl Reader {
     /// Streams that nobody published in for longest are left out of a cursor that names too many:
     /// by their time they count as read.
     fn shrink(&mut self) {
-        while self.cursor.positions.len() > CURSOR_STREAMS_MAX {
+        if self.cursor.positions.len() > WIDE_CURSOR_STREAMS_MAX {
+            // An eighth at once: finding the oldest takes a pass over all.
+            let mut times: Vec<u64> = self.published.values().copied().collect();
+            let eighth = times.len() / 8;
+            self.forget_before(times.select_nth_unstable(eighth).1.saturating_add(1));
+        }
+        while self.cursor.positions.len() > self.streams_max {
             let oldest = self.published.iter().min_by_key(|(_, at)| **at).map(|(key, at)| (*key, *at));
             let Some((key, at)) = oldest else { return };
             self.published.remove(&key);

@@ -122,7 +122,7 @@ impl Histories {
             let value = if first == last { env.store.value(&stream, first) } else { None };
             let Some(retained) = value.or_else(|| env.store.find(&stream, first)) else {
                 // The application would wait for the past before it gets what comes.
-                let reads = env.broadcast.interest().includes(&stream.channel);
+                let reads = env.broadcast.is_of_interest(&stream.channel);
                 let skipped = |inbound: &Inbound| inbound.was_spared(first);
                 if !reads && env.broadcast.streams().get(&stream).is_some_and(skipped) {
                     env.broadcast.fetch_for_another(&mut broadcast_env!(env), now, &stream, first);

@@ -74,12 +74,7 @@ impl Membership {
         certificate: Arc<MemberCertificate>,
     ) {
         self.certificates.own = Some(certificate);
-        if self.record.is_some() {
-            return self.change_own_record(cx, now, Duration::ZERO);
-        }
-        // The record that is being signed does not have it.
-        self.incarnation = self.incarnation.saturating_add(1);
-        self.sign_own_record(cx);
+        self.amend_own_record(cx, now);
     }
 
     /// Orders that a record is verified.

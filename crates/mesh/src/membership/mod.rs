@@ -58,6 +58,8 @@ pub(crate) struct Membership {
     incarnation: u32,
     instance: NonZeroU32,
     metadata: Bytes,
+    /// This node keeps messages on disk and serves them.
+    archive: bool,
     /// Another node has dialed this one.
     dialable: bool,
     /// When the own record last changed.
@@ -97,6 +99,7 @@ impl Membership {
             incarnation: 0,
             instance,
             metadata: Bytes::default(),
+            archive: false,
             dialable: false,
             own_changed: cx.started,
             refuting: Refuting::default(),

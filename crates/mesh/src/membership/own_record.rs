@@ -86,6 +86,22 @@ impl Membership {
         Ok(())
     }
 
+    /// Implements `Node::set_archive`.
+    pub(crate) fn set_archive(&mut self, cx: &mut Context, now: Time) {
+        self.archive = true;
+        self.amend_own_record(cx, now);
+    }
+
+    /// Has a change told, already in the first record if that is not out yet.
+    pub(super) fn amend_own_record(&mut self, cx: &mut Context, now: Time) {
+        if self.record.is_some() {
+            return self.change_own_record(cx, now, Duration::ZERO);
+        }
+        // The record that is being signed does not have it.
+        self.incarnation = self.incarnation.saturating_add(1);
+        self.sign_own_record(cx);
+    }
+
     fn own_facts(&self, cx: &Context) -> MemberFacts {
         MemberFacts {
             addresses: cx.me.addresses.clone(),
@@ -98,7 +114,12 @@ impl Membership {
     }
 
     pub(crate) fn sign_own_record(&mut self, cx: &mut Context) {
-        let unsigned = self.own_facts(cx).unsigned_with_instance(Some(self.instance));
+        let (facts, instance) = (self.own_facts(cx), Some(self.instance));
+        let unsigned = if self.archive {
+            facts.unsigned_archive(instance)
+        } else {
+            facts.unsigned_with_instance(instance)
+        };
         let transcript = unsigned.transcript(&cx.me.mesh);
         let job = cx.jobs.add(Job::SignMember(unsigned));
         cx.push_output(Output::Sign { job, transcript });

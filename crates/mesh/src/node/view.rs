@@ -109,6 +109,18 @@ impl Node {
         self.membership.members().get(node).map(|member| &member.record)
     }
 
+    /// This node's own record, once it is signed.
+    #[must_use]
+    pub const fn own_record(&self) -> Option<&MemberRecord> {
+        self.membership.record()
+    }
+
+    /// The other members that say they are archives, with their status.
+    pub fn archives(&self) -> impl Iterator<Item = (NodeId, MemberStatus)> {
+        let archives = self.membership.members().iter().filter(|member| member.record.is_archive());
+        archives.map(|member| (member.record.facts().node, member.status))
+    }
+
     /// Whether a node takes part, or has a link whatever is said of it.
     #[must_use]
     pub fn is_there(&self, node: NodeId) -> bool {

@@ -340,6 +340,11 @@ impl Publisher {
         self.publishing.channels.get(channel).map_or(Sequence::ZERO, |own| own.accepted)
     }
 
+    /// The same of every channel.
+    pub(crate) fn accepted(&self) -> impl Iterator<Item = (&ChannelName, Sequence)> {
+        self.publishing.channels.iter().map(|(channel, own)| (channel, own.accepted))
+    }
+
     /// Whether a message up to this one is still to be signed.
     pub(crate) fn is_unsigned(&self, channel: &ChannelName, through: Sequence) -> bool {
         self.publishing.channels.get(channel).is_some_and(|own| own.flooded < through)

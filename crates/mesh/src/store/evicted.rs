@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use peerchannel_wire::ChannelName;
+use peerchannel_wire::{ChannelName, Channels};
 
 /// Most keys remembered, and most channels that stand for further ones (a guess).
 const REMEMBERED_MAX: usize = 1024;
@@ -34,6 +34,12 @@ impl EvictedKeys {
         next.is_some_and(|(other, _)| other == channel)
             || self.overflowed.contains(channel)
             || self.overflowed.len() == REMEMBERED_MAX
+    }
+
+    /// The same of several channels.
+    pub(super) fn affects_any(&self, channels: &Channels) -> bool {
+        let mut affected = self.keys.iter().map(|(channel, _)| channel).chain(&self.overflowed);
+        affected.any(|channel| channels.contains(channel)) || self.overflowed.len() == REMEMBERED_MAX
     }
 }
 

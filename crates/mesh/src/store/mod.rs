@@ -11,17 +11,20 @@
 mod evicted;
 mod newest;
 mod values;
+mod view;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use peerchannel_wire::{
-    Batch, Body, ChannelName, Epoch, HistoryPart, NodeId, Position, Route, Sequence, StreamId, StreamRange,
+    Batch, Body, ChannelName, Epoch, HistoryPart, LoggedBatch, NodeId, Position, Route, Sequence, StreamId,
+    StreamRange,
 };
 
 pub(crate) use self::newest::Newest;
 use self::values::Values;
+pub use self::view::Retention;
 use crate::context::StreamList;
 
 /// What a batch costs beyond [`Batch::memory_bytes`]: its map entry, reference counts and
@@ -91,6 +94,8 @@ pub(crate) struct Store {
     // Invariant: one entry per origin, with its bytes.
     largest: BTreeSet<(usize, NodeId)>,
     values: Values,
+    /// Batches that were kept and that the driver has not taken yet. Only an archive has this.
+    journal: Option<Vec<LoggedBatch>>,
 }
 
 impl Store {
@@ -104,7 +109,16 @@ impl Store {
             origins: BTreeMap::new(),
             largest: BTreeSet::new(),
             values: Values::new(limit / VALUES_SHARE),
+            journal: None,
         }
+    }
+
+    pub(crate) fn start_journal(&mut self) {
+        self.journal.get_or_insert_default();
+    }
+
+    pub(crate) fn take_journal(&mut self) -> Vec<LoggedBatch> {
+        self.journal.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     pub(crate) const fn bytes(&self) -> usize {
@@ -137,6 +151,9 @@ impl Store {
                 return;
             }
             self.remove(stream, first);
+        }
+        if let Some(journal) = &mut self.journal {
+            journal.push(LoggedBatch { stream: stream.clone(), batch: retained.batch.clone(), stored_ms: 0 });
         }
         let age = self.next;
         self.next += 1;

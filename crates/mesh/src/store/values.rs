@@ -5,10 +5,11 @@
 //! any other, as a tombstone that supersedes older values held elsewhere.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_wire::{Batch, ChannelName, Epoch, NodeId, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{Batch, ChannelName, Channels, Epoch, NodeId, Sequence, StreamId, StreamRange};
 
 use super::Retained;
 use super::evicted::EvictedKeys;
@@ -118,6 +119,19 @@ impl Values {
     pub(super) fn is_truncated(&self, channel: &ChannelName) -> bool {
         self.evicted.affects(channel)
             || self.channels.get(channel).is_some_and(|values| values.len() > LISTED_MAX)
+    }
+
+    pub(super) fn has_evicted(&self, channels: &Channels) -> bool {
+        self.evicted.affects_any(channels)
+    }
+
+    /// Keys with their values in the order of channel and key, from a channel on.
+    pub(super) fn iter_from(
+        &self,
+        start: Bound<&ChannelName>,
+    ) -> impl Iterator<Item = (&Bytes, &StreamId, &Retained)> + use<'_> {
+        let channels = self.channels.range::<ChannelName, _>((start, Bound::Unbounded));
+        channels.flat_map(|(_, values)| values).map(|(key, value)| (key, &value.stream, &value.retained))
     }
 
     fn insert(&mut self, stream: &StreamId, sequence: Sequence, key: Bytes, retained: Retained) {

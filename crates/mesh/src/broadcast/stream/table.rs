@@ -102,14 +102,18 @@ impl Streams {
         &self,
         channel: &ChannelName,
     ) -> impl Iterator<Item = ((NodeId, Epoch), Sequence)> {
+        self.all_standing()
+            .filter(|(id, _)| id.channel == *channel)
+            .map(|(id, at)| ((id.origin, id.epoch), at))
+    }
+
+    /// The same of every channel.
+    pub(crate) fn all_standing(&self) -> impl Iterator<Item = (&StreamId, Sequence)> {
         let followed =
             self.table.iter().filter(|(_, inbound)| inbound.proven || inbound.contiguous > Sequence::ZERO);
         let followed = followed.map(|(id, inbound)| (id, inbound.stood()));
         let dormant = self.dormant.iter().map(|(id, (_, stood))| (id, *stood));
-        followed
-            .chain(dormant)
-            .filter(|(id, _)| id.channel == *channel)
-            .map(|(id, at)| ((id.origin, id.epoch), at))
+        followed.chain(dormant)
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&StreamId, &mut Inbound)> {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{ChannelName, Extension, Features, Position, Sequence, StreamId, StreamTimeline};
+use peerchannel_wire::{Channels, Extension, Features, Position, Sequence, StreamId, StreamTimeline};
 
 use super::baseline::Baseline;
 use super::expiry::ENDED_STREAM_LIFETIME_CROWDED;
@@ -225,16 +225,20 @@ impl Broadcast {
                 .members()
                 .since(stream.origin)
                 .is_some_and(|since| now.since(since) >= STREAMS_KNOWN_AFTER);
-        let wanted = self
-            .wanted_since
-            .get(&stream.channel)
-            .is_some_and(|since| timeline.before(*since) < position.contiguous);
+        // Patterns sort before single channels.
+        let patterns =
+            self.wanted_since.iter().take_while(|(channels, _)| !matches!(channels, Channels::One(_)));
+        let wanted = patterns
+            .chain(self.wanted_since.get_key_value(&Channels::One(stream.channel.clone())))
+            .any(|(channels, since)| {
+                channels.contains(&stream.channel) && timeline.before(*since) < position.contiguous
+            });
         !begun && !familiar && !wanted
     }
 
-    /// A subscription needs every message of a channel from this time on, also of streams that turn up late.
-    pub(crate) fn want_since(&mut self, channel: &ChannelName, since: Moment) {
-        let earliest = self.wanted_since.entry(channel.clone()).or_insert(since);
+    /// A subscription needs every message of some channels from this time on, also of streams that turn up late.
+    pub(crate) fn want_since(&mut self, channels: Channels, since: Moment) {
+        let earliest = self.wanted_since.entry(channels).or_insert(since);
         *earliest = since.min(*earliest);
     }
 

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use peerchannel_wire::limits::POSITIONS_MAX;
 use peerchannel_wire::{
-    ChannelName, ControlFrame, Features, HistoryPart, Position, Route, Sequence, StreamId, StreamRange, Tree,
+    ChannelName, ChannelPattern, ControlFrame, Features, HistoryPart, Position, Route, Sequence, StreamId,
+    StreamRange, Tree,
 };
 
 use crate::broadcast::stream::inbound::Inbound;
@@ -128,10 +129,16 @@ impl Inbound {
 }
 
 impl Broadcast {
-    /// Implements `Node::set_interest`.
-    pub(crate) fn set_interest(&mut self, env: &mut Env<'_>, now: Time, interest: Interest) {
-        self.interest = interest;
-        let wants = |stream: &StreamId, _: &Inbound| self.interest.includes(&stream.channel);
+    /// Implements `Node::set_interest_matching`.
+    pub(crate) fn set_interest(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        interest: Interest,
+        patterns: Vec<ChannelPattern>,
+    ) {
+        (self.interest, self.patterns) = (interest, patterns);
+        let wants = |stream: &StreamId, _: &Inbound| self.is_of_interest(&stream.channel);
         let wanted = self.done_without(wants);
         self.want_again(env, now, &wanted);
     }
@@ -167,7 +174,7 @@ impl Broadcast {
         let Some(unsubscribed) = self.streams.get(stream).map(|inbound| inbound.unsubscribed) else { return };
         // The origin counts on all its neighbors to have what it published.
         let linked = || env.links.flooding().any(|link| link.peer == stream.origin);
-        if waits || self.interest.includes(&stream.channel) || linked() {
+        if waits || self.is_of_interest(&stream.channel) || linked() {
             if unsubscribed > 0 {
                 self.want_again(env, now, std::slice::from_ref(stream));
             }

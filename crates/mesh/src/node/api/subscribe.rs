@@ -1,6 +1,6 @@
 //! The public methods for interest, history and slow consumers.
 
-use peerchannel_wire::{ChannelName, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{ChannelName, ChannelPattern, Sequence, StreamId, StreamRange};
 
 use crate::broadcast::{Interest, broadcast_env};
 use crate::history::{History, history_env};
@@ -29,7 +29,13 @@ impl Node {
     /// depends on this node for them, its neighbors keep them. A channel that is added begins with
     /// what comes from now on, and perhaps with messages of the last second.
     pub fn set_interest(&mut self, now: Time, interest: Interest) {
-        self.broadcast.set_interest(&mut broadcast_env!(self), now, interest);
+        self.set_interest_matching(now, interest, Vec::new());
+    }
+
+    /// Like [`set_interest`](Self::set_interest), and the application also takes the channels that match
+    /// one of the patterns.
+    pub fn set_interest_matching(&mut self, now: Time, interest: Interest, patterns: Vec<ChannelPattern>) {
+        self.broadcast.set_interest(&mut broadcast_env!(self), now, interest, patterns);
         self.dispatch(now);
         self.check_invariants();
     }
@@ -48,5 +54,10 @@ impl Node {
         let token = self.history.request(&mut history_env!(self), now, channel, wanted, bytes_max);
         self.dispatch(now);
         token
+    }
+
+    /// Stops gathering a history. Nothing more is told of it.
+    pub fn cancel_history(&mut self, token: u64) {
+        self.history.cancel(&mut history_env!(self), token);
     }
 }

@@ -1,0 +1,88 @@
+//! The public methods for a driver that keeps messages on disk, or replays them from other members.
+
+use peerchannel_wire::{Batch, Body, ChannelName, Channels, LoggedBatch, Position, Sequence, StreamId};
+
+use crate::node::Node;
+use crate::policy::{FilterView, Origination, Verdict};
+use crate::store::Retention;
+use crate::time::Time;
+
+impl Node {
+    /// Announces this node as an archive, and starts to collect batches for
+    /// [`take_retained`](Self::take_retained). Call it right after [`new`](Self::new).
+    pub fn set_archive(&mut self, now: Time) {
+        self.store.start_journal();
+        self.membership.set_archive(&mut self.cx, now);
+        self.dispatch(now);
+    }
+
+    /// The verified batches that entered retention since the last call. An archive must take them
+    /// whenever it takes outputs.
+    pub fn take_retained(&mut self) -> Vec<LoggedBatch> {
+        self.store.take_journal()
+    }
+
+    /// What this node holds in memory.
+    #[must_use]
+    pub const fn retention(&self) -> Retention<'_> {
+        Retention::new(&self.store)
+    }
+
+    /// Whether a neighbor has told where the streams stand. Nothing is delivered before.
+    #[must_use]
+    pub fn knows_baseline(&self) -> bool {
+        self.broadcast.knows_baseline()
+    }
+
+    /// Where the known streams of some channels stand. Later messages are still to be delivered.
+    pub fn positions(&self, channels: &Channels) -> impl Iterator<Item = Position> {
+        let own = self.publish.accepted().map(|(channel, at)| (self.cx.own_stream(channel), at));
+        let others = self.broadcast.streams().all_standing().map(|(stream, at)| (stream.clone(), at));
+        own.chain(others)
+            .filter(|(stream, _)| channels.contains(&stream.channel))
+            .map(|(stream, contiguous)| Position { stream, contiguous })
+    }
+
+    /// Whether messages of a stream have arrived as new ones, rather than as history.
+    #[must_use]
+    pub fn is_live(&self, stream: &StreamId) -> bool {
+        self.broadcast.streams().get(stream).is_some_and(|inbound| inbound.proven && !inbound.is_past)
+    }
+
+    /// The last own message of a channel in this epoch.
+    #[must_use]
+    pub fn last_accepted(&self, channel: &ChannelName) -> Sequence {
+        self.publish.last_accepted(channel)
+    }
+
+    /// Has streams that turn up later delivered, if they have messages since a time in ms since 1970.
+    pub fn want_since(&mut self, now: Time, channels: Channels, since_ms: u64) {
+        self.broadcast.want_since(channels, self.cx.moment_of(now, since_ms));
+    }
+
+    /// What filters and bans say of each message of a replayed batch; `None` if all of it passes.
+    pub fn judge_replayed(&mut self, stream: &StreamId, batch: &Batch) -> Option<Vec<Verdict>> {
+        if self.membership.certificates().has_expelled(stream.origin) {
+            return Some(vec![Verdict::None; batch.count()]);
+        }
+        if self.policy.passes_all(stream) {
+            return None;
+        }
+        let (channel, origin) = (&stream.channel, stream.origin);
+        let own = origin == self.cx.me.node;
+        let origination = if own { Origination::Local } else { Origination::Remote };
+        let judge = |(sequence, body): (Sequence, &Body)| {
+            let Body::Payload(payload) = body else { return Verdict::LocalAndRemote };
+            let key = &batch.key(sequence).cloned().unwrap_or_default();
+            self.policy.judge(&FilterView {
+                channel,
+                origin,
+                key,
+                payload,
+                hops: u32::from(!own),
+                origination,
+            })
+        };
+        Some(batch.messages().map(judge).collect())
+    }
+}

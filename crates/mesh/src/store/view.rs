@@ -1,0 +1,64 @@
+//! A read-only view of retention, from which a driver serves replay sessions.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use peerchannel_wire::{Batch, ChannelName, Channels, Listed, Sequence, StreamId};
+
+use super::Store;
+
+/// The batches and latest values that a node holds in memory.
+#[derive(Debug, Clone, Copy)]
+pub struct Retention<'a> {
+    store: &'a Store,
+}
+
+impl<'a> Retention<'a> {
+    pub(crate) const fn new(store: &'a Store) -> Self {
+        Self { store }
+    }
+
+    /// The streams of some channels in the order of their ids, beginning after one.
+    pub fn streams(self, channels: &Channels, after: Option<&StreamId>) -> impl Iterator<Item = Listed> {
+        let rings = self.store.rings.iter().skip_while(move |(stream, _)| Some(*stream) <= after);
+        rings.filter(|(stream, _)| channels.contains(&stream.channel)).map(|(stream, ring)| {
+            let mut listed = Listed::new(stream.clone());
+            ring.batches.values().for_each(|(_, retained)| listed.add(&retained.batch));
+            listed
+        })
+    }
+
+    /// The batch that holds a message, or else the next one.
+    #[must_use]
+    pub fn at_or_after(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
+        let next = || self.store.find(stream, self.store.next_after(stream, sequence)?);
+        Some(&self.store.find(stream, sequence).or_else(next)?.batch)
+    }
+
+    /// The batch that holds a message, or else the previous one.
+    #[must_use]
+    pub fn at_or_before(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
+        let (_, (_, retained)) = self.store.rings.get(stream)?.batches.range(..=sequence).next_back()?;
+        Some(&retained.batch)
+    }
+
+    /// The latest values in the order of channel and key, beginning after one. Each batch has one body.
+    pub fn values(
+        self,
+        channels: &Channels,
+        after: Option<&(ChannelName, Bytes)>,
+    ) -> impl Iterator<Item = (&'a StreamId, &'a Arc<Batch>)> {
+        let start = after.map_or(Bound::Unbounded, |(channel, _)| Bound::Included(channel));
+        self.store.values.iter_from(start).filter_map(move |(key, stream, retained)| {
+            let is_after = after.is_none_or(|after| (&stream.channel, key) > (&after.0, &after.1));
+            (is_after && channels.contains(&stream.channel)).then_some((stream, &retained.batch))
+        })
+    }
+
+    /// Whether latest values of some channels were evicted.
+    #[must_use]
+    pub fn has_evicted_values(self, channels: &Channels) -> bool {
+        self.store.values.has_evicted(channels)
+    }
+}
