@@ -13,8 +13,9 @@ use crate::frame::{count_field, encode_framed};
 use crate::generated as proto;
 use crate::generated::{replay_query, replay_reply, replay_request};
 use crate::id::{NodeId, Sequence};
-use crate::limits::{REPLAY_FAILURE_MAX, REPLAY_RANGES_MAX, REPLAY_SPANS_MAX};
+use crate::limits::{KEY_MAX, REPLAY_FAILURE_MAX, REPLAY_RANGES_MAX, REPLAY_SPANS_MAX};
 use crate::member::MemberRecord;
+use crate::name::ChannelName;
 use crate::pattern::{ChannelPattern, Channels};
 use crate::sequence_set::SequenceSet;
 use crate::stream::{StreamId, StreamRange, channel, ranges_to_proto};
@@ -60,13 +61,15 @@ pub struct ReplayQuery {
     pub changed_after: u64,
     /// What [`Listed::start`] refers to.
     pub window: Window,
+    /// Values begin after this key of this channel.
+    pub after: Option<(ChannelName, Bytes)>,
 }
 
 impl ReplayQuery {
     /// Everything in some channels.
     #[must_use]
     pub const fn new(channels: Channels) -> Self {
-        Self { channels, publisher: None, changed_after: 0, window: Window::Since(0) }
+        Self { channels, publisher: None, changed_after: 0, window: Window::Since(0), after: None }
     }
 
     /// Whether a stream is selected.
@@ -237,7 +240,10 @@ impl ReplayRequest {
 
 impl ReplayQuery {
     fn to_proto(&self) -> proto::ReplayQuery {
+        let after = self.after.as_ref();
         proto::ReplayQuery {
+            after_channel: after.map(|(channel, _)| channel.to_string()).unwrap_or_default(),
+            after_key: after.map(|(_, key)| key.clone()).unwrap_or_default(),
             channels: match &self.channels {
                 Channels::All => None,
                 Channels::Matching(pattern) => Some(replay_query::Channels::Pattern(pattern.to_string())),
@@ -256,7 +262,10 @@ impl ReplayQuery {
         let invalid = |_| DecodeError::Invalid { field: "pattern", why: "not a valid channel pattern" };
         let publisher =
             (!message.publisher.is_empty()).then(|| NodeId::decode("publisher", &message.publisher));
+        limit("key", message.after_key.len(), KEY_MAX)?;
+        let after = (!message.after_channel.is_empty()).then(|| channel(&message.after_channel));
         Ok(Self {
+            after: after.transpose()?.map(|channel| (channel, message.after_key)),
             channels: match message.channels {
                 None => Channels::All,
                 Some(replay_query::Channels::Channel(name)) => Channels::One(channel(&name)?),
@@ -377,7 +386,6 @@ mod tests {
     use crate::frame::FrameDecoder;
     use crate::id::Epoch;
     use crate::limits::{FRAMED_BODY_MAX, REPLAY_REPLY_MAX, REPLAY_REQUEST_MAX, SEQUENCE_MAX};
-    use crate::name::ChannelName;
 
     fn seq(number: u64) -> Sequence {
         Sequence::new(number).unwrap()
@@ -446,6 +454,14 @@ mod tests {
             assert_eq!(ReplayReply::decode(body(&encoded(&reply), REPLAY_REPLY_MAX)), Ok(Some(reply)));
         }
         assert_eq!(HEXLOWER.encode(&all.finalize().as_bytes()[..8]), "350f33a2c53dba8e");
+    }
+
+    #[test]
+    fn values_can_be_resumed_after_a_key() {
+        let after = Some((stream("a").channel, "k".into()));
+        let request =
+            ReplayRequest::Values(Tier::Archive, ReplayQuery { after, ..ReplayQuery::new(Channels::All) });
+        assert_eq!(ReplayRequest::decode(body(&request.encode(), REPLAY_REQUEST_MAX)), Ok(request));
     }
 
     #[test]

@@ -29,6 +29,12 @@ const TABLE: &[Allowed] = &[
         never: &["tokio", "quinn", "quinn-proto", "socket2"],
     },
     Allowed {
+        package: "peerchannel-store",
+        normal: &["peerchannel-wire"],
+        dev: &[],
+        never: &["tokio", "quinn", "rustls"],
+    },
+    Allowed {
         package: "peerchannel-transport",
         normal: &["peerchannel-security", "peerchannel-wire"],
         dev: &["peerchannel-simnet"],
@@ -72,6 +78,7 @@ const TABLE: &[Allowed] = &[
             "peerchannel-nat",
             "peerchannel-resolver",
             "peerchannel-security",
+            "peerchannel-store",
             "peerchannel-transport",
             "peerchannel-wire",
         ],
@@ -142,6 +149,7 @@ const TABLE: &[Allowed] = &[
             "peerchannel-resolver",
             "peerchannel-resolver-service",
             "peerchannel-security",
+            "peerchannel-store",
             "peerchannel-transport",
             "peerchannel-wire",
         ],

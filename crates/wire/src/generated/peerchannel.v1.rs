@@ -1740,6 +1740,11 @@ pub struct ReplayQuery {
     /// Only what changed after this revision of the store.
     #[prost(uint64, tag = "4")]
     pub changed_after: u64,
+    /// For `values`: begin after this key of this channel.
+    #[prost(string, tag = "7")]
+    pub after_channel: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "8")]
+    pub after_key: ::prost::bytes::Bytes,
     /// Absent: all channels.
     #[prost(oneof = "replay_query::Channels", tags = "1, 2")]
     pub channels: ::core::option::Option<replay_query::Channels>,

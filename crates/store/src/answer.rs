@@ -1,0 +1,249 @@
+//! Answers to replay requests, produced page by page so that memory does not grow with the history.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap, HashSet};
+
+use peerchannel_wire::{
+    Channels, Listed, ReplayEnd, ReplayQuery, ReplayReply, Sequence, StreamId, StreamRange, Window,
+};
+
+use crate::error::StoreError;
+use crate::log::{Head, Log, ValueKey};
+
+/// A page ends after so many bytes of batches: far more than a hop to a blocking thread costs.
+pub(crate) const PAGE_BYTES: usize = 512 << 10;
+
+/// A page ends after so many entries, whatever their size.
+pub(crate) const PAGE_ENTRIES: usize = 1024;
+
+/// Most streams that the last messages are chosen from: those with the newest (a guess, for 8 MiB).
+const CANDIDATES_MAX: usize = 1 << 16;
+
+/// The first message of a stream within a window, and its publish time.
+type Start = (Sequence, u64);
+
+/// An answer in progress.
+#[derive(Debug)]
+pub struct Answer {
+    channels: Channels,
+    // Taken before anything is read, so that the revision is not newer than the content.
+    end: Option<ReplayEnd>,
+    rest: Rest,
+}
+
+#[derive(Debug)]
+enum Rest {
+    List { query: ReplayQuery, last: Option<HashMap<StreamId, Start>>, after: Option<StreamId> },
+    Values { query: ReplayQuery, after: Option<ValueKey> },
+    Read(Merge),
+}
+
+impl Answer {
+    /// Lists streams.
+    #[must_use]
+    pub fn list(query: ReplayQuery) -> Self {
+        Self {
+            channels: query.channels.clone(),
+            end: None,
+            rest: Rest::List { query, last: None, after: None },
+        }
+    }
+
+    /// Gives the latest values, by channel and key.
+    #[must_use]
+    pub fn values(query: ReplayQuery) -> Self {
+        Self {
+            channels: query.channels.clone(),
+            end: None,
+            rest: Rest::Values { after: query.after.clone(), query },
+        }
+    }
+
+    /// Gives the batches of some ranges, by publish time. The order of each stream is kept, and so is that
+    /// of a publisher's epochs in one channel.
+    #[must_use]
+    pub fn read(mut ranges: Vec<StreamRange>) -> Self {
+        ranges.sort_by(|a, b| Merge::order(a).cmp(&Merge::order(b)));
+        Self { channels: Channels::All, end: None, rest: Rest::Read(Merge { ranges, heads: None }) }
+    }
+
+    /// The next frames, perhaps none. The last frame of the last page is [`ReplayReply::End`].
+    ///
+    /// # Errors
+    /// [`StoreError`] if the log cannot be read.
+    pub fn page(&mut self, log: &(impl Log + ?Sized)) -> Result<Vec<ReplayReply>, StoreError> {
+        let end = match &mut self.end {
+            Some(end) => end,
+            end @ None => end.insert(log.describe(&self.channels)?),
+        };
+        let mut frames = Vec::new();
+        let more = match &mut self.rest {
+            Rest::List { query, last, after } => {
+                if let (Window::Last(count), None) = (query.window, &last) {
+                    *last = choose_last(log, query, count)?;
+                    if last.is_none() {
+                        query.window = Window::Since(0);
+                    }
+                }
+                let page = log.streams(query, after.as_ref())?;
+                for mut listed in page.items {
+                    listed.start = match query.window {
+                        Window::Since(ms) => start_since(log, &listed, ms)?,
+                        Window::Last(_) => last.as_ref().and_then(|last| last.get(&listed.stream)).copied(),
+                    };
+                    frames.push(ReplayReply::Listed(listed));
+                }
+                *after = page.next;
+                after.is_some()
+            }
+            Rest::Values { query, after } => {
+                let (page, mut described) = (log.values(query, after.as_ref())?, HashSet::new());
+                for (value, publisher) in page.items {
+                    let publisher = publisher.filter(|_| described.insert(value.stream.origin));
+                    frames.extend(publisher.map(ReplayReply::Publisher));
+                    frames.push(ReplayReply::Batch(value));
+                }
+                *after = page.next;
+                after.is_some()
+            }
+            Rest::Read(merge) => merge.page(log, &mut frames)?,
+        };
+        if !more {
+            frames.push(ReplayReply::End(*end));
+        }
+        Ok(frames)
+    }
+}
+
+/// A binary search, as publish times rise within a stream.
+fn start_since(log: &(impl Log + ?Sized), listed: &Listed, ms: u64) -> Result<Option<Start>, StoreError> {
+    let Some((mut low, mut high)) = listed.held.first().zip(listed.held.last()) else { return Ok(None) };
+    let (mut found, mut probe) = (None, low);
+    while low <= high && listed.last_ms >= ms {
+        match log.at_or_after(&listed.stream, probe)? {
+            Some(head) if head.published_ms < ms && head.last < high => low = head.last.next(),
+            Some(head) if head.published_ms < ms => break,
+            Some(head) => {
+                found = Some((head.first, head.published_ms));
+                high = probe.min(head.first).previous();
+            }
+            None => high = probe.previous(),
+        }
+        probe = low.plus(high.get().saturating_sub(low.get()) / 2);
+    }
+    Ok(found)
+}
+
+/// Where the newest `count` messages of all selected streams begin. `None` if they are in too many streams,
+/// and everything is offered instead.
+fn choose_last(
+    log: &(impl Log + ?Sized),
+    query: &ReplayQuery,
+    count: u32,
+) -> Result<Option<HashMap<StreamId, Start>>, StoreError> {
+    let (mut candidates, mut after, mut dropped) = (BinaryHeap::new(), None, false);
+    loop {
+        let page = log.streams(query, after.as_ref())?;
+        for listed in page.items {
+            candidates.extend(listed.held.last().map(|last| Reverse((listed.last_ms, listed.stream, last))));
+            if candidates.len() > CANDIDATES_MAX.min(count as usize) {
+                dropped = candidates.pop().is_some();
+            }
+        }
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    let mut newest: BinaryHeap<_> = candidates.into_iter().map(|Reverse(candidate)| candidate).collect();
+    let (mut starts, mut left) = (HashMap::new(), u64::from(count));
+    while left > 0
+        && let Some((_, stream, through)) = newest.pop()
+    {
+        let Some(head) = log.at_or_before(&stream, through)? else { continue };
+        let taken = left.min(head.last.get() - head.first.get() + 1);
+        left -= taken;
+        let first = head.first.plus(head.last.get() - head.first.get() + 1 - taken);
+        starts.insert(stream.clone(), (first, head.published_ms));
+        if let Some(earlier) = log.at_or_before(&stream, head.first.previous())? {
+            newest.push((earlier.published_ms, stream, earlier.last));
+        }
+    }
+    let overflowed = dropped && starts.len() == CANDIDATES_MAX && count as usize > CANDIDATES_MAX;
+    Ok((!overflowed).then_some(starts))
+}
+
+/// A k-way merge of ranges. Those of one publisher and channel form a chain, which has one head at a time.
+#[derive(Debug)]
+struct Merge {
+    ranges: Vec<StreamRange>,
+    heads: Option<BinaryHeap<ChainHead>>,
+}
+
+/// The next batch of a chain: its publish time, the index of its range, and its last message.
+type ChainHead = Reverse<(u64, usize, Sequence)>;
+
+impl Merge {
+    fn order(range: &StreamRange) -> impl Ord + '_ {
+        let stream = range.stream();
+        (&stream.channel, stream.origin, stream.epoch, range.first())
+    }
+
+    /// Returns whether more follows.
+    fn page(&mut self, log: &(impl Log + ?Sized), frames: &mut Vec<ReplayReply>) -> Result<bool, StoreError> {
+        let mut heads = match self.heads.take() {
+            Some(heads) => heads,
+            None => {
+                let chains = (0..self.ranges.len()).filter(|index| !self.continues_chain(*index));
+                let first = |index| self.next_head(log, index, None).transpose();
+                chains.filter_map(first).collect::<Result<_, _>>()?
+            }
+        };
+        let (mut bytes, mut described) = (0, HashSet::new());
+        for _ in 0..PAGE_ENTRIES {
+            let Some(Reverse((_, index, last))) = heads.pop() else { break };
+            let stream = self.ranges[index].stream();
+            if let Some(found) = log.batch(stream, last)? {
+                if described.insert(stream.origin) {
+                    frames.extend(log.publisher(stream)?.map(ReplayReply::Publisher));
+                }
+                bytes += found.batch.encoded().len();
+                frames.push(ReplayReply::Batch(found));
+            }
+            heads.extend(self.next_head(log, index, Some(last))?);
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+        }
+        Ok(!self.heads.insert(heads).is_empty())
+    }
+
+    /// The first batch of a chain after a message of one of its ranges.
+    fn next_head(
+        &self,
+        log: &(impl Log + ?Sized),
+        mut index: usize,
+        mut after: Option<Sequence>,
+    ) -> Result<Option<ChainHead>, StoreError> {
+        loop {
+            let range = &self.ranges[index];
+            if after < Some(range.last()) {
+                let head = log.at_or_after(range.stream(), after.map_or(range.first(), Sequence::next))?;
+                if let Some(Head { last, published_ms, .. }) = head.filter(|head| head.first <= range.last())
+                {
+                    return Ok(Some(Reverse((published_ms, index, last))));
+                }
+            }
+            (index, after) = (index + 1, None);
+            if !self.continues_chain(index) {
+                return Ok(None);
+            }
+        }
+    }
+
+    fn continues_chain(&self, index: usize) -> bool {
+        let pair = index.checked_sub(1).and_then(|previous| self.ranges.get(previous..=index));
+        let Some([a, b]) = pair else { return false };
+        a.stream().origin == b.stream().origin && a.stream().channel == b.stream().channel
+    }
+}

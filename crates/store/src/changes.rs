@@ -1,0 +1,102 @@
+//! What one commit writes, and what it reports.
+
+use std::collections::{BTreeMap, HashMap};
+
+use bytes::Bytes;
+use peerchannel_wire::{
+    ChannelName, Epoch, Listed, LoggedBatch, NodeId, PublisherRecord, Revocation, Sequence,
+};
+
+/// What an outbox entry counts beyond its key and payload.
+const ENTRY_OVERHEAD: u64 = 256;
+
+/// Changes that reach the disk together or not at all.
+#[derive(Debug, Default)]
+pub struct Changes {
+    pub(crate) batches: Vec<LoggedBatch>,
+    pub(crate) values: Vec<LoggedBatch>,
+    pub(crate) publishers: HashMap<NodeId, PublisherRecord>,
+    pub(crate) revocations: Vec<Revocation>,
+    /// `None` removes the entry.
+    pub(crate) outbox: BTreeMap<u64, Option<OutboxEntry>>,
+}
+
+impl Changes {
+    /// Adds a verified batch and the values in it. It is skipped if it is stored already or has expired,
+    /// or if no rule keeps its channel.
+    pub fn append(&mut self, batch: LoggedBatch) {
+        self.batches.push(batch);
+    }
+
+    /// Adds only the values of a verified batch, where they supersede the stored ones.
+    pub fn append_values(&mut self, batch: LoggedBatch) {
+        self.values.push(batch);
+    }
+
+    /// Gives the record that is stored with a publisher's batches of this commit.
+    pub fn describe(&mut self, publisher: PublisherRecord) {
+        self.publishers.insert(publisher.record.facts().node, publisher);
+    }
+
+    /// Adds a revoked ticket, which is kept until it ends.
+    pub fn revoke(&mut self, revocation: Revocation) {
+        self.revocations.push(revocation);
+    }
+
+    /// Adds or replaces an outbox entry. Entries are read in the order of their ids.
+    pub fn put_outbox(&mut self, id: u64, entry: OutboxEntry) {
+        self.outbox.insert(id, Some(entry));
+    }
+
+    /// Removes an outbox entry.
+    pub fn remove_outbox(&mut self, id: u64) {
+        self.outbox.insert(id, None);
+    }
+
+    /// Whether there is nothing to write.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+            && self.values.is_empty()
+            && self.revocations.is_empty()
+            && self.outbox.is_empty()
+    }
+
+    /// Takes over what nobody would submit again after a failed commit: revocations and removals.
+    pub fn carry_over(&mut self, failed: &Self) {
+        self.revocations.extend(&failed.revocations);
+        self.outbox
+            .extend(failed.outbox.iter().filter(|(_, entry)| entry.is_none()).map(|(id, _)| (*id, None)));
+    }
+}
+
+/// A message that its publisher keeps until the mesh has it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OutboxEntry {
+    /// The channel.
+    pub channel: ChannelName,
+    /// The key; empty if there is none.
+    pub key: Bytes,
+    /// The body.
+    pub payload: Bytes,
+    /// The node, epoch and sequence under which it may have been sent.
+    pub sent_as: Option<(NodeId, Epoch, Sequence)>,
+}
+
+impl OutboxEntry {
+    /// The bytes that it counts in [`Usage`](crate::Usage).
+    #[must_use]
+    pub const fn cost(&self) -> u64 {
+        (self.key.len() + self.payload.len()) as u64 + ENTRY_OVERHEAD
+    }
+}
+
+/// The result of a commit.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Committed {
+    /// The streams that changed, as they are now.
+    pub streams: Vec<Listed>,
+    /// When another commit is due to enforce the limits, in ms since 1970.
+    pub expiry_ms: Option<u64>,
+}

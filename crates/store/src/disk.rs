@@ -1,0 +1,166 @@
+//! A replacement for the store's file, and one in memory that injects faults.
+
+use std::fmt::Debug;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// What a disk writes atomically.
+const SECTOR: usize = 512;
+
+/// A resizable array of bytes that a [`Store`](crate::Store) uses instead of a file.
+///
+/// Every method fails with the error that a file would give.
+#[expect(clippy::missing_errors_doc, reason = "the same for all methods")]
+pub trait Disk: Debug + Send + Sync + 'static {
+    /// Its size in bytes.
+    fn size(&self) -> io::Result<u64>;
+
+    /// Fills a buffer from an offset.
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
+
+    /// Writes at an offset. The bytes need not survive a crash before [`sync`](Self::sync).
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+
+    /// Truncates it, or extends it with zeros.
+    fn resize(&self, size: u64) -> io::Result<()>;
+
+    /// Returns once everything written so far survives a crash.
+    fn sync(&self) -> io::Result<()>;
+}
+
+#[derive(Debug)]
+pub(crate) struct Backend(pub(crate) Arc<dyn Disk>);
+
+impl redb::StorageBackend for Backend {
+    fn len(&self) -> io::Result<u64> {
+        self.0.size()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.resize(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write(offset, data)
+    }
+}
+
+/// A disk in memory for tests, which can fill up and lose power. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct SimulatedDisk(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    current: Vec<u8>,
+    synced: Vec<u8>,
+    /// Offset and length of each write since the last sync.
+    unsynced: Vec<(usize, usize)>,
+    operations_left: Option<u64>,
+    full: bool,
+}
+
+impl Debug for State {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} bytes, {} unsynced writes", self.current.len(), self.unsynced.len())
+    }
+}
+
+impl SimulatedDisk {
+    /// Lets so many more writes and syncs succeed, and fails all later ones.
+    pub fn fail_after(&self, operations: u64) {
+        self.lock().operations_left = Some(operations);
+    }
+
+    /// While it is full, writes and syncs fail with `StorageFull`.
+    pub fn set_full(&self, full: bool) {
+        self.lock().full = full;
+    }
+
+    /// Cuts the power, and returns the disk as it is found afterwards. `survives` decides about each
+    /// sector that was written and not synced. This disk fails from then on.
+    #[must_use]
+    pub fn crash(&self, mut survives: impl FnMut() -> bool) -> Self {
+        let mut state = self.lock();
+        state.operations_left = Some(0);
+        let mut found = state.synced.clone();
+        for (offset, length) in &state.unsynced {
+            for start in (*offset..offset + length).step_by(SECTOR).filter(|_| survives()) {
+                let end = (start + SECTOR).min(offset + length);
+                let Some(sector) = state.current.get(start..end) else { continue };
+                if end > found.len() {
+                    found.resize(state.current.len(), 0);
+                }
+                found[start..end].copy_from_slice(sector);
+            }
+        }
+        Self(Arc::new(Mutex::new(State { current: found.clone(), synced: found, ..State::default() })))
+    }
+
+    fn change(&self) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.lock();
+        match &mut state.operations_left {
+            Some(0) => return Err(io::Error::other("simulated power failure")),
+            Some(left) => *left -= 1,
+            None => {}
+        }
+        if state.full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(state) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn index(offset: u64) -> io::Result<usize> {
+    usize::try_from(offset).map_err(|_| io::ErrorKind::UnexpectedEof.into())
+}
+
+impl Disk for SimulatedDisk {
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.lock().current.len() as u64)
+    }
+
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let state = self.lock();
+        let found = state.current.get(index(offset)?..).and_then(|rest| rest.get(..buffer.len()));
+        buffer.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let (mut state, offset) = (self.change()?, index(offset)?);
+        let place = state.current.get_mut(offset..).and_then(|rest| rest.get_mut(..bytes.len()));
+        place.ok_or(io::ErrorKind::UnexpectedEof)?.copy_from_slice(bytes);
+        state.unsynced.push((offset, bytes.len()));
+        Ok(())
+    }
+
+    fn resize(&self, size: u64) -> io::Result<()> {
+        resize(&mut self.change()?.current, index(size)?);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let State { current, synced, unsynced, .. } = &mut *self.change()?;
+        resize(synced, current.len());
+        for (offset, length) in unsynced.drain(..) {
+            let written = offset.min(current.len())..(offset + length).min(current.len());
+            synced[written.clone()].copy_from_slice(&current[written]);
+        }
+        Ok(())
+    }
+}
+
+/// `Vec::resize` goes byte by byte in the unoptimized builds that tests use.
+fn resize(bytes: &mut Vec<u8>, size: usize) {
+    bytes.truncate(size);
+    bytes.extend_from_slice(&vec![0; size - bytes.len()]);
+}

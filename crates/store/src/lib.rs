@@ -1,0 +1,51 @@
+//! The message store: signed batches, latest values, ticket revocations and an outbox on disk.
+//!
+//! A [`Store`] is one redb file in a locked folder. [`Changes`] are committed together, and are on disk when
+//! [`Store::commit`] returns. [`Rules`] limit bytes and age per channel pattern. An [`Answer`] serves a replay
+//! request page by page from any [`Log`], of which the store is one.
+//!
+//! The crate is synchronous and takes the time as an argument. It checks no signatures: batches are kept
+//! verbatim, so whoever reads them can.
+//!
+//! ```
+//! use peerchannel_store::{Changes, Limits, Log, Rules, Store};
+//! use peerchannel_wire::{ChannelName, Epoch, LoggedBatch, MeshId, NodeId, Sequence, StreamId, UnsignedBatch};
+//!
+//! # let folder = tempfile::tempdir()?;
+//! let rules = Rules::default().keep("sensors/#".parse()?, Limits::default().bytes(1 << 30));
+//! let store = Store::open(folder.path(), MeshId::from_bytes([1; 32]), rules)?;
+//!
+//! let (origin, epoch) = (NodeId::from_bytes([2; 32]), Epoch::new(1).expect("in range"));
+//! let stream = StreamId { origin, epoch, channel: ChannelName::new("sensors/attic")? };
+//! let (first, now_ms) = (Sequence::ZERO.next(), 1_000);
+//! let batch = UnsignedBatch::new(first, now_ms, vec!["21.5".into()]).expect("not empty").sign(None);
+//!
+//! let mut changes = Changes::default();
+//! changes.append(LoggedBatch { stream: stream.clone(), batch: batch.into(), stored_ms: 0 });
+//! store.commit(&changes, now_ms)?;
+//! assert!(store.batch(&stream, first)?.is_some_and(|found| found.batch.count() == 1));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+mod error;
+mod rules;
+
+mod changes;
+mod store;
+
+mod answer;
+mod log;
+
+mod disk;
+mod folder;
+mod read;
+mod schema;
+mod write;
+
+pub use answer::Answer;
+pub use changes::{Changes, Committed, OutboxEntry};
+pub use disk::{Disk, SimulatedDisk};
+pub use error::StoreError;
+pub use log::{Head, Log, Page, ValueKey, ValueStamp};
+pub use rules::{Limits, Rules};
+pub use store::{Store, Usage};

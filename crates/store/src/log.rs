@@ -1,0 +1,100 @@
+//! Read access to batches and latest values, whether they are on disk or in memory.
+
+use bytes::Bytes;
+use peerchannel_wire::{
+    Batch, ChannelName, Channels, Epoch, Listed, LoggedBatch, NodeId, PublisherRecord, ReplayEnd,
+    ReplayQuery, Sequence, StreamId,
+};
+
+use crate::error::StoreError;
+
+/// Batches by stream, and latest values by key. The content may change between any two calls.
+///
+/// Every method fails with a [`StoreError`] if the log cannot be read.
+#[expect(clippy::missing_errors_doc, reason = "the same for all methods")]
+pub trait Log {
+    /// What identifies the log and its present state.
+    fn describe(&self, channels: &Channels) -> Result<ReplayEnd, StoreError>;
+
+    /// A page of the selected streams, in an order of the log's own.
+    fn streams(
+        &self,
+        query: &ReplayQuery,
+        after: Option<&StreamId>,
+    ) -> Result<Page<Listed, StreamId>, StoreError>;
+
+    /// The batch that holds a message, or else the next one.
+    fn at_or_after(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError>;
+
+    /// The batch that holds a message, or else the previous one.
+    fn at_or_before(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError>;
+
+    /// The content of the batch that holds a message.
+    fn batch(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<LoggedBatch>, StoreError>;
+
+    /// The record of a stream's publisher.
+    fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError>;
+
+    /// A page of the selected latest values, by channel and key. Each batch has one body.
+    fn values(
+        &self,
+        query: &ReplayQuery,
+        after: Option<&ValueKey>,
+    ) -> Result<Page<(LoggedBatch, Option<PublisherRecord>), ValueKey>, StoreError>;
+}
+
+/// A channel and a key in it.
+pub type ValueKey = (ChannelName, Bytes);
+
+/// A part of a listing, which may be empty although more follows.
+#[derive(Debug)]
+pub struct Page<T, K> {
+    /// The entries.
+    pub items: Vec<T>,
+    /// After what the next page begins; `None` at the end.
+    pub next: Option<K>,
+}
+
+/// The extent and the date of a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Head {
+    /// Its first message.
+    pub first: Sequence,
+    /// Its last message.
+    pub last: Sequence,
+    /// Its publish time, in ms since 1970.
+    pub published_ms: u64,
+}
+
+impl From<&Batch> for Head {
+    fn from(batch: &Batch) -> Self {
+        Self { first: batch.first(), last: batch.last(), published_ms: batch.published_ms() }
+    }
+}
+
+/// What decides between two values of one key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ValueStamp {
+    pub(crate) origin: NodeId,
+    pub(crate) epoch: Epoch,
+    pub(crate) sequence: Sequence,
+    pub(crate) published_ms: u64,
+}
+
+impl ValueStamp {
+    /// The stamp of one message of a batch.
+    #[must_use]
+    pub const fn new(stream: &StreamId, batch: &Batch, sequence: Sequence) -> Self {
+        Self { origin: stream.origin, epoch: stream.epoch, sequence, published_ms: batch.published_ms() }
+    }
+
+    /// A publisher's later value beats its earlier one, whatever its clock said. Between publishers, the
+    /// later publish time wins.
+    #[must_use]
+    pub fn supersedes(&self, other: &Self) -> bool {
+        if self.origin == other.origin {
+            return (self.epoch, self.sequence) > (other.epoch, other.sequence);
+        }
+        (self.published_ms, self.origin) > (other.published_ms, other.origin)
+    }
+}

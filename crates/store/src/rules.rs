@@ -1,0 +1,145 @@
+//! Which channels a store keeps, and how much of them.
+
+use std::time::Duration;
+
+use peerchannel_wire::{ChannelName, ChannelPattern, Channels};
+
+/// Latest values may take this part of a rule's bytes, beside its messages: the same as in memory.
+const VALUES_SHARE: u64 = 8;
+
+/// Latest values may always take this many bytes, so that a rule can keep values and no history.
+const VALUE_BYTES_MIN: u64 = 8 << 20;
+
+/// Bytes for the positions of streams that have expired entirely: some 100,000 of them.
+const EXPIRED_BYTES: u64 = 32 << 20;
+
+/// How much is kept of all channels of one rule together. The oldest batches go first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    bytes: u64,
+    age: Option<Duration>,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { bytes: 10 << 30, age: None }
+    }
+}
+
+impl Limits {
+    /// The most bytes of messages. Latest values may take an eighth more, and at least 8 MiB.
+    /// Default: 10 GiB.
+    #[must_use]
+    pub const fn bytes(mut self, bytes: u64) -> Self {
+        self.bytes = bytes;
+        self
+    }
+
+    /// How long a message is kept after an archive first stored it. Latest values do not age.
+    /// Default: no limit.
+    #[must_use]
+    pub const fn age(mut self, age: Duration) -> Self {
+        self.age = Some(age);
+        self
+    }
+}
+
+/// The channels that a store keeps. The first rule that matches a channel applies.
+///
+/// The default keeps none, which suits an outbox. Messages that an earlier run stored, and that no rule
+/// matches, stay.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Rules(Vec<(Channels, Limits)>);
+
+/// Entries that share a byte budget and expire in one order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pool {
+    /// Streams of which only the position is left.
+    Expired,
+    /// By the index of their rule, if one matches.
+    Messages(Option<usize>),
+    Values(Option<usize>),
+}
+
+impl Rules {
+    /// Also keeps the channels that match a pattern. Default: none.
+    #[must_use]
+    pub fn keep(mut self, pattern: ChannelPattern, limits: Limits) -> Self {
+        self.0.push((Channels::Matching(pattern), limits));
+        self
+    }
+
+    /// Also keeps every other channel. Default: none.
+    #[must_use]
+    pub fn keep_all(mut self, limits: Limits) -> Self {
+        self.0.push((Channels::All, limits));
+        self
+    }
+
+    /// Whether a channel is kept.
+    #[must_use]
+    pub fn keeps(&self, channel: &ChannelName) -> bool {
+        self.index_of(channel).is_some()
+    }
+
+    /// The channels of each rule.
+    pub fn channels(&self) -> impl Iterator<Item = &Channels> {
+        self.0.iter().map(|(channels, _)| channels)
+    }
+
+    /// Whether no channel is kept.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn index_of(&self, channel: &ChannelName) -> Option<usize> {
+        self.0.iter().position(|(channels, _)| channels.contains(channel))
+    }
+
+    /// Every pool that has limits.
+    pub(crate) fn pools(&self) -> impl Iterator<Item = (Pool, u64, Option<Duration>)> {
+        let of_rule = |(index, (_, limits)): (usize, &(Channels, Limits))| {
+            let values = VALUE_BYTES_MIN.max(limits.bytes / VALUES_SHARE);
+            [
+                (Pool::Messages(Some(index)), limits.bytes, limits.age),
+                (Pool::Values(Some(index)), values, None),
+            ]
+        };
+        self.0.iter().enumerate().flat_map(of_rule).chain([(Pool::Expired, EXPIRED_BYTES, None)])
+    }
+
+    /// Changes when a channel may fall under another rule.
+    pub(crate) fn fingerprint(&self) -> Vec<u8> {
+        let mut hasher = blake3::Hasher::new();
+        for channels in self.channels() {
+            if let Channels::Matching(pattern) = channels {
+                hasher.update(pattern.as_str().as_bytes());
+            }
+            hasher.update(&[0]);
+        }
+        hasher.finalize().as_bytes().to_vec()
+    }
+}
+
+impl Pool {
+    /// Its number on disk.
+    pub(crate) const fn number(self) -> u64 {
+        match self {
+            Self::Expired => 0,
+            Self::Messages(None) => 1,
+            Self::Values(None) => 2,
+            Self::Messages(Some(rule)) => 3 + 2 * rule as u64,
+            Self::Values(Some(rule)) => 4 + 2 * rule as u64,
+        }
+    }
+
+    /// The pool of the same kind as a numbered one, under another rule.
+    pub(crate) const fn like(number: u64, rule: Option<usize>) -> Self {
+        match number {
+            0 => Self::Expired,
+            _ if number % 2 == 1 => Self::Messages(rule),
+            _ => Self::Values(rule),
+        }
+    }
+}

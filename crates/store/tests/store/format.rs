@@ -1,0 +1,75 @@
+//! Every release opens the store in `golden/format-1` with all that is in it.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use peerchannel_store::{Changes, Limits, Log as _, OutboxEntry, Rules, Store};
+use peerchannel_wire::{GrantId, MemberFacts, MemberName, PublisherRecord, Revocation, Signature};
+
+use crate::common::{MESH, batch, changes, history, seq, stream, values};
+
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/format-1");
+const REVOKED: Revocation = Revocation { grant: GrantId::from_bytes([4; 16]), expires_ms: 9000 };
+
+fn rules() -> Rules {
+    let brief = Limits::default().age(Duration::from_secs(1));
+    Rules::default().keep("brief/#".parse().expect("a pattern"), brief).keep_all(Limits::default())
+}
+
+fn publisher() -> PublisherRecord {
+    let ann = stream(1, "a");
+    let facts = MemberFacts::new(ann.origin, ann.epoch, 0, MemberName::new("ann").expect("a name"));
+    PublisherRecord { record: facts.unsigned().sign(Signature::from_bytes([3; 64])), seen_ms: 11 }
+}
+
+fn outbox() -> Vec<(u64, OutboxEntry)> {
+    let ann = stream(1, "a");
+    let entry =
+        OutboxEntry { channel: ann.channel, key: "k".into(), payload: "unsent".into(), sent_as: None };
+    vec![(1, OutboxEntry { sent_as: Some((ann.origin, ann.epoch, seq(6))), ..entry.clone() }), (2, entry)]
+}
+
+fn fill(store: &Store) {
+    let mut first = changes([
+        batch(&stream(1, "a"), 1, 10, &["one", "k=two"]),
+        batch(&stream(1, "a"), 5, 30, &[&"x".repeat(9000)]),
+        batch(&stream(2, "brief/old"), 1, 20, &["gone="]),
+    ]);
+    first.describe(publisher());
+    first.revoke(REVOKED);
+    outbox().into_iter().for_each(|(id, entry)| first.put_outbox(id, entry));
+    store.commit(&first, 1000).expect("a commit");
+    store.commit(&changes([batch(&stream(2, "brief/new"), 1, 40, &["recent"])]), 2000).expect("a commit");
+}
+
+fn check(folder: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    let store = Store::open(folder, MESH, rules())?;
+    assert_eq!(history(&store), ["one", "two", &"x".repeat(9000), "recent"]);
+    assert_eq!(values(&store), ["two", ""]);
+    assert_eq!(store.stream(&stream(1, "a"))?.held.to_bounds(), [1, 2, 5, 5]);
+    assert_eq!(store.stream(&stream(2, "brief/old"))?.expired, seq(1));
+    assert_eq!(store.publisher(&stream(1, "a"))?, Some(publisher()));
+    assert_eq!((store.revocations()?, store.outbox(0)?), (vec![REVOKED], outbox()));
+    let usage = store.usage()?;
+    assert_eq!((usage.outbox_next, usage.outbox_bytes), (3, 2 * outbox()[0].1.cost()));
+    store.commit(&Changes::default(), 3000)?;
+    assert_eq!(history(&store).len(), 3, "the order of eviction is intact");
+    Ok(())
+}
+
+#[test]
+fn a_store_of_format_1_opens_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    for file in ["format", "messages.redb"] {
+        fs::write(folder.path().join(file), fs::read(Path::new(GOLDEN).join(file)).unwrap()).unwrap();
+    }
+    check(folder.path()).unwrap();
+}
+
+#[test]
+fn a_new_store_with_the_same_content_reads_the_same() {
+    let folder = tempfile::tempdir().unwrap();
+    fill(&Store::open(folder.path(), MESH, rules()).unwrap());
+    check(folder.path()).unwrap();
+}

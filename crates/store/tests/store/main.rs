@@ -1,0 +1,7 @@
+//! The message store through its public API.
+
+mod common;
+mod faults;
+mod format;
+mod history;
+mod limits;
