@@ -41,6 +41,9 @@
 //!   own. [`Mesh::channel_of`] is for protobuf messages.
 //! * [`Subscription::history`](Subscribed::history): a subscription may begin with the last
 //!   messages, or go on where an earlier one ended, in another life of the program too.
+//! * [`Mesh::subscribe_matching`] takes a pattern with MQTT's wildcards, such as `sensors/#`.
+//! * [`Join::store`] makes a member an archive, whose history survives restarts, and gives it an outbox.
+//!   [`Published::stored`] waits until a message is on disk.
 //! * [`Mesh::send_direct`] reaches one member alone. [`Channel::request`] asks one and returns its
 //!   reply, [`request_any`](Channel::request_any) whoever answers first, and
 //!   [`request_all`](Channel::request_all) everybody.
@@ -106,7 +109,7 @@ pub use types::{
     InviteError, JoinError, Lane, LeaveError, Left, MemberInfo, MeshEvent, MeshSize, MeshStats, Message,
     MetadataError, NeighborInfo, NetworkReport, PathReport, Printable, PublishError, Reached, Refusal,
     RelayInfo, ReloadError, ReplyError, RequestError, ResolverInfo, Result, RevokeError, StartError, Status,
-    StreamError, TicketRefusal, neighbor_loss_text,
+    StoreOptions, StoredError, StreamError, TicketRefusal, neighbor_loss_text,
 };
 
 pub use bytes::Bytes;
@@ -120,10 +123,12 @@ pub use peerchannel_security::{
     Applicant, CertificateError, CertificateFault, GrantError, Identity, IdentityError, PasswordError,
     StretchError, X509File,
 };
+pub use peerchannel_store::{Disk, Limits, SimulatedDisk, StoreError, Usage as StoreUsage};
 pub use peerchannel_transport::{BindError, CongestionControl, DatagramSocket, Path};
 pub use peerchannel_wire::{
-    ChannelName, Cursor, DisconnectReason, Epoch, Features, MemberName, MemberStatus, MeshId, MeshName,
-    NameError, NodeId, ParseCursorError, ParseNodeIdError, ParseTicketError, Sequence, Ticket, TicketError,
+    ChannelName, ChannelPattern, Channels, Cursor, DisconnectReason, Epoch, Features, MemberName,
+    MemberStatus, MeshId, MeshName, NameError, NodeId, ParseCursorError, ParseNodeIdError, ParseTicketError,
+    PatternError, Sequence, Ticket, TicketError,
 };
 pub use prost;
 

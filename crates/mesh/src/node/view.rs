@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use peerchannel_wire::{Features, LinkKind, MemberName, MemberRecord, MemberStatus, NodeId};
+use peerchannel_wire::{Epoch, Features, LinkKind, MemberName, MemberRecord, MemberStatus, NodeId};
 
 use super::Node;
 use crate::context::Leaving;
@@ -107,6 +107,12 @@ impl Node {
     #[must_use]
     pub fn record_of(&self, node: NodeId) -> Option<&MemberRecord> {
         self.membership.members().get(node).map(|member| &member.record)
+    }
+
+    /// This node's present join.
+    #[must_use]
+    pub const fn epoch(&self) -> Epoch {
+        self.cx.me.epoch
     }
 
     /// This node's own record, once it is signed.

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_mesh::{Filter, Priority, PublishError as Rejection, VOLATILE_LIFETIME};
-use peerchannel_wire::{ChannelName, Epoch, NameError, NodeId, Sequence};
-use tokio::sync::{mpsc, oneshot, watch};
+use peerchannel_wire::{ChannelName, Channels, NameError, NodeId};
+use tokio::sync::mpsc;
 
-use super::approach::approach;
+use super::published::{Published, Sent};
 use super::publisher::Publisher;
 use super::request::{Question, Request, RequestAll, RequestAny, Requests};
 use super::streams::Streams;
 use super::subscription::Subscription;
-use crate::driver::{Accepted, Command, Commitment, DriverHandle, PublishLane, WhenBusy};
+use crate::driver::{Accepted, Command, DriverHandle, PublishLane, WhenBusy, approach};
 use crate::net::{MemberStream, stream};
-use crate::types::{CommitError, DeliveryError, Incomplete, Left, PublishError, Reached, StreamError};
+use crate::types::{Incomplete, Left, PublishError, StreamError};
 
 /// A named path inside a mesh. Cheap to clone; counts as a handle of the mesh.
 ///
@@ -163,7 +163,7 @@ impl Channel {
     /// members that keep up have not taken enough of what was published before: those are the
     /// ones that take 64 KiB/s, wherever they are in the mesh. Callers that wait are served in
     /// their order. Without a neighbor yet, messages are held for the first
-    /// one, up to `held_alone_bytes`.
+    /// one, up to `held_alone_bytes`; or, with a [store](crate::Join::store), synced to its outbox.
     ///
     /// Cancel safe: a message whose future is dropped before it returned either was accepted
     /// or is not published at all.
@@ -173,7 +173,7 @@ impl Channel {
     pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: Bytes::new() };
         let accepted = self.order(payload.into(), lane, WhenBusy::Wait).await?;
-        Ok(self.published(accepted))
+        Ok(Published::new(accepted, &self.driver))
     }
 
     /// Like [`publish`](Self::publish), but fails at once where that would wait. Cancel safe, as that.
@@ -183,7 +183,7 @@ impl Channel {
     pub async fn try_publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: Bytes::new() };
         let accepted = self.order(payload.into(), lane, WhenBusy::Fail).await?;
-        Ok(self.published(accepted))
+        Ok(Published::new(accepted, &self.driver))
     }
 
     /// Publishes the value of a key: a message like any other, and members remember the last one
@@ -219,7 +219,7 @@ impl Channel {
     ) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: key.into() };
         let accepted = self.order(payload.into(), lane, WhenBusy::Wait).await?;
-        Ok(self.published(accepted))
+        Ok(Published::new(accepted, &self.driver))
     }
 
     /// Publishes a message to the nodes within `hops` links only; 0 is this node alone (which
@@ -279,10 +279,10 @@ impl Channel {
     pub fn subscribe(&self) -> Subscription {
         let registry = self.driver.registry();
         let receiver = match &self.name {
-            Ok(name) => registry.messages(Some(name), self.largest),
+            Ok(name) => registry.messages(&Channels::One(name.clone()), self.largest),
             Err(error) => registry.failed(Incomplete::invalid_channel(error.clone())),
         };
-        Subscription::new(receiver, self.driver.clone(), Some(self.name.clone()))
+        Subscription::new(receiver, self.driver.clone(), self.name.clone().map(Channels::One))
     }
 
     /// Opens a stream of bytes to one member: for a file, a call, a protocol of the application's
@@ -310,7 +310,7 @@ impl Channel {
     /// ```
     pub async fn open_stream(&self, member: NodeId) -> Result<MemberStream, StreamError> {
         let channel = self.name.clone()?;
-        stream::open(approach(&self.driver, member).await?, &channel).await
+        stream::open(approach(&self.driver.weak_commands(), member).await?, &channel).await
     }
 
     /// Takes the streams that others open to this node in this channel. Nobody can open one
@@ -397,17 +397,6 @@ impl Channel {
         &self.driver
     }
 
-    fn published(&self, accepted: Accepted) -> Published {
-        Published {
-            epoch: accepted.published.stream.epoch,
-            sequence: accepted.published.sequence,
-            channel: accepted.published.stream.channel,
-            position: accepted.position,
-            commitment: accepted.commitment,
-            commands: self.driver.weak_commands(),
-        }
-    }
-
     async fn order(
         &self,
         payload: Bytes,
@@ -432,98 +421,4 @@ impl fmt::Debug for Channel {
 /// A receiver that yields nothing, for a channel whose name is invalid.
 fn ended<T>() -> mpsc::Receiver<T> {
     mpsc::channel(1).1
-}
-
-/// An accepted message of this node.
-///
-/// If the node [rejoins](crate::MeshEvent::Rejoined) before the message is committed, receivers see
-/// another epoch and sequence than these. The methods still refer to the same message.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct Published {
-    /// This node's join.
-    pub epoch: Epoch,
-    /// The message's number in the channel; zero if the propagation filter kept it on this
-    /// node.
-    pub sequence: Sequence,
-    position: Sequence,
-    channel: ChannelName,
-    commitment: Option<watch::Receiver<Commitment>>,
-    // Weak: to remember a message is not to take part.
-    commands: mpsc::WeakSender<Command>,
-}
-
-/// How long [`Published::delivered`] waits for members that do not have the message.
-const DELIVERED_WITHIN: Duration = Duration::from_secs(10);
-
-impl Published {
-    /// Waits until the message is *committed*: a custodian, which is another member that stays
-    /// ([`Join::role`](crate::Join::role)), has it, so this node may exit. While there is none this
-    /// keeps waiting; add a timeout if needed. Returns at once for a message that the propagation
-    /// filter kept on this node. Cancel safe.
-    ///
-    /// # Errors
-    /// [`CommitError::Left`] if the mesh was left before.
-    pub async fn committed(&self) -> Result<(), CommitError> {
-        let Some(mut commitment) = self.commitment.clone() else { return Ok(()) };
-        match commitment.wait_for(|commitment| commitment.through >= self.position).await {
-            Ok(_) => Ok(()),
-            Err(_) => Err(CommitError::Left),
-        }
-    }
-
-    /// Waits until every member has the message, at most 10 s, and tells how many do.
-    ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
-    /// let published = mesh.channel("chat").publish("hello").await?;
-    /// println!("{}", published.delivered().await?); // reached 12 of 12
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// The members are asked, which costs each some 90 bytes: of many messages in a row the last
-    /// one is worth asking about, as every member has them in order. See
-    /// [`delivered_within`](Self::delivered_within). Cancel safe.
-    ///
-    /// # Errors
-    /// [`DeliveryError`].
-    pub async fn delivered(&self) -> Result<Reached, DeliveryError> {
-        self.delivered_within(DELIVERED_WITHIN).await
-    }
-
-    /// Like [`delivered`](Self::delivered) with a time limit of one's own. With none at all it
-    /// does not wait even for the first answers.
-    ///
-    /// A member has the message when its node does, whether a program there reads it or not. While
-    /// this node has no neighbor the message is held for the first one, and this waits. Cancel safe.
-    ///
-    /// # Errors
-    /// [`DeliveryError`].
-    pub async fn delivered_within(&self, within: Duration) -> Result<Reached, DeliveryError> {
-        let (reply, answer) = oneshot::channel();
-        let (channel, sequence) = (self.channel.clone(), self.position);
-        let command = Command::CountMembersWith { channel, sequence, within, reply };
-        // Not held while waiting: that would keep the mesh joined.
-        let commands = self.commands.upgrade().ok_or(Left)?;
-        commands.send(command).await.map_err(|_| Left)?;
-        drop(commands);
-        answer.await.map_err(|_| Left)?
-    }
-}
-
-/// A message sent outside the reliable sequence: nothing more will be known about it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Sent {
-    /// This node's join.
-    pub epoch: Epoch,
-    /// The message's number in the channel and lane.
-    pub sequence: Sequence,
-}
-
-impl Sent {
-    const fn new(accepted: &Accepted) -> Self {
-        Self { epoch: accepted.published.stream.epoch, sequence: accepted.published.sequence }
-    }
 }

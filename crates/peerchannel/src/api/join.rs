@@ -3,7 +3,7 @@
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use super::mesh::Mesh;
 use super::node::NodeOptions;
 use crate::driver::{self, CertificateFiles, CheckedChoice, ResolverChoice, Secret};
 use crate::net::LocalNode;
-use crate::types::{Config, JoinError};
+use crate::types::{Config, JoinError, StoreOptions};
 
 /// How to join a mesh: options, then `.await`.
 ///
@@ -59,6 +59,7 @@ pub struct Join {
     config: Config,
     echo: Option<bool>,
     role: Role,
+    store: Option<StoreOptions>,
 }
 
 impl Join {
@@ -79,6 +80,7 @@ impl Join {
             config: Config::default(),
             echo: None,
             role: Role::Auto,
+            store: None,
         }
     }
 
@@ -266,6 +268,30 @@ impl Join {
         self
     }
 
+    /// Keeps messages on disk, in a folder that is created if it is missing and locked while in use.
+    /// Default: memory only.
+    ///
+    /// The node becomes an *archive*: it stores every channel (up to 10 GiB), fetches what it has missed,
+    /// and serves [history](crate::Subscription::history) to all members. It also gets an *outbox*: what
+    /// it publishes without a neighbor is synced before `publish` returns, and is sent once by this run or
+    /// a later one. A [`Role::Transient`] has only the outbox.
+    ///
+    /// ```no_run
+    /// # async fn example(password: &str) -> peerchannel::Result<()> {
+    /// let mesh = peerchannel::Mesh::join("plant").password(password).store("plant-archive").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn store(self, folder: impl AsRef<Path>) -> Self {
+        self.store_with(StoreOptions::new(folder))
+    }
+
+    /// Like [`store`](Self::store), with a choice of channels and limits. Default: memory only.
+    pub fn store_with(mut self, options: StoreOptions) -> Self {
+        self.store = Some(options);
+        self
+    }
+
     fn of_node(mut self, option: &'static str) -> Self {
         self.option_of_node.get_or_insert(option);
         self
@@ -314,6 +340,7 @@ impl Join {
             config,
             private,
             role: self.role,
+            store: self.store,
         };
         driver::start(node, plan).await.map(Mesh::new)
     }

@@ -8,8 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_mesh::Filter;
 use peerchannel_security::Password;
+use peerchannel_store::{StoreError, Usage};
 use peerchannel_wire::{
-    ChannelName, CredentialKind, Epoch, MemberName, MeshId, MeshName, NameError, NodeId, Revocation, Ticket,
+    ChannelName, ChannelPattern, Channels, CredentialKind, Epoch, MemberName, MeshId, MeshName, NameError,
+    NodeId, PatternError, Revocation, Ticket,
 };
 use tokio::sync::oneshot;
 
@@ -90,18 +92,64 @@ impl Mesh {
 
     /// Subscribes to the messages of every channel; see [`Channel::subscribe`].
     pub fn subscribe_all(&self) -> Subscription {
-        Subscription::new(self.driver.registry().messages(None, usize::MAX), self.driver.clone(), None)
+        Subscription::new(
+            self.driver.registry().messages(&Channels::All, usize::MAX),
+            self.driver.clone(),
+            Ok(Channels::All),
+        )
+    }
+
+    /// Subscribes to the channels that match a pattern with MQTT's wildcards; see [`ChannelPattern`].
+    /// [History](Subscription::history), latest values and cursors work as for one channel.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// let mut readings = mesh.subscribe_matching("sensors/+/temperature")?;
+    /// while let Some(reading) = readings.next().await.and_then(peerchannel::Incoming::message) {
+    ///     println!("{}: {}", reading.channel, reading.text());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`PatternError`] says what is wrong with the pattern.
+    pub fn subscribe_matching(&self, pattern: impl AsRef<str>) -> Result<Subscription, PatternError> {
+        let channels = Channels::Matching(ChannelPattern::new(pattern.as_ref())?);
+        let receiver = self.driver.registry().messages(&channels, usize::MAX);
+        Ok(Subscription::new(receiver, self.driver.clone(), Ok(channels)))
+    }
+
+    /// Waits until the [outbox](Join::store) is empty: a custodian has each of its messages, and so has an
+    /// archive if the mesh has one for the channel. Returns at once without a store. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`]. What is left in the outbox is sent by the next run.
+    pub async fn flush_outbox(&self) -> Result<(), Left> {
+        let durable = self.driver.durable();
+        match durable.outbox() {
+            Some(outbox) => outbox.flushed(durable.host()).await,
+            None => Ok(()),
+        }
+    }
+
+    /// How much this node's [store](Join::store) holds; `None` if it has none. Cancel safe.
+    ///
+    /// # Errors
+    /// [`StoreError`] if it cannot be read, or the mesh was left.
+    pub async fn store_usage(&self) -> Result<Option<Usage>, StoreError> {
+        self.driver.durable().usage().await
     }
 
     /// Subscribes to what happens in the mesh. The first subscription begins with the join,
     /// later ones with the call.
     pub fn events(&self) -> Events {
-        Events::new(self.driver.registry().events(), self.driver.clone(), None)
+        Events::new(self.driver.registry().events(), self.driver.clone(), Ok(Channels::All))
     }
 
     /// Subscribes to direct messages to this node.
     pub fn directs(&self) -> Directs {
-        Directs::new(self.driver.registry().directs(), self.driver.clone(), None)
+        Directs::new(self.driver.registry().directs(), self.driver.clone(), Ok(Channels::All))
     }
 
     /// Sends a message of at most 32 KiB to one member alone and waits until its node

@@ -8,21 +8,22 @@
 //!   [`Published`] holds only a weak sender.
 //! * The core is reached only through that handle.
 
-mod approach;
 mod channel;
 mod join;
 mod mesh;
 mod node;
+mod published;
 mod publisher;
 mod request;
 mod streams;
 mod subscription;
 mod typed;
 
-pub use self::channel::{Channel, Published, Sent};
+pub use self::channel::Channel;
 pub use self::join::Join;
 pub use self::mesh::Mesh;
 pub use self::node::{Node, NodeOptions};
+pub use self::published::{Published, Sent};
 pub use self::publisher::Publisher;
 pub use self::request::{IncomingRequest, Replies, Reply, Request, RequestAll, RequestAny, Requests};
 pub use self::streams::Streams;

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::{ChannelName, NameError};
 
-use super::channel::{Channel, Published, Sent};
+use super::channel::Channel;
+use super::published::{Published, Sent};
 use crate::types::PublishError;
 
 /// A handle of a channel that can publish and nothing else. Cheap to clone; counts as a handle of

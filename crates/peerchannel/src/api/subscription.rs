@@ -4,14 +4,15 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 use peerchannel_mesh::{History, Reader};
-use peerchannel_wire::{ChannelName, Cursor, NameError};
+use peerchannel_wire::{Channels, Cursor, NameError};
 
-use crate::dispatch::QueueReceiver;
+use crate::dispatch::{Next, Prelude, QueueReceiver};
 use crate::driver::{Begun, Command, DriverHandle};
+use crate::platform::wall_ms;
 use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
 
 /// Items of one mesh as they come: messages, events or direct messages.
@@ -26,10 +27,10 @@ pub struct Subscribed<T> {
     receiver: QueueReceiver<T>,
     // Keeps the mesh joined.
     driver: DriverHandle,
-    // Whose messages it yields; `None`: not those of one channel.
-    channel: Option<Result<ChannelName, NameError>>,
+    // Whose messages it yields.
+    channels: Result<Channels, NameError>,
     // Only of one that began with history.
-    progress: Option<Progress>,
+    progress: Option<Box<Progress<T>>>,
 }
 
 /// A subscription to messages.
@@ -42,7 +43,11 @@ pub type Events = Subscribed<MeshEvent>;
 pub type Directs = Subscribed<IncomingDirect>;
 
 /// How far a subscription was read.
-struct Progress {
+struct Progress<T> {
+    // Until the queue is next.
+    prelude: Option<Prelude<T>>,
+    // All history was replayed and read, so the cursor may forget old streams.
+    compacts: bool,
     start: Arc<OnceLock<Reader>>,
     // From the first item on.
     reader: Option<Reader>,
@@ -56,35 +61,58 @@ impl<T> Subscribed<T> {
     pub(crate) const fn new(
         receiver: QueueReceiver<T>,
         driver: DriverHandle,
-        channel: Option<Result<ChannelName, NameError>>,
+        channels: Result<Channels, NameError>,
     ) -> Self {
-        Self { receiver, driver, channel, progress: None }
+        Self { receiver, driver, channels, progress: None }
     }
 
     /// Waits for the next item; `None` when the mesh was left and everything was read.
     ///
     /// Cancel safe: dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<T> {
-        poll_fn(|context| self.poll(context)).await
+        poll_fn(|context| self.poll(Some(context))).await
     }
 
     /// The next item if one is there now.
     pub fn try_next(&mut self) -> Option<T> {
-        loop {
-            let item = self.receiver.try_next()?;
-            if self.is_news(&item) {
-                return Some(item);
-            }
+        match self.poll(None) {
+            Poll::Ready(next) => next,
+            Poll::Pending => None,
         }
     }
 
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<T>> {
+    /// Without a context, no task is woken later.
+    fn poll(&mut self, mut context: Option<&mut Context<'_>>) -> Poll<Option<T>> {
         loop {
-            let next = std::task::ready!(self.receiver.poll_next(context));
+            let next = match ready!(self.poll_prelude(context.as_deref_mut())) {
+                Some(item) => Some(item),
+                None => match &mut context {
+                    Some(context) => ready!(self.receiver.poll_next(context)),
+                    None => self.receiver.try_next(),
+                },
+            };
             if next.as_ref().is_none_or(|item| self.is_news(item)) {
                 return Poll::Ready(next);
             }
         }
+    }
+
+    /// The next replayed item; `None` once the queue is next.
+    fn poll_prelude(&mut self, mut context: Option<&mut Context<'_>>) -> Poll<Option<T>> {
+        while let Some(progress) = &mut self.progress
+            && let Some(prelude) = &mut progress.prelude
+        {
+            match ready!(prelude.poll_next(context.as_deref_mut())) {
+                Next::Item(item) => return Poll::Ready(Some(item)),
+                Next::Start(reader) => (progress.reader, progress.latest) = (Some(*reader), false),
+                Next::Live { receiver, complete } => {
+                    receiver.inherit(&self.receiver);
+                    (self.receiver, progress.prelude, progress.compacts) = (receiver, None, complete);
+                }
+                Next::Abandoned => progress.prelude = None,
+            }
+        }
+        Poll::Ready(None)
     }
 
     fn is_news(&mut self, item: &T) -> bool {
@@ -92,7 +120,12 @@ impl<T> Subscribed<T> {
         if progress.reader.is_none() {
             progress.reader = progress.start.get().cloned();
         }
-        progress.reader.as_mut().is_none_or(|reader| self.receiver.read(item, reader))
+        let Some(reader) = &mut progress.reader else { return true };
+        let is_news = self.receiver.read(item, reader);
+        if progress.compacts {
+            reader.compact(wall_ms);
+        }
+        is_news
     }
 }
 
@@ -126,9 +159,12 @@ impl Subscribed<Incoming> {
     /// Drain a lossless subscription this way before leaving the mesh, which frees retention.
     pub fn close(&mut self) {
         self.receiver.drain();
+        if let Some(prelude) = self.progress.as_mut().and_then(|progress| progress.prelude.as_mut()) {
+            prelude.close();
+        }
     }
 
-    /// Lets a subscription to a channel begin earlier: with its last messages, with those of a
+    /// Lets a subscription to a channel or a pattern begin earlier: with its last messages, with those of a
     /// while, or after those that an earlier subscription read, in another life of the program
     /// too.
     ///
@@ -151,7 +187,12 @@ impl Subscribed<Incoming> {
     /// # }
     /// ```
     ///
-    /// History is what this node and its neighbors still retain: the youngest 64 MiB of the mesh,
+    /// Where the mesh has an [archive](crate::Join::store), and for patterns, history is streamed at the
+    /// reader's pace from the archives and the neighbors, however long it is. Each stream is in order, and
+    /// streams are merged by publish time where one source has them all. Latest values come in the order
+    /// of channel and key. The limits below do not apply then.
+    ///
+    /// Otherwise history is what this node and its neighbors still retain: the youngest 64 MiB of the mesh,
     /// of which a subscription begins with at most half of
     /// [`subscription_bytes`](crate::Config::subscription_bytes), each message counting 256 bytes
     /// beyond its own (fewer than 32,768 by default). Its messages say so
@@ -179,11 +220,16 @@ impl Subscribed<Incoming> {
     /// # Errors
     /// [`HistoryError`].
     pub async fn history(self, history: History) -> Result<Self, HistoryError> {
-        let Self { receiver: before, driver, channel, .. } = self;
+        let Self { receiver: before, driver, channels, .. } = self;
         let (largest, lossless) = (before.largest(), before.is_lossless());
-        let name = channel.clone().ok_or(HistoryError::AllChannels)??;
+        let channels = channels?;
+        let name = match &channels {
+            Channels::All => return Err(HistoryError::AllChannels),
+            Channels::Matching(pattern) => pattern.as_name(),
+            Channels::One(name) => name,
+        };
         let from = match &history {
-            History::From(cursor) if cursor.channel != name => {
+            History::From(cursor) if cursor.channel != *name => {
                 let (cursor, channel) = (cursor.channel.to_string(), name.to_string());
                 return Err(HistoryError::OtherChannel { cursor, channel });
             }
@@ -191,9 +237,12 @@ impl Subscribed<Incoming> {
             _ => None,
         };
         let latest = history == History::Latest;
-        let begin = |reply| Command::History { channel: name, largest, lossless, history, reply };
-        let Begun { receiver, start } = driver.ask(begin).await?;
-        Ok(Self { receiver, driver, channel, progress: Some(Progress { start, reader: None, from, latest }) })
+        let begin =
+            |reply| Command::History { channels: channels.clone(), largest, lossless, history, reply };
+        let Begun { prelude, receiver, start } = driver.ask(begin).await?;
+        let progress =
+            Progress { prelude: Some(prelude), compacts: false, start, reader: None, from, latest };
+        Ok(Self { receiver, driver, channels: Ok(channels), progress: Some(Box::new(progress)) })
     }
 
     /// How far it was read: what to store to go on from here by [`History::From`].
@@ -219,7 +268,7 @@ impl<T> Stream for Subscribed<T> {
     type Item = T;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
-        self.poll(context)
+        self.poll(Some(context))
     }
 }
 

@@ -10,7 +10,8 @@ use futures_core::Stream;
 use peerchannel_mesh::History;
 use peerchannel_wire::Cursor;
 
-use super::channel::{Channel, Published};
+use super::channel::Channel;
+use super::published::Published;
 use super::subscription::Subscription;
 use crate::types::{Gap, HistoryError, Incoming, Incomplete, Message, PublishError};
 

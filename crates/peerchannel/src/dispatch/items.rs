@@ -92,9 +92,13 @@ impl Queued for Incoming {
                 let published = message.published.duration_since(UNIX_EPOCH).unwrap_or_default();
                 let published_ms = u64::try_from(published.as_millis()).unwrap_or(u64::MAX);
                 // What a subscription begins with comes once, whatever else counts as read.
-                reader.read(message.from, message.epoch, message.sequence, published_ms) || message.history
+                let author = reader.cursor().author(message.from, &message.channel);
+                reader.read(author, message.epoch, message.sequence, published_ms) || message.history
             }
-            Self::Gap(gap) => gap.hearsay || reader.skip(gap.from, gap.epoch, gap.last) || gap.history,
+            Self::Gap(gap) => {
+                let author = reader.cursor().author(gap.from, &gap.channel);
+                gap.hearsay || reader.skip(author, gap.epoch, gap.last) || gap.history
+            }
             Self::Message(_) | Self::Lagged(_) | Self::Incomplete(_) => true,
         }
     }

@@ -11,10 +11,12 @@
 mod backlog;
 mod feed;
 mod items;
+mod prelude;
 mod queue;
 mod registry;
 mod runs;
 
 pub(crate) use self::items::Messages;
+pub(crate) use self::prelude::{Next, Prelude, PreludeSender, Step, prelude};
 pub(crate) use self::queue::{Beginning, QueueLimits, QueueReceiver};
 pub(crate) use self::registry::Registry;

@@ -240,6 +240,17 @@ impl<T: Queued> Beginning<T> {
         lock(&self.shared).fallback = Some(item);
     }
 
+    /// Ends the queue with its fallback, because another one takes its place.
+    pub(crate) fn abandon(&self) {
+        let mut state = lock(&self.shared);
+        (state.closed, state.items, state.bytes) = (true, Items::default(), 0);
+        state.request_catch_up();
+    }
+
+    pub(crate) fn is_lossless(&self) -> bool {
+        lock(&self.shared).lossless.is_some()
+    }
+
     /// The queue begins with these, and goes on with what was held back.
     pub(crate) fn begin_with(self, first: impl IntoIterator<Item = T>) {
         let waker = {
@@ -318,6 +329,18 @@ impl<T> QueueReceiver<T> {
 
     pub(crate) fn is_lossless(&self) -> bool {
         lock(&self.shared).lossless.is_some()
+    }
+
+    /// Takes over what the reader has asked of a queue that this one replaces.
+    pub(crate) fn inherit(&self, former: &Self) {
+        let (former, mut state) = (lock(&former.shared), lock(&self.shared));
+        state.lossless.clone_from(&former.lossless);
+        state.draining = former.draining;
+    }
+
+    /// Whether items were dropped that the reader was not told of yet.
+    pub(crate) fn has_lagged(&self) -> bool {
+        lock(&self.shared).missed > 0
     }
 
     /// Ends the queue after what was offered so far.

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerchannel_mesh::{Interest, PastItem};
-use peerchannel_wire::{ChannelName, NodeId, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{ChannelName, ChannelPattern, Channels, NodeId, Sequence, StreamId, StreamRange};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -51,6 +51,8 @@ struct Subscribers {
     // The mesh was left: later subscriptions end at once.
     closed: bool,
     channels: HashMap<ChannelName, Vec<Feed>>,
+    // Few, so a message is matched against each.
+    patterns: Vec<(ChannelPattern, Vec<Feed>)>,
     all: Vec<Feed>,
     events: Vec<QueueSender<MeshEvent>>,
     directs: Vec<QueueSender<IncomingDirect>>,
@@ -76,22 +78,29 @@ impl Registry {
         Self { limits, subscribed, interest_changed, interest: Notify::new(), catch_up: Arc::default() }
     }
 
-    /// Messages of one channel; without a channel, those of all. Of at most `largest` bytes each.
-    pub(crate) fn messages(&self, channel: Option<&ChannelName>, largest: usize) -> QueueReceiver<Incoming> {
+    /// Messages of some channels, of at most `largest` bytes each.
+    pub(crate) fn messages(&self, channels: &Channels, largest: usize) -> QueueReceiver<Incoming> {
         let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
         let mut subscribed = self.lock();
         if let Some(early) = subscribed.early() {
-            early.hand_over(channel, &sender);
+            early.hand_over(channels, &sender);
         }
+        self.add_feed(&mut subscribed, channels, sender);
+        receiver
+    }
+
+    /// The same without what was delivered right after the join.
+    pub(crate) fn messages_from_now(&self, channels: &Channels, largest: usize) -> QueueReceiver<Incoming> {
+        let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
+        self.add_feed(&mut self.lock(), channels, sender);
+        receiver
+    }
+
+    fn add_feed(&self, subscribed: &mut Subscribers, channels: &Channels, sender: QueueSender<Incoming>) {
         if !subscribed.closed {
-            let list = match channel {
-                Some(channel) => subscribed.channels.entry(channel.clone()).or_default(),
-                None => &mut subscribed.all,
-            };
-            add(list, Feed::new(sender));
+            add(subscribed.list_of(channels), Feed::new(sender));
             self.interest_may_differ();
         }
-        receiver
     }
 
     /// What the history of a subscription may take: half of it, so that what comes meanwhile has room.
@@ -99,19 +108,15 @@ impl Registry {
         self.limits.bytes / 2
     }
 
-    /// Messages of one channel from now on, after something that is yet to come.
+    /// Messages of some channels from now on, after something that is yet to come.
     pub(crate) fn messages_after(
         &self,
-        channel: &ChannelName,
+        channels: &Channels,
         largest: usize,
     ) -> (Beginning<Incoming>, QueueReceiver<Incoming>) {
         let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
         let beginning = sender.hold();
-        let mut subscribed = self.lock();
-        if !subscribed.closed {
-            add(subscribed.channels.entry(channel.clone()).or_default(), Feed::new(sender));
-            self.interest_may_differ();
-        }
+        self.add_feed(&mut self.lock(), channels, sender);
         (beginning, receiver)
     }
 
@@ -147,6 +152,11 @@ impl Registry {
 
     pub(crate) fn make_lossless(&self, receiver: &QueueReceiver<Incoming>) {
         receiver.set_lossless(self.catch_up.clone());
+    }
+
+    /// Wakes the driver to tell the core how far behind its consumers are.
+    pub(crate) fn request_catch_up(&self) {
+        self.catch_up.notify_one();
     }
 
     /// Waits until [`catch_up`](Self::catch_up) has something to do. Cancel safe.
@@ -195,6 +205,11 @@ impl Registry {
         Interest::Only(subscribed.channels.keys().cloned().collect())
     }
 
+    /// The patterns that somebody takes beside those.
+    pub(crate) fn patterns(&self) -> Vec<ChannelPattern> {
+        self.lock().patterns.iter().map(|(pattern, _)| pattern.clone()).collect()
+    }
+
     /// Whether it may be another since this was asked last.
     pub(crate) fn take_interest_change(&self) -> bool {
         self.interest_changed.load(Ordering::Acquire) && self.interest_changed.swap(false, Ordering::AcqRel)
@@ -236,13 +251,13 @@ impl Registry {
         keep: impl FnOnce(&mut Early),
     ) {
         let mut subscribed = self.lock();
-        let before = (subscribed.channels.len(), subscribed.all.is_empty(), subscribed.early.is_some());
+        let before = subscribed.outline();
         if !subscribed.deliver(channel, send)
             && let Some(early) = subscribed.early()
         {
             keep(early);
         }
-        let after = (subscribed.channels.len(), subscribed.all.is_empty(), subscribed.early.is_some());
+        let after = subscribed.outline();
         if before != after {
             self.interest_may_differ();
         }
@@ -286,13 +301,43 @@ impl Registry {
 
 impl Subscribers {
     fn feeds(&mut self) -> impl Iterator<Item = &mut Feed> {
-        self.channels.values_mut().flatten().chain(&mut self.all)
+        let patterns = self.patterns.iter_mut().map(|(_, list)| list);
+        self.channels.values_mut().chain(patterns).flatten().chain(&mut self.all)
+    }
+
+    fn list_of(&mut self, channels: &Channels) -> &mut Vec<Feed> {
+        match channels {
+            Channels::All => &mut self.all,
+            Channels::One(channel) => self.channels.entry(channel.clone()).or_default(),
+            Channels::Matching(pattern) => {
+                self.patterns.retain(|(_, list)| list.iter().any(Sink::is_open));
+                let index =
+                    self.patterns.iter().position(|(other, _)| other == pattern).unwrap_or_else(|| {
+                        self.patterns.push((pattern.clone(), Vec::new()));
+                        self.patterns.len() - 1
+                    });
+                &mut self.patterns[index].1
+            }
+        }
+    }
+
+    /// Changes when a delivery has changed the node's interest.
+    fn outline(&self) -> impl PartialEq + use<> {
+        (self.channels.len(), self.patterns.len(), self.all.is_empty(), self.early.is_some())
     }
 
     /// Calls `send` for every subscription to a channel, and forgets those for which it returns `false`.
     /// Returns whether any is left.
     fn deliver(&mut self, channel: &ChannelName, mut send: impl FnMut(&mut Feed) -> bool) -> bool {
         self.all.retain_mut(&mut send);
+        let mut matched = false;
+        self.patterns.retain_mut(|(pattern, list)| {
+            if pattern.matches(channel) {
+                list.retain_mut(&mut send);
+                matched |= !list.is_empty();
+            }
+            !list.is_empty()
+        });
         if let Some(list) = self.channels.get_mut(channel) {
             list.retain_mut(send);
             if !list.is_empty() {
@@ -300,7 +345,7 @@ impl Subscribers {
             }
             self.channels.remove(channel);
         }
-        !self.all.is_empty()
+        matched || !self.all.is_empty()
     }
 
     /// What was delivered early, for as long as it is kept.
@@ -343,8 +388,8 @@ impl Early {
 
     /// To the first subscription that wants them, and to no other: nothing is heard twice by
     /// a program that replaces one subscription by another.
-    fn hand_over(&mut self, channel: Option<&ChannelName>, to: &QueueSender<Incoming>) {
-        let wanted = |other: &ChannelName| channel.is_none_or(|channel| channel == other);
+    fn hand_over(&mut self, channels: &Channels, to: &QueueSender<Incoming>) {
+        let wanted = |other: &ChannelName| channels.contains(other);
         let dropped = self.dropped.extract_if(|other, _| wanted(other));
         let missed = dropped.fold(0, |sum: u64, (_, missed)| sum.saturating_add(missed));
         if missed > 0 {
@@ -403,15 +448,17 @@ mod tests {
         for name in ["a", "a", "b"] {
             registry.deliver(&channel(name), &[Incoming::Lagged(1)]);
         }
-        let (only_a, all) =
-            (registry.messages(Some(&channel("a")), usize::MAX), registry.messages(None, usize::MAX));
+        let (only_a, all) = (
+            registry.messages(&Channels::One(channel("a")), usize::MAX),
+            registry.messages(&Channels::All, usize::MAX),
+        );
         assert_eq!((read(&only_a), read(&all)), (2, 1), "once each");
         registry.deliver(&channel("a"), &[Incoming::Lagged(1)]);
         assert_eq!((read(&only_a), read(&all)), (1, 1));
         drop((only_a, all));
         registry.deliver(&channel("b"), &[Incoming::Lagged(1)]);
         tokio::time::sleep(EARLY_FOR).await;
-        let late = registry.messages(None, usize::MAX);
+        let late = registry.messages(&Channels::All, usize::MAX);
         registry.deliver(&channel("a"), &[Incoming::Lagged(1)]);
         assert_eq!(read(&late), 1);
     }
@@ -422,10 +469,10 @@ mod tests {
         assert_eq!(registry.interest(), Interest::Everything, "nobody could subscribe yet");
         tokio::time::sleep(EARLY_FOR).await;
         assert_eq!(registry.interest(), Interest::Only([].into()));
-        let only_a = registry.messages(Some(&channel("a")), usize::MAX);
+        let only_a = registry.messages(&Channels::One(channel("a")), usize::MAX);
         assert!(registry.take_interest_change() && !registry.take_interest_change());
         assert_eq!(registry.interest(), Interest::Only([channel("a")].into()));
-        let all = registry.messages(None, usize::MAX);
+        let all = registry.messages(&Channels::All, usize::MAX);
         assert_eq!(registry.interest(), Interest::Everything);
         registry.take_interest_change();
         drop((only_a, all));
@@ -436,6 +483,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_pattern_is_of_interest_while_somebody_subscribes_to_it() {
+        let registry = registry();
+        tokio::time::sleep(EARLY_FOR).await;
+        let pattern = ChannelPattern::new("a/+").unwrap();
+        let matching = registry.messages(&Channels::Matching(pattern.clone()), usize::MAX);
+        for name in ["a/x", "a", "a/y", "b/x"] {
+            registry.deliver(&channel(name), &[Incoming::Lagged(1)]);
+        }
+        assert_eq!((read(&matching), registry.patterns()), (2, vec![pattern]));
+        assert_eq!(registry.interest(), Interest::Only([].into()));
+        registry.take_interest_change();
+        drop(matching);
+        registry.deliver(&channel("a/x"), &[Incoming::Lagged(1)]);
+        assert!(registry.take_interest_change() && registry.patterns().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn what_did_not_fit_before_the_first_subscription_is_counted() {
         let registry = Registry::new(QueueLimits { entries: 1 << 20, bytes: 1 << 30, largest: usize::MAX });
         let item = Incoming::Lagged(7);
@@ -443,8 +507,8 @@ mod tests {
         for _ in 0..fit + 3 {
             registry.deliver(&channel("a"), std::slice::from_ref(&item));
         }
-        assert_eq!(read(&registry.messages(Some(&channel("b")), usize::MAX)), 0);
-        let subscription = registry.messages(None, usize::MAX);
+        assert_eq!(read(&registry.messages(&Channels::One(channel("b")), usize::MAX)), 0);
+        let subscription = registry.messages(&Channels::All, usize::MAX);
         assert_eq!(subscription.try_next(), Some(Incoming::Lagged(3 * 7)), "of three items");
         assert_eq!(read(&subscription), fit);
     }
@@ -476,9 +540,9 @@ mod tests {
     #[test]
     fn after_the_end_every_subscription_has_ended() {
         let registry = registry();
-        let before = registry.messages(None, usize::MAX);
+        let before = registry.messages(&Channels::All, usize::MAX);
         registry.close();
-        let after = registry.messages(None, usize::MAX);
+        let after = registry.messages(&Channels::All, usize::MAX);
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         for receiver in [before, after] {
             assert_eq!(receiver.poll_next(&mut context), std::task::Poll::Ready(None));

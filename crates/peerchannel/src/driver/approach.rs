@@ -4,9 +4,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use peerchannel_wire::NodeId;
+use tokio::sync::mpsc::WeakSender;
 use tokio::time::sleep;
 
-use crate::driver::{Command, DriverHandle};
+use super::command::{Command, ask};
 use crate::net::{AdmittedStream, PeerRoute};
 use crate::types::StreamError;
 
@@ -14,8 +15,11 @@ use crate::types::StreamError;
 const HEAD_START: Duration = Duration::from_secs(1);
 
 /// A control stream to a member, over the connection there is or a new one.
-pub(crate) async fn approach(driver: &DriverHandle, member: NodeId) -> Result<AdmittedStream, StreamError> {
-    let route = async |silent| driver.ask(|reply| Command::Reach { member, silent, reply }).await;
+pub(crate) async fn approach(
+    driver: &WeakSender<Command>,
+    member: NodeId,
+) -> Result<AdmittedStream, StreamError> {
+    let route = async |silent| ask(driver, |reply| Command::Reach { member, silent, reply }).await;
     let told: PeerRoute = route(false).await??;
     let mut dialed = pin!(told.connect());
     let mut introduced = pin!(async {

@@ -16,13 +16,24 @@ pub(super) struct Consumers {
 }
 
 impl Consumers {
-    pub(super) fn catch_up(&mut self, registry: &Registry, core: &mut Node, now: Time) {
+    /// `store` has the positions of the message store, which is one more consumer.
+    pub(super) fn catch_up(
+        &mut self,
+        registry: &Registry,
+        store: HashMap<StreamId, Sequence>,
+        core: &mut Node,
+        now: Time,
+    ) {
         let unsigned = std::cell::Cell::new(false);
-        let behind = registry.catch_up(|range| {
+        let mut behind = registry.catch_up(|range| {
             let items = core.replay(range);
             unsigned.set(unsigned.get() || items.is_empty());
             items
         });
+        for (stream, position) in store {
+            let slowest = behind.entry(stream).or_insert(position);
+            *slowest = position.min(*slowest);
+        }
         for (stream, position) in &behind {
             if self.behind.remove(stream) != Some(*position) {
                 core.set_consumed(now, stream, Some(*position));

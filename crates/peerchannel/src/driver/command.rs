@@ -1,22 +1,24 @@
 //! What handles ask of the driver.
 
+use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_mesh::{BanError, Filter, History, MetadataTooLong, Priority, Reader};
 use peerchannel_security::StretchedPassword;
-use peerchannel_wire::{ChannelName, NodeId, Revocation, Sequence};
-use tokio::sync::{oneshot, watch};
+use peerchannel_wire::{ChannelName, Channels, NodeId, Revocation, Sequence};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::certificate_files::Reloader;
+use super::durable::Receipt;
 use super::invite::Invitation;
 use super::reachability::NetworkProbe;
-use crate::dispatch::QueueReceiver;
+use crate::dispatch::{Prelude, QueueReceiver};
 use crate::net::PeerRoute;
 use crate::types::{
-    Ban, DeliveryError, DirectError, Incoming, InviteError, MemberInfo, MeshSize, MeshStats, PublishError,
-    Reached, Status,
+    Ban, DeliveryError, DirectError, Incoming, InviteError, Left, MemberInfo, MeshSize, MeshStats,
+    PublishError, Reached, Status,
 };
 
 /// An order or a question of a handle.
@@ -25,7 +27,7 @@ pub(crate) enum Command {
     Publish(PublishOrder),
     /// Begin a subscription with history.
     History {
-        channel: ChannelName,
+        channels: Channels,
         /// Bytes of the largest message it takes.
         largest: usize,
         lossless: bool,
@@ -89,8 +91,20 @@ pub(crate) enum Command {
     Stats(oneshot::Sender<MeshStats>),
 }
 
+/// Asks the driver without keeping the mesh joined while the answer is awaited.
+pub(crate) async fn ask<T>(
+    driver: &mpsc::WeakSender<Command>,
+    question: impl FnOnce(oneshot::Sender<T>) -> Command,
+) -> Result<T, Left> {
+    let (reply, answer) = oneshot::channel();
+    driver.upgrade().ok_or(Left)?.send(question(reply)).await.map_err(|_| Left)?;
+    answer.await.map_err(|_| Left)
+}
+
 /// A subscription that waits for its history.
 pub(crate) struct Begun {
+    /// What comes first, if the history is replayed from other members.
+    pub(crate) prelude: Prelude<Incoming>,
     pub(crate) receiver: QueueReceiver<Incoming>,
     /// Where it stands before its first item, once that is there.
     pub(crate) start: Arc<OnceLock<Reader>>,
@@ -132,13 +146,31 @@ pub(crate) enum WhenBusy {
 }
 
 /// The driver's answer to a publish.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Accepted {
     pub(crate) published: peerchannel_mesh::Published,
     /// Its number in the channel, counted across rejoins. Commitments and counts use this.
     pub(crate) position: Sequence,
     /// How far the channel's own messages are committed; `None` outside the reliable lane.
     pub(crate) commitment: Option<watch::Receiver<Commitment>>,
+    /// The write of the message to this node's outbox.
+    pub(crate) synced: Option<Receipt>,
+    /// If the message waits in the outbox: its real number and commitment, once it has them.
+    pub(crate) queued: Option<watch::Receiver<Option<Accepted>>>,
+}
+
+impl Accepted {
+    /// A message that nobody commits.
+    pub(crate) const fn untracked(published: peerchannel_mesh::Published) -> Self {
+        Self { position: published.sequence, published, commitment: None, synced: None, queued: None }
+    }
+
+    /// The message as the core has accepted it, which may have to wait for the outbox. Cancel safe.
+    pub(crate) async fn sent(&self) -> Result<Cow<'_, Self>, Left> {
+        let Some(mut queued) = self.queued.clone() else { return Ok(Cow::Borrowed(self)) };
+        let sent = queued.wait_for(Option::is_some).await.map_err(|_| Left)?.clone();
+        sent.map(Cow::Owned).ok_or(Left)
+    }
 }
 
 /// How far the own messages of a channel are committed.

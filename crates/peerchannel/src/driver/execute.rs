@@ -19,8 +19,8 @@ impl Driver {
                 let limit = self.links.datagram_limit();
                 self.publishing.publish(&self.core, &self.info, limit, order);
             }
-            Command::History { channel, largest, lossless, history, reply } => {
-                self.begin_history(&channel, largest, lossless, history, reply);
+            Command::History { channels, largest, lossless, history, reply } => {
+                self.begin_history(channels, largest, lossless, history, reply);
             }
             Command::CountMembersWith { channel, sequence, within, reply } => {
                 let sequence = self.core.sequence_at(&channel, sequence);
@@ -128,10 +128,17 @@ impl Driver {
     }
 
     fn members(&self) -> Vec<MemberInfo> {
+        let archives: Vec<_> = self.core.with(|core, _| core.archives().map(|(node, _)| node).collect());
         let info = |member: peerchannel_mesh::MemberView| {
+            let own = member.node == self.info.node;
             let (addresses, relays) = RelayAddress::split(&member.addresses);
             MemberInfo {
-                own: member.node == self.info.node,
+                own,
+                archive: if own {
+                    self.durable.host().archive.is_some()
+                } else {
+                    archives.contains(&member.node)
+                },
                 node: member.node,
                 name: member.name,
                 status: member.status,

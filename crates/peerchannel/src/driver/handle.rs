@@ -5,11 +5,13 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use peerchannel_mesh::{Filter, PublishError as Rejection};
+use peerchannel_store::OutboxEntry;
 use peerchannel_wire::{ChannelName, MemberName, NodeId};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::coop::consume_budget;
 
 use super::command::{Accepted, Command, PublishLane, PublishOrder, WhenBusy};
+use super::durable::Durable;
 use super::info::{MeshInfo, Readiness};
 use super::publish::PUBLISHERS_MAX;
 use super::shared::SharedCore;
@@ -32,6 +34,7 @@ pub(super) struct Shared {
     pub(super) registry: Arc<Registry>,
     pub(super) listeners: Arc<Listeners>,
     pub(super) readiness: watch::Receiver<Readiness>,
+    pub(super) durable: Arc<Durable>,
 }
 
 struct Inner {
@@ -73,8 +76,30 @@ impl DriverHandle {
         self.ask(|reply| Command::SetFilter { channel, filter, reply }).await
     }
 
-    /// Publishes a message: directly into the core if possible, otherwise through the driver.
+    /// Publishes a message, through the outbox if there is one.
     pub(crate) async fn publish(
+        &self,
+        channel: ChannelName,
+        payload: Bytes,
+        lane: PublishLane,
+        when_busy: WhenBusy,
+    ) -> Result<Accepted, PublishError> {
+        let (Some(outbox), PublishLane::Reliable { key }) = (self.durable().outbox(), &lane) else {
+            return self.publish_live(channel, payload, lane, when_busy).await;
+        };
+        let entry = OutboxEntry {
+            channel: channel.clone(),
+            key: key.clone(),
+            payload: payload.clone(),
+            sent_as: None,
+        };
+        // Boxed, so that a node without a store does not pay for the size of this future.
+        let live = self.publish_live(channel, payload, lane, when_busy);
+        Box::pin(outbox.publish(self.durable().host(), entry, when_busy, live)).await
+    }
+
+    /// Publishes directly into the core if possible, otherwise through the driver.
+    async fn publish_live(
         &self,
         channel: ChannelName,
         payload: Bytes,
@@ -158,6 +183,10 @@ impl DriverHandle {
 
     pub(crate) fn listeners(&self) -> &Listeners {
         &self.shared().listeners
+    }
+
+    pub(crate) fn durable(&self) -> &Arc<Durable> {
+        &self.shared().durable
     }
 
     pub(crate) fn turns(&self) -> &Turns {

@@ -1,16 +1,20 @@
-//! Subscriptions that begin with history: they wait here until the core has gathered it.
+//! Subscriptions that begin with history. The core gathers that of one channel from the neighbors, which
+//! also works with release 0.1.0. Patterns, and meshes with an archive, get a [`Replay`] instead.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use peerchannel_mesh::{History, IncompleteReason, Past, PastItem, Reader};
-use peerchannel_wire::ChannelName;
+use peerchannel_wire::Channels;
+use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
 use tokio::sync::oneshot;
 
 use super::Driver;
 use super::command::Begun;
-use crate::dispatch::Beginning;
-use crate::types::{Gap, Incoming, Incomplete, Message};
+use super::replay::{Began, Replay, report};
+use crate::dispatch::{Beginning, PreludeSender, prelude};
+use crate::platform::wall_ms;
+use crate::types::{Gap, Incoming, Message};
 
 /// Those that wait, by the core's numbers. The application makes them more, nobody else.
 #[derive(Debug, Default)]
@@ -18,7 +22,9 @@ pub(super) struct Beginnings(HashMap<u64, Waiting>);
 
 #[derive(Debug)]
 struct Waiting {
-    channel: ChannelName,
+    began: Began,
+    // Unused unless it becomes a replay.
+    output: PreludeSender<Incoming>,
     beginning: Beginning<Incoming>,
     start: Arc<OnceLock<Reader>>,
     reports: Vec<Incoming>,
@@ -28,13 +34,9 @@ impl Beginnings {
     /// The history with this number will begin with a report that it is incomplete.
     pub(super) fn incomplete(&mut self, token: u64, reason: IncompleteReason) {
         if let Some(waiting) = self.0.get_mut(&token) {
-            waiting.reports.push(report(&waiting.channel, reason));
+            waiting.reports.push(report(&waiting.began.channels, reason));
         }
     }
-}
-
-fn report(channel: &ChannelName, reason: IncompleteReason) -> Incoming {
-    Incoming::Incomplete(Incomplete::new(Some(channel.clone()), reason))
 }
 
 impl Driver {
@@ -42,31 +44,64 @@ impl Driver {
     /// before: in one step, so that nothing is between the two.
     pub(super) fn begin_history(
         &mut self,
-        channel: &ChannelName,
+        channels: Channels,
         largest: usize,
         lossless: bool,
         history: History,
         reply: oneshot::Sender<Begun>,
     ) {
-        let (beginning, receiver) = self.registry.messages_after(channel, largest);
+        let name = match &channels {
+            Channels::One(name) => name.clone(),
+            Channels::Matching(pattern) => pattern.as_name().clone(),
+            Channels::All => return,
+        };
+        let (beginning, receiver) = self.registry.messages_after(&channels, largest);
         if lossless {
             self.registry.make_lossless(&receiver);
         }
         if history != History::Last(0) {
-            beginning.set_fallback(report(channel, IncompleteReason::HistoryUnanswered));
+            beginning.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         }
-        let start = Arc::default();
-        let most = self.registry.history_bytes();
-        let token = self.core.with(|core, now| core.history(now, channel, history, most));
-        self.beginnings.0.insert(
-            token,
-            Waiting { channel: channel.clone(), beginning, start: Arc::clone(&start), reports: Vec::new() },
-        );
+        let ((output, prelude), start) = (prelude(largest), Arc::default());
+        let is_wide =
+            matches!(&history, History::From(cursor) if cursor.positions.len() > CURSOR_STREAMS_MAX);
+        let for_core =
+            matches!(channels, Channels::One(_)) && !is_wide && !self.durable.host().knows_archive();
+        let began = Began { channels, name, history, wall_ms: wall_ms() };
+        let waiting = Waiting { began, output, beginning, start: Arc::clone(&start), reports: Vec::new() };
+        if for_core {
+            let (Began { name, history, .. }, most) = (&waiting.began, self.registry.history_bytes());
+            let token = self.core.with(|core, now| core.history(now, name, history.clone(), most));
+            self.beginnings.0.insert(token, waiting);
+        } else {
+            self.replay(waiting);
+        }
         // A caller that no longer waits does not want it: its end of the queue is gone then.
-        let _ = reply.send(Begun { receiver, start });
+        let _ = reply.send(Begun { prelude, receiver, start });
+    }
+
+    /// An archive has turned up: it has more than the neighbors' memory.
+    pub(super) fn replay_waiting_histories(&mut self) {
+        for (token, waiting) in std::mem::take(&mut self.beginnings.0) {
+            self.core.with(|core, _| core.cancel_history(token));
+            self.replay(waiting);
+        }
+    }
+
+    fn replay(&mut self, waiting: Waiting) {
+        let replay = Replay::new(
+            self.durable.host().clone(),
+            self.durable.replay_turns().clone(),
+            waiting.began,
+            waiting.output,
+        );
+        self.spawn_background(replay.run(waiting.beginning));
     }
 
     pub(super) fn tell_history(&mut self, token: u64, past: Past) {
+        if self.durable.host().knows_archive() {
+            self.replay_waiting_histories();
+        }
         let Some(Waiting { beginning, start, reports, .. }) = self.beginnings.0.remove(&token) else {
             return;
         };

@@ -22,18 +22,22 @@
 
 mod access;
 mod anchors;
+mod approach;
 mod catch_up;
 mod certificate_files;
 mod certificates;
 mod command;
 mod crypto;
 mod discovery;
+mod durable;
 mod execute;
 mod filter;
 mod handle;
 mod history;
+mod host;
 mod info;
 mod invite;
+mod leave;
 mod links;
 mod metrics;
 mod moved;
@@ -41,6 +45,7 @@ mod outputs;
 mod publish;
 mod reachability;
 mod rejoin;
+mod replay;
 mod replies;
 mod shared;
 mod signals;
@@ -55,12 +60,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use peerchannel_mesh::{Batched, DialFailure, Input, LinkId, LinkLoss, LinkOpened, Role};
+use peerchannel_mesh::{Batched, DialFailure, Input, Interest, LinkId, LinkLoss, LinkOpened, Role};
 use peerchannel_transport::CloseReason;
-use peerchannel_wire::ControlFrame;
+use peerchannel_wire::{Channels, ControlFrame};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tracing::Instrument as _;
 
 use self::access::PasswordChange;
@@ -82,13 +87,15 @@ use self::unanswered::Unanswered;
 use self::wake::{Done, Purpose, Wake};
 use crate::dispatch::Registry;
 use crate::net::{Arrival, LinkEvent, Listeners, LocalNode, MeshEntry, Opened, Reservation};
-use crate::platform::{PauseWatch, SleepClock, addresses};
+use crate::platform::{PauseWatch, SleepClock};
 use crate::types::MeshEvent;
 
 pub use self::certificate_files::CertificateFiles;
 
-pub(crate) use self::command::{Accepted, Begun, Command, Commitment, PublishLane, WhenBusy};
+pub(crate) use self::approach::approach;
+pub(crate) use self::command::{Accepted, Begun, Command, PublishLane, WhenBusy, ask};
 pub(crate) use self::discovery::{CheckedChoice, ResolverChoice};
+pub(crate) use self::durable::Durable;
 pub(crate) use self::handle::DriverHandle;
 pub(crate) use self::info::MeshInfo;
 pub(crate) use self::invite::Invitation;
@@ -168,6 +175,9 @@ struct Driver {
     recording: Recording,
     role: Role,
     consumers: Consumers,
+    durable: Arc<Durable>,
+    // Changes when a neighbor or an archive comes or goes.
+    peers: watch::Sender<()>,
     leave_timeout: Duration,
     // Since when.
     leaving: Option<Instant>,
@@ -182,6 +192,9 @@ impl Driver {
             certificates: self.certificates.as_ref().map(Certificates::changes),
             registry: self.registry.clone(),
         }));
+        // Not among the tasks that are aborted: it has to finish its last commit.
+        let writer = self.durable.writer_task().map(|task| tokio::spawn(task.in_current_span()));
+        self.durable.tasks().into_iter().for_each(|task| self.spawn_background(task));
         self.reachability_changed();
         self.drain();
         self.carry_out_jobs().await;
@@ -231,7 +244,7 @@ impl Driver {
                 self.recording.record(&self.stats());
             }
         }
-        self.end().await;
+        self.end(writer).await;
     }
 
     fn is_over(&self) -> bool {
@@ -340,23 +353,6 @@ impl Driver {
         }
     }
 
-    fn leave(&mut self, timeout: Option<Duration>) {
-        if self.leaving.is_none() {
-            tracing::debug!(event = "leaving", "leaving");
-            self.leaving = Some(Instant::now());
-            // As long as there are neighbors.
-            self.keep_anchors();
-            self.anchors = None;
-            // Ends the registrations, while the core says goodbye.
-            self.discovery.unregister();
-            self.leave_timeout = timeout.unwrap_or(self.leave_timeout);
-            self.core.with(|core, now| match timeout {
-                Some(timeout) => core.leave_within(now, timeout),
-                None => core.leave(now),
-            });
-        }
-    }
-
     fn opened(&mut self, opened: Opened) {
         let Opened { dial, link, reader, peer, address, rtt, features, usage } = opened;
         let id = LinkId(self.next_link);
@@ -424,7 +420,7 @@ impl Driver {
                 self.await_signal(signals);
                 self.signaled(signal);
             }
-            Done::Read | Done::AnchorsKept => {}
+            Done::Read | Done::AnchorsKept | Done::Background => {}
         }
     }
 
@@ -441,7 +437,7 @@ impl Driver {
                 self.closed(link, LinkLoss::ClosedLocally);
             }
             Purpose::AskForPassword(node) => self.asked_for_password(node, false),
-            Purpose::KeepAnchors | Purpose::StoreEpoch | Purpose::Signals => {}
+            Purpose::KeepAnchors | Purpose::StoreEpoch | Purpose::Signals | Purpose::Background => {}
         }
     }
 
@@ -453,6 +449,14 @@ impl Driver {
         self.purposes.insert(id, purpose);
     }
 
+    /// The same for the few tasks of the store, and one per subscription that is being replayed.
+    fn spawn_background(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(Purpose::Background, async move {
+            task.await;
+            Done::Background
+        });
+    }
+
     /// Gives the core a fact and carries out what it orders.
     fn feed(&mut self, input: Input) {
         self.heed_interest();
@@ -462,18 +466,24 @@ impl Driver {
     /// Tells the core what is subscribed to, before anything that comes later than a subscription.
     fn heed_interest(&mut self) {
         if self.registry.take_interest_change() {
-            let interest = self.registry.interest();
+            let (mut interest, mut patterns) = (self.registry.interest(), self.registry.patterns());
+            for archived in self.durable.archived() {
+                match archived {
+                    Channels::Matching(pattern) => patterns.push(pattern.clone()),
+                    _ => interest = Interest::Everything,
+                }
+            }
             let subscribes =
                 self.role == Role::Auto && (self.listeners.any_open() || self.registry.has_subscribers());
             self.core.with(|core, now| {
-                core.set_interest(now, interest);
+                core.set_interest_matching(now, interest, patterns);
                 core.set_role(now, if subscribes { Role::Custodian } else { self.role });
             });
         }
     }
 
     fn catch_up(&mut self) {
-        self.core.with(|core, now| self.consumers.catch_up(&self.registry, core, now));
+        self.core.with(|core, now| self.consumers.catch_up(&self.registry, self.durable.behind(), core, now));
         self.drain();
     }
 
@@ -490,6 +500,7 @@ impl Driver {
                     core.handle(now, input);
                 }
                 core.take_batched(&mut self.orders);
+                self.durable.archive_retained(core);
             });
             while let Some(order) = self.orders.pop_front() {
                 match order {
@@ -533,42 +544,5 @@ impl Driver {
             tracing::error!(panics, "the propagation filter panicked");
             self.registry.event(MeshEvent::FilterPanicked);
         }
-    }
-
-    /// Ends what the driver owns. The commands end last: who waits for them may join again,
-    /// with the same identity and the same port.
-    async fn end(mut self) {
-        if let Some(anchors) = self.changed_anchors() {
-            self.node.keep_anchors(self.info.mesh, anchors).await;
-        }
-        self.anchors_kept().await;
-        self.recording.end(&self.stats());
-        let Self { mut tasks, links, node, entry, reservation, leaving, .. } = self;
-        tasks.shutdown().await;
-        self.discovery.shut_down().await;
-        self.reachability.shut_down().await;
-        drop((links, entry));
-        // A neighbor that does not hear the goodbye must not keep the owner from hearing it.
-        if self.left || leaving.is_some() {
-            self.registry.event(MeshEvent::Left);
-        }
-        self.listeners.close();
-        self.registry.close();
-        drop(reservation);
-        self.readiness.send_modify(|readiness| readiness.online = false);
-        let until = leaving
-            .map_or_else(|| Instant::now() + LEAVE_CLOSING, |since| since + self.leave_timeout + GOODBYE_MAX);
-        if self.private {
-            let _ = timeout_at(until, node.close()).await;
-        }
-        let owns_port = node.state().owns_port;
-        drop(node);
-        if self.private && owns_port && leaving.is_some() {
-            let _ = timeout_at(until, addresses::is_free(self.info.local_address)).await;
-        }
-        drop(self.readiness);
-        // What was retained, and the way to publish.
-        drop(self.core);
-        drop(self.commands);
     }
 }

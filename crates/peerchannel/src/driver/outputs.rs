@@ -2,7 +2,7 @@
 
 use peerchannel_mesh::{Batched, CloseCause, Deliveries, Delivery, Event, Output};
 use peerchannel_transport::CloseReason;
-use peerchannel_wire::{MemberName, NodeId, StreamId};
+use peerchannel_wire::{MemberName, MemberRecord, NodeId, StreamId};
 use tracing::field::display;
 
 use super::Driver;
@@ -97,7 +97,29 @@ impl Driver {
         self.core.name_of(node).unwrap_or_default()
     }
 
+    /// Tells the store and the replays what concerns them.
+    fn observe(&mut self, event: &Event) {
+        match event {
+            Event::NeighborUp { .. } => self.peers.send_replace(()),
+            Event::MemberUp { node, .. }
+            | Event::MemberChanged { node, .. }
+            | Event::MemberDown { node, .. }
+                if self.core.with(|core, _| core.record_of(*node).is_some_and(MemberRecord::is_archive)) =>
+            {
+                self.peers.send_replace(());
+                if self.durable.host().knows_archive() {
+                    self.replay_waiting_histories();
+                }
+            }
+            Event::Online | Event::Gap { .. } | Event::Incomplete { .. } => self.durable.note_missed(),
+            Event::PublishReady => self.durable.note_publish_ready(),
+            Event::GrantRevoked(revocation) => self.durable.keep_revocation(*revocation),
+            _ => {}
+        }
+    }
+
     fn emit(&mut self, event: Event) {
+        self.observe(&event);
         let event = match event {
             Event::Online => {
                 self.readiness.send_modify(|readiness| readiness.online = true);
@@ -145,7 +167,10 @@ impl Driver {
                 let gap = Gap::new(stream, name, first, last, reason);
                 return self.registry.deliver(&channel, &[Incoming::Gap(gap)]);
             }
-            Event::Committed { channel, through } => return self.core.committed(&channel, through),
+            Event::Committed { channel, through } => {
+                self.core.committed(&channel, through);
+                return self.durable.note_committed(channel);
+            }
             Event::Uncommitted { channel, first, last } => {
                 self.readiness.send_modify(|readiness| readiness.left_behind.add_uncommitted(first, last));
                 MeshEvent::Uncommitted { channel, first, last }

@@ -137,7 +137,7 @@ fn publish_best_effort(
             core.publish_volatile(now, channel, key.clone(), payload, *lifetime)?
         }
     };
-    Ok(Accepted { position: published.sequence, published, commitment: None })
+    Ok(Accepted::untracked(published))
 }
 
 /// "Larger than a datagram = an error at the call" (docs/protocol.md section 4).

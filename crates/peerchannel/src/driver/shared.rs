@@ -10,10 +10,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use peerchannel_mesh::{Node, Priority, PublishError as Rejection, Published, Time};
-use peerchannel_wire::{ChannelName, Epoch, MemberCertificate, MemberName, NodeId, Sequence};
+use peerchannel_store::OutboxEntry;
+use peerchannel_wire::{ChannelName, Epoch, MemberCertificate, MemberName, NodeId, Sequence, StreamId};
 use tokio::sync::{Notify, watch};
 
 use super::command::{Accepted, Commitment};
+use super::durable::Outbox;
 use crate::platform::Clock;
 
 /// The core, and what a publisher needs beside it.
@@ -30,6 +32,8 @@ struct State {
     now: Time,
     // One per channel published in, which the core limits.
     channels: BTreeMap<ChannelName, OwnChannel>,
+    // Told of each message under the core's lock, so that it sees them in order.
+    outbox: Option<Arc<Outbox>>,
 }
 
 struct OwnChannel {
@@ -39,8 +43,8 @@ struct OwnChannel {
 }
 
 impl SharedCore {
-    pub(super) fn new(core: Node, clock: Clock) -> Self {
-        let state = State { core, now: clock.now(), channels: BTreeMap::new() };
+    pub(super) fn new(core: Node, clock: Clock, outbox: Option<Arc<Outbox>>) -> Self {
+        let state = State { core, now: clock.now(), channels: BTreeMap::new(), outbox };
         Self { state: Mutex::new(state), clock, published: Notify::new() }
     }
 
@@ -101,6 +105,36 @@ impl SharedCore {
         Ok(accepted)
     }
 
+    /// Publishes an entry of the outbox. `None` if it would get another number than it is marked with.
+    pub(super) fn publish_entry(&self, entry: &OutboxEntry) -> Option<Result<Accepted, Rejection>> {
+        let mut state = self.lock_now();
+        let next = state.core.last_accepted(&entry.channel).next();
+        let marked =
+            entry.sent_as.filter(|(_, epoch, sequence)| (*epoch, *sequence) == (state.core.epoch(), next));
+        let accepted =
+            marked.map(|_| state.accept(&entry.channel, entry.key.clone(), entry.payload.clone()))?;
+        drop(state);
+        self.published.notify_one();
+        Some(accepted.inspect(|accepted| tell_published(accepted, entry.payload.len())))
+    }
+
+    /// The stream and number under which an own message travels now: a rejoin renumbers uncommitted ones.
+    pub(super) fn locate(&self, published: &Published, position: Sequence) -> Published {
+        let epoch = self.with(|core, _| core.epoch());
+        if epoch == published.stream.epoch {
+            return published.clone();
+        }
+        match self.sequence_at(&published.stream.channel, position) {
+            Sequence::ZERO => published.clone(),
+            sequence => Published { stream: StreamId { epoch, ..published.stream.clone() }, sequence },
+        }
+    }
+
+    /// The position up to which a channel is committed.
+    pub(super) fn committed_through(&self, channel: &ChannelName) -> Sequence {
+        self.lock().channels.get(channel).map_or(Sequence::ZERO, |own| own.commitment.borrow().through)
+    }
+
     /// Messages of a channel up to this one are committed.
     pub(super) fn committed(&self, channel: &ChannelName, through: Sequence) {
         let own =
@@ -155,6 +189,12 @@ fn tell_published(accepted: &Accepted, bytes: usize) {
 
 impl State {
     fn publish(&mut self, channel: &ChannelName, key: Bytes, payload: Bytes) -> Result<Accepted, Rejection> {
+        let Some(outbox) = self.outbox.clone() else { return self.accept(channel, key, payload) };
+        let accepted = self.accept(channel, key.clone(), payload.clone())?;
+        Ok(Accepted { synced: outbox.record(&accepted, key, payload), ..accepted })
+    }
+
+    fn accept(&mut self, channel: &ChannelName, key: Bytes, payload: Bytes) -> Result<Accepted, Rejection> {
         let published = self.core.enqueue(self.now, channel, key, payload)?;
         let own = match self.channels.get(channel) {
             Some(own) => own,
@@ -165,8 +205,8 @@ impl State {
         };
         Ok(Accepted {
             position: own.position(published.sequence),
-            published,
             commitment: Some(own.commitment.subscribe()),
+            ..Accepted::untracked(published)
         })
     }
 }

@@ -16,13 +16,16 @@ use super::anchors::Anchors;
 use super::certificate_files::{CertificateFiles, Delegate, Loaded};
 use super::certificates::Certificates;
 use super::discovery::{CheckedChoice, Discovery, Local};
+use super::durable::{self, Durable};
 use super::filter::Guarded;
 use super::handle::{DriverHandle, Shared};
+use super::host::Host;
 use super::info::{MeshInfo, Readiness};
 use super::links::Links;
 use super::metrics::Recording;
 use super::publish::Publishing;
 use super::reachability::Reachability;
+use super::replay;
 use super::replies::PendingReplies;
 use super::shared::SharedCore;
 use super::unanswered::Unanswered;
@@ -30,7 +33,7 @@ use super::{COMMANDS_MAX, Driver, INBOX_MAX};
 use crate::dispatch::{QueueLimits, Registry};
 use crate::net::{Listeners, LocalNode, MeshEntry, Relays, Reservation};
 use crate::platform::{Clock, addresses, blocking, wall_ms};
-use crate::types::{Config, JoinError, StartError};
+use crate::types::{Config, JoinError, StartError, StoreOptions};
 
 /// A join with its options checked.
 pub(crate) struct Plan {
@@ -48,6 +51,7 @@ pub(crate) struct Plan {
     pub(crate) filter: Option<Box<dyn Filter>>,
     pub(crate) config: Config,
     pub(crate) role: Role,
+    pub(crate) store: Option<StoreOptions>,
     /// The node closes with the mesh.
     pub(crate) private: bool,
 }
@@ -94,6 +98,18 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
             return Err(JoinError::NameOfCertificate { certified, asked });
         }
     }
+    let (store, revocations) = match plan.store {
+        Some(options) if plan.role == Role::Transient => {
+            Some(durable::Local::open(options.outbox_only(), mesh).await?)
+        }
+        Some(options) => Some(durable::Local::open(options, mesh).await?),
+        None => None,
+    }
+    .unzip();
+    let archive = store.as_ref().and_then(durable::Local::archive);
+    if archive.is_some() {
+        plan.role = Role::Custodian;
+    }
     let epoch = node.next_epoch(mesh, 0).await?;
     let delegate = Delegate { mesh, node: node.state().id, epoch, name: plan.name.clone() };
     let reloader = match loaded.zip(plan.certificate) {
@@ -109,7 +125,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let secret = password.as_ref().map(StretchedPassword::resolver_secret);
     let (mut discovery, rendezvous) =
         Discovery::open(&mesh, plan.resolvers, &local, secret, registry.clone())?;
-    let mut admission = match (password, certification) {
+    let mut admission = match (password, certification.clone()) {
         (None, None) => match ticket {
             Some((terms, secret)) => Admission::ticket(&plan.mesh, terms, *secret),
             None => Admission::open(&plan.mesh),
@@ -118,7 +134,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         (Some(password), None) => Admission::password(password),
         (Some(password), Some(certification)) => Admission::password_and_certificate(password, certification),
     };
-    if let Some(rule) = plan.rule {
+    if let Some(rule) = plan.rule.clone() {
         admission = admission.with_rule(rule);
     }
 
@@ -135,11 +151,19 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let clock = Clock::new();
     let now = clock.now();
     let leave_timeout = plan.config.mesh.leave_timeout;
-    let mut core = peerchannel_mesh::Node::new(plan.config.mesh, me, rand::random(), now)?;
+    let mut core = peerchannel_mesh::Node::new(plan.config.mesh.clone(), me, rand::random(), now)?;
     core.set_role(now, plan.role);
     let certificates = reloader.map(Certificates::new);
     if let Some(certificates) = &certificates {
         core.set_certificate(now, certificates.own());
+    }
+    if archive.is_some() {
+        core.set_archive(now);
+    }
+    for revocation in revocations.into_iter().flatten() {
+        // Before anybody can be admitted.
+        admission.revoke_grant(&revocation, wall_ms());
+        core.revoke(now, revocation);
     }
     let anchors = if node.has_file() {
         let anchors = node.anchors(mesh).await;
@@ -178,9 +202,24 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         listeners: listeners.clone(),
         relays,
     });
+    let sessions = listeners.accept_replay();
     reservation.open(entry.clone());
     let reachability = Reachability::start((&state, &entry), rendezvous, suggested, &span);
-    let core = Arc::new(SharedCore::new(core, clock));
+    let core = Arc::new(SharedCore::new(core, clock, store.as_ref().map(|store| store.outbox().clone())));
+    let peers = watch::Sender::new(());
+    let host = Host {
+        info: info.clone(),
+        core: Arc::downgrade(&core),
+        commands: commands_in.downgrade(),
+        registry: registry.clone(),
+        readiness: readiness_receiver.clone(),
+        peers: peers.subscribe(),
+        config: plan.config.mesh,
+        certification,
+        rule: plan.rule,
+        archive,
+    };
+    let durable = Arc::new(Durable::new(host, store));
     let handle = DriverHandle::new(Shared {
         info: info.clone(),
         commands: commands_in,
@@ -188,9 +227,10 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         registry: registry.clone(),
         listeners: listeners.clone(),
         readiness: readiness_receiver,
+        durable: durable.clone(),
     });
     let network = state.network.subscribe();
-    let driver = Driver {
+    let mut driver = Driver {
         core,
         node,
         private: plan.private,
@@ -228,10 +268,13 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         recording: Recording::new(&info),
         role: plan.role,
         consumers: super::Consumers::default(),
+        durable: durable.clone(),
+        peers,
         leave_timeout,
         leaving: None,
         left: false,
     };
+    span.in_scope(|| driver.spawn_background(replay::serve(durable, sessions)));
     tracing::info!(parent: &span, event = "joined", epoch = epoch.get(), "joined");
     // Ends with the last handle or by leaving; ends everything it owns before.
     tokio::spawn(driver.run(network).instrument(span));

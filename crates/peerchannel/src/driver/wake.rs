@@ -40,6 +40,8 @@ pub(super) enum Purpose {
     StoreEpoch,
     AskForPassword(NodeId),
     Signals,
+    /// A replay, or a task of the store.
+    Background,
 }
 
 /// How a task of the driver ended.
@@ -54,6 +56,7 @@ pub(super) enum Done {
     /// What it had to say is in the inbox.
     Read,
     AnchorsKept,
+    Background,
     Signaled(Signal, Box<Signals>),
     EpochStored(Epoch),
     /// Whether a neighbor has the new password.

@@ -19,6 +19,9 @@ use crate::dispatch::Registry;
 /// as busy. An opened stream holds up to its receive window, 1 MiB.
 const WAITING_MAX: usize = 16;
 
+/// The channel that replay sessions are opened in. Release 0.1.0 refuses it like any without a listener.
+pub(crate) const REPLAY_CHANNEL: &str = "$peerchannel/replay";
+
 /// The stream and request listeners of one mesh.
 pub(crate) struct Listeners {
     tables: Mutex<Tables>,
@@ -33,6 +36,7 @@ struct Tables {
     closed: bool,
     streams: HashMap<ChannelName, StreamListener>,
     requests: HashMap<ChannelName, RequestListener>,
+    replay: Option<StreamListener>,
 }
 
 impl Listeners {
@@ -49,6 +53,13 @@ impl Listeners {
             tables.streams.insert(channel.clone(), listener);
             self.registry.interest_may_differ();
         }
+        streams
+    }
+
+    /// Accepts replay sessions. The node serves them by itself, so this makes it no custodian.
+    pub(crate) fn accept_replay(&self) -> mpsc::Receiver<MemberStream> {
+        let (listener, streams) = mpsc::channel(WAITING_MAX);
+        self.lock().replay = Some(listener);
         streams
     }
 
@@ -74,7 +85,12 @@ impl Listeners {
     }
 
     pub(super) fn stream_listener(&self, channel: &ChannelName) -> Option<StreamListener> {
-        self.lock().streams.get(channel).cloned()
+        let tables = self.lock();
+        if channel.as_str() == REPLAY_CHANNEL {
+            tables.replay.clone()
+        } else {
+            tables.streams.get(channel).cloned()
+        }
     }
 
     pub(super) fn request_listener(&self, channel: &ChannelName) -> Option<RequestListener> {

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use peerchannel_mesh::{ConfigError, MetadataTooLong};
 use peerchannel_security::{CertificateError, GrantError, IdentityError, PasswordError, StretchError};
+use peerchannel_store::StoreError;
 use peerchannel_transport::BindError;
-use peerchannel_wire::{NameError, ParseTicketError, TicketError};
+use peerchannel_wire::{NameError, ParseTicketError, PatternError, TicketError};
 use thiserror::Error;
 
 use super::leave::LeaveError;
 use super::message::Printable;
+use super::store::StoredError;
 
 /// Any error of this crate, for `fn main() -> peerchannel::Result<()>`.
 ///
@@ -76,6 +78,15 @@ pub enum Error {
     /// Leaving with messages that no custodian took.
     #[error(transparent)]
     Leave(#[from] LeaveError),
+    /// Waiting for a message to be on disk.
+    #[error(transparent)]
+    Stored(#[from] StoredError),
+    /// Using the message store.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// A pattern that cannot be used.
+    #[error(transparent)]
+    Pattern(#[from] PatternError),
 }
 
 impl fmt::Debug for Error {
@@ -192,6 +203,9 @@ pub enum JoinError {
         /// The option.
         option: &'static str,
     },
+    /// The message store cannot be opened.
+    #[error(transparent)]
+    Store(#[from] StoreError),
 }
 
 /// Why a node was not started. Nothing was left behind: it may be tried again.
@@ -233,6 +247,15 @@ pub enum PublishError {
     /// The mesh was left.
     #[error(transparent)]
     Left(#[from] Left),
+    /// There is no neighbor, and the message could not be written to the outbox.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The outbox has no room for the message.
+    #[error("the outbox is at its limit of {limit} bytes: wait until it is sent, or raise the limit")]
+    OutboxFull {
+        /// The limit in bytes.
+        limit: u64,
+    },
 }
 
 /// Why it is not certain that a message will survive this node.
@@ -249,7 +272,9 @@ pub enum CommitError {
 #[non_exhaustive]
 pub enum HistoryError {
     /// It is a subscription to all channels.
-    #[error("history is that of one channel: subscribe to each that it is wanted of")]
+    #[error(
+        "a subscription to all channels has no history: subscribe to one channel, or to the pattern \"#\""
+    )]
     AllChannels,
     /// The cursor is of another channel.
     #[error("the cursor is of the channel {cursor:?}, not of {channel:?}: use that one's")]

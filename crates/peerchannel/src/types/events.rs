@@ -241,6 +241,14 @@ pub enum MeshEvent {
         /// publishes, and rejoins when the other one ends.
         displaced: bool,
     },
+    /// The message store cannot be written, or a message in its outbox cannot be sent. Live messaging
+    /// continues, and nothing is confirmed as stored here until the store recovers.
+    StoreFailed {
+        /// The cause.
+        error: String,
+    },
+    /// The message store is written again, and fetches what it missed.
+    StoreRecovered,
 }
 
 impl MeshEvent {
@@ -306,6 +314,8 @@ impl fmt::Display for MeshEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Online => f.write_str("online"),
+            Self::StoreFailed { error } => Printable(error).fmt(f),
+            Self::StoreRecovered => f.write_str("the message store works again"),
             Self::Offline => f.write_str("offline: no neighbor, trying to find one"),
             Self::NeighborUp { node, address } => write!(f, "neighbor {} at {address}", node.short()),
             Self::NeighborDown { node, reason } => {

@@ -45,6 +45,8 @@ impl MeshEvent {
             Self::CertificatesReloaded => "certificates_reloaded",
             Self::CertificatesUnusable { .. } => "certificates_unusable",
             Self::ForeignRevocations { .. } => "foreign_revocations",
+            Self::StoreFailed { .. } => "store_failed",
+            Self::StoreRecovered => "store_recovered",
             Self::FilterPanicked => "filter_panicked",
             Self::Overloaded(_) => "overloaded",
             Self::Left => "left",

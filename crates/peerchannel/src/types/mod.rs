@@ -14,6 +14,7 @@ mod message;
 mod network;
 mod refusal;
 mod status;
+mod store;
 
 pub use self::config::Config;
 pub use self::error::{
@@ -28,5 +29,6 @@ pub use self::message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Pr
 pub use self::network::{NetworkReport, PathReport, RelayInfo};
 pub use self::refusal::{CertificateRefusal, Refusal, TicketRefusal};
 pub use self::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, Status};
+pub use self::store::{StoreOptions, StoredError};
 
 pub(crate) use self::message::Author;

@@ -33,6 +33,8 @@ pub struct MemberInfo {
     pub metadata: Bytes,
     /// It is this node.
     pub own: bool,
+    /// It keeps messages on disk and serves them; see [`Join::store`](crate::Join::store).
+    pub archive: bool,
 }
 
 /// A neighbor: the node at the other end of a link.

@@ -357,3 +357,23 @@ async fn joining_with_the_crl_of_another_ca_fails() {
         assert!(error.contains("crl.pem"), "{error}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_names_publishers_that_are_gone_and_leaves_out_the_revoked() {
+    let mut authority = Authority::new("plant authority");
+    let store = authority.path("store");
+    let archive = authority.member("archive", 1).store(&store).await.unwrap();
+    for (name, number) in [("ann", 2), ("eve", 3)] {
+        let publisher = authority.member(name, number).resolver(at(&archive)).await.unwrap();
+        within(publisher.channel(name).publish("hello").await.unwrap().stored(1)).await.unwrap();
+        publisher.leave().await;
+    }
+    archive.leave().await;
+    authority.revoke(3);
+
+    let archive = join(authority.files("archive")).store(&store).await.unwrap();
+    let bob = authority.member("bob", 4).resolver(at(&archive)).await.unwrap();
+    let last = |name| bob.channel(name).subscribe().history(peerchannel::History::Last(1));
+    assert_eq!(next_message(&mut last("ann").await.unwrap()).await.to_string(), "ann: hello");
+    assert!(matches!(within(last("eve").await.unwrap().next()).await, Some(peerchannel::Incoming::Gap(_))));
+}

@@ -4,6 +4,7 @@
 mod certificates;
 mod chat;
 mod common;
+mod durable;
 mod epochs;
 mod fullstack;
 mod goodbyes;

@@ -29,12 +29,16 @@ impl World {
         Mesh::join("m").open().name(name).socket(socket).resolver("static:10.0.0.255:9")
     }
 
+    /// A node that knows one other, and learns of no more.
+    pub(crate) fn behind(&mut self, known: Option<&Mesh>, name: &str) -> Join {
+        self.join(name).custom_resolver(Knows(known.map(Mesh::local_address)))
+    }
+
     /// Nodes in a line: each knows the one before it, and no other.
     pub(crate) async fn line(&mut self, names: &[&str]) -> Vec<Mesh> {
         let mut line: Vec<Mesh> = Vec::new();
         for name in names {
-            let before = line.last().map(Mesh::local_address);
-            line.push(self.join(name).custom_resolver(Knows(before)).await.unwrap());
+            line.push(self.behind(line.last(), name).await.unwrap());
         }
         for mesh in &line {
             within(mesh.wait_online()).await.unwrap();

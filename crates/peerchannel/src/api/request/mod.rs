@@ -19,9 +19,9 @@ use peerchannel_wire::{MemberStatus, NodeId};
 use rand::seq::SliceRandom as _;
 use tokio::time::timeout;
 
-use super::approach::approach;
 use super::channel::Channel;
 use crate::driver::Command;
+use crate::driver::approach;
 use crate::net::{REQUEST_MAX, exchange};
 use crate::types::{Left, MemberInfo, RequestError, log_target};
 
@@ -114,7 +114,8 @@ impl<T> Question<T> {
         }
         let exchange = async {
             let _turn = driver.turns().take(member).await;
-            exchange::ask(approach(driver, member).await?, channel, self.payload.clone()).await
+            exchange::ask(approach(&driver.weak_commands(), member).await?, channel, self.payload.clone())
+                .await
         };
         let reply =
             timeout(self.within, exchange).await.map_err(|_| RequestError::TimedOut(self.within))??;

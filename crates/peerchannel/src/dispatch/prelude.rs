@@ -1,0 +1,114 @@
+//! What a subscription yields before its live queue: history that is streamed under flow control.
+
+use std::task::{Context, Poll, ready};
+
+use peerchannel_mesh::Reader;
+use tokio::sync::mpsc;
+
+use super::queue::{QueueReceiver, Queued};
+
+/// Steps that wait for the reader. Each is at most one batch, so a few keep it busy.
+const STEPS_MAX: usize = 4;
+
+/// One step of a prelude.
+#[derive(Debug)]
+pub(crate) enum Step<T> {
+    /// Where the subscription stands before the following items.
+    Start(Reader),
+    Items(Vec<T>),
+    /// The end: everything else is in this queue, which may repeat some of the items.
+    Live {
+        receiver: QueueReceiver<T>,
+        /// No source was missing.
+        complete: bool,
+    },
+}
+
+/// The two ends of a prelude. If the sender is dropped before [`Step::Live`], the subscription goes on
+/// with the queue that it has.
+pub(crate) fn prelude<T>(largest: usize) -> (PreludeSender<T>, Prelude<T>) {
+    let (steps, receiver) = mpsc::channel(STEPS_MAX);
+    (PreludeSender { steps, largest }, Prelude { steps: receiver, items: Vec::new().into_iter() })
+}
+
+#[derive(Debug)]
+pub(crate) struct PreludeSender<T> {
+    steps: mpsc::Sender<Step<T>>,
+    largest: usize,
+}
+
+impl<T: Queued> PreludeSender<T> {
+    /// Waits for room. Without effect if nobody reads.
+    pub(crate) async fn send(&self, step: Step<T>) {
+        let step = match step {
+            Step::Items(items) => {
+                Step::Items(items.into_iter().filter_map(|item| item.within(self.largest)).collect())
+            }
+            other => other,
+        };
+        let _ = self.steps.send(step).await;
+    }
+
+    /// Waits until a step can be sent without waiting. Cancel safe.
+    pub(crate) async fn room(&self) {
+        let _ = self.steps.reserve().await;
+    }
+
+    /// Waits until nobody reads. Cancel safe.
+    pub(crate) async fn closed(&self) {
+        self.steps.closed().await;
+    }
+
+    pub(crate) const fn largest(&self) -> usize {
+        self.largest
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Prelude<T> {
+    steps: mpsc::Receiver<Step<T>>,
+    items: std::vec::IntoIter<T>,
+}
+
+/// What the reader of a prelude gets.
+pub(crate) enum Next<T> {
+    Item(T),
+    Start(Box<Reader>),
+    Live { receiver: QueueReceiver<T>, complete: bool },
+    Abandoned,
+}
+
+impl<T> Prelude<T> {
+    /// Without a context, no task is woken later.
+    pub(crate) fn poll_next(&mut self, mut context: Option<&mut Context<'_>>) -> Poll<Next<T>> {
+        loop {
+            if let Some(item) = self.items.next() {
+                return Poll::Ready(Next::Item(item));
+            }
+            let step = match &mut context {
+                Some(context) => ready!(self.steps.poll_recv(context)),
+                None => match self.steps.try_recv() {
+                    Err(mpsc::error::TryRecvError::Empty) => return Poll::Pending,
+                    step => step.ok(),
+                },
+            };
+            return Poll::Ready(match step {
+                Some(Step::Items(items)) => {
+                    self.items = items.into_iter();
+                    continue;
+                }
+                Some(Step::Start(reader)) => Next::Start(Box::new(reader)),
+                Some(Step::Live { receiver, complete }) => Next::Live { receiver, complete },
+                None => Next::Abandoned,
+            });
+        }
+    }
+
+    /// Takes no further steps. Those that wait are still read.
+    pub(crate) fn close(&mut self) {
+        self.steps.close();
+    }
+}
+
+// Items are never pinned.
+impl<T> Unpin for Prelude<T> {}

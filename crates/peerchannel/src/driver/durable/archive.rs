@@ -1,0 +1,65 @@
+//! An archive's end of a session for receipts: it reports what it has synced of a publisher's streams.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use peerchannel_wire::{ReplayEnd, ReplayReply, ReplayRequest, StreamId};
+use tokio::sync::broadcast::error::RecvError;
+
+use super::receipts::WATCHED_MAX;
+use super::sync::Demands;
+use super::writer::Writer;
+use crate::driver::replay::{FrameReader, SessionError, write_frames};
+use crate::net::MemberStream;
+
+pub(super) async fn serve_receipts(
+    writer: &Writer,
+    demands: &Demands,
+    frames: &mut FrameReader<MemberStream>,
+) -> Result<(), SessionError> {
+    // Before anything is read, so that no commit falls between the two.
+    let mut commits = writer.commits();
+    let (member, mut watched) = (frames.stream().member(), HashSet::new());
+    let mut replies =
+        vec![ReplayReply::End(ReplayEnd { store: Some(writer.store().id()), ..ReplayEnd::default() })];
+    loop {
+        let mut encoded = Vec::new();
+        replies.into_iter().for_each(|reply| reply.encode_into(&mut encoded));
+        write_frames(frames.stream(), &encoded).await?;
+        replies = tokio::select! {
+            request = frames.request(Duration::MAX) => match request? {
+                ReplayRequest::Watch(stream) if stream.origin != member || watched.len() >= WATCHED_MAX => {
+                    return Err(SessionError::Violation("a stream of another member, or too many"));
+                }
+                ReplayRequest::Watch(stream) if !writer.store().rules().keeps(&stream.channel) => {
+                    vec![ReplayReply::Declined(stream)]
+                }
+                ReplayRequest::Watch(stream) => {
+                    watched.insert(stream.clone());
+                    look_up(writer, vec![stream]).await?
+                }
+                ReplayRequest::Pull => {
+                    demands.pull_from(member);
+                    Vec::new()
+                }
+                _ => return Err(SessionError::Violation("a request out of turn")),
+            },
+            commit = commits.recv() => match commit {
+                Ok(commit) => {
+                    let changed = commit?;
+                    let changed = changed.iter().filter(|listed| watched.contains(&listed.stream));
+                    changed.cloned().map(ReplayReply::Listed).collect()
+                }
+                Err(RecvError::Lagged(_)) => look_up(writer, watched.iter().cloned().collect()).await?,
+                Err(RecvError::Closed) => return Ok(()),
+            },
+        };
+    }
+}
+
+async fn look_up(writer: &Writer, streams: Vec<StreamId>) -> Result<Vec<ReplayReply>, SessionError> {
+    let read = writer.read(move |store| {
+        streams.iter().map(|stream| store.stream(stream).map(ReplayReply::Listed)).collect()
+    });
+    Ok(read.await?)
+}

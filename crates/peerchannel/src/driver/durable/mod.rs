@@ -1,0 +1,198 @@
+//! Durability: this node's store, its outbox, and the receipts of archives (docs/protocol.md section 9).
+//!
+//! ```text
+//!  core ── retained batches ──► writer ◄── sync ◄── other archives, neighbors' memory
+//!   ▲                            │  ▲
+//!   └── pump ◄── store ◄─────────┘  └── outbox ◄── publish
+//!                  └── after each sync ──► archive ═ session ═ receipts ──► Published::stored
+//! ```
+//!
+//! # Invariants
+//! * Nothing is confirmed, here or to another member, before the store has synced it.
+//! * The driver never waits for the disk. A store that fails stops no live message.
+//! * Locks are taken in the order core, outbox, then receipts or writer, and none across an await.
+
+mod archive;
+mod outbox;
+mod pump;
+mod receipts;
+mod sync;
+mod writer;
+
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use peerchannel_mesh::Node;
+use peerchannel_store::{Store, StoreError, Usage};
+use peerchannel_wire::{ChannelName, Channels, MeshId, Revocation, Sequence, StreamId};
+use tokio::sync::Semaphore;
+
+pub(crate) use self::outbox::Outbox;
+use self::receipts::Receipts;
+use self::sync::Demands;
+pub(crate) use self::writer::Receipt;
+use self::writer::Writer;
+use super::host::Host;
+use super::replay::{FrameReader, SessionError, record_of};
+use crate::net::MemberStream;
+use crate::platform::blocking;
+use crate::types::{JoinError, StartError, StoreOptions};
+
+/// Replays of this node that have sessions open at once. Each has at most two per member.
+const REPLAYS_MAX: usize = 4;
+
+/// A task that runs until the mesh is left.
+pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// An open store, before the mesh runs.
+pub(super) struct Local {
+    writer: Arc<Writer>,
+    outbox: Arc<Outbox>,
+    demands: Arc<Demands>,
+}
+
+impl Local {
+    /// Also returns the revocations that were stored.
+    pub(super) async fn open(
+        options: StoreOptions,
+        mesh: MeshId,
+    ) -> Result<(Self, Vec<Revocation>), JoinError> {
+        let limit = options.outbox_bytes;
+        let open = move || {
+            let store = options.open(mesh)?;
+            Ok::<_, StoreError>((store.usage()?, store.revocations()?, Arc::new(store)))
+        };
+        let (usage, revocations, store) = blocking(open).await.map_err(StartError::from)??;
+        let demands = Arc::new(Demands::default());
+        let writer = Arc::new(Writer::new(store, demands.clone()));
+        let outbox = Arc::new(Outbox::new(writer.clone(), usage, limit));
+        Ok((Self { writer, outbox, demands }, revocations))
+    }
+
+    /// The store, if it archives any channel.
+    pub(super) fn archive(&self) -> Option<Arc<Store>> {
+        Some(self.writer.store().clone()).filter(|store| !store.rules().is_empty())
+    }
+
+    pub(super) const fn outbox(&self) -> &Arc<Outbox> {
+        &self.outbox
+    }
+}
+
+/// The durable side of one mesh. A node without a store has it too, for receipts and replays.
+pub(crate) struct Durable {
+    host: Arc<Host>,
+    local: Option<Local>,
+    receipts: Arc<Receipts>,
+    replay_turns: Arc<Semaphore>,
+}
+
+impl Durable {
+    pub(super) fn new(host: Host, local: Option<Local>) -> Self {
+        let replay_turns = Arc::new(Semaphore::new(REPLAYS_MAX));
+        Self { host: Arc::new(host), local, receipts: Arc::default(), replay_turns }
+    }
+
+    /// What the driver runs, and aborts when the mesh is left.
+    pub(super) fn tasks(&self) -> Vec<Task> {
+        let (host, receipts) = (|| self.host.clone(), || self.receipts.clone());
+        let mut tasks: Vec<Task> = vec![Box::pin(receipts().collect(host()))];
+        if let Some(Local { writer, outbox, demands }) = &self.local {
+            tasks.push(Box::pin(pump::run(host(), outbox.clone())));
+            tasks.push(Box::pin(outbox.clone().release_continually(host(), receipts())));
+            if self.host.archive.is_some() {
+                tasks.push(Box::pin(sync::from_archives(host(), writer.clone(), demands.clone())));
+                tasks.push(Box::pin(sync::from_memory(host(), writer.clone(), demands.clone())));
+            }
+        }
+        tasks
+    }
+
+    /// The task that writes the store. It ends after [`close`](Self::close), with the folder unlocked.
+    pub(super) fn writer_task(&self) -> Option<Task> {
+        let local = self.local.as_ref()?;
+        Some(Box::pin(local.writer.clone().run(self.host.registry.clone())))
+    }
+
+    /// Has what is left written, and fails whoever still waits.
+    pub(super) fn close(&self) {
+        if let Some(Local { writer, outbox, .. }) = &self.local {
+            outbox.release(&self.host, &self.receipts);
+            outbox.close();
+            writer.close();
+        }
+    }
+
+    /// Queues the batches that the core has retained. Own ones follow when the outbox releases them.
+    pub(super) fn archive_retained(&self, core: &mut Node) {
+        let Some((local, store)) = self.local.as_ref().zip(self.host.archive.as_ref()) else { return };
+        for logged in core.take_retained() {
+            let StreamId { origin, epoch, channel } = &logged.stream;
+            if (*origin, *epoch) != (self.host.info.node, core.epoch()) && store.rules().keeps(channel) {
+                let publisher = record_of(core, *origin);
+                local.writer.append_live(logged, publisher, &self.host.registry);
+            }
+        }
+    }
+
+    /// The position of the store in each stream that it is far behind in.
+    pub(super) fn behind(&self) -> HashMap<StreamId, Sequence> {
+        self.local.as_ref().map(|local| local.writer.behind()).unwrap_or_default()
+    }
+
+    /// The channels that this node archives.
+    pub(super) fn archived(&self) -> impl Iterator<Item = &Channels> {
+        self.host.archive.iter().flat_map(|store| store.rules().channels())
+    }
+
+    pub(super) fn note_committed(&self, channel: ChannelName) {
+        self.outbox().inspect(|outbox| outbox.note_committed(channel));
+    }
+
+    pub(super) fn note_publish_ready(&self) {
+        self.outbox().inspect(|outbox| outbox.wake_pump());
+    }
+
+    /// The core has missed messages, which other members may have.
+    pub(super) fn note_missed(&self) {
+        self.local.as_ref().inspect(|local| local.demands.note_missed());
+    }
+
+    pub(super) fn keep_revocation(&self, revocation: Revocation) {
+        self.local.as_ref().inspect(|local| _ = local.writer.submit(|changes| changes.revoke(revocation)));
+    }
+
+    /// Serves a session that began with a request for receipts.
+    pub(super) async fn serve_receipts(
+        &self,
+        frames: &mut FrameReader<MemberStream>,
+    ) -> Result<(), SessionError> {
+        let Some(local) = self.local.as_ref().filter(|_| self.host.archive.is_some()) else {
+            return Err(SessionError::Failed("this member is no archive".to_owned()));
+        };
+        archive::serve_receipts(&local.writer, &local.demands, frames).await
+    }
+
+    /// How much the store holds; `None` without a store.
+    pub(crate) async fn usage(&self) -> Result<Option<Usage>, StoreError> {
+        let Some(local) = &self.local else { return Ok(None) };
+        local.writer.read(Store::usage).await.map(Some)
+    }
+
+    pub(crate) fn outbox(&self) -> Option<&Arc<Outbox>> {
+        self.local.as_ref().map(Local::outbox)
+    }
+
+    pub(crate) const fn host(&self) -> &Arc<Host> {
+        &self.host
+    }
+
+    pub(crate) const fn receipts(&self) -> &Arc<Receipts> {
+        &self.receipts
+    }
+
+    pub(super) const fn replay_turns(&self) -> &Arc<Semaphore> {
+        &self.replay_turns
+    }
+}

@@ -1,0 +1,324 @@
+//! A publisher's view of which archives have synced its messages.
+//!
+//! Messages reach an archive like any other member. While somebody waits, this node has a session with each
+//! archive, which reports after every sync. An archive that lacks a message for long is asked to fetch it.
+//! Archives are counted by the id of their store, so one that restarts under a new identity counts once.
+
+use std::collections::{HashMap, HashSet};
+use std::num::NonZeroU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerchannel_mesh::Published;
+use peerchannel_wire::{Listed, NodeId, ReplayReply, ReplayRequest, Sequence, SequenceSet, StreamId};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::Instrument as _;
+
+use crate::driver::command::Accepted;
+use crate::driver::host::Host;
+use crate::driver::replay::{FrameReader, SessionError, connect, write_frames};
+use crate::types::{Left, PublishError, StoredError};
+
+/// Most streams that one session watches: as many as a node follows by default.
+pub(super) const WATCHED_MAX: usize = 16_384;
+
+/// Most ranges remembered per stream and store. Beyond, only its last report counts.
+const RANGES_MAX: usize = 4096;
+
+/// Whoever waits asks again so often. Sessions end when nobody has asked for [`IDLE`].
+pub(super) const REFRESH: Duration = Duration::from_secs(5);
+const IDLE: Duration = Duration::from_secs(60);
+
+/// How long an archive may lack the same message before it is asked to fetch it, and the pause before a
+/// failed session is opened again. Both double up to [`PAUSE_MAX`].
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// How long an archive may take to be reached.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(crate) struct Receipts {
+    state: Mutex<State>,
+    /// A stream was added.
+    wanted: watch::Sender<()>,
+    /// An archive reported.
+    reported: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct State {
+    streams: HashMap<StreamId, Watched>,
+    /// The same streams in the order in which they were added.
+    order: Vec<StreamId>,
+    asked: Option<Instant>,
+    /// What the failing archives last said.
+    failures: HashMap<NodeId, String>,
+}
+
+struct Watched {
+    /// The lowest and the highest message that somebody has asked about.
+    wanted: (Sequence, Sequence),
+    stores: HashMap<NonZeroU64, Held>,
+    declined: HashSet<NodeId>,
+}
+
+#[derive(Default)]
+struct Held {
+    synced: SequenceSet,
+    expired: Sequence,
+    /// Who reported it last.
+    member: Option<NodeId>,
+}
+
+impl Watched {
+    fn first_missing(&self, store: NonZeroU64) -> Option<Sequence> {
+        let Some(held) = self.stores.get(&store) else { return Some(self.wanted.0) };
+        let from = self.wanted.0.max(held.expired.next());
+        let missing = held.synced.run_from(from).filter(|run| run.0 == from).map_or(from, |run| run.1.next());
+        (missing <= self.wanted.1).then_some(missing)
+    }
+}
+
+impl Receipts {
+    /// Waits until so many stores have synced a message, this node's archive included. Cancel safe.
+    pub(crate) async fn stored(
+        &self,
+        host: &Host,
+        accepted: &Accepted,
+        wanted: usize,
+        within: Duration,
+    ) -> Result<(), StoredError> {
+        let mut stored = 0;
+        let waiting = self.wait(host, accepted, wanted, &mut stored);
+        if let Ok(result) = timeout(within, waiting).await {
+            return result;
+        }
+        let (stream, others) = (&accepted.published.stream, host.archives());
+        let state = self.lock();
+        let declined =
+            |node| state.streams.get(stream).is_some_and(|watched| watched.declined.contains(node));
+        let archives =
+            others.iter().filter(|(node, _)| !declined(node)).count() + usize::from(keeps(host, stream));
+        let failure = others.iter().find_map(|(node, _)| state.failures.get(node).cloned());
+        Err(StoredError::TimedOut { stored, wanted, archives, failure })
+    }
+
+    async fn wait(
+        &self,
+        host: &Host,
+        accepted: &Accepted,
+        wanted: usize,
+        stored: &mut usize,
+    ) -> Result<(), StoredError> {
+        if let Some(receipt) = accepted.synced.as_ref().filter(|_| keeps(host, &accepted.published.stream)) {
+            match receipt.synced().await {
+                Ok(()) => *stored = 1,
+                Err(PublishError::Store(error)) if host.archives().is_empty() => return Err(error.into()),
+                Err(_) => {}
+            }
+        }
+        if *stored >= wanted {
+            return Ok(());
+        }
+        let (own, sent) = (*stored, accepted.sent().await?);
+        if sent.position == Sequence::ZERO {
+            return Err(StoredError::Filtered);
+        }
+        let (mut reported, mut readiness) = (self.reported.subscribe(), None);
+        loop {
+            let Published { stream, sequence } = host.core()?.locate(&sent.published, sent.position);
+            let synced = |watched: &Watched| {
+                watched.stores.values().filter(|held| held.synced.contains(sequence)).count()
+            };
+            *stored = own + self.ask(&stream, sequence, synced).unwrap_or(0);
+            if *stored >= wanted {
+                return Ok(());
+            }
+            tokio::select! {
+                _ = reported.changed() => {}
+                changed = readiness.get_or_insert_with(|| host.readiness.clone()).changed() => changed.map_err(|_| Left)?,
+                () = sleep(REFRESH) => {}
+            }
+        }
+    }
+
+    /// Whether an outbox may forget a message: one of the archives has had it, or none keeps its channel.
+    pub(super) fn is_settled(&self, archives: &[NodeId], stream: &StreamId, sequence: Sequence) -> bool {
+        let settled = |watched: &Watched| {
+            watched.stores.values().any(|held| sequence <= held.expired || held.synced.contains(sequence))
+                || archives.iter().all(|node| watched.declined.contains(node))
+        };
+        archives.is_empty() || self.ask(stream, sequence, settled).unwrap_or(false)
+    }
+
+    pub(super) fn reports(&self) -> watch::Receiver<()> {
+        self.reported.subscribe()
+    }
+
+    /// Notes that a message is waited for, and looks at its stream. `None` if there is no room for that yet.
+    fn ask<T>(&self, stream: &StreamId, sequence: Sequence, look: impl FnOnce(&Watched) -> T) -> Option<T> {
+        let state = &mut *self.lock();
+        state.asked = Some(Instant::now());
+        if !state.streams.contains_key(stream) && state.order.len() < WATCHED_MAX {
+            let watched =
+                Watched { wanted: (sequence, sequence), stores: HashMap::new(), declined: HashSet::new() };
+            state.streams.insert(stream.clone(), watched);
+            state.order.push(stream.clone());
+            self.wanted.send_replace(());
+        }
+        let watched = state.streams.get_mut(stream)?;
+        watched.wanted = (watched.wanted.0.min(sequence), watched.wanted.1.max(sequence));
+        Some(look(watched))
+    }
+
+    /// Keeps a session with each archive for as long as somebody waits.
+    pub(super) async fn collect(self: Arc<Self>, host: Arc<Host>) {
+        let (mut wanted, mut peers) = (self.wanted.subscribe(), host.peers.clone());
+        while wanted.wait_for(|()| !self.lock().order.is_empty()).await.is_ok() {
+            let (mut tasks, mut sessions) = (JoinSet::new(), HashMap::<_, AbortHandle>::new());
+            // A full table starts over, and those who still wait add their streams again.
+            let began = Instant::now();
+            let is_over = |state: MutexGuard<'_, State>| {
+                state.asked.is_none_or(|at| at.elapsed() >= IDLE)
+                    || (state.order.len() >= WATCHED_MAX && began.elapsed() >= REFRESH)
+            };
+            while !is_over(self.lock()) {
+                let archives = host.archives();
+                sessions
+                    .extract_if(|archive, _| !archives.contains(archive))
+                    .for_each(|(_, task)| task.abort());
+                self.lock().failures.retain(|failed, _| archives.iter().any(|(node, _)| node == failed));
+                while tasks.try_join_next().is_some() {}
+                for archive in archives {
+                    let follow = || self.clone().follow(host.clone(), archive.0).in_current_span();
+                    sessions.entry(archive).or_insert_with(|| tasks.spawn(follow()));
+                }
+                if matches!(timeout(REFRESH, peers.changed()).await, Ok(Err(_))) {
+                    return;
+                }
+            }
+            tasks.shutdown().await;
+            *self.lock() = State::default();
+            self.reported.send_replace(());
+        }
+    }
+
+    async fn follow(self: Arc<Self>, host: Arc<Host>, archive: NodeId) {
+        let mut pause = PAUSE_MIN;
+        loop {
+            let began = Instant::now();
+            let Err(error) = self.session(&host, archive).await;
+            tracing::debug!(node = %archive.short(), %error, "no receipts from an archive");
+            if let SessionError::Failed(why) = error {
+                self.lock().failures.insert(archive, why);
+            }
+            pause = if began.elapsed() > CONNECT_TIMEOUT { PAUSE_MIN } else { pause };
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(2 * pause);
+        }
+    }
+
+    async fn session(&self, host: &Host, archive: NodeId) -> Result<std::convert::Infallible, SessionError> {
+        let stream = timeout(CONNECT_TIMEOUT, connect(host, archive, &ReplayRequest::Receipts)).await??;
+        let (reader, writer) = tokio::io::split(stream);
+        let mut frames = FrameReader::of_replies(reader);
+        let greeting = frames.reply(CONNECT_TIMEOUT).await?;
+        let store = if let ReplayReply::End(end) = greeting { end.store } else { None };
+        let store = store.ok_or(SessionError::Violation("an archive without a store"))?;
+        // A copy of this node's own store is not another one.
+        if host.archive.as_ref().is_some_and(|own| own.id() == store) {
+            return Err(SessionError::Failed("its store is a copy of this node's".to_owned()));
+        }
+        tokio::select! {
+            error = self.listen(frames, archive, store) => Err(error),
+            error = self.request(writer, archive, store) => Err(error),
+        }
+    }
+
+    async fn listen(
+        &self,
+        mut frames: FrameReader<impl AsyncRead + Unpin>,
+        archive: NodeId,
+        store: NonZeroU64,
+    ) -> SessionError {
+        loop {
+            match frames.reply(Duration::MAX).await {
+                Ok(ReplayReply::Listed(listed)) => self.note_synced(archive, store, &listed),
+                Ok(ReplayReply::Declined(stream)) => {
+                    self.lock()
+                        .streams
+                        .entry(stream)
+                        .and_modify(|watched| _ = watched.declined.insert(archive));
+                }
+                Ok(_) => return SessionError::Violation("a frame that was not asked for"),
+                Err(error) => return error,
+            }
+            self.reported.send_replace(());
+        }
+    }
+
+    fn note_synced(&self, archive: NodeId, store: NonZeroU64, listed: &Listed) {
+        let state = &mut *self.lock();
+        let Some(watched) = state.streams.get_mut(&listed.stream) else { return };
+        watched.declined.remove(&archive);
+        // A member counts once, however many stores it claims to have had.
+        watched.stores.retain(|id, held| *id == store || held.member != Some(archive));
+        let held = watched.stores.entry(store).or_default();
+        if held.synced.ranges().count() > RANGES_MAX {
+            held.synced = SequenceSet::default();
+        }
+        listed.certain().ranges().for_each(|(first, last)| held.synced.insert(first, last));
+        (held.expired, held.member) = (listed.expired, Some(archive));
+        if watched.first_missing(store).is_none() {
+            state.failures.remove(&archive);
+        }
+    }
+
+    /// Names each new stream to the archive, and has it fetch what does not arrive by itself.
+    async fn request(
+        &self,
+        mut writer: impl AsyncWrite + Unpin,
+        archive: NodeId,
+        store: NonZeroU64,
+    ) -> SessionError {
+        let (mut wanted, mut named) = (self.wanted.subscribe(), 0);
+        let (mut missing, mut pause, mut due) = (HashMap::new(), PAUSE_MIN, Instant::now());
+        loop {
+            let mut requests: Vec<ReplayRequest> =
+                self.lock().order.iter().skip(named).cloned().map(ReplayRequest::Watch).collect();
+            named += requests.len();
+            if Instant::now() >= due {
+                let before = std::mem::replace(&mut missing, self.missing(archive, store));
+                let is_stuck = missing.iter().any(|(stream, first)| before.get(stream) == Some(first));
+                requests.extend(is_stuck.then_some(ReplayRequest::Pull));
+                pause = if is_stuck { PAUSE_MAX.min(2 * pause) } else { PAUSE_MIN };
+                due = Instant::now() + pause;
+            }
+            let frames: Vec<u8> = requests.iter().flat_map(ReplayRequest::encode).collect();
+            if let Err(error) = write_frames(&mut writer, &frames).await {
+                return error;
+            }
+            let _ = tokio::time::timeout_at(due, wanted.changed()).await;
+        }
+    }
+
+    /// The first wanted message of each stream that a store lacks.
+    fn missing(&self, archive: NodeId, store: NonZeroU64) -> HashMap<StreamId, Sequence> {
+        let state = self.lock();
+        let kept = state.streams.iter().filter(|(_, watched)| !watched.declined.contains(&archive));
+        kept.filter_map(|(stream, watched)| Some((stream.clone(), watched.first_missing(store)?))).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether this node archives the channel of a stream.
+pub(super) fn keeps(host: &Host, stream: &StreamId) -> bool {
+    host.archive.as_ref().is_some_and(|store| store.rules().keeps(&stream.channel))
+}

@@ -1,0 +1,93 @@
+//! The core's retention as a [`Log`], so that memory is replayed like an archive.
+
+use peerchannel_mesh::{Node, Retention};
+use peerchannel_store::{Head, Log, Page, StoreError, ValueKey};
+use peerchannel_wire::{
+    Channels, Listed, LoggedBatch, NodeId, PublisherRecord, ReplayEnd, ReplayQuery, Sequence, StreamId,
+};
+
+use crate::driver::shared::SharedCore;
+use crate::platform::wall_ms;
+
+/// Entries per hold of the core's lock: well under a millisecond (a guess).
+const PAGE_ENTRIES: usize = 256;
+
+/// A page of values ends after so many bytes, like one of the store.
+const PAGE_BYTES: usize = 512 << 10;
+
+pub(super) struct Memory<'a>(pub(super) &'a SharedCore);
+
+impl Memory<'_> {
+    fn read<T>(&self, read: impl FnOnce(Retention<'_>) -> T) -> Result<T, StoreError> {
+        Ok(self.0.with(|core, _| read(core.retention())))
+    }
+}
+
+/// The present record of a member, or of this node.
+pub(crate) fn record_of(core: &Node, node: NodeId) -> Option<PublisherRecord> {
+    let own = || core.own_record().filter(|record| record.facts().node == node);
+    let record = core.record_of(node).or_else(own)?.clone();
+    Some(PublisherRecord { record, seen_ms: wall_ms() })
+}
+
+impl Log for Memory<'_> {
+    fn describe(&self, channels: &Channels) -> Result<ReplayEnd, StoreError> {
+        self.read(|retention| ReplayEnd {
+            truncated: retention.has_evicted_values(channels),
+            ..ReplayEnd::default()
+        })
+    }
+
+    fn streams(
+        &self,
+        query: &ReplayQuery,
+        after: Option<&StreamId>,
+    ) -> Result<Page<Listed, StreamId>, StoreError> {
+        let mut items: Vec<Listed> =
+            self.read(|retention| retention.streams(&query.channels, after).take(PAGE_ENTRIES).collect())?;
+        let next = items.get(PAGE_ENTRIES - 1).map(|listed| listed.stream.clone());
+        items.retain(|listed| query.contains(&listed.stream));
+        Ok(Page { items, next })
+    }
+
+    fn at_or_after(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError> {
+        self.read(|retention| retention.at_or_after(stream, sequence).map(|batch| Head::from(&**batch)))
+    }
+
+    fn at_or_before(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError> {
+        self.read(|retention| retention.at_or_before(stream, sequence).map(|batch| Head::from(&**batch)))
+    }
+
+    fn batch(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<LoggedBatch>, StoreError> {
+        self.read(|retention| {
+            let batch = retention.at_or_after(stream, sequence).filter(|batch| batch.first() <= sequence)?;
+            Some(LoggedBatch { stream: stream.clone(), batch: batch.clone(), stored_ms: 0 })
+        })
+    }
+
+    fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError> {
+        Ok(self.0.with(|core, _| record_of(core, stream.origin)))
+    }
+
+    fn values(
+        &self,
+        query: &ReplayQuery,
+        after: Option<&ValueKey>,
+    ) -> Result<Page<(LoggedBatch, Option<PublisherRecord>), ValueKey>, StoreError> {
+        Ok(self.0.with(|core, _| {
+            let (mut items, mut bytes) = (Vec::new(), 0);
+            let values = core.retention().values(&query.channels, after);
+            for (stream, batch) in values.filter(|(stream, _)| query.contains(stream)) {
+                let value = LoggedBatch { stream: stream.clone(), batch: batch.clone(), stored_ms: 0 };
+                bytes += batch.encoded().len();
+                let is_full = bytes >= PAGE_BYTES || items.len() + 1 == PAGE_ENTRIES;
+                let next = is_full.then(|| super::values::key_of(&value)).flatten().map(|(key, _)| key);
+                items.push((value, record_of(core, stream.origin)));
+                if next.is_some() {
+                    return Page { items, next };
+                }
+            }
+            Page { items, next: None }
+        }))
+    }
+}

@@ -1,0 +1,30 @@
+//! Replay: reading what other members retain or archive, and serving the same (docs/protocol.md section 9).
+//!
+//! ```text
+//!  subscription ◄─ history ─ plan ◄─ survey ─┐            ┌─ memory: the core's retention
+//!  archive sync ◄───────────── verify ◄─ source ═ session ═ serve ─┤
+//!                                                         └─ archive: the message store
+//! ```
+//!
+//! # Invariants
+//! * Nothing from a source is yielded or stored before its signature is verified here.
+//! * Memory depends on the number of streams, which is bounded, and not on the number of messages.
+//! * A source that fails costs time, and never a message without a report.
+
+mod history;
+mod memory;
+mod plan;
+mod serve;
+mod session;
+mod source;
+mod survey;
+mod values;
+mod verify;
+
+pub(super) use self::history::{Began, Replay, report};
+pub(super) use self::memory::record_of;
+pub(super) use self::serve::serve;
+pub(super) use self::session::{FrameReader, SessionError, connect, write_frames};
+pub(super) use self::source::{Reading, Source};
+pub(super) use self::survey::Survey;
+pub(super) use self::verify::{Checked, Verifier};

@@ -1,0 +1,111 @@
+//! Serving the replay sessions of other members.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use peerchannel_store::StoreError;
+use peerchannel_wire::{NodeId, ReplayReply, ReplayRequest};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tracing::Instrument as _;
+
+use super::session::{FrameReader, SessionError, write_frames};
+use super::source::{LocalAnswer, PATIENCE};
+use crate::driver::durable::Durable;
+use crate::net::MemberStream;
+
+/// Most sessions: one for receipts per connection of the node, which costs little while it is idle.
+const SESSIONS_MAX: usize = 1024;
+
+/// Most sessions of one member: what its replays, its archive and its receipts use at once.
+const SESSIONS_PER_MEMBER_MAX: usize = 16;
+
+/// Most sessions that are being answered. Each holds a page, and up to 8 MiB of positions.
+const ANSWERS_MAX: usize = 64;
+
+/// Most pages that are being read, or written while they exceed [`SMALL_PAGE`]: one may hold a message of
+/// 64 MiB.
+const PAGES_MAX: usize = 4;
+const SMALL_PAGE: usize = 2 << 20;
+
+struct Server {
+    durable: Arc<Durable>,
+    answers: Semaphore,
+    pages: Semaphore,
+}
+
+/// Serves sessions until the mesh is left. One over a limit is closed, and its member tries again.
+pub(crate) async fn serve(durable: Arc<Durable>, mut sessions: mpsc::Receiver<MemberStream>) {
+    let server =
+        Arc::new(Server { durable, answers: Semaphore::new(ANSWERS_MAX), pages: Semaphore::new(PAGES_MAX) });
+    let (mut tasks, mut members) = (JoinSet::new(), HashMap::<_, NodeId>::new());
+    while let Some(stream) = sessions.recv().await {
+        while let Some(ended) = tasks.try_join_next_with_id() {
+            members.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
+        }
+        let member = stream.member();
+        let open = members.values().filter(|other| **other == member).count();
+        if members.len() < SESSIONS_MAX && open < SESSIONS_PER_MEMBER_MAX {
+            members.insert(tasks.spawn(server.clone().session(stream).in_current_span()).id(), member);
+        }
+    }
+}
+
+impl Server {
+    async fn session(self: Arc<Self>, stream: MemberStream) {
+        let mut frames = FrameReader::of_requests(stream);
+        let result = match timeout(PATIENCE, frames.request(PATIENCE)).await {
+            Ok(Ok(ReplayRequest::Receipts)) => self.durable.serve_receipts(&mut frames).await,
+            Ok(Ok(request)) => self.answer(frames.stream(), request).await,
+            Ok(Err(error)) => Err(error),
+            Err(elapsed) => Err(elapsed.into()),
+        };
+        let stream = frames.stream();
+        if let Err(error) = result {
+            tracing::debug!(node = %stream.member().short(), %error, "a replay session ended early");
+            let Some(why) = reason(&error) else { return };
+            let mut frame = Vec::new();
+            ReplayReply::Failed(why).encode_into(&mut frame);
+            let _ = write_frames(stream, &frame).await;
+        }
+        // A reader that is slower than this opens a new session for the rest.
+        let _ = timeout(3 * PATIENCE, stream.finish()).await;
+    }
+
+    async fn answer(&self, stream: &mut MemberStream, request: ReplayRequest) -> Result<(), SessionError> {
+        let mut answer = LocalAnswer::new(self.durable.host().clone(), request)?;
+        // The semaphores are never closed.
+        let _turn = timeout(PATIENCE, self.answers.acquire()).await?;
+        loop {
+            let permit = self.pages.acquire().await;
+            let (page, mut encoded) = (answer.page().await?, Vec::new());
+            let is_last = matches!(page.last(), Some(ReplayReply::End(_)));
+            page.into_iter().for_each(|frame| frame.encode_into(&mut encoded));
+            let _permit = (encoded.len() > SMALL_PAGE).then_some(permit);
+            if encoded.is_empty() {
+                // A frame of no kind, which shows the reader that a long search goes on.
+                encoded.push(0);
+            }
+            write_frames(stream, &encoded).await?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// What the other member is told, if the stream still works. It learns no path of this machine.
+fn reason(error: &SessionError) -> Option<String> {
+    match error {
+        SessionError::Store(StoreError::Full { .. }) => {
+            Some("the disk of its message store is full".to_owned())
+        }
+        SessionError::Store(StoreError::Corrupt { .. }) => Some("its message store is corrupt".to_owned()),
+        SessionError::Store(_) => Some("its message store cannot be used".to_owned()),
+        SessionError::Failed(_) | SessionError::Violation(_) | SessionError::Frame(_) => {
+            Some(error.to_string())
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,119 @@
+//! The frames of a replay session on a byte stream.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_store::StoreError;
+use peerchannel_wire::limits::{REPLAY_REPLY_MAX, REPLAY_REQUEST_MAX};
+use peerchannel_wire::{ChannelName, DecodeError, FrameDecoder, NodeId, ReplayReply, ReplayRequest};
+use thiserror::Error;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+use crate::driver::approach::approach;
+use crate::driver::host::Host;
+use crate::net::{MemberStream, REPLAY_CHANNEL, stream};
+use crate::types::{Left, Printable, StreamError};
+
+/// How long a write may make no progress. A reader that stalls for longer opens a new session.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Bytes per read of replies: a full batch. Requests are small, and a server has many sessions.
+const REPLY_BUFFER: usize = 64 << 10;
+const REQUEST_BUFFER: usize = 4 << 10;
+
+/// Why a session or a local read ended early.
+#[derive(Debug, Error)]
+pub(crate) enum SessionError {
+    #[error(transparent)]
+    Stream(#[from] StreamError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Frame(#[from] DecodeError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The other member said why.
+    #[error("{}", Printable(.0))]
+    Failed(String),
+    #[error("protocol violation: {0}")]
+    Violation(&'static str),
+    #[error("no answer in time")]
+    TimedOut(#[from] tokio::time::error::Elapsed),
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+/// Opens a session and sends its first request.
+pub(crate) async fn connect(
+    host: &Host,
+    member: NodeId,
+    request: &ReplayRequest,
+) -> Result<MemberStream, SessionError> {
+    let channel = ChannelName::new(REPLAY_CHANNEL).map_err(StreamError::from)?;
+    let mut stream = stream::open(approach(&host.commands, member).await?, &channel).await?;
+    write_frames(&mut stream, &request.encode()).await?;
+    Ok(stream)
+}
+
+pub(crate) async fn write_frames(
+    stream: &mut (impl AsyncWrite + Unpin),
+    mut frames: &[u8],
+) -> Result<(), SessionError> {
+    while !frames.is_empty() {
+        if timeout(WRITE_TIMEOUT, stream.write_buf(&mut frames)).await?? == 0 {
+            return Err(io::Error::from(io::ErrorKind::WriteZero).into());
+        }
+    }
+    Ok(())
+}
+
+/// The reading half of a session.
+pub(crate) struct FrameReader<R> {
+    stream: R,
+    decoder: FrameDecoder,
+    buffer: Vec<u8>,
+}
+
+impl<R: AsyncRead + Unpin> FrameReader<R> {
+    pub(crate) fn of_replies(stream: R) -> Self {
+        Self { stream, decoder: FrameDecoder::new(REPLAY_REPLY_MAX), buffer: vec![0; REPLY_BUFFER] }
+    }
+
+    pub(crate) fn of_requests(stream: R) -> Self {
+        Self { stream, decoder: FrameDecoder::new(REPLAY_REQUEST_MAX), buffer: vec![0; REQUEST_BUFFER] }
+    }
+
+    /// The next reply, unless nothing arrives for `patience`. Cancel safe.
+    pub(crate) async fn reply(&mut self, patience: Duration) -> Result<ReplayReply, SessionError> {
+        loop {
+            match ReplayReply::decode(self.frame(patience).await?)? {
+                Some(ReplayReply::Failed(why)) => return Err(SessionError::Failed(why)),
+                Some(reply) => return Ok(reply),
+                None => {}
+            }
+        }
+    }
+
+    /// The same of a request. Cancel safe.
+    pub(crate) async fn request(&mut self, patience: Duration) -> Result<ReplayRequest, SessionError> {
+        Ok(ReplayRequest::decode(self.frame(patience).await?)?)
+    }
+
+    pub(crate) const fn stream(&mut self) -> &mut R {
+        &mut self.stream
+    }
+
+    async fn frame(&mut self, patience: Duration) -> Result<Bytes, SessionError> {
+        loop {
+            if let Some(frame) = self.decoder.next_frame()? {
+                return Ok(frame);
+            }
+            match timeout(patience, self.stream.read(&mut self.buffer)).await?? {
+                0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                read => self.decoder.push(&self.buffer[..read]),
+            }
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The places that history is read from, behind one interface.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel_store::Answer;
+use peerchannel_wire::{NodeId, ReplayReply, ReplayRequest, Tier};
+use tokio::time::timeout;
+
+use super::memory::Memory;
+use super::session::{FrameReader, SessionError, connect};
+use crate::driver::host::Host;
+use crate::net::MemberStream;
+use crate::platform::blocking;
+
+/// How long a member may take to be reached, and then be silent: hole punching takes some seconds.
+pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The memory or the archive of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Source {
+    /// `None` is this node.
+    pub(crate) member: Option<NodeId>,
+    pub(crate) tier: Tier,
+}
+
+impl Source {
+    /// Every source there is, the cheapest first.
+    pub(super) fn all(host: &Host) -> Vec<Self> {
+        let own = [Tier::Memory].into_iter().chain(host.archive.as_ref().map(|_| Tier::Archive));
+        let archives =
+            host.archives().into_iter().map(|(node, _)| Self { member: Some(node), tier: Tier::Archive });
+        let neighbors =
+            host.neighbors().into_iter().map(|node| Self { member: Some(node), tier: Tier::Memory });
+        own.map(|tier| Self { member: None, tier }).chain(archives).chain(neighbors).collect()
+    }
+
+    /// Makes a request of its tier.
+    pub(crate) async fn ask(
+        self,
+        host: &Arc<Host>,
+        request: impl FnOnce(Tier) -> ReplayRequest,
+    ) -> Result<Reading, SessionError> {
+        let request = request(self.tier);
+        Ok(Reading(match self.member {
+            None => Inner::Local(Box::new(LocalAnswer::new(host.clone(), request)?), Vec::new().into_iter()),
+            Some(member) => {
+                let stream = timeout(PATIENCE, connect(host, member, &request)).await??;
+                Inner::Remote(Box::new(FrameReader::of_replies(stream)))
+            }
+        }))
+    }
+}
+
+/// An answer that is being read.
+pub(crate) struct Reading(Inner);
+
+enum Inner {
+    Local(Box<LocalAnswer>, std::vec::IntoIter<ReplayReply>),
+    Remote(Box<FrameReader<MemberStream>>),
+}
+
+impl Reading {
+    /// The next frame. [`ReplayReply::End`] is the last.
+    pub(crate) async fn next(&mut self) -> Result<ReplayReply, SessionError> {
+        // Frames can be ready for a long time, and each may cost a signature check.
+        tokio::task::coop::consume_budget().await;
+        match &mut self.0 {
+            Inner::Remote(frames) => frames.reply(PATIENCE).await,
+            Inner::Local(answer, page) => loop {
+                match page.next() {
+                    Some(frame) => return Ok(frame),
+                    None => *page = answer.page().await?.into_iter(),
+                }
+            },
+        }
+    }
+}
+
+/// This node's answer to a request, its own or another member's.
+pub(super) struct LocalAnswer {
+    host: Arc<Host>,
+    tier: Tier,
+    // `None` while a page is being made, and after a failure.
+    answer: Option<Answer>,
+}
+
+impl LocalAnswer {
+    pub(super) fn new(host: Arc<Host>, request: ReplayRequest) -> Result<Self, SessionError> {
+        let (tier, answer) = match request {
+            ReplayRequest::List(tier, query) => (tier, Answer::list(query)),
+            ReplayRequest::Values(tier, query) => (tier, Answer::values(query)),
+            ReplayRequest::Read(tier, ranges) => (tier, Answer::read(ranges)),
+            _ => return Err(SessionError::Violation("a request out of turn")),
+        };
+        Ok(Self { host, tier, answer: Some(answer) })
+    }
+
+    pub(super) async fn page(&mut self) -> Result<Vec<ReplayReply>, SessionError> {
+        let mut answer = self.answer.take().ok_or(SessionError::Violation("a read after a failure"))?;
+        let (answer, page) = match (self.tier, self.host.archive.clone()) {
+            (Tier::Archive, None) => {
+                return Err(SessionError::Failed("this member is no archive".to_owned()));
+            }
+            (Tier::Archive, Some(store)) => {
+                blocking(move || {
+                    let page = answer.page(&*store);
+                    (answer, page)
+                })
+                .await?
+            }
+            (Tier::Memory, _) => {
+                tokio::task::yield_now().await;
+                let page = answer.page(&Memory(&*self.host.core()?));
+                (answer, page)
+            }
+        };
+        self.answer = page.is_ok().then_some(answer);
+        Ok(page?)
+    }
+}

@@ -1,0 +1,94 @@
+//! Checks replayed batches as the core checks live ones: signature, certificate, filters and bans.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use peerchannel_mesh::Verdict;
+use peerchannel_security::{Applicant, verify};
+use peerchannel_wire::{LoggedBatch, MemberName, NodeId, PublisherRecord};
+
+use super::memory::record_of;
+use super::session::SessionError;
+use crate::driver::host::Host;
+use crate::platform::wall_ms;
+
+/// Publishers per generation of the cache. A source repeats their records in each page, which has fewer.
+const GENERATION_MAX: usize = 4096;
+
+/// Remembers the publishers of one replay.
+#[derive(Default)]
+pub(crate) struct Verifier {
+    // With whether the mesh admits the record.
+    current: HashMap<NodeId, (PublisherRecord, bool)>,
+    previous: HashMap<NodeId, (PublisherRecord, bool)>,
+}
+
+/// An authentic batch.
+pub(crate) struct Checked {
+    pub(crate) publisher: Option<PublisherRecord>,
+    /// Of each message; `None` if all of them pass.
+    pub(crate) verdicts: Option<Vec<Verdict>>,
+    /// Its publisher has no certificate that this node accepts.
+    pub(crate) uncertified: bool,
+}
+
+impl Checked {
+    pub(crate) fn name(&self) -> MemberName {
+        self.publisher.as_ref().map(|publisher| publisher.record.facts().name.clone()).unwrap_or_default()
+    }
+}
+
+impl Verifier {
+    pub(crate) fn learn(&mut self, host: &Host, publisher: PublisherRecord) -> Result<(), SessionError> {
+        let (record, node) = (&publisher.record, publisher.record.facts().node);
+        let known = self.get(node).filter(|(known, admitted)| *admitted && known.record == *record).cloned();
+        let entry = match known {
+            Some(known) => known,
+            None if verify(&node, record.transcript(&host.info.mesh).as_bytes(), record.signature()) => {
+                let admitted = is_admitted(host, &publisher);
+                (publisher, admitted)
+            }
+            None => return Err(SessionError::Violation("a member record with a bad signature")),
+        };
+        if self.current.len() >= GENERATION_MAX {
+            self.previous = std::mem::take(&mut self.current);
+        }
+        self.current.insert(node, entry);
+        Ok(())
+    }
+
+    pub(crate) fn check(&self, host: &Host, logged: &LoggedBatch) -> Result<Checked, SessionError> {
+        let LoggedBatch { stream, batch, .. } = logged;
+        let signed = |signature| {
+            verify(&stream.origin, batch.transcript(&host.info.mesh, stream).as_bytes(), signature)
+        };
+        if host.config.origin_auth && !batch.signature().is_some_and(signed) {
+            return Err(SessionError::Violation("a batch with a bad signature"));
+        }
+        let told = self.get(stream.origin);
+        let replayed = told.filter(|(_, admitted)| *admitted).map(|(publisher, _)| publisher.clone());
+        Ok(host.with(|core, _| {
+            let publisher = replayed.or_else(|| record_of(core, stream.origin).filter(|_| told.is_none()));
+            // Where member tables are samples, the core accepts live messages without a record too.
+            let needs_record = host.certification.is_some() && (core.members_complete() || told.is_some());
+            let uncertified = needs_record && publisher.is_none();
+            Checked { publisher, verdicts: core.judge_replayed(stream, batch), uncertified }
+        })?)
+    }
+
+    fn get(&self, node: NodeId) -> Option<&(PublisherRecord, bool)> {
+        self.current.get(&node).or_else(|| self.previous.get(&node))
+    }
+}
+
+/// A certificate must have been valid when its record was seen, and must not be revoked now.
+fn is_admitted(host: &Host, publisher: &PublisherRecord) -> bool {
+    let Some(certification) = &host.certification else { return true };
+    let seen = Duration::from_millis(publisher.seen_ms.min(wall_ms()));
+    certification.authorities().check_record(&host.info.mesh, &publisher.record, seen).is_ok_and(
+        |certified| {
+            let applicant = Applicant::new(publisher.record.facts().node, Some(certified.name));
+            host.rule.as_ref().is_none_or(|rule| rule.admits(&applicant))
+        },
+    )
+}

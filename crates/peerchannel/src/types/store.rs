@@ -1,0 +1,127 @@
+//! The options of a node's message store, and why a message is not known to be on disk.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use peerchannel_store::{Disk, Limits, Rules, Store, StoreError};
+use peerchannel_wire::{ChannelPattern, MeshId};
+use thiserror::Error;
+
+use super::error::Left;
+use super::message::Printable;
+
+/// What a node keeps on disk; see [`Join::store_with`](crate::Join::store_with).
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use peerchannel::{Limits, StoreOptions};
+///
+/// let week = Limits::default().age(Duration::from_hours(7 * 24));
+/// let options = StoreOptions::new("archive")
+///     .keep("sensors/#".parse()?, week)
+///     .keep("orders".parse()?, Limits::default().bytes(50 << 30));
+/// # Ok::<(), peerchannel::PatternError>(())
+/// ```
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct StoreOptions {
+    place: Place,
+    rules: Rules,
+    archives: bool,
+    pub(crate) outbox_bytes: u64,
+}
+
+#[derive(Debug, Clone)]
+enum Place {
+    Folder(PathBuf),
+    Disk(Arc<dyn Disk>),
+}
+
+impl StoreOptions {
+    /// A store in a folder, which is created if it is missing and locked while in use.
+    pub fn new(folder: impl AsRef<Path>) -> Self {
+        Self::at(Place::Folder(folder.as_ref().to_owned()))
+    }
+
+    /// A store on a disk of the program's own, such as a [`SimulatedDisk`](crate::SimulatedDisk).
+    pub fn on_disk(disk: impl Disk) -> Self {
+        Self::at(Place::Disk(Arc::new(disk)))
+    }
+
+    fn at(place: Place) -> Self {
+        Self { place, rules: Rules::default(), archives: true, outbox_bytes: 1 << 30 }
+    }
+
+    /// Archives the channels that match a pattern, within limits that they share. May be given
+    /// repeatedly: the first match applies, and other channels are not archived. Default: every channel,
+    /// with the default [`Limits`].
+    pub fn keep(mut self, pattern: ChannelPattern, limits: Limits) -> Self {
+        self.rules = self.rules.keep(pattern, limits);
+        self
+    }
+
+    /// Archives nothing: the store holds only the outbox and ticket revocations. Default: only for a
+    /// [`Role::Transient`](crate::Role::Transient).
+    pub const fn outbox_only(mut self) -> Self {
+        self.archives = false;
+        self
+    }
+
+    /// The most bytes in the outbox, where each message counts 256 beyond its own. Default: 1 GiB.
+    pub const fn outbox_bytes(mut self, bytes: u64) -> Self {
+        self.outbox_bytes = bytes;
+        self
+    }
+
+    /// Blocks.
+    pub(crate) fn open(self, mesh: MeshId) -> Result<Store, StoreError> {
+        let rules = match self.rules {
+            _ if !self.archives => Rules::default(),
+            rules if rules.is_empty() => rules.keep_all(Limits::default()),
+            rules => rules,
+        };
+        match self.place {
+            Place::Folder(folder) => Store::open(folder, mesh, rules),
+            Place::Disk(disk) => Store::on_disk(disk, mesh, rules),
+        }
+    }
+}
+
+/// Why a message is not known to be on enough disks. It may still get there.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum StoredError {
+    /// The time is over.
+    #[error("{stored} of {wanted} archives have confirmed the message: {}", shortfall(*.archives, *.wanted, .failure.as_deref()))]
+    #[non_exhaustive]
+    TimedOut {
+        /// How many archives have synced it.
+        stored: usize,
+        /// How many were asked for.
+        wanted: usize,
+        /// How many are known that may keep its channel, this node included.
+        archives: usize,
+        /// Why one of them last failed, if it said so.
+        failure: Option<String>,
+    },
+    /// This node's own store failed, and no other archive is known.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The propagation filter kept the message on this node.
+    #[error("the propagation filter kept the message on this node, so no archive gets it")]
+    Filtered,
+    /// The mesh was left.
+    #[error(transparent)]
+    Left(#[from] Left),
+}
+
+fn shortfall(archives: usize, wanted: usize, failure: Option<&str>) -> String {
+    match failure {
+        Some(failure) => format!("one reports: {}", Printable(failure)),
+        None if archives < wanted => {
+            format!("the mesh has {archives} for this channel, so start another member with a store")
+        }
+        None => "the others did not answer in time".to_owned(),
+    }
+}

@@ -1,0 +1,310 @@
+//! What archives keep, confirm and serve.
+
+use std::time::Duration;
+
+use peerchannel::{
+    Config, FilterView, GapReason, History, Incoming, IncompleteReason, Limits, Mesh, MeshEvent, Refusal,
+    SimulatedDisk, StoredError, TicketRefusal, Verdict,
+};
+use peerchannel_store::{Changes, Log as _, Rules, Store};
+use peerchannel_wire::{LoggedBatch, Sequence, StreamId, UnsignedBatch};
+use tokio::time::sleep;
+
+use super::{ALL, beside, crash, expect, expect_nothing, history, kill, on, publish};
+use crate::common::{at, event, join_with_password};
+use crate::world::{World, next_message, within};
+
+#[tokio::test(start_paused = true)]
+async fn history_values_and_cursors_survive_the_loss_of_all_members() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let (ann, bob) = (beside(&archive, world.join("ann")).await, beside(&archive, world.join("bob")).await);
+    let mut reading = history(&bob, "c", History::Last(0)).await;
+    publish(&ann, "c", 0..100, 1).await;
+    expect(&mut reading, 0..40).await;
+    let cursor = reading.cursor().unwrap();
+    for (key, value) in [("a", "1"), ("b", "2"), ("a", "3"), ("b", "")] {
+        within(ann.channel("v").publish_keyed(key, value).await.unwrap().stored(1)).await.unwrap();
+    }
+    drop(reading);
+    [ann, bob].into_iter().for_each(|mesh| kill(&world, mesh));
+    let disk = crash(&world, archive, &disk);
+
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let newcomer = world.join("newcomer").resolver(at(&archive)).await.unwrap();
+    let mut all = history(&newcomer, "c", ALL).await;
+    let first = next_message(&mut all).await;
+    assert_eq!((first.to_string().as_str(), first.history), ("ann: 0", true));
+    expect(&mut all, 1..100).await;
+    let mut missed = history(&newcomer, "c", History::From(cursor)).await;
+    let mut last = history(&newcomer, "c", History::Last(3)).await;
+    let mut values = history(&newcomer, "v", History::Latest).await;
+    expect(&mut values, [3]).await;
+    expect_nothing(&mut values).await;
+    publish(&archive, "c", 100..102, 1).await;
+    for (subscription, from) in [(&mut all, 100), (&mut missed, 40), (&mut last, 97)] {
+        expect(subscription, from..102).await;
+        expect_nothing(subscription).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_beyond_all_buffers_streams_from_a_distant_archive_while_the_publisher_goes_on() {
+    let mut world = World::new();
+    let mut small = Config::default();
+    small.subscription_bytes = 32 << 10;
+    let archive = world.behind(None, "archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
+    let ann = world.behind(Some(&archive), "ann").await.unwrap();
+    let publish = async |numbers: std::ops::Range<u32>| {
+        for number in numbers {
+            within(ann.channel("c").publish(format!("{number:1000}"))).await.unwrap();
+        }
+    };
+    within(ann.wait_online()).await.unwrap();
+    publish(0..3000).await;
+    sleep(Duration::from_secs(5)).await;
+    // The only neighbor of the reader has none of it.
+    let relay = world.behind(Some(&ann), "relay").await.unwrap();
+    let reader = world.behind(Some(&relay), "reader").config(small).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    let neighbors = reader.status().await.unwrap().neighbors;
+    assert!(neighbors.iter().all(|neighbor| neighbor.node != archive.node_id()));
+
+    let mut all = reader.channel("c").subscribe().history(ALL).await.unwrap();
+    expect(&mut all, 0..10).await;
+    // The reader stalls for longer than any session lasts, and its live queue overflows.
+    publish(3000..4000).await;
+    sleep(Duration::from_secs(120)).await;
+    expect(&mut all, 10..4000).await;
+    expect_nothing(&mut all).await;
+    publish(4000..4001).await;
+    assert!(!next_message(&mut all).await.history);
+}
+
+#[tokio::test(start_paused = true)]
+async fn archives_fill_each_others_holes_and_values() {
+    let (mut world, mut disks) = (World::new(), [SimulatedDisk::default(), SimulatedDisk::default()]);
+    // Each is down while the other one stores a part.
+    for (round, disk) in [0, 1, 0].into_iter().enumerate() {
+        let archive = world.join("archive").store_with(on(&disks[disk])).await.unwrap();
+        let (ann, first) = (beside(&archive, world.join("ann")).await, 10 * round as u32);
+        publish(&ann, "c", first..first + 10, 1).await;
+        within(ann.channel("v").publish_keyed(vec![disk as u8], first.to_string()).await.unwrap().stored(1))
+            .await
+            .unwrap();
+        kill(&world, ann);
+        disks[disk] = crash(&world, archive, &disks[disk]);
+    }
+    let first = world.join("first").store_with(on(&disks[0])).await.unwrap();
+    let second = beside(&first, world.join("second").store_with(on(&disks[1]))).await;
+    sleep(Duration::from_secs(5)).await;
+    for disk in [crash(&world, first, &disks[0]), crash(&world, second, &disks[1])] {
+        let alone = world.join("alone").store_with(on(&disk)).await.unwrap();
+        let (mut all, mut numbers) = (history(&alone, "c", ALL).await, Vec::new());
+        for _ in 0..30 {
+            numbers.push(next_message(&mut all).await.text().parse::<u32>().unwrap());
+        }
+        numbers.sort_unstable();
+        assert!(numbers.into_iter().eq(0..30));
+        expect(&mut history(&alone, "v", History::Latest).await, [20, 10]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_archive_that_comes_late_fetches_from_memory_and_a_restarted_one_counts_once() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let (ann, _bob) = world.pair().await;
+    let message = ann.channel("c").publish("early").await.unwrap();
+    within(message.committed()).await.unwrap();
+    let none = message.stored_within(1, Duration::from_secs(5)).await.unwrap_err();
+    assert!(matches!(none, StoredError::TimedOut { stored: 0, archives: 0, .. }), "{none}");
+
+    let archive = beside(&ann, world.join("archive").store_with(on(&disk))).await;
+    within(message.stored(1)).await.unwrap();
+    let disk = crash(&world, archive, &disk);
+    let _restarted = beside(&ann, world.join("archive").store_with(on(&disk))).await;
+    let one = message.stored_within(2, Duration::from_secs(50)).await.unwrap_err();
+    assert!(matches!(one, StoredError::TimedOut { stored: 1, .. }), "{one}");
+
+    let elsewhere = on(&SimulatedDisk::default()).keep("other/#".parse().unwrap(), Limits::default());
+    let _elsewhere = beside(&ann, world.join("elsewhere").store_with(elsewhere)).await;
+    assert!(message.stored_within(2, Duration::from_secs(50)).await.is_err());
+    let _second = beside(&ann, world.join("second").store_with(on(&SimulatedDisk::default()))).await;
+    within(message.stored(2)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn power_failures_of_an_archive_lose_nothing_that_was_confirmed() {
+    let (mut world, mut disk, mut confirmed) = (World::new(), SimulatedDisk::default(), Vec::new());
+    for round in 0..20 {
+        let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+        let ann = beside(&archive, world.join("ann")).await;
+        sleep(Duration::from_millis(500)).await;
+        disk.fail_after(7 * u64::from(round));
+        for number in 1000 * round.. {
+            let message = ann.channel("c").publish(number.to_string()).await.unwrap();
+            if message.stored_within(1, Duration::from_secs(1)).await.is_err() {
+                break;
+            }
+            confirmed.push(number.to_string());
+        }
+        kill(&world, ann);
+        disk = crash(&world, archive, &disk);
+    }
+    assert!(confirmed.len() > 20, "{confirmed:?}");
+    let alone = world.join("alone").store_with(on(&disk)).await.unwrap();
+    let mut all = history(&alone, "c", ALL).await;
+    while !confirmed.is_empty() {
+        let found = next_message(&mut all).await;
+        confirmed.retain(|text| *text != found.text());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_confirms_nothing_stops_no_live_message_and_is_made_up_for() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let (mut events, mut live) = (archive.events(), archive.channel("c").subscribe());
+    let ann = beside(&archive, world.join("ann")).await;
+    publish(&ann, "c", 0..1, 1).await;
+    disk.set_full(true);
+    let message = ann.channel("c").publish("1").await.unwrap();
+    let error = message.stored_within(1, Duration::from_secs(10)).await.unwrap_err();
+    assert!(error.to_string().contains("is full"), "{error}");
+    let failed = event(&mut events, "failure", |event| matches!(event, MeshEvent::StoreFailed { .. })).await;
+    assert!(failed.to_string().contains("is full"), "{failed}");
+    expect(&mut live, 0..2).await;
+    within(archive.channel("own").publish("live").await.unwrap().committed()).await.unwrap();
+
+    disk.set_full(false);
+    within(message.stored(1)).await.unwrap();
+    event(&mut events, "recovery", |event| *event == MeshEvent::StoreRecovered).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_expired_after_a_cursor_is_a_gap_and_a_dead_archive_is_reported() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let options = |disk| on(disk).keep("c".parse().unwrap(), Limits::default().bytes(800));
+    let archive = world.join("archive").store_with(options(&disk)).await.unwrap();
+    let ann = beside(&archive, world.join("ann")).await;
+    publish(&ann, "c", 0..1, 1).await;
+    let mut reading = history(&archive, "c", ALL).await;
+    expect(&mut reading, [0]).await;
+    let cursor = reading.cursor().unwrap();
+    for number in 1..10 {
+        publish(&ann, "c", number..number + 1, 1).await;
+    }
+    drop(reading);
+    kill(&world, ann);
+    let disk = crash(&world, archive, &disk);
+
+    let archive = world.join("archive").store_with(options(&disk)).await.unwrap();
+    let (bob, cid) = (beside(&archive, world.join("bob")).await, beside(&archive, world.join("cid")).await);
+    let mut missed = history(&bob, "c", History::From(cursor)).await;
+    let Some(Incoming::Gap(gap)) = within(missed.next()).await else { panic!("no gap") };
+    assert_eq!((gap.first.get(), gap.last.get(), gap.reason), (2, 8, GapReason::Gone));
+    expect(&mut missed, 8..10).await;
+
+    kill(&world, archive);
+    let Some(Incoming::Incomplete(report)) = within(history(&cid, "c", ALL).await.next()).await else {
+        panic!("no report")
+    };
+    assert_eq!(report.reason, IncompleteReason::HistoryUnanswered);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forged_batch_in_an_archive_is_neither_yielded_nor_copied() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let ann = beside(&archive, world.join("ann")).await;
+    publish(&ann, "c", 0..1, 1).await;
+    let stream = StreamId {
+        origin: ann.node_id(),
+        epoch: ann.epoch(),
+        channel: ann.channel("c").name().unwrap().clone(),
+    };
+    let (mesh, first) = (ann.mesh_id(), Sequence::ZERO.next());
+    kill(&world, ann);
+    let disk = crash(&world, archive, &disk);
+
+    let store =
+        Store::on_disk(std::sync::Arc::new(disk.clone()), mesh, Rules::default().keep_all(Limits::default()))
+            .unwrap();
+    let genuine = store.batch(&stream, first).unwrap().unwrap().batch;
+    let forged = UnsignedBatch::new(first.next(), genuine.published_ms(), vec!["forged".into()]).unwrap();
+    let mut changes = Changes::default();
+    changes.append(LoggedBatch {
+        stream,
+        batch: forged.sign(genuine.signature().copied()).into(),
+        stored_ms: 0,
+    });
+    store.commit(&changes, 1).unwrap();
+    drop(store);
+
+    let forger = world.join("forger").store_with(on(&disk)).await.unwrap();
+    let copy = SimulatedDisk::default();
+    let honest = beside(&forger, world.join("honest").store_with(on(&copy))).await;
+    let mut all = history(&honest, "c", ALL).await;
+    expect(&mut all, [0]).await;
+    assert!(matches!(within(all.next()).await, Some(Incoming::Gap(gap)) if gap.count() == 1));
+    drop(all);
+    let copy = crash(&world, honest, &copy);
+    let alone = world.join("alone").store_with(on(&copy)).await.unwrap();
+    let mut all = history(&alone, "c", ALL).await;
+    expect(&mut all, [0]).await;
+    expect_nothing(&mut all).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_passes_the_filter_and_the_size_limit_of_its_reader() {
+    let mut world = World::new();
+    let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
+    let ann = beside(&archive, world.join("ann")).await;
+    publish(&ann, "c", 7..11, 1).await;
+    let no_eight = |message: &FilterView<'_>| {
+        if message.payload == "8" { Verdict::None } else { Verdict::LocalAndRemote }
+    };
+    let bob = beside(&archive, world.join("bob").filter(no_eight)).await;
+    let mut all = bob.channel("c").max_message(1).subscribe().history(ALL).await.unwrap();
+    expect(&mut all, [7, 9]).await;
+    assert!(
+        matches!(within(all.next()).await, Some(Incoming::Gap(gap)) if gap.reason == GapReason::TooLarge)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_subscriptions_are_replayed_in_whatever_order_they_are_read() {
+    let mut world = World::new();
+    let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
+    let ann = beside(&archive, world.join("ann")).await;
+    for number in 0..20 {
+        publish(&ann, "c", number..number + 1, 1).await;
+    }
+    let (bob, mut subscriptions) = (beside(&archive, world.join("bob")).await, Vec::new());
+    for _ in 0..40 {
+        subscriptions.push(history(&bob, "c", ALL).await);
+    }
+    for subscription in subscriptions.iter_mut().rev() {
+        expect(subscription, 0..20).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_ticket_stays_revoked_after_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    let start = || join_with_password("m").store(folder.path());
+    let ann = start().await.unwrap();
+    let [revoked, valid] = [(); 2].map(|()| ann.admit_by_ticket(Duration::from_secs(600), None));
+    let (revoked, valid) = (revoked.await.unwrap(), valid.await.unwrap());
+    ann.revoke_ticket(&revoked).await.unwrap();
+    ann.leave().await;
+
+    let ann = start().await.unwrap();
+    let guest = |ticket| Mesh::join_ticket(ticket).listen("127.0.0.1:0".parse().unwrap()).resolver(at(&ann));
+    let (refused, admitted) = (guest(revoked).await.unwrap(), guest(valid).await.unwrap());
+    let is_refusal = |event: &MeshEvent| {
+        matches!(event, MeshEvent::Refused { reason: Refusal::Ticket(TicketRefusal::Revoked), .. })
+    };
+    event(&mut refused.events(), "a refusal", is_refusal).await;
+    crate::common::within(admitted.wait_online()).await.unwrap();
+}

@@ -1,0 +1,65 @@
+//! Archives, receipts, the outbox and patterns, on a simulated network with disks that fail.
+
+mod archives;
+mod outbox;
+mod patterns;
+
+use std::ops::Range;
+use std::time::Duration;
+
+use peerchannel::{History, Join, Mesh, SimulatedDisk, StoreOptions, Subscription};
+
+use crate::common::at;
+use crate::world::{World, next_message, within};
+
+/// Everything there is.
+const ALL: History = History::Last(u32::MAX);
+
+fn on(disk: &SimulatedDisk) -> StoreOptions {
+    StoreOptions::on_disk(disk.clone())
+}
+
+/// Joins beside a member, and waits until the other members are known.
+async fn beside(member: &Mesh, join: Join) -> Mesh {
+    let mesh = join.resolver(at(member)).await.unwrap();
+    within(mesh.wait_members()).await.unwrap();
+    mesh
+}
+
+/// Cuts a node's power. Returns its disk without what was not synced.
+fn crash(world: &World, mesh: Mesh, disk: &SimulatedDisk) -> SimulatedDisk {
+    kill(world, mesh);
+    disk.crash(|| false)
+}
+
+fn kill(world: &World, mesh: Mesh) {
+    world.network.silence(mesh.local_address());
+    drop(mesh);
+}
+
+/// Publishes numbers, and waits until so many archives have each.
+async fn publish(mesh: &Mesh, channel: &str, numbers: Range<u32>, copies: usize) {
+    let mut published = Vec::new();
+    for number in numbers {
+        published.push(within(mesh.channel(channel).publish(number.to_string())).await.unwrap());
+    }
+    for message in published {
+        within(message.stored(copies)).await.unwrap();
+    }
+}
+
+async fn history(mesh: &Mesh, channel: &str, history: History) -> Subscription {
+    mesh.channel(channel).subscribe().history(history).await.unwrap()
+}
+
+/// The next items are exactly these numbers.
+async fn expect(subscription: &mut Subscription, numbers: impl IntoIterator<Item = u32>) {
+    for number in numbers {
+        assert_eq!(next_message(subscription).await.text().trim(), number.to_string());
+    }
+}
+
+async fn expect_nothing(subscription: &mut Subscription) {
+    let next = tokio::time::timeout(Duration::from_secs(20), subscription.next()).await;
+    assert!(next.is_err(), "{next:?}");
+}

@@ -1,0 +1,123 @@
+//! What a publisher with a store accepts, keeps and sends.
+
+use std::time::Duration;
+
+use peerchannel::{FilterView, Join, PublishError, SimulatedDisk, StoreError, Verdict};
+use tokio::time::sleep;
+
+use super::{ALL, beside, crash, expect, expect_nothing, history, on, publish};
+use crate::common::at;
+use crate::world::{World, within};
+
+fn sensor(world: &mut World, disk: &SimulatedDisk) -> Join {
+    world.join("sensor").store_with(on(disk).outbox_only())
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_was_accepted_offline_survives_crashes_and_is_sent_once_and_first() {
+    let (mut world, mut disk) = (World::new(), SimulatedDisk::default());
+    for numbers in [0..3, 3..6] {
+        let offline = sensor(&mut world, &disk).await.unwrap();
+        for number in numbers {
+            // More in all than a node without a store holds.
+            offline.channel("c").publish(format!("{number}{}", " ".repeat(900_000))).await.unwrap();
+        }
+        disk = crash(&world, offline, &disk);
+    }
+    let reader = world.join("reader").await.unwrap();
+    let mut live = reader.channel("c").subscribe();
+    for number in [6, 7] {
+        let online = sensor(&mut world, &disk).resolver(at(&reader)).await.unwrap();
+        within(online.channel("c").publish(number.to_string()).await.unwrap().committed()).await.unwrap();
+        within(online.flush_outbox()).await.unwrap();
+        assert_eq!(online.store_usage().await.unwrap().unwrap().outbox_messages, 0);
+        disk = crash(&world, online, &disk);
+    }
+    expect(&mut live, 0..8).await;
+    expect_nothing(&mut live).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_at_any_moment_of_sending_repeats_and_loses_nothing() {
+    let mut world = World::new();
+    let reader = world.join("reader").await.unwrap();
+    let mut live = reader.channel("c").subscribe();
+    // Some numbers are filtered, which upsets the numbers that the others are marked with.
+    let filter = |message: &FilterView<'_>| {
+        if message.payload.ends_with(b"2") { Verdict::None } else { Verdict::LocalAndRemote }
+    };
+    for round in 0..25 {
+        let (disk, numbers) = (SimulatedDisk::default(), 10 * round..10 * round + 5);
+        let offline = sensor(&mut world, &disk).await.unwrap();
+        publish(&offline, "c", numbers.clone(), 0).await;
+        let disk = crash(&world, offline, &disk);
+        let sending = sensor(&mut world, &disk).filter(filter).resolver(at(&reader)).await.unwrap();
+        within(sending.wait_online()).await.unwrap();
+        sleep(Duration::from_millis(2 * u64::from(round))).await;
+        let disk = crash(&world, sending, &disk);
+        let last = sensor(&mut world, &disk).filter(filter).resolver(at(&reader)).await.unwrap();
+        within(last.flush_outbox()).await.unwrap();
+        expect(&mut live, numbers.filter(|number| number % 10 != 2)).await;
+        last.leave().await;
+        sleep(Duration::from_secs(20)).await;
+    }
+    expect_nothing(&mut live).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_outbox_keeps_a_message_until_the_archive_has_synced_it() {
+    let (mut world, disk, outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let online = beside(&archive, sensor(&mut world, &outbox)).await;
+    sleep(Duration::from_secs(1)).await;
+    disk.fail_after(0);
+    within(online.channel("c").publish("0").await.unwrap().committed()).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    let (disk, outbox) = (crash(&world, archive, &disk), crash(&world, online, &outbox));
+
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let online = beside(&archive, sensor(&mut world, &outbox)).await;
+    within(online.flush_outbox()).await.unwrap();
+    let mut all = history(&archive, "c", ALL).await;
+    expect(&mut all, [0]).await;
+    expect_nothing(&mut all).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_archive_counts_for_its_own_messages_and_keeps_them() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let alone = world.join("archive").store_with(on(&disk)).await.unwrap();
+    publish(&alone, "c", 0..3, 1).await;
+    let disk = crash(&world, alone, &disk);
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let bob = beside(&archive, world.join("bob")).await;
+    publish(&archive, "c", 3..6, 1).await;
+    within(archive.flush_outbox()).await.unwrap();
+    bob.leave().await;
+    let disk = crash(&world, archive, &disk);
+    let alone = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let mut all = history(&alone, "c", ALL).await;
+    expect(&mut all, 0..6).await;
+    expect_nothing(&mut all).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn offline_nothing_is_accepted_that_the_outbox_cannot_keep() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let offline = world.join("sensor").store_with(on(&disk).outbox_only().outbox_bytes(1000)).await.unwrap();
+    let channel = offline.channel("c");
+    channel.publish("0").await.unwrap();
+    assert_eq!(channel.publish(vec![0; 1000]).await.unwrap_err(), PublishError::OutboxFull { limit: 1000 });
+    disk.set_full(true);
+    assert!(matches!(channel.publish("lost").await, Err(PublishError::Store(StoreError::Full { .. }))));
+    disk.set_full(false);
+    sleep(Duration::from_secs(5)).await;
+    channel.publish("1").await.unwrap();
+
+    let reader = world.join("reader").resolver(at(&offline)).await.unwrap();
+    let mut all = reader.channel("c").subscribe();
+    expect(&mut all, 0..2).await;
+    // With a neighbor, a message that the outbox has no room for is sent without it.
+    within(channel.publish(format!("{:1000}", 2))).await.unwrap();
+    expect(&mut all, [2]).await;
+}

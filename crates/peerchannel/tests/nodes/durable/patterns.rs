@@ -1,0 +1,93 @@
+//! Subscriptions with wildcards.
+
+use std::collections::BTreeSet;
+
+use peerchannel::{History, HistoryError, Mesh, SimulatedDisk, Subscription};
+
+use super::{ALL, beside, crash, expect, expect_nothing, kill, on, publish};
+use crate::world::{World, next_message, within};
+
+async fn matching(mesh: &Mesh, pattern: &str, history: History) -> Subscription {
+    mesh.subscribe_matching(pattern).unwrap().history(history).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pattern_matches_levels_and_a_literal_name_stays_literal() {
+    let (ann, bob) = World::new().pair().await;
+    let (mut level, mut rest) =
+        (bob.subscribe_matching("s/+/t").unwrap(), bob.subscribe_matching("s/#").unwrap());
+    let mut literal = bob.channel("s/#").subscribe();
+    for (number, channel) in ["s/a/t", "s/a/h", "s", "x/a/t", "s/#", "s/b/t"].into_iter().enumerate() {
+        within(ann.channel(channel).publish(number.to_string()).await.unwrap().committed()).await.unwrap();
+    }
+    expect(&mut level, [0, 5]).await;
+    expect(&mut rest, [0, 1, 2, 4, 5]).await;
+    expect(&mut literal, [4]).await;
+    expect_nothing(&mut literal).await;
+    assert!(bob.subscribe_matching("s/#/t").is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_values_and_cursors_of_a_pattern_come_from_memory_without_an_archive() {
+    let mut world = World::new();
+    let (ann, _bob) = world.pair().await;
+    let set = async |channel: &str, number: u32| {
+        within(ann.channel(channel).publish_keyed("k", number.to_string()).await.unwrap().committed())
+            .await
+            .unwrap();
+    };
+    for (number, channel) in (0..).zip(["s/a", "s/b", "other", "s/a"]) {
+        set(channel, number).await;
+    }
+    let late = beside(&ann, world.join("late")).await;
+    expect(&mut matching(&late, "s/+", History::Last(2)).await, [1, 3]).await;
+    expect(&mut matching(&late, "s/+", History::Latest).await, [3, 1]).await;
+    let mut all = matching(&late, "s/+", ALL).await;
+    expect(&mut all, [0, 1]).await;
+    let cursor = all.cursor().unwrap();
+    drop(all);
+    set("s/c", 4).await;
+
+    let mut resumed = matching(&late, "s/+", History::From(cursor.to_string().parse().unwrap())).await;
+    expect(&mut resumed, [3, 4]).await;
+    set("s/b", 5).await;
+    expect(&mut resumed, [5]).await;
+    expect_nothing(&mut resumed).await;
+    let other = late.subscribe_matching("s/#").unwrap().history(History::From(cursor)).await;
+    assert!(matches!(other, Err(HistoryError::OtherChannel { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn ten_thousand_channels_are_delivered_archived_and_resumed_exactly() {
+    const CHANNELS: u32 = 10_000;
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let (ann, mut live) =
+        (beside(&archive, world.join("ann")).await, archive.subscribe_matching("s/#").unwrap());
+    let mut published = Vec::new();
+    for number in 0..CHANNELS {
+        published.push(within(ann.channel(format!("s/{number}")).publish(number.to_string())).await.unwrap());
+    }
+    for message in published {
+        within(message.stored(1)).await.unwrap();
+    }
+    publish(&ann, "s/0", CHANNELS..CHANNELS + 1, 1).await;
+    let read = async |subscription: &mut Subscription, count, seen: &mut BTreeSet<String>| {
+        for _ in 0..count {
+            assert!(seen.insert(next_message(subscription).await.text().into_owned()));
+        }
+    };
+    read(&mut live, CHANNELS + 1, &mut BTreeSet::new()).await;
+    drop(live);
+    kill(&world, ann);
+    let disk = crash(&world, archive, &disk);
+
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let (bob, mut seen) = (beside(&archive, world.join("bob")).await, BTreeSet::new());
+    let mut all = matching(&bob, "s/+", ALL).await;
+    read(&mut all, 6000, &mut seen).await;
+    let cursor = all.cursor().unwrap().to_string().parse().unwrap();
+    let mut rest = matching(&bob, "s/+", History::From(cursor)).await;
+    read(&mut rest, CHANNELS + 1 - 6000, &mut seen).await;
+    expect_nothing(&mut rest).await;
+}
