@@ -1,5 +1,6 @@
 //! The commands, one file each.
 
+mod archive;
 mod cert;
 mod chat;
 mod config;
@@ -40,6 +41,7 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Chat(args) => chat::run(args, settings, stop).await,
         Command::Publish(args) => publish::run(args, settings, stop).await,
         Command::Subscribe(args) => subscribe::run(args, settings, stop).await,
+        Command::Archive(args) => archive::run(args, settings, stop).await,
         Command::SendFile(args) => files::send(args, settings, stop).await,
         Command::ReceiveFiles(args) => files::receive(args, settings, stop).await,
         Command::Node(args) => node::run(args, settings, stop).await,

@@ -136,6 +136,12 @@ pub(crate) enum Line {
         #[serde(skip_serializing_if = "Option::is_none")]
         detail: Option<String>,
     },
+    /// The message store failed or recovered; `detail` says why it failed.
+    Store {
+        working: bool,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        detail: Option<String>,
+    },
     /// A message.
     Message(MessageLine),
     /// A direct message.
@@ -320,6 +326,8 @@ pub(crate) struct MemberLine {
     metadata: Option<Metadata>,
     #[serde(skip_serializing_if = "is_false")]
     own: bool,
+    #[serde(skip_serializing_if = "is_false")]
+    archive: bool,
 }
 
 /// One node of `bans`.
@@ -448,6 +456,8 @@ impl Line {
             MeshEvent::ForeignRevocations { .. } => {
                 Self::Certificates { reloaded: true, detail: Some(event.to_string()) }
             }
+            MeshEvent::StoreFailed { error } => Self::Store { working: false, detail: Some(error) },
+            MeshEvent::StoreRecovered => Self::Store { working: true, detail: None },
             MeshEvent::Left => Self::Left { reference: None },
             MeshEvent::Lagged(missed) => Self::Lagged { missed, what: "events" },
             MeshEvent::FilterPanicked | MeshEvent::Overloaded(_) => Self::error(None, "overload", &event),
@@ -530,6 +540,7 @@ impl Line {
                 suspended: member.suspended,
                 metadata: Metadata::new(&member.metadata),
                 own: member.own,
+                archive: member.archive,
             })
             .collect();
         Self::Members { reference, members, size: size.members, complete: size.complete }

@@ -123,6 +123,8 @@ impl Notes {
             }
             MeshEvent::Expelled { .. }
             | MeshEvent::CertificatesUnusable { .. }
+            | MeshEvent::StoreFailed { .. }
+            | MeshEvent::StoreRecovered
             | MeshEvent::ForeignRevocations { .. }
             | MeshEvent::PasswordChanged { .. }
             | MeshEvent::FormerPasswordEnded

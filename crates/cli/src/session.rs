@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use peerchannel::{ChannelName, Config, Join, MemberStatus, Mesh, MeshEvent, MeshName, Role, Ticket};
+use peerchannel::{
+    ChannelName, ChannelPattern, Config, Join, MemberStatus, Mesh, MeshEvent, MeshName, Role, StoreOptions,
+    Ticket,
+};
 use tokio::time::sleep;
 
 use crate::args::{MeshOptions, Preset, Settings};
@@ -24,6 +27,13 @@ pub(crate) fn channel_name(text: &str) -> Result<ChannelName, Failure> {
     ChannelName::new(text).map_err(|error| Failure::usage(format!("--channel {text:?}: {error}")))
 }
 
+/// Warns if `--channel` was given what looks like a pattern.
+pub(crate) fn warn_of_pattern(channel: &str, advice: &str) {
+    if ChannelPattern::new(channel).is_ok_and(|pattern| pattern.has_wildcards()) {
+        tell(&format!("warning: --channel {channel:?} is one channel with exactly that name: {advice}"));
+    }
+}
+
 /// Joins a mesh as a member that stays; see [`join_as`].
 pub(crate) async fn join(
     mesh: Option<&str>,
@@ -32,6 +42,22 @@ pub(crate) async fn join(
     stop: &mut Stop,
 ) -> Result<Option<Mesh>, Failure> {
     join_as(Role::Custodian, mesh, options, settings, stop).await
+}
+
+/// Joins for a moment and without a message store: one that is configured belongs to another command.
+pub(crate) async fn visit(
+    mesh: Option<&str>,
+    options: MeshOptions,
+    settings: &Settings,
+    stop: &mut Stop,
+) -> Result<Option<Mesh>, Failure> {
+    if options.store.is_some() {
+        return Err(Failure::usage(
+            "--store is for `archive`, `publish`, `subscribe`, `node`, `chat` and `receive-files`",
+        ));
+    }
+    let options = MeshOptions { store: None, keep: Vec::new(), ..settings.complete(options) };
+    join_with(Role::Transient, mesh, options, settings, stop).await
 }
 
 /// Joins a mesh. `Ok(None)` if the process was told to stop meanwhile.
@@ -44,9 +70,19 @@ pub(crate) async fn join_as(
     settings: &Settings,
     stop: &mut Stop,
 ) -> Result<Option<Mesh>, Failure> {
+    join_with(role, mesh, settings.complete(options), settings, stop).await
+}
+
+/// `options` are complete.
+async fn join_with(
+    role: Role,
+    mesh: Option<&str>,
+    mut options: MeshOptions,
+    settings: &Settings,
+    stop: &mut Stop,
+) -> Result<Option<Mesh>, Failure> {
     // Before joining: the mesh tells the recorder that is there then.
     metrics::begin(settings).await?;
-    let mut options = settings.complete(options);
     let ticket = mesh.filter(|text| text.parse::<Ticket>().is_ok());
     options.resolver.extend(ticket.map(|ticket| format!("ticket:{ticket}")));
     let mesh = &mesh_name(mesh, &options)?;
@@ -55,10 +91,15 @@ pub(crate) async fn join_as(
     }
     // Before it is read: what is written meanwhile is read again.
     let password_file = PasswordFile::of(&options);
+    let has_store = options.store.is_some();
     let join = prepare(mesh, options, stop).await?.role(role);
     let slow = async {
         sleep(SILENT_TIME).await;
-        tell("note: making the key of the password, which takes a while on purpose");
+        tell(if has_store {
+            "note: checking the message store and the credential, which takes a while"
+        } else {
+            "note: making the key of the password, which takes a while on purpose"
+        });
         std::future::pending::<()>().await;
     };
     let mesh = tokio::select! {
@@ -118,6 +159,16 @@ async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Jo
     }
     if let Some(path) = options.identity {
         join = join.identity(path);
+    }
+    match options.store {
+        Some(folder) => {
+            let rules = options.keep.into_iter();
+            join = join.store_with(
+                rules.fold(StoreOptions::new(folder), |store, rule| store.keep(rule.pattern, rule.limits)),
+            );
+        }
+        None if !options.keep.is_empty() => return Err(Failure::usage("--keep needs --store DIR")),
+        None => {}
     }
     if let Some(features) = options.features {
         join = join.offer(features);

@@ -88,7 +88,9 @@ fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Layer, 
     for argument in Layer::command().get_arguments() {
         // The variable PEERCHANNEL_PASSWORD is a credential, not an option.
         let Some(option) = argument.get_long().filter(|option| *option != "password") else { continue };
-        let name = format!("{PREFIX}{}", option.to_uppercase().replace('-', "_"));
+        // PEERCHANNEL_STORE is the database of `resolver serve`.
+        let word = if option == "store" { "message-store" } else { option };
+        let name = format!("{PREFIX}{}", word.to_uppercase().replace('-', "_"));
         let Some(value) = variable(&name).filter(|value| !value.is_empty()) else { continue };
         let typed = match argument.get_action() {
             _ if is_switch(argument) => flag(
@@ -204,6 +206,12 @@ mod tests {
 
     fn variables(set: &[(&str, &str)]) -> Result<Layer, Failure> {
         from_variables(|name| set.iter().find(|(n, _)| *n == name).map(|(_, value)| value.into()))
+    }
+
+    #[test]
+    fn the_database_of_a_directory_is_not_taken_for_a_message_store() {
+        let store = |name| variables(&[(name, "postgres://db/directory")]).unwrap().mesh.store;
+        assert!(store("PEERCHANNEL_STORE").is_none() && store("PEERCHANNEL_MESSAGE_STORE").is_some());
     }
 
     #[test]

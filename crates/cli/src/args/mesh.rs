@@ -11,6 +11,7 @@ use clap::{Arg, Args, Command, ValueEnum};
 use peerchannel::{Config, CongestionControl, Features};
 use serde::{Serialize, Serializer};
 
+use super::store::Keep;
 use super::{duration_value, parse_truth};
 use crate::tuning::Tuned;
 
@@ -79,6 +80,13 @@ pub(crate) struct MeshOptions {
     /// The node's key, created if missing; default: a new identity each time
     #[arg(long, value_name = "FILE", help_heading = MESH)]
     pub(crate) identity: Option<PathBuf>,
+    /// Keep messages on disk in this folder: an archive for a member that stays, an outbox for `publish`
+    #[arg(long, value_name = "DIR", help_heading = MESH)]
+    pub(crate) store: Option<PathBuf>,
+    /// With --store: archive only these channels (repeatable; the first match applies), as
+    /// 'sensors/#,bytes=1GB,age=30d'; default: all channels, 10 GiB
+    #[arg(long, value_name = "PATTERN[,bytes=SIZE][,age=TIME]", help_heading = MESH)]
+    pub(crate) keep: Vec<Keep>,
     /// Do not sign and check who published a message (all members must agree)
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) no_origin_auth: Option<bool>,
@@ -281,6 +289,8 @@ impl MeshOptions {
             allow_weak_password: self.allow_weak_password.or(lower.allow_weak_password),
             ticket_file: self.ticket_file.or(lower.ticket_file),
             identity: self.identity.or(lower.identity),
+            store: self.store.or(lower.store),
+            keep: list(self.keep, lower.keep),
             no_origin_auth: self.no_origin_auth.or(lower.no_origin_auth),
             min_neighbors: self.min_neighbors.or(lower.min_neighbors),
             ideal_neighbors: self.ideal_neighbors.or(lower.ideal_neighbors),

@@ -32,10 +32,7 @@ pub(super) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
         let why = if file.exists() { "not a file" } else { "there is no such file" };
         return Err(Failure::runtime(format!("{}: {why}", file.display())));
     }
-    let Some(mesh) =
-        session::join_as(peerchannel::Role::Transient, name.as_deref(), args.options, settings, &mut stop)
-            .await?
-    else {
+    let Some(mesh) = session::visit(name.as_deref(), args.options, settings, &mut stop).await? else {
         return Err(Failure::runtime(format!("interrupted: 0 of {} members have it", args.count)));
     };
     let contents = Contents::new(mesh.channel(channel.as_str()), ContentOptions::default());

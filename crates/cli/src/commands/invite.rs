@@ -29,15 +29,7 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
         return Err(Failure::runtime(format!("--out {}: it exists: choose another name", path.display())));
     }
     let revoked = args.revoke.as_deref().map(read_ticket).transpose()?;
-    let Some(mesh) = session::join_as(
-        peerchannel::Role::Transient,
-        args.mesh.as_deref(),
-        args.options,
-        settings,
-        &mut stop,
-    )
-    .await?
-    else {
+    let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
         return Ok(());
     };
     let events = mesh.events();

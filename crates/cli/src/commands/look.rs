@@ -95,10 +95,7 @@ pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop
 
 /// Joins, waits for a link and for the news that come with it. `None` if it was told to stop.
 async fn look(args: LookArgs, settings: &Settings, stop: &mut Stop) -> Result<Option<Mesh>, Failure> {
-    let Some(mesh) =
-        session::join_as(peerchannel::Role::Transient, args.mesh.as_deref(), args.options, settings, stop)
-            .await?
-    else {
+    let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, stop).await? else {
         return Ok(None);
     };
     let found = tokio::select! {

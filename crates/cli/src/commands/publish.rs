@@ -1,6 +1,8 @@
 //! `publish`: stdin's lines, or a file, into a channel, until a custodian has acknowledged
 //! every one of them.
 
+mod outbox;
+
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -35,6 +37,8 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         ));
     }
     let channel = session::channel_name(&args.channel)?;
+    session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
+    let has_store = settings.complete(args.options.clone()).store.is_some();
     let source = match &args.file {
         Some(path) => Source::File(Some(std::fs::read(path).map_err(|error| {
             Failure::runtime(format!("--file {}: cannot read it: {error}", path.display()))
@@ -65,7 +69,11 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         (None, true) => Lane::Volatile,
         (None, false) => Lane::Reliable,
     };
-    let mut ledger = Ledger { delivered: args.delivered, ..Ledger::default() };
+    let stored = args.stored.map(usize::from);
+    if has_store && lane == Lane::Reliable && stored.is_none() && !args.delivered {
+        return outbox::run(&mesh, &channel, (source, &key), args.timeout, stop).await;
+    }
+    let mut ledger = Ledger { delivered: args.delivered, stored, ..Ledger::default() };
     let why = {
         let work = publish_all(&mesh, &channel, source, (lane, &key), args.timeout, &mut ledger);
         tokio::select! {
@@ -75,9 +83,24 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         }
     };
     ledger.met |= mesh.is_online();
+    // Receipts end with the mesh.
+    ledger.settle();
+    if has_store && why.is_none() {
+        // What does not leave the outbox now is looked at again by the next run.
+        let _ = timeout(args.timeout, mesh.flush_outbox()).await;
+    }
     session::leave(&mesh).await;
     ledger.settle();
-    ledger.report(why, lane)
+    let kept = if has_store {
+        "\n  they stay in the outbox, and the next run with this --store sends them"
+    } else {
+        ""
+    };
+    let has_open = !ledger.outstanding.is_empty();
+    ledger.report(why, lane).map_err(|failure| match failure {
+        Failure::Runtime(text) if has_open => Failure::Runtime(text + kept),
+        failure => failure,
+    })
 }
 
 /// By which way.
@@ -141,7 +164,7 @@ async fn publish_all(
         let published = tokio::select! {
             biased;
             published = publish(mesh, channel, payload, (lane, key)) => published,
-            () = ledger.stalled(mesh, patience) => return Some(unacknowledged(patience)),
+            why = ledger.stalled(mesh, patience) => return Some(why),
         };
         match published {
             Ok(None) => ledger.sent += 1,
@@ -154,8 +177,8 @@ async fn publish_all(
                     && let Some((_, oldest)) = ledger.outstanding.front()
                 {
                     let oldest = oldest.clone();
-                    if !ledger.is_committed_within(mesh, &oldest, patience).await {
-                        return Some(unacknowledged(patience));
+                    if let Err(why) = ledger.await_ack(mesh, &oldest, patience).await {
+                        return Some(why);
                     }
                     ledger.settle();
                 }
@@ -175,8 +198,13 @@ async fn publish_all(
     ledger.has_all = true;
     // With nothing published nothing went wrong.
     let last = ledger.last.clone()?;
-    if !ledger.is_committed_within(mesh, &last, patience).await {
-        return Some(unacknowledged(patience));
+    // An archive may have the last message before an earlier one.
+    while let Some((_, oldest)) = ledger.outstanding.front().cloned() {
+        if let Err(why) = ledger.await_ack(mesh, &oldest, patience).await {
+            return Some(why);
+        }
+        ledger.outstanding.pop_front();
+        ledger.committed += 1;
     }
     if ledger.delivered {
         // Members have them in order: who has the last one has all.
@@ -232,6 +260,8 @@ struct Ledger {
     refused_count: u64,
     /// It is asked how many members have the last one.
     delivered: bool,
+    /// A message counts as acknowledged when so many archives have it.
+    stored: Option<usize>,
     last: Option<Published>,
     reached: Option<Reached>,
 }
@@ -246,28 +276,40 @@ impl Ledger {
 
     /// Waits for an acknowledgement, from when there is a first neighbor on: how long that may take is
     /// watched elsewhere.
-    async fn is_committed_within(&mut self, mesh: &Mesh, published: &Published, patience: Duration) -> bool {
+    async fn await_ack(
+        &mut self,
+        mesh: &Mesh,
+        published: &Published,
+        patience: Duration,
+    ) -> Result<(), String> {
         if !self.met {
             self.met = matches!(timeout(patience * 2, mesh.wait_online()).await, Ok(Ok(())));
         }
-        matches!(timeout(patience, published.committed()).await, Ok(Ok(())))
+        match self.stored {
+            Some(copies) => published
+                .stored_within(copies, patience)
+                .await
+                .map_err(|error| format!("--stored {copies}: {error}")),
+            None if matches!(timeout(patience, published.committed()).await, Ok(Ok(()))) => Ok(()),
+            None => Err(unacknowledged(patience)),
+        }
     }
 
     /// Resolves when an outstanding message is not committed in time. Cancel safe.
-    async fn stalled(&mut self, mesh: &Mesh, patience: Duration) {
+    async fn stalled(&mut self, mesh: &Mesh, patience: Duration) -> String {
         while let Some((_, oldest)) = self.outstanding.front().cloned() {
-            if !self.is_committed_within(mesh, &oldest, patience).await {
-                return;
+            if let Err(why) = self.await_ack(mesh, &oldest, patience).await {
+                return why;
             }
             self.settle();
         }
         // Everything is committed: the publisher only waits for a slow member.
-        std::future::pending::<()>().await;
+        std::future::pending().await
     }
 
     /// Takes note of what was committed meanwhile.
     fn settle(&mut self) {
-        while self.outstanding.front().is_some_and(|(_, published)| is_committed(published)) {
+        while self.outstanding.front().is_some_and(|(_, published)| is_acknowledged(published, self.stored)) {
             self.outstanding.pop_front();
             self.committed += 1;
         }
@@ -289,9 +331,11 @@ impl Ledger {
                 return if reached.is_everybody() { say(&text) } else { Err(Failure::runtime(text)) };
             }
             return say(&match lane {
-                Lane::Reliable => {
-                    format!("published {published}: all acknowledged by a neighbor")
-                }
+                Lane::Reliable => match self.stored {
+                    Some(1) => format!("published {published}: all stored by an archive"),
+                    Some(copies) => format!("published {published}: all stored by {copies} archives"),
+                    None => format!("published {published}: all acknowledged by a neighbor"),
+                },
                 Lane::Local(_) | Lane::Volatile => format!("sent {}: best effort", count(self.sent)),
             });
         }
@@ -320,12 +364,17 @@ impl Ledger {
     }
 }
 
-/// Whether a message is committed by now.
-fn is_committed(published: &Published) -> bool {
+/// Whether a message is committed by now, or stored by so many archives.
+fn is_acknowledged(published: &Published, stored: Option<usize>) -> bool {
     let mut context = Context::from_waker(Waker::noop());
     // A task's budget of tokio's would make the 129th look open.
-    let committed = tokio::task::unconstrained(published.committed());
-    matches!(pin!(committed).poll(&mut context), Poll::Ready(Ok(())))
+    let acknowledged = tokio::task::unconstrained(async {
+        match stored {
+            Some(copies) => published.stored(copies).await.is_ok(),
+            None => published.committed().await.is_ok(),
+        }
+    });
+    pin!(acknowledged).poll(&mut context) == Poll::Ready(true)
 }
 
 fn count(number: u64) -> String {

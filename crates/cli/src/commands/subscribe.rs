@@ -4,7 +4,7 @@ mod place;
 
 use std::time::Duration;
 
-use peerchannel::{History, Incoming, Mesh, Subscription};
+use peerchannel::{Channels, History, Incoming, Mesh, Subscription};
 
 use self::place::Place;
 use crate::args::{Settings, SubscribeArgs};
@@ -23,17 +23,20 @@ const WITH_HISTORY: [&str; 2] = ["subscription_bytes=268435456", "subscription_i
 
 /// Prints until the count, the time or a signal ends it.
 pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let channel = match args.channel.as_str() {
-        "*" if args.history.is_some() || args.latest || args.cursor.is_some() => {
-            let text =
-                "--history, --latest and --cursor are for one channel: name it instead of --channel '*'";
+    let channels = match (args.pattern, args.channel.as_deref()) {
+        (Some(pattern), _) => Channels::Matching(pattern),
+        (None, Some("*") | None) if args.history.is_some() || args.latest || args.cursor.is_some() => {
+            let text = "--history, --latest and --cursor are for one channel or a pattern: name it instead of \
+                        --channel '*', or use --match '#'";
             return Err(Failure::usage(text));
         }
-        "*" => None,
-        name => Some(session::channel_name(name)?),
+        (None, Some("*") | None) => Channels::All,
+        (None, Some(name)) => {
+            session::warn_of_pattern(name, "use --match for wildcards");
+            Channels::One(session::channel_name(name)?)
+        }
     };
-    let read =
-        |file| Place::read(file, &session::mesh_name(args.mesh.as_deref(), &args.options)?, &args.channel);
+    let read = |file| Place::read(file, &session::mesh_name(args.mesh.as_deref(), &args.options)?, &channels);
     let place = args.cursor.map(read).transpose()?;
     let mut options = args.options;
     if args.history.is_some() || args.latest || place.is_some() {
@@ -44,19 +47,13 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return args.count.map_or(Ok(()), |count| Err(interrupted(0, count)));
     };
-    let subscription = match &channel {
-        Some(channel) => {
-            let latest = args.latest.then_some(History::Latest);
-            let history = args.history.map(History::Last).or(latest);
-            begin(&mesh, channel.as_str(), history, place.as_ref()).await?
-        }
-        None => mesh.subscribe_all().lossless(),
-    };
+    let history = args.history.map(History::Last).or(args.latest.then_some(History::Latest));
+    let subscription = begin(&mesh, &channels, history, place.as_ref()).await?;
     let (lines, written) = Lines::stdout();
     let mut printer = Printer {
         lines: lines.clone(),
         json: args.json,
-        all: channel.is_none(),
+        all: !matches!(channels, Channels::One(_)),
         printed: 0,
         subscription,
         place,
@@ -90,10 +87,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     drop((lines, printer));
     // The node also commits what arrives after --count or --timeout.
     let printed_all = mesh.stats().await.is_ok_and(|stats| stats.mesh.delivered <= printed);
-    session::leave_as_consumer(&mesh, |other| {
-        printed_all && channel.as_ref().is_none_or(|channel| channel == other)
-    })
-    .await;
+    session::leave_as_consumer(&mesh, |other| printed_all && channels.contains(other)).await;
     let written = written.wait().await;
     if let Some(failure) = refused {
         return Err(failure);
@@ -116,14 +110,21 @@ fn interrupted(printed: u64, count: u64) -> Failure {
     Failure::runtime(format!("interrupted: {printed} of {count} messages came"))
 }
 
-/// Subscribes to a channel from where it was asked for.
+/// Subscribes from where it was asked for.
 async fn begin(
     mesh: &Mesh,
-    channel: &str,
+    channels: &Channels,
     history: Option<History>,
     place: Option<&Place>,
 ) -> Result<Subscription, Failure> {
-    let subscription = mesh.channel(channel).subscribe().lossless();
+    let subscription = match channels {
+        Channels::All => mesh.subscribe_all(),
+        Channels::Matching(pattern) => {
+            mesh.subscribe_matching(pattern.as_str()).map_err(|error| Failure::usage(error.to_string()))?
+        }
+        Channels::One(channel) => mesh.channel(channel.as_str()).subscribe(),
+    }
+    .lossless();
     let history = match (place.and_then(Place::cursor), history) {
         (Some(cursor), _) => History::From(cursor),
         (None, Some(history)) => history,

@@ -83,6 +83,7 @@ fn lines() -> Vec<Line> {
         suspended: true,
         metadata: Metadata::new(metadata),
         own: true,
+        archive: true,
     };
     let up = |metadata: &[u8]| Line::MemberUp {
         node: text(),
@@ -126,6 +127,7 @@ fn lines() -> Vec<Line> {
         Line::Password { state: "x", overlap_ms: Some(1) },
         Line::Bans { reference: reference(), bans: vec![BanLine { node: text(), left_ms: 1 }] },
         Line::Certificates { reloaded: true, detail: Some(text()) },
+        Line::Store { working: false, detail: Some(text()) },
         Line::Message(message(b"x")),
         Line::Message(message(b"\xff")),
         direct(b"x"),
@@ -210,9 +212,10 @@ fn kinds() -> usize {
         Line::Incomplete { .. } => 40,
         Line::Rejoined { .. } => 41,
         Line::IdentityConflict { .. } => 42,
+        Line::Store { .. } => 43,
     };
     let numbers: BTreeSet<i32> = lines().iter().map(number).collect();
-    assert!(numbers.iter().copied().eq(0..43), "a kind of line is missing in `lines`: {numbers:?}");
+    assert!(numbers.iter().copied().eq(0..44), "a kind of line is missing in `lines`: {numbers:?}");
     numbers.len()
 }
 

@@ -127,6 +127,8 @@ pub(crate) const fn publish_reason_word(error: &PublishError) -> &'static str {
         PublishError::Rejected(PublishRejection::TooManyHops { .. }) => "too_many_hops",
         PublishError::Rejected(PublishRejection::TooManyChannels(_)) => "too_many_channels",
         PublishError::Rejected(PublishRejection::Leaving) => "leaving",
+        PublishError::OutboxFull { .. } => "outbox_full",
+        PublishError::Store(_) => "store",
         error => publish_error_word(error),
     }
 }

@@ -13,6 +13,7 @@ mod compat;
 mod config;
 mod delivery;
 mod directory;
+mod durable;
 mod failures;
 mod files;
 mod finding;

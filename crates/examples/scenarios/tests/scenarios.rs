@@ -123,6 +123,25 @@ async fn host(mesh: &str) -> (Mesh, Place) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_logger_sends_what_it_read_offline_before_it_was_killed() {
+    let mut place = Place::new(NOBODY);
+    let mut offline = place.start("logger", "attic");
+    offline.types("21.5");
+    offline.sees("accepted 21.5");
+    drop(offline);
+
+    let (_host, online) = host("plant").await;
+    place.near = online.near;
+    let collector = place.start("logger -- collect", "collector");
+    let mut sensor = place.start("logger", "attic");
+    sensor.types("21.7");
+    for value in ["21.5", "21.7"] {
+        assert!(collector.sees("sensors/attic").ends_with(value));
+    }
+    assert_eq!(sensor.ends(), ["accepted 21.7"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_late_watcher_of_the_ticker_sees_the_latest_price_of_each() {
     let (_host, place) = host("market").await;
     let mut exchange = place.start("ticker", "exchange");

@@ -41,7 +41,7 @@ pub(super) async fn examine(
         );
         return Ok(vec![("mesh", Finding::Warn(text))]);
     }
-    let mesh = match session::join_as(peerchannel::Role::Transient, name, options, settings, stop).await {
+    let mesh = match session::visit(name, options, settings, stop).await {
         Ok(Some(mesh)) => mesh,
         Ok(None) => return Ok(Vec::new()),
         Err(Failure::Runtime(why)) => return Ok(vec![("mesh", Finding::Fail(why))]),

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use peerchannel::{Cursor, ParseCursorError};
+use peerchannel::{Channels, Cursor, ParseCursorError};
 use tokio::time::Instant;
 
 use crate::failure::Failure;
@@ -24,9 +24,14 @@ pub(super) struct Place {
 
 impl Place {
     /// Reads the file, if there is one. A place in another channel would be none in this one.
-    pub(super) fn read(file: PathBuf, mesh: &str, channel: &str) -> Result<Self, Failure> {
+    pub(super) fn read(file: PathBuf, mesh: &str, channels: &Channels) -> Result<Self, Failure> {
+        let what = match channels {
+            Channels::All => "all channels".to_owned(),
+            Channels::Matching(pattern) => format!("pattern {:?}", pattern.as_str()),
+            Channels::One(channel) => format!("channel {:?}", channel.as_str()),
+        };
         // The names of meshes ignore case.
-        let of = format!("channel {channel:?} of mesh {:?}", mesh.to_lowercase());
+        let of = format!("{what} of mesh {:?}", mesh.to_lowercase());
         let fault = |why: String| {
             Failure::runtime(format!("--cursor {}: {why}; remove the file to begin anew", file.display()))
         };

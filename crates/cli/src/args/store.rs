@@ -1,0 +1,114 @@
+//! The options of the message store, and of the command `archive`.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use clap::Args;
+use peerchannel::{ChannelPattern, Limits};
+use serde::{Serialize, Serializer};
+
+use super::{MeshOptions, parse_duration, parse_size};
+
+/// `archive`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Stores messages and latest values in --store, serves them to `subscribe --history`, `--latest` and
+`--cursor`, and confirms `publish --stored`. Archives copy from each other what they missed, so run two
+or more for redundancy. Without --keep it stores every channel, up to 10 GiB.
+
+Examples:
+  peerchannel archive plant --store /var/lib/plant --password-file plant.pass
+  peerchannel archive plant --store data --keep 'sensors/#,age=30d' --keep 'orders,bytes=50GB' --open")]
+pub(crate) struct ArchiveArgs {
+    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// One `--keep`: `PATTERN[,bytes=SIZE][,age=TIME]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Keep {
+    pub(crate) pattern: ChannelPattern,
+    pub(crate) limits: Limits,
+    text: String,
+}
+
+impl FromStr for Keep {
+    type Err = String;
+
+    /// Limits are read from the right, because a pattern may hold commas.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (mut rest, mut limits) = (text, Limits::default());
+        while let Some((before, last)) = rest.rsplit_once(',')
+            && let Some((key, value)) = last.split_once('=')
+        {
+            limits = match key.trim() {
+                "bytes" => limits.bytes(parse_size(value)?),
+                "age" => limits.age(parse_age(value)?),
+                other => return Err(format!("{other:?} is no limit: use bytes=SIZE or age=TIME")),
+            };
+            rest = before;
+        }
+        if rest.starts_with("bytes=") || rest.starts_with("age=") {
+            return Err(format!("the pattern comes first, as in '#,{rest}'"));
+        }
+        let pattern = rest.trim().parse().map_err(|error: peerchannel::PatternError| error.to_string())?;
+        Ok(Self { pattern, limits, text: text.to_owned() })
+    }
+}
+
+impl fmt::Display for Keep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl Serialize for Keep {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
+/// A time that may be longer than other options allow.
+fn parse_age(text: &str) -> Result<Duration, String> {
+    let hours = |(unit, hours): (char, u64)| {
+        text.trim().strip_suffix(unit)?.trim().parse::<u32>().ok().map(|count| u64::from(count) * hours)
+    };
+    let long = [('h', 1), ('d', 24), ('w', 7 * 24)].into_iter().find_map(hours).map(Duration::from_hours);
+    long.or_else(|| parse_duration(text).ok())
+        .ok_or_else(|| "expected an age as 90s, 12h, 30d or 8w".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_is_a_pattern_and_its_limits() {
+        let check = |text: &str, pattern: &str, limits| {
+            let keep: Keep = text.parse().unwrap();
+            assert_eq!((keep.pattern.as_str(), keep.limits), (pattern, limits));
+        };
+        let (none, month) = (Limits::default(), Duration::from_hours(720));
+        check("a/#", "a/#", none);
+        check("a,b/+,age=30d", "a,b/+", none.age(month));
+        check("#, age=720h, bytes=2GiB", "#", none.age(month).bytes(2 << 30));
+        check("a,age=1.5s", "a", none.age(Duration::from_millis(1500)));
+    }
+
+    #[test]
+    fn a_wrong_rule_says_what_is_expected() {
+        for (text, advice) in [
+            ("a,size=1GB", "use bytes=SIZE or age=TIME"),
+            ("a,age=soon", "expected an age"),
+            ("a,bytes=much", "expected a size"),
+            ("age=30d", "'#,age=30d'"),
+            ("a/#/b", "last level"),
+        ] {
+            assert!(text.parse::<Keep>().unwrap_err().contains(advice), "{text}");
+        }
+    }
+}

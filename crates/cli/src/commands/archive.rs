@@ -1,0 +1,36 @@
+//! `archive`: a member that does nothing but keep messages on disk and serve them.
+
+use crate::args::{ArchiveArgs, Settings};
+use crate::failure::Failure;
+use crate::output::say;
+use crate::printable::printable;
+use crate::session;
+use crate::signals::Stop;
+use crate::watch::watch;
+
+/// Runs until a signal, or until the mesh refuses the credential.
+pub(super) async fn run(args: ArchiveArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    let Some(folder) = settings.complete(args.options.clone()).store else {
+        return Err(Failure::usage("an archive needs a folder: give --store DIR"));
+    };
+    let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
+        return Ok(());
+    };
+    let events = mesh.events();
+    let usage =
+        mesh.store_usage().await.map_err(|error| Failure::runtime(error.to_string()))?.unwrap_or_default();
+    say(&format!(
+        "archiving {:?} in {}, which holds {} bytes; listening at {}",
+        mesh.mesh_name().as_str(),
+        printable(&folder.display().to_string()),
+        usage.archive_bytes,
+        mesh.local_address()
+    ))?;
+    let result = tokio::select! {
+        () = stop.requested() => Ok(()),
+        failure = watch(&mesh, events, None) => Err(failure),
+    };
+    // What no other member takes over is on disk.
+    mesh.leave().await;
+    result
+}

@@ -1,0 +1,102 @@
+//! `publish --store`: a message is safe once it is in the outbox, whether or not anybody is there.
+
+use std::time::Duration;
+
+use peerchannel::{Bytes, Channel, Mesh, MeshEvent};
+use tokio::time::timeout;
+
+use super::{LARGER, Source, count};
+use crate::failure::Failure;
+use crate::input::InputLine;
+use crate::output::say;
+use crate::session;
+use crate::signals::Stop;
+use crate::watch::watch;
+
+/// Publishes the input, then sends the outbox for as long as that makes progress.
+pub(super) async fn run(
+    mesh: &Mesh,
+    channel: &Channel,
+    input: (Source, &str),
+    patience: Duration,
+    mut stop: Stop,
+) -> Result<(), Failure> {
+    let (events, mut later_events) = (mesh.events(), mesh.events());
+    let (inherited, mut accepted) = (waiting(mesh).await?, 0);
+    let work = async {
+        accept(channel, input, &mut accepted).await?;
+        drain(mesh, patience).await
+    };
+    let result = tokio::select! {
+        result = work => result,
+        () = stop.requested() => Err(Failure::runtime("stopped")),
+        failure = watch(mesh, events, None) => Err(failure),
+    };
+    let left = waiting(mesh).await;
+    session::leave(mesh).await;
+    let failure = std::iter::from_fn(|| later_events.try_next()).find_map(|event| match event {
+        MeshEvent::StoreFailed { error } => Some(error),
+        _ => None,
+    });
+    let published = count(accepted);
+    match (result, left) {
+        (Ok(true), Ok(0)) if inherited == 0 && accepted == 0 => {
+            say("published nothing: the input and the outbox were empty")
+        }
+        (Ok(true), Ok(0)) if inherited == 0 => {
+            say(&format!("published {published}: all acknowledged by a neighbor"))
+        }
+        (Ok(true), Ok(0)) => say(&format!(
+            "published {published} and {inherited} from the outbox: all acknowledged by a neighbor"
+        )),
+        (Ok(_), Ok(left)) => match failure {
+            None => say(&format!(
+                "accepted {published}; the outbox holds {left}, which the next run with this --store sends"
+            )),
+            Some(error) => {
+                Err(Failure::runtime(format!("{error}\n  {published} accepted, of which some may be lost")))
+            }
+        },
+        (Err(failure), _) | (_, Err(failure)) => Err(Failure::runtime(format!(
+            "{failure}\n  {published} accepted: the outbox keeps what was not acknowledged"
+        ))),
+    }
+}
+
+/// Stops at the first message that is refused, so that those before it are exactly the accepted ones.
+async fn accept(
+    channel: &Channel,
+    (mut source, key): (Source, &str),
+    accepted: &mut u64,
+) -> Result<(), Failure> {
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    while let Some(line) = source.next().await {
+        let result = match line {
+            InputLine::Bytes(payload) => {
+                channel.publish_keyed(key.clone(), payload).await.map_err(|error| error.to_string())
+            }
+            InputLine::TooLong => Err(format!("longer than {} bytes: {LARGER}", source.limit())),
+            InputLine::Failed(why) => Err(format!("stdin cannot be read: {why}")),
+        };
+        result.map_err(|why| Failure::runtime(format!("message {}: {why}", *accepted + 1)))?;
+        *accepted += 1;
+    }
+    Ok(())
+}
+
+/// Returns whether the outbox ran empty.
+async fn drain(mesh: &Mesh, patience: Duration) -> Result<bool, Failure> {
+    let mut before = waiting(mesh).await?;
+    while timeout(patience, mesh.flush_outbox()).await.is_err() {
+        let left = waiting(mesh).await?;
+        if left >= std::mem::replace(&mut before, left) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn waiting(mesh: &Mesh) -> Result<u64, Failure> {
+    let usage = mesh.store_usage().await.map_err(|error| Failure::runtime(error.to_string()))?;
+    Ok(usage.map_or(0, |usage| usage.outbox_messages))
+}

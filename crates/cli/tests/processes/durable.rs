@@ -1,0 +1,178 @@
+//! Archives, receipts, the outbox and patterns: real processes, which are killed.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use peerchannel::{History, Incoming, Join, Mesh, Role};
+use tokio::time::timeout;
+
+use crate::common::{ONLINE, Place, Proc, Ran, peerchannel, run};
+
+const NOBODY: &str = "127.0.0.1:9";
+const HANG: Duration = Duration::from_secs(100);
+
+fn command(place: &Place, at: &str, arguments: &[&str]) -> Command {
+    let mut command = peerchannel(arguments);
+    command.args(["--listen", "127.0.0.1:0", "--resolver", &format!("static:{at}")]);
+    command.arg(place.credential()).current_dir(place.path(""));
+    command
+}
+
+fn ran(place: &Place, at: &str, arguments: &str, stdin: &str) -> Ran {
+    run(command(place, at, &arguments.split(' ').collect::<Vec<_>>()), stdin, ONLINE * 3)
+}
+
+/// An archive with its address.
+fn archive(place: &Place, at: &str, folder: &str) -> (Proc, String) {
+    let mut archive = Proc::start_unread(folder, command(place, at, &["archive", "m", "--store", folder]));
+    let line = BufReader::new(archive.take_stdout()).lines().next();
+    let line = line.unwrap_or_else(|| panic!("it did not start: {}", archive.stderr())).unwrap();
+    (archive, line.rsplit(' ').next().unwrap().to_owned())
+}
+
+fn succeeds(ran: Ran) -> String {
+    ran.expect(0, &[]);
+    ran.stdout
+}
+
+#[test]
+fn after_all_members_were_killed_a_newcomer_gets_history_values_and_what_its_cursor_missed() {
+    let place = Place::new();
+    let (first, at) = archive(&place, NOBODY, "archive");
+    let publish = |at: &str, more: &str, lines| {
+        succeeds(ran(&place, at, &format!("publish m --stored 1 --name ann {more}"), lines))
+    };
+    assert_eq!(
+        publish(&at, "--channel s/a --keyed k", "1\n2\n"),
+        "published 2 messages: all stored by an archive\n"
+    );
+    publish(&at, "--channel s/b --keyed gone", "3\n\n");
+    let subscribe =
+        |at: &str, more: &str| succeeds(ran(&place, at, &format!("subscribe m --match s/+ {more}"), ""));
+    assert_eq!(subscribe(&at, "--history 9 --cursor place --count 1"), "[s/a k] ann: 1\n");
+    publish(&at, "--channel s/c --keyed k", "4\n");
+    publish(&at, "--channel other", "5\n");
+    first.crash();
+
+    let (_second, at) = archive(&place, NOBODY, "archive");
+    let missed = "[s/a k] ann: 2\n[s/b gone] ann: 3\n[s/b gone] ann: \n[s/c k] ann: 4\n";
+    assert_eq!(subscribe(&at, "--history 100 --count 5"), format!("[s/a k] ann: 1\n{missed}"));
+    assert_eq!(subscribe(&at, "--latest --count 2"), "[s/a k] ann: 2\n[s/c k] ann: 4\n");
+    assert_eq!(subscribe(&at, "--cursor place --count 4"), missed);
+    publish(&at, "--channel s/a", "6\n");
+    assert_eq!(subscribe(&at, "--cursor place --count 1"), "[s/a] ann: 6\n");
+    assert_eq!(
+        succeeds(ran(&place, &at, "subscribe m --channel other --history 1 --count 1", "")),
+        "ann: 5\n"
+    );
+}
+
+#[test]
+fn what_was_published_offline_survives_a_kill_and_is_sent_once() {
+    let place = Place::open();
+    let kept =
+        succeeds(ran(&place, NOBODY, "publish m --channel c --store outbox --timeout 100ms", "1\n2\n"));
+    assert_eq!(kept, "accepted 2 messages; the outbox holds 2, which the next run with this --store sends\n");
+    let folder = place.path("outbox");
+    let mut sensor = place.node_with("sensor", &[], &["--transient", "--store", folder.to_str().unwrap()]);
+    sensor.send(&serde_json::json!({ "cmd": "publish", "channel": "c", "payload": "3", "ref": 1 }));
+    sensor.wait("published", ONLINE);
+    sensor.crash();
+
+    let reader = place.node("reader", &[]);
+    let send = |lines| succeeds(ran(&place, &reader.addr(), "publish m --channel c --store outbox", lines));
+    assert_eq!(send("4\n"), "published 1 message and 3 from the outbox: all acknowledged by a neighbor\n");
+    assert_eq!(send(""), "published nothing: the input and the outbox were empty\n");
+    send("5\n");
+    reader.wait_from(0, "message", ONLINE, |message| message["payload"] == "5");
+    let payloads: Vec<_> =
+        reader.all("message").iter().map(|message| message["payload"].to_string()).collect();
+    assert_eq!(payloads.concat().replace('"', ""), "12345");
+}
+
+#[test]
+fn mistakes_with_stores_and_patterns_are_explained() {
+    let place = Place::open();
+    let (_archive, at) = archive(&place, NOBODY, "busy");
+    let check = |arguments, code, text| ran(&place, &at, arguments, "x\n").expect(code, &[text]);
+    check("archive m --store busy", 1, "in use by another process");
+    check("archive m", 2, "give --store DIR");
+    check("node m --keep a/#", 2, "--keep needs --store");
+    check("members m --store x", 2, "--store is for");
+    check("subscribe m --match a/#/b", 2, "must be the last level");
+    check("subscribe m --channel sensors/# --timeout 100ms", 0, "use --match for wildcards");
+    check("publish m --channel c --stored 2 --timeout 3s", 1, "the mesh has 1 for this channel");
+    for (folder, format, text) in
+        [("newer", "peerchannel message store 7", "has format 7"), ("damaged", "\0\0", "is corrupt")]
+    {
+        std::fs::create_dir(place.path(folder)).unwrap();
+        std::fs::write(place.path(folder).join("format"), format).unwrap();
+        ran(&place, &at, &format!("archive m --store {folder}"), "").expect(1, &[text]);
+    }
+}
+
+fn join(at: &str) -> Join {
+    Mesh::join("m").open().listen("127.0.0.1:0".parse().unwrap()).resolver(format!("static:{at}"))
+}
+
+/// The numbers in a store, up to the last one of `end`.
+async fn numbers_in(folder: &Path, end: &BTreeSet<u64>) -> BTreeSet<u64> {
+    let alone = join(NOBODY).store(folder).await.unwrap();
+    let reader = join(&alone.local_address().to_string()).await.unwrap();
+    let mut history = reader.channel("c").subscribe().history(History::Last(u32::MAX)).await.unwrap();
+    let mut found = BTreeSet::new();
+    while found.last() < end.last() {
+        let item = timeout(HANG, history.next())
+            .await
+            .unwrap_or_else(|_| panic!("the store ends at {:?}", found.last()));
+        if let Some(Incoming::Message(message)) = item {
+            assert!(found.insert(message.text().trim().parse().unwrap()), "{message} came twice");
+        }
+    }
+    alone.leave().await;
+    found
+}
+
+/// Each archive meets a new publisher, so nothing refills what a kill may have taken from its store.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_hundred_kills_of_archives_under_load_lose_nothing_that_was_confirmed() {
+    const LANES: u64 = 4;
+    let place = Arc::new(Place::open());
+    let lane = async |place: Arc<Place>, lane: u64| {
+        let (folder, confirmed) = (format!("archive-{lane}"), Arc::new(Mutex::new(BTreeSet::new())));
+        for round in 0..200 / LANES {
+            let (archive, at) = tokio::task::block_in_place(|| archive(&place, NOBODY, &folder));
+            let publisher = join(&at).role(Role::Transient).await.unwrap();
+            let (channel, mut load) = (publisher.channel("c"), tokio::task::JoinSet::new());
+            let (sender, mut published) = tokio::sync::mpsc::channel(64);
+            load.spawn(async move {
+                for number in round << 20.. {
+                    let message = channel.publish(format!("{number:256}")).await.unwrap();
+                    sender.send((number, message)).await.unwrap_or_default();
+                }
+            });
+            let (confirmed, (progress, mut count)) = (confirmed.clone(), tokio::sync::watch::channel(0));
+            load.spawn(async move {
+                while let Some((number, message)) = published.recv().await {
+                    message.stored(1).await.unwrap();
+                    confirmed.lock().unwrap().insert(number);
+                    progress.send_modify(|count| *count += 1);
+                }
+            });
+            timeout(HANG, count.wait_for(|count| *count > 70 + round % 7 * 30)).await.unwrap().unwrap();
+            // Kills fall into all phases of a commit, which takes some milliseconds.
+            tokio::time::sleep(Duration::from_millis((round * 5 + lane) % 13)).await;
+            tokio::task::block_in_place(|| archive.crash());
+            load.shutdown().await;
+        }
+        let confirmed = confirmed.lock().unwrap().clone();
+        let found = numbers_in(&place.path(&folder), &confirmed).await;
+        assert_eq!(confirmed.difference(&found).next(), None, "of {} confirmed messages", confirmed.len());
+    };
+    let lanes: tokio::task::JoinSet<()> = (0..LANES).map(|number| lane(place.clone(), number)).collect();
+    lanes.join_all().await;
+}
