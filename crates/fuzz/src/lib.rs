@@ -21,6 +21,7 @@ mod dns;
 mod endpoint;
 mod frames;
 mod relay;
+mod replay;
 mod steps;
 mod tickets;
 
@@ -83,6 +84,13 @@ impl Target {
             length_max: 2048,
             run: directory::run,
             seeds: directory::seeds,
+        },
+        Self {
+            name: "replay",
+            about: "frames of replay sessions, and a message store that takes and answers them",
+            length_max: 4096,
+            run: replay::run,
+            seeds: replay::seeds,
         },
         Self {
             name: "relay",

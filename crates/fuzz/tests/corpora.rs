@@ -83,6 +83,11 @@ fn relay() {
 }
 
 #[test]
+fn replay_sessions() {
+    replay("replay", 1000);
+}
+
+#[test]
 fn dns() {
     replay("dns", 100);
 }
@@ -94,8 +99,18 @@ fn endpoint() {
 
 #[test]
 fn every_target_is_replayed() {
-    let replayed =
-        ["frames", "admission", "tickets", "certificates", "core", "directory", "relay", "dns", "endpoint"];
+    let replayed = [
+        "frames",
+        "admission",
+        "tickets",
+        "certificates",
+        "core",
+        "directory",
+        "replay",
+        "relay",
+        "dns",
+        "endpoint",
+    ];
     let all: Vec<&str> = Target::ALL.iter().map(|target| target.name).collect();
     assert_eq!(all, replayed);
 }
