@@ -26,6 +26,13 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
     let figures = target.join("bench.json");
     let (section, mut command) = match args.as_slice() {
         ["wire", rest @ ..] => return process::run(cargo(&bench("wire")).args(rest)),
+        ["durable", ..] if record => {
+            return Err("`bench durable` prints its table: leave --record out".into());
+        }
+        ["durable", rest @ ..] => {
+            let mut command = cargo(&["run", "--release", "--manifest-path", "benches/durable/Cargo.toml"]);
+            return process::run(command.arg("--target-dir").arg(&target).arg("--").arg(&target).args(rest));
+        }
         ["resolver", rest @ ..] => {
             let mut command = cargo(&bench("resolver"));
             command.args(rest).arg("--json").arg(&figures);

@@ -42,6 +42,9 @@ usage: cargo xtask COMMAND
                                  build. `--help` names the options. --check fails on a missed target;
                                  --record writes the figures into docs/performance.md
   bench resolver [--quick]       the directory service; --record as above
+  bench durable [engines] [--quick]
+                                 durable publish and replay beside NATS JetStream (needs nats-server),
+                                 or the message store beside fjall
   bench wire [FILTER]            encoding and decoding (criterion)
   fuzz [--seconds S] [--keep] [TARGET...]
                                  looks for inputs that break something, S (60) seconds for each

@@ -1,0 +1,70 @@
+//! Durable publish and replay beside NATS JetStream, and the message store beside fjall.
+//!
+//! Every server and client is a process of its own, on loopback: this program starts itself with `role`.
+//! docs/performance.md has the method and the figures. It runs on Linux, which reports peak memory.
+
+mod compare;
+mod engines;
+mod nats;
+mod ours;
+mod process;
+
+use std::path::Path;
+
+type Result<T = (), E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
+
+/// Bytes of each message.
+const PAYLOAD: usize = 256;
+
+/// Messages that a publisher may have without a receipt.
+const WINDOW: u64 = 16_384;
+
+const USAGE: &str = "usage: cargo xtask bench durable [engines] [--quick]";
+
+fn main() -> Result {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    match arguments[..] {
+        ["role", "engine", engine, shape, folder] => engines::measure(engine, shape, Path::new(folder)),
+        ["role", role, place, count] => play(role, place, count.parse()?),
+        // Stores go under the target folder, because the temporary one may be in memory.
+        [target] => compare::run(Path::new(target), 1_000_000, 3),
+        [target, "--quick"] => compare::run(Path::new(target), 100_000, 1),
+        [target, "engines"] => engines::run(Path::new(target), 3),
+        [target, "engines", "--quick"] => engines::run(Path::new(target), 1),
+        _ => Err(USAGE.into()),
+    }
+}
+
+/// A client prints the seconds that it took, and its peak memory.
+#[tokio::main(worker_threads = 2)]
+async fn play(role: &str, place: &str, count: u64) -> Result {
+    let elapsed = match role {
+        "archive" => return ours::archive(place).await,
+        "ours-publish" => ours::publish(place, count).await?,
+        "ours-replay" => ours::replay(place, count).await?,
+        "nats-publish" => nats::publish(place, count).await?,
+        "nats-replay" => nats::replay(place, count).await?,
+        _ => return Err(USAGE.into()),
+    };
+    println!("{} {}", elapsed.as_secs_f64(), process::peak_mib(std::process::id())?);
+    Ok(())
+}
+
+/// A message that begins with its number.
+fn payload(number: u64) -> bytes::Bytes {
+    let mut payload = vec![0x5a; PAYLOAD];
+    payload[..8].copy_from_slice(&number.to_le_bytes());
+    payload.into()
+}
+
+fn check(payload: &[u8], number: u64) -> Result {
+    let is_expected = payload.len() == PAYLOAD && payload.starts_with(&number.to_le_bytes());
+    if is_expected { Ok(()) } else { Err(format!("message {number} is missing or wrong").into()) }
+}
+
+fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}
