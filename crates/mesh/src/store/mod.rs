@@ -75,6 +75,11 @@ impl Ring {
         Some(retained)
     }
 
+    /// When the first batch was kept.
+    fn first_age(&self) -> Option<u64> {
+        self.batches.first_key_value().map(|(_, (age, _))| *age)
+    }
+
     fn update_newest(&mut self) {
         self.newest_ms = self.batches.last_key_value().map_or(0, |(_, (_, last))| last.batch.published_ms());
     }
@@ -89,6 +94,8 @@ pub(crate) struct Store {
     kept: u64,
     // Invariant: no ring is empty.
     rings: StreamList<Ring>,
+    // Invariant: one entry per ring, by its origin and `first_age`.
+    fronts: BTreeMap<(NodeId, u64), StreamId>,
     // Bytes by origin.
     origins: BTreeMap<NodeId, usize>,
     // Invariant: one entry per origin, with its bytes.
@@ -106,6 +113,7 @@ impl Store {
             next: 0,
             kept: 0,
             rings: StreamList::default(),
+            fronts: BTreeMap::new(),
             origins: BTreeMap::new(),
             largest: BTreeSet::new(),
             values: Values::new(limit / VALUES_SHARE),
@@ -161,7 +169,11 @@ impl Store {
         self.count(stream.origin, retained.cost(), 0);
         let place = self.rings.place(stream);
         let place = place.unwrap_or_else(|_| self.rings.insert(stream.clone(), Ring::default()));
-        self.rings.at_mut(place).insert(age, retained);
+        let ring = self.rings.at_mut(place);
+        let before = ring.first_age();
+        ring.insert(age, retained);
+        let after = ring.first_age();
+        self.move_front(stream, before, after);
         self.shrink();
     }
 
@@ -318,6 +330,7 @@ impl Store {
     /// Drops everything of a stream.
     fn forget(&mut self, stream: &StreamId) {
         let Some(ring) = self.rings.remove(stream) else { return };
+        self.move_front(stream, ring.first_age(), None);
         let bytes = ring.batches.values().map(|(_, retained)| retained.cost()).sum();
         self.count(stream.origin, 0, bytes);
     }
@@ -332,19 +345,30 @@ impl Store {
 
     /// Of the first batches of an origin's streams, the one that is here for the longest time.
     fn oldest(&self, origin: NodeId) -> Option<(StreamId, Sequence)> {
-        let firsts = self.rings.of_origin(origin).filter_map(|(stream, ring)| {
-            let (first, (age, _)) = ring.batches.first_key_value()?;
-            Some((*age, stream, *first))
-        });
-        firsts.min().map(|(_, stream, first)| (stream.clone(), first))
+        let (_, stream) = self.fronts.range((origin, 0)..=(origin, u64::MAX)).next()?;
+        let (first, _) = self.rings.get(stream)?.batches.first_key_value()?;
+        Some((stream.clone(), *first))
+    }
+
+    /// Notes the age of a ring's first batch before and after a change.
+    fn move_front(&mut self, stream: &StreamId, before: Option<u64>, after: Option<u64>) {
+        if before != after {
+            let id = before.and_then(|age| self.fronts.remove(&(stream.origin, age)));
+            if let Some(age) = after {
+                self.fronts.insert((stream.origin, age), id.unwrap_or_else(|| stream.clone()));
+            }
+        }
     }
 
     fn remove(&mut self, stream: &StreamId, first: Sequence) {
         let Some(ring) = self.rings.get_mut(stream) else { return };
+        let before = ring.first_age();
         let Some(retained) = ring.remove(first) else { return };
-        if ring.batches.is_empty() {
+        let after = ring.first_age();
+        if after.is_none() {
             self.rings.remove(stream);
         }
+        self.move_front(stream, before, after);
         self.count(stream.origin, 0, retained.cost());
     }
 
