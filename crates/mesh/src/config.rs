@@ -55,10 +55,12 @@ pub struct Config {
     /// Bytes of own messages that may wait for a first neighbor. Default 4 MiB (a guess); from
     /// `max_message` to half of `retention_bytes`.
     pub held_alone_bytes: usize,
-    /// Streams a node keeps positions of. Default 16 384; when full, new ones of strangers
-    /// are refused and counted.
+    /// Streams of other origins that a node keeps positions of. Default 65 536; when full, new ones are
+    /// refused and reported. One origin may use half as many channels in one epoch, idle ones included, or
+    /// `channels_per_origin_max` if that is more. All members should agree.
     pub streams_max: usize,
-    /// Channels one origin may use in one epoch. Default 256 (a guess).
+    /// Channels of one origin that may have messages under way at a time; idle ones do not count. Default
+    /// 16 384 (a guess). A value above `streams_max` counts as that.
     pub channels_per_origin_max: usize,
     /// Members a node keeps records of. Default 10 000 (protocol.md section 5). In a larger
     /// mesh it keeps a uniform sample of about that size, and an estimate of the whole. All
@@ -108,8 +110,8 @@ impl Default for Config {
             hold_back_bytes: 16 << 20,
             publish_window_bytes: 8 << 20,
             held_alone_bytes: 4 << 20,
-            streams_max: 16_384,
-            channels_per_origin_max: 256,
+            streams_max: 65_536,
+            channels_per_origin_max: 16_384,
             members_max: 10_000,
             passive_max: 64,
             candidates_max: 256,
@@ -200,6 +202,9 @@ pub const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Shortest time of what is done again and again, so that no node is busy with nothing else.
 const TIME_MIN: Duration = Duration::from_millis(100);
 
+/// Streams of one origin that a member without the custody feature (release 0.1.0) follows by default.
+pub(crate) const LEGACY_CHANNELS_MAX: usize = 256;
+
 /// Most neighbors that may be configured: beyond, connections cost more than they bring
 /// (29 to 36 KB each, measured).
 pub const NEIGHBORS_MAX: usize = 64;
@@ -248,8 +253,8 @@ impl Config {
     /// an earlier one, and the last eighth for what neighbors and subscriptions to history hold for a
     /// moment. 128 MiB is the default; at least 16 times `max_message` are needed.
     ///
-    /// Beside it a node takes some 30 KB for each link, up to 1 KB for each member it knows, and what
-    /// applications leave unread.
+    /// Beside it a node takes some 30 KB for each link, up to 1 KB for each member it knows and 1.5 KB for
+    /// each stream, and what applications leave unread.
     #[must_use]
     pub fn within(self, memory: usize) -> Self {
         Self {
@@ -313,9 +318,7 @@ impl Config {
         }
         range("min_rate", self.min_rate, 0, 1 << 30)?;
         range("streams_max", self.streams_max, 16, 1 << 20)?;
-        let channels = self.channels_per_origin_max;
-        range("channels_per_origin_max", channels, 1, 1 << 20)?;
-        at_most("channels_per_origin_max", channels, "", self.streams_max, "streams_max", self.streams_max)?;
+        range("channels_per_origin_max", self.channels_per_origin_max, 1, 1 << 20)?;
         range("members_max", self.members_max, 2, 1 << 20)?;
         at_least("dialable_high", self.dialable_high, "neighbors_high", high)?;
         range("dialable_high", self.dialable_high, 1, NEIGHBORS_MAX)?;
@@ -335,6 +338,16 @@ impl Config {
             }
         }
         Ok(())
+    }
+
+    /// Channels of one origin that may be busy at a time.
+    pub(crate) fn active_channels(&self) -> usize {
+        self.channels_per_origin_max.min(self.streams_max)
+    }
+
+    /// Channels that one origin may use in one epoch, idle ones included.
+    pub(crate) fn channels_per_join(&self) -> usize {
+        self.active_channels().max(self.streams_max / 2)
     }
 
     /// Members up to which everyone links to everyone.

@@ -55,10 +55,18 @@ pub enum PublishError {
         /// The limit.
         limit: u32,
     },
-    /// More channels than one node may publish in.
-    #[error("{0} channels are in use by this node, which is the limit: publish in fewer")]
+    /// As many channels as `channels_per_origin_max` allows have unacknowledged messages. A reliable message
+    /// gets [`Busy`](Self::Busy) instead while there is a neighbor.
+    #[error(
+        "{0} channels have unacknowledged messages, which is the limit: wait, or raise channels_per_origin_max"
+    )]
     TooManyChannels(usize),
     /// The node is leaving the mesh.
     #[error("the node is leaving the mesh")]
     Leaving,
+    /// This join has used as many channels as members remember of one origin. Those channels still work.
+    #[error(
+        "{0} channels were used in this join, which is the limit: reuse channels, join again, or raise streams_max at all members"
+    )]
+    ChannelsExhausted(usize),
 }

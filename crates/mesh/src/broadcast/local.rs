@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{Batch, ChannelName, Flood, Sequence, StreamId};
+use peerchannel_wire::{Batch, ChannelName, Epoch, Features, Flood, NodeId, Sequence, StreamId};
 
 use super::{Broadcast, Env};
+use crate::config::LEGACY_CHANNELS_MAX;
 use crate::context::{Context, Moment, Timeline};
 use crate::input::LinkId;
-use crate::links::Links;
+use crate::links::{Link, Links};
 use crate::store::Retained;
 use crate::time::Time;
 
@@ -105,6 +106,20 @@ impl Broadcast {
         let advanced = through > *acked;
         *acked = through.max(*acked);
         advanced
+    }
+
+    /// Drops the acknowledgements of a channel that was released.
+    pub(crate) fn forget_acked(&mut self, channel: &ChannelName) {
+        for neighbor in self.peers.values_mut() {
+            neighbor.acked.remove(channel);
+        }
+    }
+
+    /// Whether a join has more streams than a neighbor of an earlier release follows.
+    pub(crate) fn may_refuse(&self, cx: &Context, link: &Link, origin: NodeId, epoch: Epoch) -> bool {
+        let is_own = (origin, epoch) == (cx.me.node, cx.me.epoch);
+        let count = || if is_own { self.local.len() } else { self.streams.count(origin, epoch) };
+        !link.features.contains(Features::CUSTODY) && count() > LEGACY_CHANNELS_MAX
     }
 
     /// The last own message that a neighbor has acknowledged.

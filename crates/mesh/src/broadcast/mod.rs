@@ -64,6 +64,8 @@ pub(crate) struct Broadcast {
     baseline: Baseline,
     /// Since when no neighbor has known the baseline either.
     baseline_wanted: Option<Time>,
+    /// When a full frame of timelines last arrived, so that more of a baseline is likely to follow.
+    baseline_grew: Option<Time>,
     absence: Absence,
     /// Whether this node is a custodian, as last set by `publish`.
     custodian: bool,
@@ -115,11 +117,12 @@ pub(crate) use broadcast_env;
 impl Broadcast {
     pub(crate) fn new(cx: &Context) -> Self {
         Self {
-            streams: Streams::new(cx.config.streams_max, cx.config.channels_per_origin_max),
+            streams: Streams::new(&cx.config),
             local: BTreeMap::default(),
             activity: Activity::default(),
             baseline: Baseline::Unknown,
             baseline_wanted: None,
+            baseline_grew: None,
             absence: Absence::new(cx.started),
             custodian: true,
             interest: Interest::default(),

@@ -7,6 +7,7 @@ use peerchannel_wire::{ChannelName, Position, Sequence, StreamId, StreamRange};
 
 use super::Broadcast;
 use super::announce::Announcements;
+use super::repair::pull_window::PullWindow;
 use super::stream::timeline_queue::TimelineQueue;
 use super::stripes::Notices;
 use crate::context::TokenBucket;
@@ -34,6 +35,11 @@ pub(crate) struct Neighbor {
     pub(super) announce: Announcements,
     /// Ranges the neighbor pulled and that are still to be served.
     pub(super) serving: VecDeque<StreamRange>,
+    /// Uncommitted own messages that are served after those. At most one range per own channel.
+    pub(super) offered: VecDeque<StreamRange>,
+    pub(super) pulls: PullWindow,
+    /// When it was last sent a fingerprint of all positions.
+    pub(super) digest_sent: Option<Time>,
     /// Streams the neighbor does without: it is told their positions.
     pub(super) unwanted: BTreeSet<StreamId>,
     /// Own streams: what the neighbor acknowledged.

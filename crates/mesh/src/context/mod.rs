@@ -1,7 +1,7 @@
 //! The services that every component uses, passed to each call as `cx`.
 //!
 //! Owns the configuration, the local identity, the lifecycle phase, local health, the random number
-//! generator, timers, pending signature jobs and dials, counters and the output queue. It makes no
+//! generator, timers, pending signature jobs and dials, counters and the paced output queue. It makes no
 //! protocol decision. This folder also holds the containers that several components share.
 //!
 //! # Invariants
@@ -15,6 +15,7 @@ mod invariants;
 mod jobs;
 mod lifecycle;
 mod outputs;
+mod pacing;
 mod ranges;
 mod rng;
 mod stream_list;
@@ -37,6 +38,8 @@ pub(crate) use self::jobs::Job;
 use self::jobs::Jobs;
 pub(crate) use self::lifecycle::{Handoff, Leaving, Suspension};
 use self::outputs::Outputs;
+pub(crate) use self::pacing::Paced;
+use self::pacing::Pacing;
 pub(crate) use self::ranges::{Span, united, without};
 pub(crate) use self::rng::Rng;
 pub(crate) use self::stream_list::{MessageId, StreamList, lower_bound};
@@ -73,6 +76,7 @@ pub(crate) struct Context {
     next_dial: u64,
     pub(crate) stats: Stats,
     pub(crate) outputs: Outputs,
+    pub(crate) pacing: Pacing,
     violations: VecDeque<Violation>,
 }
 
@@ -94,6 +98,7 @@ impl Context {
             next_dial: 0,
             stats: Stats::default(),
             outputs: Outputs::default(),
+            pacing: Pacing::default(),
             violations: VecDeque::default(),
             config,
         }
@@ -108,7 +113,16 @@ impl Context {
     }
 
     pub(crate) fn send_control(&mut self, link: LinkId, frame: ControlFrame) {
-        self.push_output(Output::Control { link, frame });
+        let paced = Paced::of(&frame);
+        self.send_paced(link, frame, paced);
+    }
+
+    /// Sends a control frame, which may have to wait unless `paced` is `None`.
+    pub(crate) fn send_paced(&mut self, link: LinkId, frame: ControlFrame, paced: Option<Paced>) {
+        match paced {
+            Some(paced) => self.pacing.send(&mut self.outputs, link, frame, paced),
+            None => self.push_output(Output::Control { link, frame }),
+        }
     }
 
     pub(crate) fn overloaded(&mut self, what: &'static str) {

@@ -4,6 +4,8 @@
 //! location of the entry, so a search among a few dozen streams touches a few adjacent cache lines. Equal
 //! prefixes fall back to the full id, so deliberate collisions cost no more than a tree lookup.
 
+use std::ops::Range;
+
 use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
 
 /// Values by stream.
@@ -103,13 +105,15 @@ impl<T> StreamList<T> {
         self.rows[from..until].iter().map(pair)
     }
 
-    /// Those before a place, the last first, and those from it on.
-    pub(crate) fn around(
-        &self,
-        place: usize,
-    ) -> (impl Iterator<Item = (&StreamId, &T)>, impl Iterator<Item = (&StreamId, &T)>) {
-        let (before, after) = self.rows.split_at(place);
-        (before.iter().rev().map(pair), after.iter().map(pair))
+    /// The places of the streams of one epoch of an origin.
+    pub(crate) fn places_of(&self, origin: NodeId, epoch: Epoch) -> Range<usize> {
+        let start = self.rows.partition_point(|(_, row)| (row.0.origin, row.0.epoch) < (origin, epoch));
+        start..self.rows.partition_point(|(_, row)| (row.0.origin, row.0.epoch) <= (origin, epoch))
+    }
+
+    /// The streams at some places.
+    pub(crate) fn at(&self, places: Range<usize>) -> impl Iterator<Item = (&StreamId, &T)> {
+        self.rows[places].iter().map(pair)
     }
 }
 
@@ -161,9 +165,8 @@ mod tests {
                 prop_assert!(list.of_origin(id.origin).eq(of_origin));
                 prop_assert!(list.between(Some(&id), None).eq(naive.range(&id..)));
                 prop_assert!(list.between(None, Some(&id)).eq(naive.range(..&id)));
-                let place = list.place(&id).unwrap_or_else(|place| place);
-                let (before, after) = list.around(place);
-                prop_assert!(before.eq(naive.range(..&id).rev()) && after.eq(naive.range(&id..)));
+                let of_join = naive.iter().filter(|(other, _)| (other.origin, other.epoch) == (id.origin, id.epoch));
+                prop_assert!(list.at(list.places_of(id.origin, id.epoch)).eq(of_join));
             }
         }
     }

@@ -94,6 +94,8 @@ pub(crate) enum Timer {
     Timelines(LinkId),
     /// To check on neighbors that owe a roll call.
     Lag,
+    /// To send more of the control frames that wait.
+    Pacing,
 }
 
 /// No deadline.
@@ -178,6 +180,7 @@ impl Timer {
             | Self::Introduce(_)
             | Self::Custody
             | Self::Lag
+            | Self::Pacing
             | Self::Timelines(_)
             | Self::History(_) => {
                 return Slot::Ordered;

@@ -4,11 +4,13 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use peerchannel_wire::{ControlFrame, Extension, Features, LinkKind, NodeAddress, PeerStatus, RelayAddress};
+use peerchannel_wire::{
+    ControlFrame, Extension, Features, LinkKind, NodeAddress, PeerStatus, RelayAddress, StreamRange,
+};
 
 use super::Links;
 use super::link::Level;
-use crate::context::Context;
+use crate::context::{Context, Paced};
 use crate::input::LinkId;
 use crate::time::Time;
 
@@ -109,7 +111,17 @@ impl Links {
     /// Sends a frame, unless the link lacks its feature.
     pub(crate) fn send_extension(&self, cx: &mut Context, link: LinkId, extension: &Extension) {
         if self.supports(link, extension.feature()) {
-            cx.send_control(link, extension.to_frame());
+            let paced = match extension {
+                Extension::TimelineRequest(stream) => Some(Paced::Essential(Paced::bytes([stream]))),
+                Extension::CustodyRequest(request) => {
+                    Some(Paced::Repeatable(Paced::bytes(request.ranges.iter().map(StreamRange::stream))))
+                }
+                Extension::CustodyReply { positions, .. } => {
+                    Some(Paced::Repeatable(Paced::bytes(positions.iter().map(|at| &at.stream))))
+                }
+                _ => None,
+            };
+            cx.send_paced(link, extension.to_frame(), paced);
         }
     }
 

@@ -1,10 +1,13 @@
 //! Routes the events of each component to the components that react to them.
 
+use std::time::Duration;
+
 use peerchannel_wire::DisconnectReason;
 
 use super::Node;
 use crate::best_effort::BestEffortEvent;
 use crate::broadcast::{BroadcastEvent, broadcast_env};
+use crate::context::Timer;
 use crate::context::Violation;
 use crate::direct::direct_env;
 use crate::epochs::{EpochsEvent, epochs_env};
@@ -13,6 +16,9 @@ use crate::membership::{MembershipEvent, membership_env};
 use crate::overlay::{OverlayEvent, overlay_env};
 use crate::publish::{PublishEvent, publish_env};
 use crate::time::Time;
+
+/// Pause between two bursts of paced control frames: the driver reports a congested lane meanwhile.
+const PACING_PAUSE: Duration = Duration::from_millis(1);
 
 impl Node {
     /// Routes all pending events, including those that routing causes. Lower components go first.
@@ -37,8 +43,11 @@ impl Node {
             } else if let Some(event) = self.history.poll_event() {
                 self.on_history_event(now, event);
             } else {
-                return;
+                break;
             }
+        }
+        if self.cx.pacing.is_ready() {
+            self.cx.timers.set_by(Timer::Pacing, now + PACING_PAUSE);
         }
     }
 
@@ -102,6 +111,7 @@ impl Node {
                     // Histories take their cut before anything is delivered.
                     self.history.begin_histories(&mut history_env!(self), now);
                     self.broadcast.release_held(&mut broadcast_env!(self), now);
+                    self.publish.ack_baseline(&mut publish_env!(self));
                 }
             }
             BroadcastEvent::StaleStream { link, stream } => self.epochs.report_remembered_epoch(

@@ -243,7 +243,10 @@ impl Node {
             Lane::Control if level == Level::Full => {
                 self.drop_link(now, id, DisconnectReason::NodeTooSlow);
             }
-            Lane::Control => self.broadcast.on_control_level(&mut broadcast_env!(self), now, id, level),
+            Lane::Control => {
+                self.cx.pacing.set_congested(id, level != Level::Low && self.links.get(id).is_some());
+                self.broadcast.on_control_level(&mut broadcast_env!(self), now, id, level);
+            }
             Lane::Data if self.links.set_data_level(&mut self.cx, now, id, level) => {
                 self.on_drained(now, id, lane);
             }

@@ -10,7 +10,7 @@ use crate::broadcast::broadcast_env;
 use crate::context::{Depth, Leaving, Timer, check_bound};
 use crate::membership::membership_env;
 
-/// What is expensive is looked at once in so many calls.
+/// What is expensive is looked at once in so many calls, or more rarely with hundreds of streams.
 const RARELY: u32 = 64;
 
 impl Node {
@@ -20,7 +20,9 @@ impl Node {
             return;
         }
         self.calls = self.calls.wrapping_add(1);
-        let depth = if self.calls.is_multiple_of(RARELY) { Depth::Full } else { Depth::Quick };
+        let streams = self.broadcast.streams().len() + self.publish.channel_count();
+        let period = RARELY.max(u32::try_from(streams / 4).unwrap_or(RARELY).next_power_of_two());
+        let depth = if self.calls.is_multiple_of(period) { Depth::Full } else { Depth::Quick };
         self.cx.jobs.check();
         check_bound("bytes retained", self.store.bytes(), self.cx.config.retention_bytes);
         self.links.check(&self.cx);

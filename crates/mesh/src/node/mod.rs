@@ -124,7 +124,7 @@ impl Node {
     pub fn poll_output(&mut self) -> Option<Output> {
         let output = self.cx.outputs.next();
         if self.cx.outputs.is_empty() {
-            self.publish.on_outputs_taken();
+            self.on_outputs_taken();
         }
         output
     }
@@ -132,14 +132,19 @@ impl Node {
     /// Every order there is at once, appended to `orders`: for a driver that shares the node
     /// behind a lock.
     pub fn take_outputs(&mut self, orders: &mut VecDeque<Output>) {
-        self.publish.on_outputs_taken();
+        self.on_outputs_taken();
         orders.extend(&mut self.cx.outputs);
     }
 
     /// Like [`take_outputs`](Self::take_outputs), but a batch that arrived in order is one item instead
     /// of one per message.
     pub fn take_batched(&mut self, orders: &mut VecDeque<Batched>) {
-        self.publish.on_outputs_taken();
+        self.on_outputs_taken();
         self.cx.outputs.move_to(orders);
+    }
+
+    fn on_outputs_taken(&mut self) {
+        self.publish.on_outputs_taken();
+        self.cx.pacing.on_outputs_taken();
     }
 }

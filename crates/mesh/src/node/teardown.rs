@@ -162,6 +162,7 @@ impl Node {
         self.overlay.dial_came_to_nothing(&mut self.cx, now, closed.unanswered, Some(id));
         self.history.forget_link(&mut history_env!(self), now, id);
         self.links.discard(&mut self.cx, id);
+        self.cx.pacing.forget_link(id);
         self.policy.forget_link(id);
         self.broadcast.forget_link(id);
         self.epochs.forget_link(id);
@@ -203,6 +204,7 @@ impl Node {
             self.policy.lift_backoffs(now);
             self.overlay.on_isolated(&mut self.cx, now);
         }
+        self.cx.pacing.forget_link(id);
         self.broadcast.lose_edges(&mut broadcast_env!(self), now, id);
         self.publish.lose_calls(&mut publish_env!(self), now, id);
         self.broadcast.lose_chunks(&mut broadcast_env!(self), now, id);

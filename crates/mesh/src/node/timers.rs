@@ -61,6 +61,7 @@ impl Node {
                 Timer::Hint => self.membership.hint(&mut membership_env!(self), now),
                 Timer::Calls => self.publish.tend_calls(&mut publish_env!(self), now),
                 Timer::Lag => self.publish.check_lag(&mut publish_env!(self), now),
+                Timer::Pacing => self.cx.pacing.flush(&mut self.cx.outputs),
                 Timer::Chunks => self.broadcast.tend_chunks(&mut broadcast_env!(self), now),
                 Timer::Bans => self.end_bans(now),
                 Timer::Waiting => self.publish.send_waiting(&mut publish_env!(self), now),
@@ -106,6 +107,7 @@ impl Node {
         self.membership.forget_tombstones(now);
         self.policy.expire_backoffs(now);
         self.broadcast.forget_streams(&mut broadcast_env!(self), now);
+        self.publish.release_idle(&mut publish_env!(self));
         self.publish.forget_custody(&publish_env!(self));
         self.cx.timers.set(Timer::Forget, now + FORGET_INTERVAL);
     }

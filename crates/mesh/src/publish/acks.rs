@@ -4,19 +4,20 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Position, Sequence, StreamId, StreamRange};
 
+use super::channels::CALLED_APART;
 use super::receipts::lag::Lag;
 use super::{Env, PublishEvent, Publisher};
 use crate::broadcast::broadcast_env;
 use crate::context::{Context, Leaving, Timer, TokenBucket};
 use crate::input::LinkId;
-use crate::links::{Level, Links};
+use crate::links::{Level, Link, Links};
 use crate::output::Event;
 use crate::time::Time;
 
 /// How often neighbors that fall behind are looked for while something is unconfirmed.
 const SLOW_CHECK: Duration = Duration::from_secs(1);
 
-/// Custody requests accepted from one neighbor per second: a full stream table's handoff, twice.
+/// Custody requests accepted from one neighbor per second: a handoff of 32,768 streams.
 const REQUESTS_PER_SECOND: usize = 512;
 
 /// Least pause between two probes of a neighbor without the feature: it lists every stream.
@@ -101,12 +102,23 @@ impl Publisher {
         let positions: Vec<Position> = env
             .broadcast
             .streams()
-            .iter()
-            .filter(|(stream, _)| stream.origin == link.peer && Some(stream.epoch) == link.epoch)
+            .of_origin(link.peer)
+            .filter(|(stream, _)| Some(stream.epoch) == link.epoch)
             .map(|(stream, inbound)| Position { stream: stream.clone(), contiguous: inbound.contiguous })
             .collect();
         for chunk in positions.chunks(peerchannel_wire::limits::POSITIONS_MAX) {
             self.send_ack(env, id, chunk.to_vec());
+        }
+    }
+
+    /// Acknowledges the baseline to neighbors with many channels. With few, the next message does that;
+    /// with many it may never come, and the skipped messages would stay in the publish window.
+    pub(crate) fn ack_baseline(&mut self, env: &mut Env<'_>) {
+        for link in env.links.flooding() {
+            if link.epoch.is_some_and(|epoch| env.broadcast.streams().count(link.peer, epoch) > CALLED_APART)
+            {
+                self.send_acks(env, link.id);
+            }
         }
     }
 
@@ -124,12 +136,12 @@ impl Publisher {
     /// Sends uncommitted own messages, as if the new neighbor had pulled them.
     pub(crate) fn send_unconfirmed(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let ranges = self.uncommitted(env.cx).collect();
-        env.broadcast.on_pull(&mut broadcast_env!(env), now, id, ranges);
+        env.broadcast.offer(&mut broadcast_env!(env), now, id, ranges);
     }
 
     /// Own messages that were sent and that no custodian is known to have.
     pub(super) fn uncommitted(&self, cx: &Context) -> impl Iterator<Item = StreamRange> {
-        self.publishing.channels.iter().filter_map(|(channel, outgoing)| {
+        self.publishing.uncommitted().filter_map(|(channel, outgoing)| {
             StreamRange::new(cx.own_stream(channel), outgoing.committed.next(), outgoing.flooded)
         })
     }
@@ -153,6 +165,7 @@ impl Publisher {
                 // One that does not read still stands in the way.
                 self.peers.of_mut(link).slow &= link.level != Level::Low;
             }
+            self.publishing.acknowledged.push(channel.clone());
             acked.push((channel, through));
         }
         for (channel, through) in acked {
@@ -172,12 +185,13 @@ impl Publisher {
         channel: &ChannelName,
         through: Sequence,
     ) -> bool {
-        let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return false };
+        let Some(outgoing) = self.publishing.channels.get(channel) else { return false };
         let through = through.min(outgoing.flooded);
         if through <= outgoing.committed {
             return false;
         }
-        outgoing.committed = through;
+        self.publishing.update(channel, |outgoing| outgoing.committed = through);
+        self.publishing.acknowledged.push(channel.clone());
         self.measure_delivery(env, now, channel);
         env.broadcast.note_committed(now, channel, through);
         // What gathered meanwhile may go.
@@ -198,27 +212,26 @@ impl Publisher {
 
     /// What every neighbor that keeps up has acknowledged leaves the window.
     pub(crate) fn recompute_confirmed(&mut self, env: &mut Env<'_>) {
-        for (channel, outgoing) in &mut self.publishing.channels {
-            if outgoing.unconfirmed_bytes == 0 {
-                continue;
-            }
-            let acked = env
-                .links
-                .flooding()
-                .filter(|link| self.peers.of(link).is_waited_for())
-                .map(|link| env.broadcast.acked_by(link.id, channel))
-                .min();
+        let waited_for = || env.links.flooding().filter(|link| self.peers.of(link).is_waited_for());
+        let mut channels = std::mem::take(&mut self.publishing.acknowledged);
+        // Other channels can only advance if the window waits for other neighbors than before.
+        if !waited_for().map(|link| link.id).eq(self.publishing.waited_for.iter().copied()) {
+            self.publishing.waited_for = waited_for().map(|link| link.id).collect();
+            channels = self.publishing.busy().map(|(channel, _)| channel.clone()).collect();
+        }
+        for channel in channels {
+            let acked = waited_for().filter_map(|link| owed_ack(env, link, &channel)).min();
             // Uncommitted messages stay in the window, so that retention keeps them.
-            let confirmed = acked.map_or(outgoing.committed, |acked| acked.min(outgoing.committed));
-            outgoing.confirm(confirmed);
+            self.publishing.update(&channel, |outgoing| {
+                outgoing.confirm(acked.map_or(outgoing.committed, |acked| acked.min(outgoing.committed)));
+            });
         }
         self.tell_ready(env);
     }
 
     /// Neighbors without progress no longer hold up `publish`.
     pub(crate) fn check_slow(&mut self, env: &mut Env<'_>, now: Time) {
-        let behind =
-            || self.publishing.channels.iter().filter(|(_, outgoing)| outgoing.unconfirmed_bytes > 0);
+        let behind = || self.publishing.busy().filter(|(_, outgoing)| outgoing.unconfirmed_bytes > 0);
         let unconfirmed: Vec<(ChannelName, Sequence)> =
             behind().map(|(channel, outgoing)| (channel.clone(), outgoing.flooded)).collect();
         let largest = behind().map(|(_, outgoing)| outgoing.largest_unconfirmed()).max();
@@ -226,7 +239,7 @@ impl Publisher {
             env.cx.config.time_at_least_rate(largest.unwrap_or_default()).max(env.cx.config.slow_after);
         for link in env.links.iter().filter(|link| link.carries_floods()) {
             let unacked = |(channel, flooded): &(ChannelName, Sequence)| {
-                env.broadcast.acked_by(link.id, channel) < *flooded
+                owed_ack(env, link, channel).is_some_and(|acked| acked < *flooded)
             };
             let behind = link.level != Level::Low || unconfirmed.iter().any(unacked);
             if !behind {
@@ -238,9 +251,18 @@ impl Publisher {
                 self.peers.of_mut(link).slow = true;
             }
         }
+        self.publishing.acknowledged.extend(unconfirmed.iter().map(|(channel, _)| channel.clone()));
         self.recompute_confirmed(env);
         if !unconfirmed.is_empty() || self.publishing.turned_away.any() {
             env.cx.timers.set_by(Timer::Slow, now + SLOW_CHECK);
         }
     }
+}
+
+/// What a neighbor has acknowledged in an own channel. `None` if it may never do so.
+fn owed_ack(env: &Env<'_>, link: &Link, channel: &ChannelName) -> Option<Sequence> {
+    let acked = env.broadcast.acked_by(link.id, channel);
+    let refused =
+        acked == Sequence::ZERO && env.broadcast.may_refuse(env.cx, link, env.cx.me.node, env.cx.me.epoch);
+    (!refused).then_some(acked)
 }

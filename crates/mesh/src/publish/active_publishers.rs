@@ -38,7 +38,10 @@ impl Publisher {
             return;
         }
         let is_busy = |origin: &&NodeId| {
-            env.broadcast.streams().of_origin(**origin).any(|inbound| now.since(inbound.progress) < BUSY_FOR)
+            env.broadcast
+                .streams()
+                .of_origin(**origin)
+                .any(|(_, inbound)| now.since(inbound.progress) < BUSY_FOR)
         };
         let others = env.store.origins_with(env.cx.config.retention_bytes / 64).filter(is_busy).count();
         self.publishing.active_publishers = ActivePublishers { others, counted: Some(now) };

@@ -7,12 +7,13 @@
 //! Each data lane has its own budget, so large and background messages never delay small ones. Chunked
 //! messages bypass it: `broadcast::chunked` paces them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use peerchannel_wire::limits::{BATCH_BYTES_MAX, INTERACTIVE_BODY_MAX};
 use peerchannel_wire::{ChannelName, DataLane, Flood};
 
+use super::outgoing::BATCH_COST_MIN;
 use super::window::Priority;
 use super::{Env, Publisher};
 use crate::broadcast::takes_turns;
@@ -46,6 +47,8 @@ struct LaneBudget {
     signing: usize,
     /// Channels with more to send, in their turn. Bounded by the channels of this node.
     waiting: VecDeque<ChannelName>,
+    // Invariant: the same channels.
+    in_line: BTreeSet<ChannelName>,
 }
 
 /// What one batch takes of the budget.
@@ -53,6 +56,14 @@ struct LaneBudget {
 pub(crate) struct Cost {
     pub(super) lane: DataLane,
     pub(super) bytes: usize,
+}
+
+impl Cost {
+    /// A batch that is being signed. The minimum bounds the pending signatures of many small batches, which
+    /// would otherwise leave no room for verifications.
+    pub(super) fn of_signing(lane: DataLane, bytes: usize) -> Self {
+        Self { lane, bytes: bytes.max(BATCH_COST_MIN) }
+    }
 }
 
 impl SendBudget {
@@ -108,7 +119,9 @@ impl Publisher {
                     env.cx.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
                     break;
                 }
-                self.publishing.budget.of_mut(lane).waiting.pop_front();
+                let budget = self.publishing.budget.of_mut(lane);
+                budget.waiting.pop_front();
+                budget.in_line.remove(&channel);
                 if cost.is_none() {
                     self.sign_next(env, now, &channel);
                 } else if !self.coalesces(env, now, &channel) {
@@ -134,9 +147,10 @@ impl Publisher {
 
     /// Leaves the next batch of a channel to `send_waiting`.
     pub(super) fn get_in_line(&mut self, cx: &mut Context, now: Time, lane: DataLane, channel: &ChannelName) {
-        let waiting = &mut self.publishing.budget.of_mut(lane).waiting;
-        if !waiting.contains(channel) {
-            waiting.push_back(channel.clone());
+        let budget = self.publishing.budget.of_mut(lane);
+        if !budget.in_line.contains(channel) {
+            budget.in_line.insert(channel.clone());
+            budget.waiting.push_back(channel.clone());
         }
         cx.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
     }

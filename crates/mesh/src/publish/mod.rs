@@ -13,6 +13,7 @@
 mod acks;
 mod active_publishers;
 mod budget;
+mod channels;
 mod custody;
 mod outgoing;
 mod receipts;
@@ -23,10 +24,10 @@ mod window;
 use std::collections::VecDeque;
 
 use self::acks::Receiver;
+use self::channels::Publishing;
 use self::custody::Custody;
 pub(crate) use self::custody::backfill::BACKFILL_NONCE;
 pub use self::custody::role::Role;
-use self::outgoing::Publishing;
 use self::receipts::aggregation::{AckAggregation, CALLS_MAX};
 use self::receipts::queries::DeliveryQueries;
 pub use self::receipts::queries::TooManyCounts;
@@ -86,6 +87,7 @@ impl Publisher {
         check_bound("roll calls", self.roll_calls.len(), CALLS_MAX);
         if depth == Depth::Full {
             self.peers.check(links);
+            self.publishing.check();
         }
     }
 

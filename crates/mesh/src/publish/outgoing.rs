@@ -1,17 +1,16 @@
 //! The state of this node's own streams: sequence numbers, batch coalescing and acknowledged positions.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::limits::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, INTERACTIVE_BODY_MAX, KEYED_BATCH_MAX};
-use peerchannel_wire::{Batch, Body, ChannelName, Sequence, UnsignedBatch};
+use peerchannel_wire::{Batch, Body, Sequence, UnsignedBatch};
 
-use super::active_publishers::ActivePublishers;
-use super::budget::{Cost, SendBudget};
+use super::budget::Cost;
 use super::striping::Striping;
-use super::window::{Priority, TurnedAway};
+use super::window::Priority;
 use crate::time::Time;
 
 /// Batches of one stream that are signed at once; after that many, one in [`PACE`], or when a
@@ -27,7 +26,7 @@ const MESSAGE_COST_MIN: usize = 64;
 
 /// What a batch costs of the window at least. A batch of one small message takes about 550 bytes
 /// of retention, and a full window of them must still fit there.
-const BATCH_COST_MIN: usize = 192;
+pub(super) const BATCH_COST_MIN: usize = 192;
 
 /// Bytes that are signed however soon: no more fit into a batch.
 const WORTH_SIGNING: usize = BATCH_BYTES_MAX;
@@ -64,18 +63,22 @@ pub(crate) struct Outgoing {
     /// The last local and volatile message.
     pub(super) local: Sequence,
     pub(super) volatile: Sequence,
+    /// Sweeps that have found it idle since it was last used.
+    pub(super) idle_sweeps: u8,
 }
 
 /// How far all members are with a stream, in bytes from its beginning; small messages count as in
 /// the window.
 #[derive(Debug, Default)]
 pub(crate) struct Spread {
-    /// What was sent.
+    /// What was sent, plus what it took over from other channels, minus what they took over.
     pub(super) flooded: u64,
     /// Up to where was asked.
     pub(super) called: u64,
     /// Up to where all have it that keep up.
     pub(super) reached: u64,
+    /// Bytes of its own batches since the last call, whichever channel took them over.
+    pub(super) own_uncalled: u64,
 }
 
 /// What a sent batch counts in the publish windows. Never zero.
@@ -88,6 +91,11 @@ pub(super) fn window_cost(batch: &Batch) -> u64 {
 }
 
 impl Outgoing {
+    /// A channel whose messages up to `last` are committed and confirmed.
+    pub(super) fn after(last: Sequence) -> Self {
+        Self { accepted: last, flooded: last, committed: last, confirmed: last, ..Self::default() }
+    }
+
     /// Numbers a message. An empty key is none.
     pub(super) fn accept(&mut self, key: Bytes, payload: Bytes) -> Sequence {
         self.accepted = self.accepted.next();
@@ -183,7 +191,7 @@ impl Outgoing {
         self.priority = old.priority;
         // The byte count goes on, because open roll calls refer to it.
         let sent = old.spread.flooded;
-        self.spread = Spread { flooded: sent, called: sent, reached: sent };
+        self.spread = Spread { flooded: sent, called: sent, reached: sent, own_uncalled: 0 };
         for (key, payload) in messages {
             self.accept(key, payload);
         }
@@ -204,31 +212,6 @@ impl Outgoing {
             self.unconfirmed_bytes -= bytes;
             self.unconfirmed.pop_front();
         }
-    }
-}
-
-/// All channels this node publishes in.
-#[derive(Debug, Default)]
-pub(crate) struct Publishing {
-    pub(super) channels: BTreeMap<ChannelName, Outgoing>,
-    pub(super) turned_away: TurnedAway,
-
-    pub(super) active_publishers: ActivePublishers,
-    pub(super) budget: SendBudget,
-}
-
-impl Publishing {
-    pub(super) fn unconfirmed_bytes(&self) -> usize {
-        self.channels.values().map(|outgoing| outgoing.unconfirmed_bytes).sum()
-    }
-
-    /// Bytes that were sent and that some member lacks which keeps up, as far as is known.
-    pub(super) fn unreached_bytes(&self) -> u64 {
-        self.channels.values().map(|outgoing| outgoing.spread.flooded - outgoing.spread.reached).sum()
-    }
-
-    pub(super) fn all_committed(&self) -> bool {
-        self.channels.values().all(|outgoing| outgoing.committed == outgoing.accepted)
     }
 }
 

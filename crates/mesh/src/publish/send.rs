@@ -78,13 +78,14 @@ impl Publisher {
             return Err(PublishError::KeyTooLong { size: key.len(), limit: KEY_MAX });
         }
         let limit = env.cx.config.max_message;
-        self.check_publish(env.cx, channel, payload.len(), limit)?;
+        check_publish(env.cx, payload.len(), limit)?;
+        self.check_channel(env, now, channel)?;
         self.check_window(env, now, channel, payload.len())?;
         let verdict = self.judge_own(env, channel, &key, &payload);
         let stream = env.cx.own_stream(channel);
         let published_ms = env.cx.wall_ms(now);
         let sequence = if verdict.propagates() {
-            self.publishing.channels.entry(channel.clone()).or_default().accept(key.clone(), payload.clone())
+            self.use_channel(env, channel, |outgoing| outgoing.accept(key.clone(), payload.clone()))
         } else {
             Sequence::ZERO
         };
@@ -106,15 +107,11 @@ impl Publisher {
         if hops > HOPS_MAX {
             return Err(PublishError::TooManyHops { hops, limit: HOPS_MAX });
         }
-        self.check_publish(
-            env.cx,
-            channel,
-            payload.len(),
-            INTERACTIVE_BODY_MAX.min(env.cx.config.max_message),
-        )?;
+        check_publish(env.cx, payload.len(), INTERACTIVE_BODY_MAX.min(env.cx.config.max_message))?;
+        self.publishing.check_room(&env.cx.config, channel)?;
         let verdict = self.judge_own(env, channel, &Bytes::new(), &payload);
         let (content, sequence) =
-            self.best_effort_content(env.cx, now, AsideKind::Local, channel, Bytes::new(), payload);
+            self.best_effort_content(env, now, AsideKind::Local, channel, Bytes::new(), payload);
         let lane = DeliveryLane::Local { hops_left: hops };
         self.echo_best_effort(env.cx, verdict, &content, lane);
         let stream = content.stream.clone();
@@ -144,10 +141,11 @@ impl Publisher {
         if key.len() > KEY_MAX {
             return Err(PublishError::KeyTooLong { size: key.len(), limit: KEY_MAX });
         }
-        self.check_publish(env.cx, channel, payload.len(), VOLATILE_PAYLOAD_MAX)?;
+        check_publish(env.cx, payload.len(), VOLATILE_PAYLOAD_MAX)?;
+        self.publishing.check_room(&env.cx.config, channel)?;
         let verdict = self.judge_own(env, channel, &key, &payload);
         let (content, sequence) =
-            self.best_effort_content(env.cx, now, AsideKind::Volatile, channel, key, payload);
+            self.best_effort_content(env, now, AsideKind::Volatile, channel, key, payload);
         self.echo_best_effort(env.cx, verdict, &content, DeliveryLane::Volatile);
         let stream = content.stream.clone();
         if verdict.propagates() {
@@ -164,26 +162,6 @@ impl Publisher {
         Ok(Published { stream, sequence })
     }
 
-    fn check_publish(
-        &self,
-        cx: &Context,
-        channel: &ChannelName,
-        size: usize,
-        limit: usize,
-    ) -> Result<(), PublishError> {
-        if cx.leaving != Leaving::No {
-            return Err(PublishError::Leaving);
-        }
-        if size > limit {
-            return Err(PublishError::TooLarge { size, limit });
-        }
-        let channels = self.publishing.channels.len();
-        if channels >= cx.config.channels_per_origin_max && !self.publishing.channels.contains_key(channel) {
-            return Err(PublishError::TooManyChannels(channels));
-        }
-        Ok(())
-    }
-
     fn judge_own(
         &mut self,
         env: &mut Env<'_>,
@@ -198,23 +176,24 @@ impl Publisher {
 
     fn best_effort_content(
         &mut self,
-        cx: &mut Context,
+        env: &mut Env<'_>,
         now: Time,
         kind: AsideKind,
         channel: &ChannelName,
         key: Bytes,
         payload: Bytes,
     ) -> (AsideContent, Sequence) {
-        let stream = cx.own_stream(channel);
-        let published_ms = cx.wall_ms(now);
-        let outgoing = self.publishing.channels.entry(channel.clone()).or_default();
-        let counter = match kind {
-            AsideKind::Local => &mut outgoing.local,
-            AsideKind::Volatile => &mut outgoing.volatile,
-        };
-        *counter = counter.next();
-        let number = *counter;
-        cx.stats.published += 1;
+        let stream = env.cx.own_stream(channel);
+        let published_ms = env.cx.wall_ms(now);
+        let number = self.use_channel(env, channel, |outgoing| {
+            let counter = match kind {
+                AsideKind::Local => &mut outgoing.local,
+                AsideKind::Volatile => &mut outgoing.volatile,
+            };
+            *counter = counter.next();
+            *counter
+        });
+        env.cx.stats.published += 1;
         (AsideContent { stream, number, published_ms, key, payload }, number)
     }
 
@@ -273,14 +252,17 @@ impl Publisher {
         let published_ms = env.cx.wall_ms(now);
         let stream = env.cx.own_stream(channel);
         let lane = self.next_cost(channel).map(|cost| cost.lane);
-        let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return };
-        let gathered = outgoing.gathered_bytes();
-        let Some(batch) = outgoing.next_batch(now, published_ms) else { return };
-        if env.cx.config.origin_auth {
-            let transcript = batch.transcript(&env.cx.me.mesh, &stream);
-            outgoing.signing_cost =
-                lane.map(|lane| Cost { lane, bytes: gathered - outgoing.gathered_bytes() });
-            self.publishing.budget.note_signing(outgoing.signing_cost);
+        let cut = self.publishing.update(channel, |outgoing| {
+            let gathered = outgoing.gathered_bytes();
+            let batch = outgoing.next_batch(now, published_ms)?;
+            let transcript = env.cx.config.origin_auth.then(|| batch.transcript(&env.cx.me.mesh, &stream));
+            let cost = lane.map(|lane| Cost::of_signing(lane, gathered - outgoing.gathered_bytes()));
+            outgoing.signing_cost = cost.filter(|_| transcript.is_some());
+            Some((transcript, cost))
+        });
+        let Some((transcript, cost)) = cut.flatten() else { return };
+        if let Some(transcript) = transcript {
+            self.publishing.budget.note_signing(cost);
             let job = env.cx.jobs.add(Job::SignBatch(channel.clone()));
             env.cx.push_output(Output::Sign { job, transcript });
         } else {
@@ -300,13 +282,12 @@ impl Publisher {
         let batch = Arc::new(batch.sign(signature));
         self.publishing.budget.note_signed(outgoing.signing_cost.take());
         env.cx.stats.batches_sent += 1;
-        outgoing.flooded = batch.last();
-        outgoing.spread.flooded += window_cost(&batch);
+        self.publishing.note_flooded(channel, batch.last(), window_cost(&batch));
         let forwarder = self.choose_forwarder(env, now, channel, &batch);
         let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch, forwarder);
         self.publishing.budget.note_sent(&flood);
         self.watch_slow(env, now);
-        self.ask_how_far(env, now);
+        self.ask_after_batch(env, now, channel);
         self.tend_counts(env, now);
         self.update_custody(env, now);
         self.sign_next(env, now, channel);
@@ -314,7 +295,7 @@ impl Publisher {
 
     /// Signs the next batch of every channel.
     pub(crate) fn sign_all(&mut self, env: &mut Env<'_>, now: Time) {
-        for channel in self.publishing.channels.keys().cloned().collect::<Vec<_>>() {
+        for channel in self.publishing.busy().map(|(channel, _)| channel.clone()).collect::<Vec<_>>() {
             self.sign_next(env, now, &channel);
         }
     }
@@ -323,26 +304,31 @@ impl Publisher {
     pub(crate) fn renumber(&mut self, env: &mut Env<'_>, now: Time) {
         env.cx.jobs.cancel_batch_signatures();
         let mut positions = Vec::new();
-        for (channel, outgoing) in &mut self.publishing.channels {
-            let stream =
-                StreamId { origin: env.cx.me.node, epoch: env.cx.me.epoch, channel: channel.clone() };
-            let committed = outgoing.committed;
-            self.publishing.budget.note_signed(outgoing.signing_cost);
-            outgoing.restart(env.store.take(&stream, committed.next(), outgoing.flooded));
-            self.queries.renumber(now, channel, committed);
-            positions.push((channel.clone(), outgoing.flooded));
+        let committed = |channel: &ChannelName| self.publishing.position(channel, |own| own.committed);
+        self.queries.renumber(now, committed);
+        for channel in self.publishing.channels.keys().cloned().collect::<Vec<_>>() {
+            let stream = env.cx.own_stream(&channel);
+            let restarted = self.publishing.update(&channel, |outgoing| {
+                let cost = outgoing.signing_cost;
+                outgoing.restart(env.store.take(&stream, outgoing.committed.next(), outgoing.flooded));
+                (cost, outgoing.flooded)
+            });
+            let Some((cost, flooded)) = restarted else { continue };
+            self.publishing.budget.note_signed(cost);
+            positions.push((channel, flooded));
         }
+        self.publishing.restart_released();
         env.broadcast.restart_local(positions);
     }
 
     /// The last message that was accepted in a channel.
     pub(crate) fn last_accepted(&self, channel: &ChannelName) -> Sequence {
-        self.publishing.channels.get(channel).map_or(Sequence::ZERO, |own| own.accepted)
+        self.publishing.position(channel, |own| own.accepted).unwrap_or_default()
     }
 
     /// The same of every channel.
     pub(crate) fn accepted(&self) -> impl Iterator<Item = (&ChannelName, Sequence)> {
-        self.publishing.channels.iter().map(|(channel, own)| (channel, own.accepted))
+        self.publishing.accepted()
     }
 
     /// Whether a message up to this one is still to be signed.
@@ -357,10 +343,21 @@ impl Publisher {
 
     /// Whether a message was sent that no custodian has acknowledged.
     pub(crate) fn has_uncommitted_sent(&self) -> bool {
-        self.publishing.channels.values().any(|own| own.committed < own.flooded)
+        self.publishing.uncommitted().any(|(_, own)| own.committed < own.flooded)
     }
 
+    /// Channels that are not released.
     pub(crate) fn channel_count(&self) -> usize {
         self.publishing.channels.len()
     }
+}
+
+fn check_publish(cx: &Context, size: usize, limit: usize) -> Result<(), PublishError> {
+    if cx.leaving != Leaving::No {
+        return Err(PublishError::Leaving);
+    }
+    if size > limit {
+        return Err(PublishError::TooLarge { size, limit });
+    }
+    Ok(())
 }

@@ -6,7 +6,6 @@
 use peerchannel_wire::limits::INTERACTIVE_BODY_MAX;
 use peerchannel_wire::{ChannelName, Features};
 
-use super::outgoing::Outgoing;
 use super::{Env, Publisher};
 use crate::broadcast::takes_turns;
 use crate::context::Context;
@@ -51,15 +50,28 @@ impl TurnedAway {
 impl Publisher {
     /// Implements `Node::set_priority`.
     pub(crate) fn set_priority(&mut self, cx: &Context, channel: &ChannelName, priority: Priority) {
-        let channels = &mut self.publishing.channels;
-        if channels.len() < cx.config.channels_per_origin_max || channels.contains_key(channel) {
-            channels.entry(channel.clone()).or_default().priority = priority;
-        }
+        self.publishing.set_priority(&cx.config, channel, priority);
     }
 
     /// Implements `Node::priority`.
     pub(crate) fn priority(&self, channel: &ChannelName) -> Priority {
-        self.publishing.channels.get(channel).map(|outgoing| outgoing.priority).unwrap_or_default()
+        self.publishing.priority(channel)
+    }
+
+    /// Whether a channel can be used now. While all are busy, a reliable message waits as for the window.
+    pub(super) fn check_channel(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        channel: &ChannelName,
+    ) -> Result<(), PublishError> {
+        let room = self.publishing.check_room(&env.cx.config, channel);
+        if matches!(room, Err(PublishError::TooManyChannels(_))) && env.links.has_neighbors() {
+            self.publishing.wants_channel = true;
+            self.watch_slow(env, now);
+            return Err(PublishError::Busy);
+        }
+        room
     }
 
     /// Whether a message of this size may be published now; if not, [`Event::PublishReady`] follows.
@@ -74,7 +86,7 @@ impl Publisher {
         if !env.links.has_neighbors() {
             let (held, limit) = (self.publishing.unconfirmed_bytes(), env.cx.config.held_alone_bytes);
             // As below: half of it, or one message that is larger than that.
-            let (share, most) = (self.in_background().0, limit / 2);
+            let (share, most) = (self.publishing.in_background().0, limit / 2);
             let (held, limit) = match priority {
                 Priority::Background if held + size <= limit && share > 0 => (share, most),
                 _ => (held, limit),
@@ -101,19 +113,10 @@ impl Publisher {
             (self.publishing.unconfirmed_bytes(), self.publishing.unreached_bytes());
         let fits = unconfirmed + size <= window && unreached + size as u64 <= far;
         // Half of it is left to the others. One that is larger than that goes alone.
-        let (near, spread) = self.in_background();
+        let (near, spread) = self.publishing.in_background();
         let in_share = priority == Priority::Normal
             || (near == 0 || near + size <= window / 2) && (spread == 0 || spread + size as u64 <= far / 2);
         fits && in_share && !self.queues_are_high(env, priority, size)
-    }
-
-    /// Bytes of the background that neighbors lack, and that members lack.
-    fn in_background(&self) -> (usize, u64) {
-        let background = |outgoing: &&Outgoing| outgoing.priority == Priority::Background;
-        let of_them = self.publishing.channels.values().filter(background);
-        of_them.fold((0, 0), |(near, far), outgoing| {
-            (near + outgoing.unconfirmed_bytes, far + outgoing.spread.flooded - outgoing.spread.reached)
-        })
     }
 
     /// A neighbor that keeps up has a full queue on the lane that such a message takes: own messages
@@ -132,7 +135,8 @@ impl Publisher {
 
     /// Tells publishers that were turned away once there is room again.
     pub(crate) fn tell_ready(&mut self, env: &mut Env<'_>) {
-        let mut ready = false;
+        let mut ready = self.publishing.wants_channel && self.publishing.has_free_channel(&env.cx.config);
+        self.publishing.wants_channel &= !ready;
         for priority in Priority::ALL {
             let Some(size) = self.publishing.turned_away.0[priority as usize] else { continue };
             if self.has_much_room(env, priority, size) {
@@ -152,7 +156,7 @@ impl Publisher {
             return unconfirmed <= env.cx.config.held_alone_bytes / 2;
         }
         let window = env.cx.config.publish_window_bytes;
-        let (near, far) = self.in_background();
+        let (near, far) = self.publishing.in_background();
         let in_share =
             priority == Priority::Normal || (near <= window / 4 && far <= self.far_window(env.cx) / 4);
         let fits = self.publishing.unreached_bytes() + size as u64 <= self.far_window(env.cx);

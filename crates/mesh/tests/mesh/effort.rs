@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::stage::{SECOND, Stage, id};
+use crate::world::{World, channel};
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input};
 use peerchannel_wire::{
@@ -150,4 +151,33 @@ fn nothing_that_a_neighbor_says_takes_the_processor_for_long() {
         println!("{sent:>6} {what:<30}{:>8.1} ms: {share:.1} times that", ms(took));
         assert!(share <= LIMIT, "{what}: more than {LIMIT} times as long as {messages} messages");
     }
+}
+
+/// The CPU time of a publisher and its neighbor for 10,000 messages, which take turns among so many
+/// channels. Retention is full, so each of them evicts another.
+fn publishing_effort(channels: usize) -> Duration {
+    let mut config = Config::default().within(16 << 20);
+    config.origin_auth = false;
+    let mut world = World::full(2, &config);
+    world.run_for(3 * SECOND);
+    let names: Vec<ChannelName> = (0..channels).map(|number| channel(&format!("c{number}"))).collect();
+    let mut round = || {
+        let began = cpu_time();
+        for (number, name) in names.iter().cycle().take(10_000).enumerate() {
+            world.with(0, |node, now| _ = node.publish(now, name, Bytes::from(vec![0; 500])).unwrap());
+            if number % 10 == 0 {
+                world.run_for(SECOND / 500);
+            }
+        }
+        cpu_time() - began
+    };
+    round();
+    round()
+}
+
+#[test]
+fn the_work_for_a_message_does_not_grow_with_the_number_of_channels() {
+    let (few, many) = (publishing_effort(100), publishing_effort(10_000));
+    println!("100 channels: {few:?}, 10,000 channels: {many:?}");
+    assert!(many < 4 * few, "{many:?} for 10,000 channels, {few:?} for 100");
 }

@@ -5,9 +5,13 @@
 use crate::stage::Stage;
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input};
-use peerchannel_wire::{ControlFrame, FrameDecoder, LaneDecoder, LaneEncoder, limits};
+use peerchannel_wire::{
+    ChannelName, ControlFrame, DataFrame, FrameDecoder, LaneDecoder, LaneEncoder, limits,
+};
 
 const RETENTION: usize = 16 << 20;
+
+const STREAMS: usize = 20_000;
 
 const IN_CHILD: &str = "PEERCHANNEL_MEMORY_CHILD";
 
@@ -40,6 +44,23 @@ fn filled(size: usize, count: usize) -> Stage {
     stage
 }
 
+/// A node that follows so many streams, and retains one message of each.
+fn following(streams: usize) -> Stage {
+    let mut config = Config::default();
+    config.origin_auth = false;
+    let mut stage = Stage::new(&config);
+    let link = stage.opens(1, |_| ());
+    stage.control(link, ControlFrame::Baseline { positions: Vec::new(), last: true });
+    for number in 0..streams {
+        let DataFrame::Flood(mut flood) = stage.flood(1, 1) else { unreachable!() };
+        flood.stream.channel = ChannelName::new(&format!("device/{number:05}")).unwrap();
+        stage.node.handle(stage.now, Input::Data { link, frame: DataFrame::Flood(flood) });
+        while stage.node.poll_output().is_some() {}
+    }
+    assert_eq!(stage.node.stats().streams, streams as u64);
+    stage
+}
+
 #[test]
 fn retention_accounts_for_the_memory_it_uses() {
     // Concurrent tests would distort the measurement, so it runs in a child process.
@@ -60,4 +81,10 @@ fn retention_accounts_for_the_memory_it_uses() {
         (ratio, stage)
     });
     assert!(cases.iter().all(|(ratio, _)| *ratio < 1.3));
+
+    let before = resident_bytes();
+    let stage = following(STREAMS);
+    let used = resident_bytes().saturating_sub(before) - stage.node.stats().retained_bytes as usize;
+    println!("{} bytes per stream", used / STREAMS);
+    assert!(used / STREAMS < 1536);
 }

@@ -45,6 +45,9 @@ impl Broadcast {
             return;
         }
         let Some(lack) = self.due_now(env, now, stream, holes) else { return };
+        if self.waits_to_pull(env, now, stream) {
+            return;
+        }
         self.note_who_failed(env, now, stream);
         let Some((neighbor, all_asked)) = self.whom_to_ask(env, stream, &lack) else {
             return self.nobody_serves(env, now, stream);
@@ -209,7 +212,9 @@ impl Broadcast {
                 ))
             })
             .collect();
-        let nearest = candidates.iter().min().map(|(_, id)| *id)?;
+        let is_first = repair.is_unasked();
+        let has_room = |id: &LinkId| !is_first || self.peers.by_id(*id).pulls.has_room();
+        let (_, nearest) = *candidates.iter().min_by_key(|(rank, id)| (!has_room(id), *rank, *id))?;
         // Some refused, and all others were asked in vain, who only sent what comes later: they
         // miss it themselves, as after a split, and would wait for this node as it for them.
         let in_vain = |(_, id): &(_, LinkId)| repair.tried.contains(id) && !repair.shown.contains(id);
@@ -217,7 +222,7 @@ impl Broadcast {
             return None;
         }
         repair.refused_by_all = None;
-        let untried = candidates.iter().filter(|(_, id)| !repair.tried.contains(id));
+        let untried = candidates.iter().filter(|(_, id)| !repair.tried.contains(id) && has_room(id));
         let untried = untried.min_by_key(|(rank, id)| (Some(*id) != towards, *rank, *id));
         if let Some((_, best)) = untried {
             return Some((*best, false));
@@ -228,12 +233,15 @@ impl Broadcast {
     }
 
     fn pull_from(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId, lack: Lack, neighbor: LinkId) {
-        let rtt = env.links.get(neighbor).map_or(Duration::ZERO, |link| link.rtt);
+        let Some(link) = env.links.get(neighbor) else { return };
+        let (rtt, window) = (link.rtt, &mut self.peers.of_mut(link).pulls);
+        window.note_pull(now, stream);
+        let catching_up = window.is_catching_up();
         let Some(inbound) = self.streams.get_mut(stream) else { return };
         let is_hole = lack.flows && inbound.first_gap_end().is_some_and(|end| end < inbound.known_through());
         let route = inbound.route;
         let Some(repair) = &mut inbound.repair else { return };
-        let by_tree = !inbound.flow.is_striped(repair.missing);
+        let by_tree = !catching_up && !inbound.flow.is_striped(repair.missing);
         repair.tried.insert(neighbor);
         (repair.asked, repair.asked_at) = (Some(neighbor), now);
         repair.asked_to = lack.holes.last().map_or(repair.missing, |(_, last)| *last);

@@ -4,13 +4,20 @@
 //! are split into subranges, down to the positions themselves (range-based set reconciliation). Reliable
 //! delivery depends on this exchange, not on the flood.
 
+use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::time::Duration;
 
 use peerchannel_wire::limits::POSITIONS_MAX;
-use peerchannel_wire::{ControlFrame, DigestContent, DigestRange, Fingerprint, Position, Sequence, StreamId};
+use peerchannel_wire::{
+    ChannelName, ControlFrame, DigestContent, DigestRange, Features, Fingerprint, Position, Sequence,
+    StreamId,
+};
 
+use crate::broadcast::local::LocalStream;
 use crate::broadcast::stream::baseline::Baseline;
 use crate::broadcast::{Broadcast, BroadcastEvent, Env};
+use crate::config::LEGACY_CHANNELS_MAX;
 use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::links::{Link, Links};
@@ -36,6 +43,18 @@ const PARTS: usize = 16;
 /// A neighbor that tells no baseline has nothing to tell.
 const BASELINE_LIMIT: Duration = Duration::from_secs(5);
 
+/// The same while a long baseline keeps arriving: 65,536 streams at 100 KB/s.
+const LONG_BASELINE_LIMIT: Duration = Duration::from_secs(60);
+
+/// Above this many streams, digests on a link keep a pause of [`PAUSE_PER_STREAM`] for each stream.
+const MANY_STREAMS: usize = 256;
+
+/// See [`MANY_STREAMS`]. It keeps the share of time that comparisons take about constant.
+const PAUSE_PER_STREAM: Duration = Duration::from_micros(500);
+
+/// The longest such pause. It is below the time for which a repair waits for a comparison.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
 /// Streams that ended this long ago are no longer compared, since each node forgets them in its
 /// own time; a returning neighbor is told of them (`catch_up`).
 pub(crate) const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
@@ -48,6 +67,10 @@ const FINGERPRINT_LIFETIME: Duration = Duration::from_secs(2);
 /// Streams that one neighbor can have compared within [`COMPARED_IN`]: eight times the whole table of a
 /// busy mesh, which takes a processor some 50 ms. A comparison looks at all four times at most.
 const COMPARED_MAX: usize = 1 << 17;
+
+/// Above 8192 streams, the limit grows by this many for each further one: five passes in each
+/// [`PAUSE_MAX`], and a reserve.
+const COMPARED_PER_STREAM: usize = 32;
 
 /// See [`COMPARED_MAX`].
 const COMPARED_IN: Duration = Duration::from_secs(10);
@@ -91,10 +114,16 @@ impl Broadcast {
     }
 
     pub(crate) fn send_digest(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
-        let round = self.digest_round(env.links);
+        let streams = self.streams.len() + self.local.len();
+        let counted = if streams > MANY_STREAMS { u32::try_from(streams).unwrap_or(u32::MAX) } else { 0 };
+        let least_pause = (PAUSE_PER_STREAM * counted).min(PAUSE_MAX);
+        let round = self.digest_round(env.links).max(least_pause * 2);
         let active = now.since(self.active) <= ACTIVE;
         let Some(link) = env.links.get(id).filter(|l| l.carries_floods()) else { return };
         let neighbor = self.peers.of_mut(link);
+        if let Some(due) = neighbor.digest_sent.map(|sent| sent + least_pause).filter(|due| now < *due) {
+            return env.cx.timers.set(Timer::Digest(id), due);
+        }
         let interval = if active {
             round
         } else {
@@ -106,14 +135,19 @@ impl Broadcast {
         env.cx.timers.set(Timer::Digest(id), now + pause);
         self.events.push_back(BroadcastEvent::DigestSent(id));
         if self.baseline != Baseline::Known {
-            if now.since(since) >= BASELINE_LIMIT {
+            let grows = self.baseline_grew.is_some_and(|at| now.since(at) < BASELINE_LIMIT);
+            if now.since(since) >= if grows { LONG_BASELINE_LIMIT } else { BASELINE_LIMIT } {
                 self.events.push_back(BroadcastEvent::BaselineComplete);
             }
+            return;
+        }
+        if self.is_catching_up_from(now, id) {
             return;
         }
         if let Some(fingerprint) = self.whole_fingerprint(env, now) {
             let content = DigestContent::Fingerprint(fingerprint);
             let range = DigestRange { from: None, until: None, content };
+            self.peers.of_mut(link).digest_sent = Some(now);
             env.cx.send_control(id, ControlFrame::Digest(vec![range]));
         }
     }
@@ -142,7 +176,10 @@ impl Broadcast {
             return;
         }
         // A transient node dates messages when it knows that a custodian is there to receive them.
-        if !self.custodian && env.links.get(link).is_some_and(|link| link.status.is_custodian()) {
+        // With many streams a comparison takes many frames, and the first one will do.
+        let begins =
+            self.streams.len() <= MANY_STREAMS || ranges.first().is_some_and(|range| range.from.is_none());
+        if !self.custodian && begins && env.links.get(link).is_some_and(|link| link.status.is_custodian()) {
             self.checkpoint_streams(now);
         }
         let mut answer = Vec::new();
@@ -150,7 +187,7 @@ impl Broadcast {
             match range.content {
                 DigestContent::Fingerprint(theirs) => {
                     let (from, until) = (range.from.as_ref(), range.until.as_ref());
-                    if !self.may_compare(env, now, link, from, until) {
+                    if self.is_catching_up_from(now, link) || !self.may_compare(env, now, link, from, until) {
                         break;
                     }
                     if from.is_none() && until.is_none() && self.whole_fingerprint(env, now) == Some(theirs) {
@@ -158,7 +195,7 @@ impl Broadcast {
                         self.try_out_any(env, now, link);
                         continue;
                     }
-                    let own = self.own_flooded(env.cx);
+                    let own = self.own_flooded(env.cx, from, until).collect();
                     if Fingerprint::of(self.positions(env, now, &own, from, until)) != theirs {
                         let mine = listing(self.positions(env, now, &own, from, until));
                         answer.extend(narrower(mine, from, until));
@@ -168,8 +205,11 @@ impl Broadcast {
                     self.take_positions(env, now, link, &positions);
                     let (from, until) = (range.from.as_ref(), range.until.as_ref());
                     if reply && self.may_compare(env, now, link, from, until) {
-                        let own = self.own_flooded(env.cx);
-                        let mine = listing(self.positions(env, now, &own, from, until));
+                        let own = self.own_flooded(env.cx, from, until).collect();
+                        let mut mine = listing(self.positions(env, now, &own, from, until));
+                        if !env.links.supports(link, Features::CUSTODY) {
+                            self.omit_refused(env.cx, &mut mine, &positions);
+                        }
                         answer.extend(listed(mine, from, until, false));
                     }
                 }
@@ -178,6 +218,21 @@ impl Broadcast {
         for chunk in by_weight(answer) {
             env.cx.send_control(link, ControlFrame::Digest(chunk));
         }
+    }
+
+    /// Keeps what a neighbor of an earlier release can follow: the streams that it listed, and the first of
+    /// each join. It would be told of all others again in every comparison.
+    fn omit_refused(&self, cx: &Context, mine: &mut Positions, theirs: &[Position]) {
+        let own_limit = self.local.keys().nth(LEGACY_CHANNELS_MAX);
+        let listed: BTreeSet<&StreamId> = theirs.iter().map(|position| &position.stream).collect();
+        mine.retain(|(id, _)| {
+            let is_first = if cx.is_own(id) {
+                own_limit.is_none_or(|limit| id.channel < *limit)
+            } else {
+                self.streams.rank(id) < LEGACY_CHANNELS_MAX
+            };
+            is_first || listed.contains(id)
+        });
     }
 
     /// Whether a neighbor has not had too much compared of late.
@@ -190,9 +245,14 @@ impl Broadcast {
         until: Option<&StreamId>,
     ) -> bool {
         let others = self.streams.between(from, until).len();
-        let count = (1 + self.local.len() + others).min(COMPARED_MAX);
+        let is_whole = from.is_none() && until.is_none();
+        let own = if is_whole { self.local.len() } else { self.own_between(env.cx, from, until).count() };
+        let most = ((self.streams.len() + self.local.len()) * COMPARED_PER_STREAM)
+            .saturating_sub(COMPARED_MAX)
+            .max(COMPARED_MAX);
+        let count = (1 + own + others).min(most);
         let Some(link) = env.links.get(id) else { return false };
-        let may = self.peers.of_mut(link).compared.take_several(now, count, COMPARED_MAX, COMPARED_IN);
+        let may = self.peers.of_mut(link).compared.take_several(now, count, most, COMPARED_IN);
         if !may {
             env.cx.overloaded("comparisons of a neighbor");
         }
@@ -219,17 +279,38 @@ impl Broadcast {
         if let Some(summed) = self.fingerprint.filter(|summed| now.since(summed.at) < FINGERPRINT_LIFETIME) {
             return summed.fingerprint;
         }
-        let own = self.own_flooded(env.cx);
+        let own = self.own_flooded(env.cx, None, None).collect();
         let mut positions = self.positions(env, now, &own, None, None).peekable();
         let fingerprint = positions.peek().is_some().then(|| Fingerprint::of(positions));
         self.fingerprint = Some(CachedFingerprint { at: now, fingerprint });
         fingerprint
     }
 
-    /// How far this node's own streams were sent, in order.
-    pub(in crate::broadcast) fn own_flooded(&self, cx: &Context) -> Positions {
-        let channels = self.local.iter();
-        channels.map(|(channel, local)| (cx.own_stream(channel), local.sent)).collect()
+    /// How far this node's own streams in a range were sent, in order.
+    pub(in crate::broadcast) fn own_flooded(
+        &self,
+        cx: &Context,
+        from: Option<&StreamId>,
+        until: Option<&StreamId>,
+    ) -> impl Iterator<Item = (StreamId, Sequence)> {
+        self.own_between(cx, from, until).map(|(channel, local)| (cx.own_stream(channel), local.sent))
+    }
+
+    fn own_between(
+        &self,
+        cx: &Context,
+        from: Option<&StreamId>,
+        until: Option<&StreamId>,
+    ) -> impl Iterator<Item = (&ChannelName, &LocalStream)> {
+        let join = (cx.me.node, cx.me.epoch);
+        // A neighbor chooses the bounds, and `range` panics on reversed ones.
+        let overlaps = from.is_none_or(|id| (id.origin, id.epoch) <= join)
+            && until.is_none_or(|id| (id.origin, id.epoch) >= join && from < until);
+        let from =
+            from.filter(|id| cx.is_own(id)).map_or(Bound::Unbounded, |id| Bound::Included(&id.channel));
+        let until =
+            until.filter(|id| cx.is_own(id)).map_or(Bound::Unbounded, |id| Bound::Excluded(&id.channel));
+        overlaps.then(|| self.local.range::<ChannelName, _>((from, until))).into_iter().flatten()
     }
 
     /// This node's positions in a range of streams, in order, its own among them.

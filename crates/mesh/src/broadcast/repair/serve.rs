@@ -1,5 +1,6 @@
 //! Answers to pulls: the requested messages, or the reason why they are unavailable.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use peerchannel_wire::{Body, ControlFrame, DataFrame, Flood, Sequence, StreamId, StreamRange};
@@ -19,6 +20,13 @@ const SERVE_BURST: usize = 256 * 1024;
 const SERVE_PAUSE: Duration = Duration::from_millis(2);
 
 impl Broadcast {
+    /// Sends own messages to a new neighbor, as if it had pulled them.
+    pub(crate) fn offer(&mut self, env: &mut Env<'_>, now: Time, to: LinkId, ranges: VecDeque<StreamRange>) {
+        let Some(link) = env.links.get(to) else { return };
+        self.peers.of_mut(link).offered = ranges;
+        self.serve(env, now, to);
+    }
+
     pub(crate) fn on_pull(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, ranges: Vec<StreamRange>) {
         let Some(link) = env.links.get(from) else { return };
         let serving = &mut self.peers.of_mut(link).serving;
@@ -48,13 +56,16 @@ impl Broadcast {
         let mut budget = SERVE_BURST;
         let low = |link: &&Link| link.level.max(link.bulk) == Level::Low;
         while let Some(link) = env.links.get(to).filter(|link| link.carries_floods()).filter(low) {
-            if self.peers.of(link).serving.is_empty() {
+            if self.peers.of(link).serving.is_empty() && self.peers.of(link).offered.is_empty() {
                 return;
             }
             if budget == 0 {
                 return env.cx.timers.set_by(Timer::Serve(to), now + SERVE_PAUSE);
             }
-            let Some(range) = self.peers.of_mut(link).serving.pop_front() else { return };
+            let neighbor = self.peers.of_mut(link);
+            let Some(range) = neighbor.serving.pop_front().or_else(|| neighbor.offered.pop_front()) else {
+                return;
+            };
             let rest = self.serve_one(env, now, to, &range, &mut budget);
             if let Some(rest) = rest
                 && let Some(link) = env.links.get(to)

@@ -108,6 +108,11 @@ impl Repair {
         self.shown.insert(link);
     }
 
+    /// Whether nobody was asked yet.
+    pub(in crate::broadcast) fn is_unasked(&self) -> bool {
+        self.asked.is_none() && self.tried.is_empty() && self.refused.is_empty()
+    }
+
     /// Whether a neighbor was asked in this round, or serves since an earlier one.
     pub(super) fn has_asked(&self, link: LinkId) -> bool {
         self.asked == Some(link) || self.tried.contains(&link)
@@ -294,6 +299,11 @@ impl Inbound {
         let announced = self.sources.furthest();
         let held = self.held.last_key_value().map(|(s, _)| *s).unwrap_or_default();
         announced.max(held).max(self.contiguous)
+    }
+
+    /// Whether it has begun, and nothing of it is missing, held back or being verified.
+    pub(super) fn is_idle(&self) -> bool {
+        self.contiguous > Sequence::ZERO && self.first_missing().is_none() && self.verifying.is_empty()
     }
 
     /// The first missing message, if any neighbor has shown that it exists.

@@ -2,16 +2,25 @@
 //!
 //! Neighbors could announce any number of streams, so the table is bounded. Streams that were only announced
 //! are evicted in favor of those with verified messages (docs/protocol.md section 7).
+//!
+//! An origin that has reached `channels_per_origin_max` gets another stream only if an idle one is released.
+//! A released stream stays in the table, since digests, baselines and roll calls need its position. It
+//! counts only against `streams_max` and the origin's share of that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
 
 use super::floor::Floor;
 use super::inbound::Inbound;
+use crate::config::Config;
 use crate::context::{Moment, StreamList, lower_bound};
 use crate::membership::TOMBSTONE_LIFETIME;
 use crate::time::Time;
+
+/// Streams that are examined in search of an idle one, which bounds the work for a new stream (a guess).
+const EXAMINED_MAX: usize = 16;
 
 /// What a stream is followed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,14 +56,22 @@ pub(crate) struct Streams {
     /// Epochs of which a position was forgotten for want of room: more of them is refused and
     /// told, as it could be old or new.
     crowded_out: BTreeMap<NodeId, Epoch>,
+    /// Of each join with at least `per_origin_max` streams, the channels that are not released, at most that
+    /// many. The next to examine comes first.
+    counted: BTreeMap<(NodeId, Epoch), VecDeque<ChannelName>>,
+    /// Places that hold only proven streams, as of the last change of the table. Saves searching them again
+    /// for every message that is refused.
+    all_proven: Range<usize>,
     /// Bytes in all hold-backs.
     pub(crate) held_bytes: usize,
     streams_max: usize,
     per_origin_max: usize,
+    /// Streams of one join, released ones included.
+    per_join_max: usize,
 }
 
 impl Streams {
-    pub(crate) fn new(streams_max: usize, per_origin_max: usize) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         Self {
             table: StreamList::default(),
             floors: BTreeMap::new(),
@@ -63,8 +80,11 @@ impl Streams {
             turns: BTreeMap::new(),
             crowded_out: BTreeMap::new(),
             held_bytes: 0,
-            streams_max,
-            per_origin_max,
+            counted: BTreeMap::new(),
+            all_proven: 0..0,
+            streams_max: config.streams_max,
+            per_origin_max: config.active_channels(),
+            per_join_max: config.channels_per_join(),
         }
     }
 
@@ -93,8 +113,18 @@ impl Streams {
         self.table.between(from, until)
     }
 
-    pub(crate) fn of_origin(&self, origin: NodeId) -> impl Iterator<Item = &Inbound> {
-        self.table.of_origin(origin).map(|(_, inbound)| inbound)
+    pub(crate) fn of_origin(&self, origin: NodeId) -> impl Iterator<Item = (&StreamId, &Inbound)> {
+        self.table.of_origin(origin)
+    }
+
+    /// How many streams of one join are followed.
+    pub(crate) fn count(&self, origin: NodeId, epoch: Epoch) -> usize {
+        self.table.places_of(origin, epoch).len()
+    }
+
+    /// How many streams of the same join sort before this one.
+    pub(in crate::broadcast) fn rank(&self, id: &StreamId) -> usize {
+        self.table.place(id).unwrap_or_else(|place| place) - self.table.places_of(id.origin, id.epoch).start
     }
 
     /// Where the streams of a channel stand, of which this node has more than a neighbor's word.
@@ -140,56 +170,96 @@ impl Streams {
     ) -> Result<&mut Inbound, Unfollowed> {
         let place = match self.table.place(id) {
             Ok(place) => place,
-            Err(place) => {
-                self.make_room(id, place, evidence)?;
+            Err(_) => {
+                self.make_room(id, evidence)?;
                 let (turn, stood) = self.dormant.remove(id).unwrap_or_default();
                 self.turns.remove(&turn);
                 let mut inbound = Inbound::new(baseline.max(stood), now);
                 inbound.seen = stood;
                 // A stream becomes dormant after at least this much silence.
                 inbound.timeline.record(Moment::at(now).minus(TOMBSTONE_LIFETIME), stood);
+                self.all_proven = 0..0;
                 self.table.insert(id.clone(), inbound)
             }
         };
         Ok(self.table.at_mut(place))
     }
 
-    /// Makes room for a stream that belongs at a place, if that is allowed and necessary.
-    fn make_room(&mut self, id: &StreamId, place: usize, evidence: Evidence) -> Result<(), Unfollowed> {
+    /// Makes room for a new stream, if that is allowed and necessary.
+    fn make_room(&mut self, id: &StreamId, evidence: Evidence) -> Result<(), Unfollowed> {
         if self.floors.get(&id.origin).is_some_and(|floor| floor.bars(id.epoch)) {
             return Err(Unfollowed::Stale);
         }
         if self.crowded_out.get(&id.origin).is_some_and(|last| id.epoch <= *last) {
             return Err(Unfollowed::Full);
         }
-        let siblings = || {
-            let same =
-                |(other, _): &(&StreamId, &Inbound)| other.origin == id.origin && other.epoch == id.epoch;
-            let (before, after) = self.table.around(place);
-            after.take_while(same).chain(before.take_while(same))
-        };
-        let unproven = |(_, inbound): &(&StreamId, &Inbound)| !inbound.proven;
-        let crowded = siblings().count() >= self.per_origin_max;
-        let evicted = if crowded {
-            siblings().find(unproven)
+        if (self.per_origin_max..self.per_join_max).contains(&self.count(id.origin, id.epoch)) {
+            self.release_one(id, evidence)?;
+        }
+        let siblings = self.table.places_of(id.origin, id.epoch);
+        let candidates = if siblings.len() >= self.per_join_max {
+            siblings
         } else if self.table.len() >= self.streams_max {
-            self.table.iter().find(unproven)
+            0..self.table.len()
         } else {
             return Ok(());
         };
-        match evicted.map(|(id, _)| id.clone()) {
-            Some(evicted) if evidence == Evidence::Carried => {
-                self.table.remove(&evicted);
-                Ok(())
-            }
-            _ => Err(Unfollowed::Full),
+        if evidence == Evidence::Said || candidates == self.all_proven {
+            return Err(Unfollowed::Full);
         }
+        let unproven = self.table.at(candidates.clone()).find(|(_, inbound)| !inbound.proven);
+        let Some(evicted) = unproven.map(|(id, _)| id.clone()) else {
+            self.all_proven = candidates;
+            return Err(Unfollowed::Full);
+        };
+        self.remove(&evicted);
+        Ok(())
+    }
+
+    /// Counts a new stream against its origin's limit in place of an idle one. Failing that, a stream with a
+    /// message evicts one that was only said to exist.
+    fn release_one(&mut self, id: &StreamId, evidence: Evidence) -> Result<(), Unfollowed> {
+        let counted = self.counted.entry((id.origin, id.epoch)).or_insert_with(|| {
+            let siblings = self.table.at(self.table.places_of(id.origin, id.epoch));
+            siblings.take(self.per_origin_max).map(|(other, _)| other.channel.clone()).collect()
+        });
+        let sibling = |channel: &ChannelName| StreamId { channel: channel.clone(), ..*id };
+        let examined = counted.len().min(EXAMINED_MAX);
+        let first = |is: fn(&Inbound) -> bool| {
+            counted.iter().take(examined).position(|channel| self.table.get(&sibling(channel)).is_none_or(is))
+        };
+        let idle = first(Inbound::is_idle);
+        let Some(index) =
+            idle.or_else(|| first(|inbound| !inbound.proven).filter(|_| evidence == Evidence::Carried))
+        else {
+            counted.rotate_left(examined);
+            return Err(Unfollowed::Full);
+        };
+        counted.rotate_left(index);
+        let replaced = counted.pop_front();
+        counted.push_back(id.channel.clone());
+        if let Some(evicted) =
+            replaced.filter(|_| idle.is_none()).and_then(|name| self.table.remove(&sibling(&name)))
+        {
+            self.held_bytes -= evicted.held_bytes();
+            self.all_proven = 0..0;
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, id: &StreamId) -> Option<Inbound> {
+        let inbound = self.table.remove(id)?;
+        self.all_proven = 0..0;
+        self.held_bytes -= inbound.held_bytes();
+        if self.count(id.origin, id.epoch) < self.per_origin_max {
+            self.counted.remove(&(id.origin, id.epoch));
+        }
+        Some(inbound)
     }
 
     /// Forgets all of a silent stream but where it stood, from where it goes on if more comes.
     pub(crate) fn rest(&mut self, id: &StreamId) {
-        let Some(inbound) = self.table.remove(id) else { return };
-        self.held_bytes -= inbound.held_bytes();
+        let Some(inbound) = self.remove(id) else { return };
         if inbound.stood() == Sequence::ZERO {
             return; // it was only said to exist
         }
@@ -211,8 +281,9 @@ impl Streams {
 
     /// Forgets a stream for good: nothing of its epoch or an earlier one is followed again.
     pub(super) fn retire(&mut self, id: &StreamId) {
-        let Some(inbound) = self.table.remove(id) else { return };
-        self.held_bytes -= inbound.held_bytes();
+        if self.remove(id).is_none() {
+            return;
+        }
         self.floors.entry(id.origin).or_default().retire(id.epoch);
         if self.floors.len() > self.streams_max
             && let Some((epoch, oldest)) =
@@ -271,6 +342,10 @@ fn raise(last: &mut BTreeMap<NodeId, Epoch>, id: &StreamId, max: usize) -> Optio
 mod tests {
     use super::*;
 
+    fn streams(streams_max: usize, channels_per_origin_max: usize) -> Streams {
+        Streams::new(&Config { streams_max, channels_per_origin_max, ..Config::default() })
+    }
+
     fn seq(n: u64) -> Sequence {
         Sequence::new(n).unwrap()
     }
@@ -282,7 +357,7 @@ mod tests {
             epoch: Epoch::new(1).unwrap(),
             channel: ChannelName::new("c").unwrap(),
         };
-        let mut streams = Streams::new(2, 2);
+        let mut streams = streams(2, 2);
         let follow = |streams: &mut Streams, id| {
             let inbound = streams.follow(&id, Sequence::ZERO, Evidence::Carried, Time::ZERO)?;
             inbound.proven = true;
@@ -299,13 +374,34 @@ mod tests {
     }
 
     #[test]
+    fn idle_streams_count_only_against_the_share_of_their_join() {
+        let id = |number: usize| StreamId {
+            origin: NodeId::from_bytes([1; 32]),
+            epoch: Epoch::new(1).unwrap(),
+            channel: ChannelName::new(&number.to_string()).unwrap(),
+        };
+        let mut streams = streams(16, 2);
+        let follow = |streams: &mut Streams, number| {
+            let inbound = streams.follow(&id(number), Sequence::ZERO, Evidence::Carried, Time::ZERO);
+            inbound.map(|inbound| inbound.proven = true).is_ok()
+        };
+        assert!(follow(&mut streams, 0));
+        for number in 1..8 {
+            assert!(follow(&mut streams, number) && !follow(&mut streams, number + 1));
+            streams.get_mut(&id(number)).unwrap().skip_to(seq(7));
+        }
+        assert!(!follow(&mut streams, 8));
+        assert_eq!(streams.get(&id(1)).unwrap().contiguous, seq(7));
+    }
+
+    #[test]
     fn a_retired_epoch_never_comes_back() {
         let id = |epoch, channel: &str| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(epoch).unwrap(),
             channel: ChannelName::new(channel).unwrap(),
         };
-        let mut streams = Streams::new(100, 2);
+        let mut streams = streams(100, 2);
         for channel in ["a", "b"] {
             streams.follow(&id(5, channel), Sequence::ZERO, Evidence::Carried, Time::ZERO).unwrap().proven =
                 true;
@@ -327,7 +423,7 @@ mod tests {
             epoch: Epoch::new(1).unwrap(),
             channel: ChannelName::new(channel).unwrap(),
         };
-        let mut streams = Streams::new(100, 2);
+        let mut streams = streams(100, 2);
         let mut follow =
             |id: &StreamId, evidence| streams.follow(id, Sequence::ZERO, evidence, Time::ZERO).is_ok();
         assert!(follow(&id("lie"), Evidence::Said) && follow(&id("another"), Evidence::Said));

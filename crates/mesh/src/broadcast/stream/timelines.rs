@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
 use peerchannel_wire::{Channels, Extension, Features, Position, Sequence, StreamId, StreamTimeline};
 
 use super::baseline::Baseline;
@@ -101,7 +102,7 @@ impl Broadcast {
         streams: impl IntoIterator<Item = StreamId>,
     ) {
         let known = streams.into_iter().filter(|stream| self.timeline_of(env.cx, stream).is_some()).collect();
-        let limit = env.cx.config.streams_max + env.cx.config.channels_per_origin_max;
+        let limit = env.cx.config.streams_max + env.cx.config.channels_per_join();
         if let Some(link) = env.links.get(id).filter(|link| link.features.contains(Features::CUSTODY)) {
             self.peers.of_mut(link).timelines.extend(known, limit);
             self.schedule_timelines(env, now, id);
@@ -166,6 +167,9 @@ impl Broadcast {
         streams: &[StreamTimeline],
         ends_baseline: bool,
     ) {
+        if streams.len() == EXTENSION_STREAMS_MAX {
+            self.baseline_grew = Some(now);
+        }
         for timeline in streams {
             self.take_timeline(env, now, from, timeline);
         }

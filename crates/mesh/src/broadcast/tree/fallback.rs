@@ -23,6 +23,9 @@ const TRIES: usize = 8;
 /// Messages up to this size are pushed beside the tree; others are announced. Nobody minds a copy.
 pub(in crate::broadcast) const PUSHED_MAX: usize = 4096;
 
+/// Own streams that are considered when a neighbor is tried out (a guess).
+const OWN_TRIES: usize = 256;
+
 impl Broadcast {
     /// Whether the fallback applies to the messages of one origin. Where they are many, honest neighbors
     /// are late with them, and copies would make that worse.
@@ -137,7 +140,7 @@ impl Broadcast {
             known.map(|(stream, inbound)| (inbound.progress, stream, inbound.contiguous)).collect();
         latest.sort_unstable_by_key(|(progress, ..)| std::cmp::Reverse(*progress));
         let others = latest.into_iter().take(TRIES).map(|(_, stream, last)| (stream.clone(), last));
-        let streams: Vec<_> = others.chain(self.own_flooded(env.cx)).collect();
+        let streams: Vec<_> = others.chain(self.own_flooded(env.cx, None, None).take(OWN_TRIES)).collect();
         for (stream, last) in streams {
             if self.try_out(env, now, from, &stream, last) {
                 return;

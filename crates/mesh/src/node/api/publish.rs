@@ -146,8 +146,8 @@ impl Node {
     }
 
     /// Sets how the messages of one of this node's channels stand to those of its others, from the
-    /// next one on. Where it publishes in as many channels as it may, nothing happens: it could not
-    /// publish in another anyway.
+    /// next one on. If this join has used all the channels that it may, nothing happens to a new one: it
+    /// could not publish there anyway.
     pub fn set_priority(&mut self, channel: &ChannelName, priority: Priority) {
         self.publish.set_priority(&self.cx, channel, priority);
     }

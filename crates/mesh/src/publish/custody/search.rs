@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use peerchannel_wire::StreamRange;
+
 use crate::input::LinkId;
 use crate::time::Time;
 
@@ -21,24 +23,74 @@ const ROUTES_MAX: usize = 1024;
 /// Replies accepted per request. Custodians may each hold another part of it (a guess).
 const REPLIES_MAX: u8 = 16;
 
+/// Streams asked about at once: at most 100 KiB, under half of a control lane's queue.
+const PAGE_STREAMS: usize = 512;
+
+/// Time that an attempt takes at least for each page after the first: 400 requests a second, of the 512
+/// that a neighbor accepts.
+const PAGE_PAUSE: Duration = Duration::from_millis(20);
+
+/// So many pages follow each other after only [`QUICK_PAUSE`]: the burst that a neighbor accepts.
+const QUICK_PAGES: u32 = 60;
+
+/// See [`QUICK_PAGES`].
+const QUICK_PAUSE: Duration = Duration::from_millis(5);
+
 /// The backoff of one search: each pause is a quarter of the time spent so far.
 #[derive(Debug)]
 pub(super) struct Retry {
     since: Time,
     due: Time,
     discovered: Time,
+    /// What the current attempt has still to ask about. Bounded by own channels and followed streams.
+    unasked: VecDeque<StreamRange>,
+    /// Pages that it has sent, and when the next is due.
+    pages: u32,
+    page_due: Time,
+    /// When it began, and how long the search had lasted then.
+    began: Time,
+    elapsed: Duration,
 }
 
 impl Retry {
     pub(super) const fn new(now: Time) -> Self {
-        Self { since: now, due: now, discovered: now }
+        Self {
+            since: now,
+            due: now,
+            discovered: now,
+            unasked: VecDeque::new(),
+            pages: 0,
+            page_due: now,
+            began: now,
+            elapsed: Duration::ZERO,
+        }
     }
 
-    /// Begins an attempt if one is due, and returns how long the search has lasted.
-    pub(super) fn attempt(&mut self, now: Time, rtt: Duration) -> Option<Duration> {
-        let elapsed = (self.due <= now).then(|| now.since(self.since))?;
-        self.due = now + (elapsed / 4).max(rtt * 2).clamp(RETRY_MIN, RETRY_MAX);
-        Some(elapsed)
+    /// Whether the previous attempt is complete and the next one is due.
+    pub(super) fn is_attempt_due(&self, now: Time) -> bool {
+        self.unasked.is_empty() && self.due() <= now
+    }
+
+    /// Begins an attempt that asks about these ranges.
+    pub(super) fn attempt(&mut self, now: Time, rtt: Duration, ranges: VecDeque<StreamRange>) {
+        (self.began, self.elapsed) = (now, now.since(self.since));
+        (self.unasked, self.pages, self.page_due) = (ranges, 0, now);
+        self.due = now + (self.elapsed / 4).max(rtt * 2).clamp(RETRY_MIN, RETRY_MAX);
+    }
+
+    /// The ranges to ask about now.
+    pub(super) fn next_page(&mut self, now: Time) -> Vec<StreamRange> {
+        if now < self.page_due || self.unasked.is_empty() {
+            return Vec::new();
+        }
+        self.pages += 1;
+        self.page_due = now + if self.pages < QUICK_PAGES { QUICK_PAUSE } else { PAGE_PAUSE };
+        self.unasked.drain(..self.unasked.len().min(PAGE_STREAMS)).collect()
+    }
+
+    /// Whether the search began before the current attempt.
+    pub(super) const fn is_repeated(&self) -> bool {
+        !self.elapsed.is_zero()
     }
 
     /// Whether this attempt should also look beyond the present neighbors.
@@ -61,8 +113,12 @@ impl Retry {
         self.hurry(now);
     }
 
-    pub(super) const fn due(&self) -> Time {
-        self.due
+    pub(super) fn due(&self) -> Time {
+        if self.unasked.is_empty() {
+            self.due.max(self.began + PAGE_PAUSE * self.pages.saturating_sub(1))
+        } else {
+            self.page_due
+        }
     }
 }
 

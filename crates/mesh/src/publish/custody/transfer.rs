@@ -1,7 +1,5 @@
 //! The custody protocol: announcing the role, asking for a custodian, and answering as one.
 
-use std::time::Duration;
-
 use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
 use peerchannel_wire::{
     ChannelName, ControlFrame, CustodyRequest, Extension, Features, HistoryPull, Position, Sequence,
@@ -22,9 +20,6 @@ use crate::time::Time;
 
 /// Transient nodes that a request may cross: more than the diameter of a mesh of 10,000.
 const HOPS_MAX: u32 = 8;
-
-/// Streams asked about in one attempt: at most 100 KiB, under half of a control lane's queue.
-const STREAMS_PER_ATTEMPT: usize = 512;
 
 impl Publisher {
     /// Implements `Node::set_role`.
@@ -124,20 +119,22 @@ impl Publisher {
 
     fn search_custodian(&mut self, env: &mut Env<'_>, now: Time) {
         let rtt = env.links.flooding().map(|link| link.rtt).min().unwrap_or_default();
-        let retry = self.custody.retry.get_or_insert(Retry::new(now));
-        let attempt = retry.attempt(now, rtt);
-        env.cx.timers.set_by(Timer::Custody, retry.due());
-        let Some(elapsed) = attempt else { return };
-        if retry.discover(now) {
-            self.events.push_back(PublishEvent::CustodianWanted);
+        let mut retry = self.custody.retry.take().unwrap_or_else(|| Retry::new(now));
+        if retry.is_attempt_due(now) {
+            retry.attempt(
+                now,
+                rtt,
+                self.uncommitted(env.cx).chain(self.unplaced(env.cx, env.store)).collect(),
+            );
+            if retry.discover(now) {
+                self.events.push_back(PublishEvent::CustodianWanted);
+            }
         }
-        let ranges: Vec<StreamRange> = self
-            .uncommitted(env.cx)
-            .chain(self.unplaced(env.cx, env.store))
-            .take(STREAMS_PER_ATTEMPT)
-            .collect();
+        let ranges = retry.next_page(now);
+        env.cx.timers.set_by(Timer::Custody, retry.due());
         // Messages are copied only if the first attempt found nobody who has them.
-        let transfer = env.cx.leaving != Leaving::No && elapsed > Duration::ZERO;
+        let transfer = env.cx.leaving != Leaving::No && retry.is_repeated();
+        self.custody.retry = Some(retry);
         for ranges in ranges.chunks(EXTENSION_STREAMS_MAX) {
             let nonce = env.cx.rng.number();
             self.custody.routes.insert(nonce, Requester::Local);
@@ -330,9 +327,7 @@ impl Publisher {
     pub(crate) fn report_left_behind(&mut self, env: &mut Env<'_>) {
         let events: Vec<Event> = self
             .publishing
-            .channels
-            .iter()
-            .filter(|(_, outgoing)| outgoing.committed < outgoing.accepted)
+            .uncommitted()
             .map(|(channel, outgoing)| Event::Uncommitted {
                 channel: channel.clone(),
                 first: outgoing.committed.next(),

@@ -8,9 +8,10 @@ use thiserror::Error;
 
 use super::aggregation::Call;
 use crate::broadcast::broadcast_env;
-use crate::context::{Context, Timer};
+use crate::context::{Context, Timer, TokenBucket};
 use crate::links::Link;
 use crate::output::Event;
+use crate::publish::channels::CALLED_APART;
 use crate::publish::outgoing::Outgoing;
 use crate::publish::{Env, Publisher};
 use crate::time::Time;
@@ -35,6 +36,13 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// Longest such pause; after this long they are asked again too if a call has not ended, as it
 /// may wait for somebody who is gone.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Calls a second with many channels, for queries and for a waiting publisher. Together they stay below the
+/// 1024 that a neighbor passes on.
+const CALLS_PER_SECOND: [usize; 2] = [384, 128];
+
+/// With many channels, the pause between two passes over the queries, and after the rate limit was hit.
+const PASS_PAUSE: Duration = Duration::from_millis(10);
 
 /// As many questions wait for their answers as may: this number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -75,18 +83,34 @@ impl DeliveryQuery {
     }
 }
 
+/// Why a roll call is made.
+#[derive(Debug, Clone, Copy)]
+enum Purpose {
+    Query,
+    Window,
+}
+
 /// All pending delivery queries.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryQueries {
     next: u64,
     waiting: Vec<DeliveryQuery>,
+    /// With many channels, the queries are not looked at again before this time.
+    resting_until: Time,
+    /// With many channels, limits the calls for queries and those for a waiting publisher.
+    calls: [TokenBucket; 2],
 }
 
 impl DeliveryQueries {
-    /// The messages of a channel above `committed` are numbered from 1 in a new epoch. Questions
+    /// The uncommitted messages of each channel are numbered from 1 in a new epoch. Questions
     /// about earlier ones end with what is known.
-    pub(in crate::publish) fn renumber(&mut self, now: Time, channel: &ChannelName, committed: Sequence) {
-        for count in self.waiting.iter_mut().filter(|count| count.channel == *channel) {
+    pub(in crate::publish) fn renumber(
+        &mut self,
+        now: Time,
+        committed: impl Fn(&ChannelName) -> Option<Sequence>,
+    ) {
+        for count in &mut self.waiting {
+            let Some(committed) = committed(&count.channel) else { continue };
             count.sequence =
                 Sequence::new(count.sequence.get().saturating_sub(committed.get())).unwrap_or_default();
             if count.sequence == Sequence::ZERO {
@@ -147,9 +171,18 @@ impl Publisher {
         if self.queries.waiting.is_empty() {
             return;
         }
+        if self.publishing.used() > CALLED_APART {
+            if now < self.queries.resting_until {
+                return env.cx.timers.set_by(Timer::Calls, self.queries.resting_until);
+            }
+            self.queries.resting_until = now + PASS_PAUSE;
+        }
         self.answer_counts(env, now);
         while self.counts_under_way() < CALLS_AT_ONCE {
             let Some(channel) = self.next_to_count(now) else { break };
+            if !self.may_call(env, now, Purpose::Query) {
+                break;
+            }
             self.call_to_count(env, now, &channel);
         }
         let next = self.queries.waiting.iter().map(|count| count.until).min();
@@ -180,11 +213,8 @@ impl Publisher {
             }
             // Of more members than are known their number is an estimate: one full round is all.
             let everybody = count.confirmed >= of.max(1) && (count.answered || !count.churned);
-            let committed = self
-                .publishing
-                .channels
-                .get(&count.channel)
-                .is_some_and(|own| own.committed >= count.sequence);
+            let committed =
+                self.publishing.position(&count.channel, |own| own.committed) >= Some(count.sequence);
 
             let done = committed && informed && (everybody || (!complete && count.answered));
             if over || done {
@@ -211,8 +241,8 @@ impl Publisher {
     }
 
     fn is_due(&self, now: Time, count: &DeliveryQuery) -> bool {
-        let flooded = self.publishing.channels.get(&count.channel).map(|outgoing| outgoing.flooded);
-        count.again <= now && flooded.is_some_and(|last| count.sequence <= last)
+        count.again <= now
+            && self.publishing.position(&count.channel, |own| own.flooded) >= Some(count.sequence)
     }
 
     fn counts_under_way(&self) -> usize {
@@ -246,24 +276,59 @@ impl Publisher {
 
     // ---- how far all are ---------------------------------------------------
 
-    /// Asks how far the members are, once another part of the window was published; and at once
-    /// if somebody waits to publish more and all that was accepted is sent.
-    pub(in crate::publish) fn ask_how_far(&mut self, env: &mut Env<'_>, now: Time) {
-        let part = call_interval(env.cx);
-        let turned_away = self.publishing.turned_away;
-        let due = |(_, outgoing): &(&ChannelName, &Outgoing)| {
-            let more = outgoing.spread.flooded - outgoing.spread.called;
-            more >= part || (turned_away.any() && more > 0 && outgoing.flooded == outgoing.accepted)
+    /// Asks how far the members are, once another part of the window was published in a channel.
+    pub(in crate::publish) fn ask_after_batch(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        channel: &ChannelName,
+    ) {
+        let is_due = |Outgoing { spread, .. }: &Outgoing| {
+            (spread.flooded - spread.called).max(spread.own_uncalled) >= call_interval(env.cx)
         };
-        let due = self.publishing.channels.iter().filter(due);
-        let due: Vec<(ChannelName, Sequence)> =
-            due.map(|(channel, outgoing)| (channel.clone(), outgoing.flooded)).collect();
-        for (channel, last) in due {
-            let (nonce, route) =
-                (env.cx.rng.number(), env.broadcast.own_route(&mut broadcast_env!(env), now));
-            if let Some(messages) = StreamRange::new(env.cx.own_stream(&channel), last, last) {
-                self.call_roll(env, now, RollCall { nonce, messages, route, count: false });
+        if self.publishing.channels.get(channel).is_some_and(is_due) {
+            self.call_for_window(env, now, channel);
+        }
+        self.ask_how_far(env, now);
+    }
+
+    /// Asks at once if somebody waits to publish more, in the channels that have sent all they accepted.
+    pub(in crate::publish) fn ask_how_far(&mut self, env: &mut Env<'_>, now: Time) {
+        if !self.publishing.turned_away.any() {
+            return;
+        }
+        let due = self.publishing.uncalled().filter(|(_, outgoing)| outgoing.flooded == outgoing.accepted);
+        for channel in due.map(|(channel, _)| channel.clone()).collect::<Vec<_>>() {
+            if !self.may_call(env, now, Purpose::Window) {
+                return;
             }
+            self.call_for_window(env, now, &channel);
+        }
+    }
+
+    /// Asks about the last sent message of a channel.
+    fn call_for_window(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
+        let last = self.publishing.position(channel, |own| own.flooded).unwrap_or_default();
+        let (nonce, route) = (env.cx.rng.number(), env.broadcast.own_route(&mut broadcast_env!(env), now));
+        if let Some(messages) = StreamRange::new(env.cx.own_stream(channel), last, last) {
+            self.call_roll(env, now, RollCall { nonce, messages, route, count: false });
+        }
+    }
+
+    /// Whether the rate limit allows another call. If not, a timer tries again.
+    fn may_call(&mut self, env: &mut Env<'_>, now: Time, purpose: Purpose) -> bool {
+        let (bucket, rate) = (&mut self.queries.calls[purpose as usize], CALLS_PER_SECOND[purpose as usize]);
+        let may = self.publishing.used() <= CALLED_APART || bucket.take(now, rate, Duration::from_secs(1));
+        if !may {
+            env.cx.timers.set_by(Timer::Calls, now + PASS_PAUSE);
+        }
+        may
+    }
+
+    /// Makes the calls that the rate limit has put off.
+    pub(super) fn resume_calls(&mut self, env: &mut Env<'_>, now: Time) {
+        if self.publishing.used() > CALLED_APART {
+            self.ask_how_far(env, now);
         }
     }
 
@@ -287,14 +352,13 @@ impl Publisher {
     }
 
     fn call_roll(&mut self, env: &mut Env<'_>, now: Time, call: RollCall) {
-        let Some(outgoing) = self.publishing.channels.get_mut(&call.messages.stream().channel) else {
-            return;
-        };
-        let mut bytes = 0;
-        if outgoing.flooded == call.messages.last() {
-            bytes = outgoing.spread.flooded;
-            outgoing.spread.called = bytes;
-        }
+        let bytes = self.publishing.update(&call.messages.stream().channel, |outgoing| {
+            (outgoing.flooded == call.messages.last()).then(|| {
+                (outgoing.spread.called, outgoing.spread.own_uncalled) = (outgoing.spread.flooded, 0);
+                outgoing.spread.called
+            })
+        });
+        let bytes = bytes.flatten().unwrap_or(0);
         env.cx.stats.roll_calls += 1;
         self.begin_call(env, now, None, call, bytes);
     }
@@ -302,9 +366,10 @@ impl Publisher {
     /// An own call has come to its end.
     pub(super) fn on_roll(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
         let channel = &call.messages.stream().channel;
-        if let Some(outgoing) = self.publishing.channels.get_mut(channel) {
-            outgoing.spread.reached = outgoing.spread.reached.max(call.bytes);
-        }
+        // The count of a channel that was released meanwhile has begun anew.
+        self.publishing.update(channel, |Outgoing { spread, .. }| {
+            spread.reached = spread.reached.max(call.bytes.min(spread.called));
+        });
         let have = self.members_with(env, call);
         for count in self.queries.waiting.iter_mut().filter(|count| count.call == Some(call.nonce)) {
             count.note(have);

@@ -179,6 +179,7 @@ impl Publisher {
             patient
                 || env.links.get(id).is_some_and(|link| self.peers.of(link).keeps_up)
                     && !self.may_excuse(env, id, call)
+                    && !may_never_answer(env, id, call)
         };
         let here = self.position_for(env, call) >= call.messages.last();
         if here && !call.owing().any(waits) || now.since(call.since) >= LIFETIME {
@@ -221,6 +222,7 @@ impl Publisher {
         self.end_calls_if_done(env, now);
         self.tell_progress(env);
         self.tend_counts(env, now);
+        self.resume_calls(env, now);
         if !self.roll_calls.is_empty() {
             env.cx.timers.set_by(Timer::Calls, now + TICK);
         }
@@ -320,4 +322,12 @@ impl Publisher {
         }
         self.end_calls_if_done(env, now);
     }
+}
+
+/// Whether a neighbor may have refused the stream of a call: it has shown nothing of it, and follows few.
+fn may_never_answer(env: &Env<'_>, id: LinkId, call: &Call) -> bool {
+    let stream = call.messages.stream();
+    env.links.get(id).is_some_and(|link| env.broadcast.may_refuse(env.cx, link, stream.origin, stream.epoch))
+        && call.asked.iter().all(|asked| asked.link != id || asked.position() == Sequence::ZERO)
+        && !(env.cx.is_own(stream) && env.broadcast.acked_by(id, &stream.channel) > Sequence::ZERO)
 }

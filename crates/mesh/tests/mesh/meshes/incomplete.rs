@@ -26,11 +26,11 @@ fn mesh(count: usize, config: &Config) -> World {
 #[test]
 fn a_stream_beyond_the_limit_is_reported_to_its_channel() {
     let mut config = Config::default();
-    config.channels_per_origin_max = 1;
+    (config.channels_per_origin_max, config.streams_max) = (1, 16);
     let mut world = mesh(1, &config);
     world.add(&Config::default(), vec![0]);
     world.start(1);
-    for name in ["followed", "refused"] {
+    for name in ["1", "2", "3", "4", "5", "6", "7", "8", "refused"] {
         world.with(1, |node, now| _ = node.publish(now, &channel(name), "x".into()).unwrap());
         world.run_for(SECOND);
     }

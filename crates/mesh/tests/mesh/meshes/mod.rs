@@ -3,6 +3,7 @@
 mod bans;
 mod breaks;
 mod certificates;
+mod channels;
 mod churn;
 mod crashes;
 mod crowds;

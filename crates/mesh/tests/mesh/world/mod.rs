@@ -14,6 +14,7 @@
 )]
 
 mod clock;
+mod control;
 mod faults;
 mod orders;
 mod throttle;
@@ -31,6 +32,7 @@ use peerchannel_wire::{
     Signature, Transcript, limits,
 };
 
+use self::control::ControlLane;
 use self::throttle::{Throttle, Way};
 
 use crate::transcript::TranscriptHash;
@@ -139,6 +141,11 @@ pub struct World {
     pub spoke_without_feature: bool,
     /// Slow lines, and what waits for them.
     throttles: BTreeMap<(usize, Way), Throttle>,
+    /// Bytes a second that each control lane carries, if that is limited.
+    pub control_rate: Option<u64>,
+    control_lanes: BTreeMap<(usize, LinkId), ControlLane>,
+    /// Bytes of control frames that were sent.
+    pub control_bytes: u64,
     /// Nodes whose process is stopped, and what waits for them.
     stopped: BTreeMap<usize, Vec<Happening>>,
     /// The mesh asks for certificates.
@@ -206,6 +213,9 @@ impl World {
             features: |_| Features::SUPPORTED,
             spoke_without_feature: false,
             throttles: BTreeMap::new(),
+            control_rate: None,
+            control_lanes: BTreeMap::new(),
+            control_bytes: 0,
             stopped: BTreeMap::new(),
             certified: false,
             revoked: BTreeSet::new(),

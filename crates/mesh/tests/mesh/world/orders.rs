@@ -176,7 +176,9 @@ impl World {
         let bytes = frame.encode();
         assert!(bytes.len() <= limits::CONTROL_FRAME_MAX, "a control frame of {} bytes", bytes.len());
         let to = self.other(wire, index, link);
-        self.later(self.arrival(wire), Happening::Control { wire, to, bytes });
+        self.control_bytes += bytes.len() as u64;
+        let wait = self.queue_control(index, link, bytes.len());
+        self.later(self.arrival(wire) + wait, Happening::Control { wire, to, bytes });
     }
 
     pub(super) fn send_data(&mut self, index: usize, link: LinkId, frame: &DataFrame) {
@@ -209,7 +211,7 @@ impl World {
             && !self.banning.contains(&index)
         {
             let key = (index, format!("{:?}/{}", delivery.stream, self.members[index].epoch));
-            if let Some(last) = self.last.get(&key) {
+            if let Some(last) = self.last.get(&key).filter(|last| **last + 1 != delivery.sequence.get()) {
                 let mut due = last + 1;
                 for event in &self.members[index].events {
                     match event {

@@ -1,0 +1,208 @@
+//! Paces the control frames whose volume grows with the number of streams.
+//!
+//! A control lane queues 256 KiB, and a link whose lane overflows is ended. Acknowledgements, digests and
+//! pulls for thousands of streams exceed that, so they wait here while the lane is busy. They keep their
+//! order on each link; other control frames overtake them.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use peerchannel_wire::limits::POSITIONS_MAX;
+use peerchannel_wire::{ControlFrame, DigestContent, DigestRange, Position, StreamId, StreamRange};
+
+use super::outputs::Outputs;
+use crate::input::LinkId;
+use crate::output::Output;
+
+/// Bytes that are output on a link before the driver can report a busy lane. With one frame of 64 KiB they fit into
+/// the half of the queue that is left at that report.
+const BURST: usize = 32 * 1024;
+
+/// Bytes that may wait for one link: acknowledgements for a full join of 32,768 channels.
+const LINK_MAX: usize = 4 << 20;
+
+/// Bytes that may wait for all links together (a guess).
+const TOTAL_MAX: usize = 16 << 20;
+
+/// Repeatable frames may use this part of both limits.
+const REPEATABLE_SHARE: usize = 4;
+
+/// Bytes of a list entry without its channel name, on the wire or in memory.
+const ENTRY_BYTES: usize = 72;
+
+/// A frame that may have to wait.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Paced {
+    /// It is sent again if it has no effect, so it may be dropped. With its bytes.
+    Repeatable(usize),
+    /// If it cannot wait, it goes to the driver, which may end the link. With its bytes.
+    Essential(usize),
+}
+
+impl Paced {
+    /// `None` for frames that never wait.
+    pub(super) fn of(frame: &ControlFrame) -> Option<Self> {
+        let positions = |list: &[Position]| Self::bytes(list.iter().map(|position| &position.stream));
+        let ranges = |list: &[StreamRange]| Self::bytes(list.iter().map(StreamRange::stream));
+        let digest = |range: &DigestRange| {
+            let content = match &range.content {
+                DigestContent::Fingerprint(_) => ENTRY_BYTES,
+                DigestContent::Positions { positions: list, .. } => positions(list),
+            };
+            content + Self::bytes(range.from.iter().chain(&range.until))
+        };
+        Some(match frame {
+            ControlFrame::Digest(list) => Self::Repeatable(list.iter().map(digest).sum()),
+            ControlFrame::Pull(list) | ControlFrame::Gone(list) | ControlFrame::NotFromMe(list) => {
+                Self::Repeatable(ranges(list))
+            }
+            ControlFrame::Announce(list) => Self::Essential(ranges(list)),
+            ControlFrame::Ack(list) | ControlFrame::Baseline { positions: list, .. } => {
+                Self::Essential(positions(list))
+            }
+            ControlFrame::Unwanted(list) | ControlFrame::Wanted(list) => Self::Essential(Self::bytes(list)),
+            _ => return None,
+        })
+    }
+
+    /// An upper estimate of a list with one entry per stream.
+    pub(crate) fn bytes<'a>(streams: impl IntoIterator<Item = &'a StreamId>) -> usize {
+        streams.into_iter().map(|stream| ENTRY_BYTES + stream.channel.as_str().len()).sum()
+    }
+}
+
+/// The frames that wait, by link.
+#[derive(Debug, Default)]
+pub(crate) struct Pacing {
+    // Invariant: no queue is empty.
+    queues: BTreeMap<LinkId, Queue>,
+    // Invariant: the bytes of all queues.
+    bytes: usize,
+    /// Links whose control lane is more than half full.
+    congested: BTreeSet<LinkId>,
+    /// Bytes output on each link since the driver last took the outputs.
+    ordered: Vec<(LinkId, usize)>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    frames: VecDeque<(ControlFrame, usize)>,
+    bytes: usize,
+}
+
+impl Pacing {
+    /// Outputs a frame, queues it, or drops a repeatable one for which there is no room.
+    pub(super) fn send(&mut self, outputs: &mut Outputs, link: LinkId, frame: ControlFrame, paced: Paced) {
+        let (bytes, share) = match paced {
+            Paced::Repeatable(bytes) => (bytes, REPEATABLE_SHARE),
+            Paced::Essential(bytes) => (bytes, 1),
+        };
+        let queued = self.queues.get(&link).map(|queue| queue.bytes);
+        let ordered = ordered_on(&mut self.ordered, link);
+        if queued.is_none() && *ordered < BURST && !self.congested.contains(&link) {
+            *ordered += bytes;
+            return outputs.push(Output::Control { link, frame });
+        }
+        if queued.unwrap_or(0) < LINK_MAX / share && self.bytes < TOTAL_MAX / share {
+            self.bytes += self.queues.entry(link).or_default().push(frame, bytes);
+        } else if queued.is_none() || matches!(paced, Paced::Essential(_)) {
+            // One link must not starve the others by using up the common limit.
+            self.output_all(outputs, link);
+            outputs.push(Output::Control { link, frame });
+        }
+    }
+
+    fn output_all(&mut self, outputs: &mut Outputs, link: LinkId) {
+        let queue = self.queues.remove(&link).unwrap_or_default();
+        self.bytes -= queue.bytes;
+        queue.frames.into_iter().for_each(|(frame, _)| outputs.push(Output::Control { link, frame }));
+    }
+
+    /// Outputs one burst on each link that is not congested.
+    pub(crate) fn flush(&mut self, outputs: &mut Outputs) {
+        for (&link, queue) in self.queues.iter_mut().filter(|(link, _)| !self.congested.contains(link)) {
+            let (ordered, mut sent) = (ordered_on(&mut self.ordered, link), 0);
+            while *ordered + sent < BURST
+                && let Some((frame, bytes)) = queue.frames.pop_front()
+            {
+                sent += bytes;
+                outputs.push(Output::Control { link, frame });
+            }
+            queue.bytes -= sent;
+            self.bytes -= sent;
+            *ordered += sent;
+        }
+        self.queues.retain(|_, queue| !queue.frames.is_empty());
+    }
+
+    /// Whether frames wait for a link that is not congested.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.queues.keys().any(|link| !self.congested.contains(link))
+    }
+
+    pub(crate) fn set_congested(&mut self, link: LinkId, congested: bool) {
+        _ = if congested { self.congested.insert(link) } else { self.congested.remove(&link) };
+    }
+
+    pub(crate) fn on_outputs_taken(&mut self) {
+        self.ordered.clear();
+    }
+
+    /// Nothing more can be sent on a link.
+    pub(crate) fn forget_link(&mut self, link: LinkId) {
+        self.congested.remove(&link);
+        self.bytes -= self.queues.remove(&link).map_or(0, |queue| queue.bytes);
+    }
+}
+
+fn ordered_on(ordered: &mut Vec<(LinkId, usize)>, link: LinkId) -> &mut usize {
+    let index = ordered.iter().position(|(id, _)| *id == link).unwrap_or_else(|| {
+        ordered.push((link, 0));
+        ordered.len() - 1
+    });
+    &mut ordered[index].1
+}
+
+impl Queue {
+    /// Appends a frame, or merges it into the last one. Returns the bytes that this adds.
+    fn push(&mut self, frame: ControlFrame, bytes: usize) -> usize {
+        let added = match (self.frames.back_mut(), frame) {
+            (Some((ControlFrame::Ack(last), size)), ControlFrame::Ack(more))
+                if last.len() + more.len() <= POSITIONS_MAX =>
+            {
+                last.extend(more);
+                *size += bytes;
+                bytes
+            }
+            (_, frame) => {
+                let bytes = bytes + size_of::<ControlFrame>();
+                self.frames.push_back((frame, bytes));
+                bytes
+            }
+        };
+        self.bytes += added;
+        added
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_waits_for_links_that_do_not_read_is_bounded() {
+        let (mut pacing, mut outputs) = (Pacing::default(), Outputs::default());
+        for link in (0..8).map(LinkId) {
+            pacing.set_congested(link, true);
+            for paced in [Paced::Repeatable(1000), Paced::Essential(1000)] {
+                for _ in 0..3000 {
+                    pacing.send(&mut outputs, link, ControlFrame::Ping(0), paced);
+                    assert!(pacing.bytes < TOTAL_MAX + 2000);
+                    assert!(pacing.queues.values().all(|queue| queue.bytes < LINK_MAX + 2000));
+                }
+            }
+        }
+        assert!(!outputs.is_empty() && !pacing.is_ready());
+        (0..8).for_each(|link| pacing.forget_link(LinkId(link)));
+        assert_eq!(pacing.bytes, 0);
+    }
+}

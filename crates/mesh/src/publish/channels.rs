@@ -1,0 +1,327 @@
+//! The table of this node's own channels, with running totals, so that no message costs a pass over it.
+//!
+//! ```text
+//!          publish           committed and confirmed         room is needed, or a minute passed
+//!  (new) ──────────► Busy ◄──────────────────────────► Idle ◄──────────────────────────────────► Released
+//!                                    publish                              publish
+//! ```
+//! Busy and idle channels count against `channels_per_origin_max`. A released one keeps only its sequence
+//! numbers and priority, and counts against `Config::channels_per_join`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerchannel_wire::{ChannelName, Sequence};
+
+use super::active_publishers::ActivePublishers;
+use super::budget::SendBudget;
+use super::outgoing::Outgoing;
+use super::window::{Priority, TurnedAway};
+use super::{Env, Publisher};
+use crate::config::Config;
+use crate::input::LinkId;
+use crate::publish_error::PublishError;
+
+/// Channels that each get roll calls of their own. Beyond, one call stands for several channels: a
+/// neighbor passes on 1024 calls a second.
+pub(super) const CALLED_APART: usize = 64;
+
+/// Sweeps that an idle channel survives. They are 30 s apart.
+const IDLE_SWEEPS: u8 = 2;
+
+/// All channels this node publishes in.
+#[derive(Debug, Default)]
+pub(crate) struct Publishing {
+    /// Busy and idle channels. Whatever [`Load`] reads is changed only through [`Self::update`].
+    pub(super) channels: BTreeMap<ChannelName, Outgoing>,
+    released: BTreeMap<ChannelName, Released>,
+    // Invariant: each set holds the channels whose `Load` has that property.
+    busy: BTreeSet<ChannelName>,
+    idle: BTreeSet<ChannelName>,
+    uncommitted: BTreeSet<ChannelName>,
+    uncalled: BTreeSet<ChannelName>,
+    // Invariant: the sums of all loads, by priority.
+    totals: [(usize, u64); 2],
+    /// Unreached bytes of channels that were released for room, by priority. The next batch takes them over.
+    orphaned: [u64; 2],
+    /// Uncalled channels that the last merge had to leave.
+    unmerged: usize,
+    /// The neighbors that the window waited for when all busy channels were last confirmed.
+    pub(super) waited_for: Vec<LinkId>,
+    /// Channels that were acknowledged or committed since then.
+    pub(super) acknowledged: Vec<ChannelName>,
+    pub(super) turned_away: TurnedAway,
+    /// A publisher was turned away because every channel was busy.
+    pub(super) wants_channel: bool,
+    pub(super) active_publishers: ActivePublishers,
+    pub(super) budget: SendBudget,
+}
+
+/// What is needed to continue a channel.
+#[derive(Debug, Default, Clone, Copy)]
+struct Released {
+    last: Sequence,
+    local: Sequence,
+    volatile: Sequence,
+    priority: Priority,
+}
+
+/// What one channel contributes to the totals and indexes.
+#[derive(Debug, Default, Clone, Copy)]
+struct Load {
+    priority: Priority,
+    unconfirmed: usize,
+    unreached: u64,
+    busy: bool,
+    idle: bool,
+    uncommitted: bool,
+    uncalled: bool,
+}
+
+impl Load {
+    fn of(outgoing: &Outgoing) -> Self {
+        let uncommitted = outgoing.committed < outgoing.accepted;
+        let busy = uncommitted || outgoing.unconfirmed_bytes > 0;
+        Self {
+            priority: outgoing.priority,
+            unconfirmed: outgoing.unconfirmed_bytes,
+            unreached: outgoing.spread.flooded - outgoing.spread.reached,
+            busy,
+            idle: !busy,
+            uncommitted,
+            uncalled: outgoing.spread.flooded > outgoing.spread.called,
+        }
+    }
+}
+
+impl Publishing {
+    /// Changes a channel that is not released.
+    pub(super) fn update<T>(
+        &mut self,
+        channel: &ChannelName,
+        change: impl FnOnce(&mut Outgoing) -> T,
+    ) -> Option<T> {
+        let outgoing = self.channels.get_mut(channel)?;
+        let before = Load::of(outgoing);
+        let result = change(outgoing);
+        let after = Load::of(outgoing);
+        self.account(channel, before, after);
+        Some(result)
+    }
+
+    fn account(&mut self, channel: &ChannelName, before: Load, after: Load) {
+        let total = &mut self.totals[before.priority as usize];
+        *total = (total.0 - before.unconfirmed, total.1 - before.unreached);
+        let total = &mut self.totals[after.priority as usize];
+        *total = (total.0 + after.unconfirmed, total.1 + after.unreached);
+        for (index, was, is) in [
+            (&mut self.busy, before.busy, after.busy),
+            (&mut self.idle, before.idle, after.idle),
+            (&mut self.uncommitted, before.uncommitted, after.uncommitted),
+            (&mut self.uncalled, before.uncalled, after.uncalled),
+        ] {
+            match (was, is) {
+                (false, true) => _ = index.insert(channel.clone()),
+                (true, false) => _ = index.remove(channel),
+                _ => {}
+            }
+        }
+    }
+
+    /// Whether a channel is open or can be opened.
+    pub(super) fn check_room(&self, config: &Config, channel: &ChannelName) -> Result<(), PublishError> {
+        if self.channels.contains_key(channel) {
+            return Ok(());
+        }
+        if self.used() >= config.channels_per_join() && !self.released.contains_key(channel) {
+            return Err(PublishError::ChannelsExhausted(self.used()));
+        }
+        if !self.has_free_channel(config) {
+            return Err(PublishError::TooManyChannels(self.channels.len()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_free_channel(&self, config: &Config) -> bool {
+        self.busy.len() < config.active_channels()
+    }
+
+    /// Makes a new or released channel an idle one.
+    fn open(&mut self, channel: &ChannelName) {
+        let Released { last, local, volatile, priority } = self.released.remove(channel).unwrap_or_default();
+        let mut outgoing = Outgoing::after(last);
+        (outgoing.local, outgoing.volatile, outgoing.priority) = (local, volatile, priority);
+        self.account(channel, Load::default(), Load::of(&outgoing));
+        self.channels.insert(channel.clone(), outgoing);
+    }
+
+    /// Releases an idle channel, and returns its last load.
+    fn release(&mut self, channel: &ChannelName) -> Load {
+        let Some(outgoing) = self.channels.remove(channel) else { return Load::default() };
+        let Outgoing { accepted: last, local, volatile, priority, .. } = outgoing;
+        self.released.insert(channel.clone(), Released { last, local, volatile, priority });
+        let load = Load::of(&outgoing);
+        self.account(channel, load, Load::default());
+        load
+    }
+
+    /// Nothing happens to a new channel if the join has used all that it may.
+    pub(super) fn set_priority(&mut self, config: &Config, channel: &ChannelName, priority: Priority) {
+        if self.update(channel, |outgoing| outgoing.priority = priority).is_none()
+            && (self.used() < config.channels_per_join() || self.released.contains_key(channel))
+        {
+            self.released.entry(channel.clone()).or_default().priority = priority;
+        }
+    }
+
+    /// Counts a sent batch in the window of all members.
+    ///
+    /// With many channels, it also takes over the bytes of others that no roll call has asked about. They
+    /// were sent before it along the same route, so a call about this batch stands for them. A channel
+    /// with an open call keeps its bytes, because a slow consumer may be holding up that call.
+    pub(super) fn note_flooded(&mut self, channel: &ChannelName, last: Sequence, bytes: u64) {
+        let priority = self.priority(channel);
+        let mut adopted = std::mem::take(&mut self.orphaned[priority as usize]);
+        self.unmerged = self.unmerged.min(self.uncalled.len());
+        if self.uncalled.len() >= self.unmerged + CALLED_APART {
+            for other in self.uncalled.clone() {
+                let merge = |Outgoing { spread, priority: own, .. }: &mut Outgoing| {
+                    if *own == priority && spread.reached == spread.called {
+                        adopted += std::mem::replace(&mut spread.flooded, spread.called) - spread.called;
+                    }
+                };
+                self.update(&other, merge);
+            }
+            self.unmerged = self.uncalled.len();
+        }
+        self.update(channel, |outgoing| {
+            outgoing.flooded = last;
+            outgoing.spread.flooded += bytes + adopted;
+            outgoing.spread.own_uncalled += bytes;
+        });
+    }
+
+    /// Forgets the sequence numbers of released channels, for a new epoch.
+    pub(super) fn restart_released(&mut self) {
+        self.released.retain(|_, released| {
+            *released = Released { priority: released.priority, ..Released::default() };
+            released.priority != Priority::Normal
+        });
+    }
+
+    /// Channels of this join, released ones included.
+    pub(super) fn used(&self) -> usize {
+        self.channels.len() + self.released.len()
+    }
+
+    /// One of the positions of a channel. In a released channel they are all equal.
+    pub(super) fn position(
+        &self,
+        channel: &ChannelName,
+        of: impl Fn(&Outgoing) -> Sequence,
+    ) -> Option<Sequence> {
+        self.channels
+            .get(channel)
+            .map(of)
+            .or_else(|| self.released.get(channel).map(|released| released.last))
+    }
+
+    /// The last accepted message of every channel.
+    pub(super) fn accepted(&self) -> impl Iterator<Item = (&ChannelName, Sequence)> {
+        let released = self.released.iter().map(|(channel, released)| (channel, released.last));
+        self.channels.iter().map(|(channel, outgoing)| (channel, outgoing.accepted)).chain(released)
+    }
+
+    pub(super) fn priority(&self, channel: &ChannelName) -> Priority {
+        let open = self.channels.get(channel).map(|outgoing| outgoing.priority);
+        open.or_else(|| self.released.get(channel).map(|released| released.priority)).unwrap_or_default()
+    }
+
+    /// Channels with messages that are uncommitted or unconfirmed.
+    pub(super) fn busy(&self) -> impl Iterator<Item = (&ChannelName, &Outgoing)> {
+        self.busy.iter().filter_map(|channel| self.channels.get_key_value(channel))
+    }
+
+    pub(super) fn uncommitted(&self) -> impl Iterator<Item = (&ChannelName, &Outgoing)> {
+        self.uncommitted.iter().filter_map(|channel| self.channels.get_key_value(channel))
+    }
+
+    /// Channels with sent bytes that no roll call has asked about.
+    pub(super) fn uncalled(&self) -> impl Iterator<Item = (&ChannelName, &Outgoing)> {
+        self.uncalled.iter().filter_map(|channel| self.channels.get_key_value(channel))
+    }
+
+    pub(super) const fn unconfirmed_bytes(&self) -> usize {
+        self.totals[0].0 + self.totals[1].0
+    }
+
+    /// Bytes that were sent and that some member lacks which keeps up, as far as is known.
+    pub(super) const fn unreached_bytes(&self) -> u64 {
+        self.totals[0].1 + self.totals[1].1
+    }
+
+    /// Bytes of the background that neighbors lack, and that members lack.
+    pub(super) const fn in_background(&self) -> (usize, u64) {
+        self.totals[Priority::Background as usize]
+    }
+
+    pub(super) fn all_committed(&self) -> bool {
+        self.uncommitted.is_empty()
+    }
+
+    /// Stops a debug build if a total or an index is wrong.
+    pub(super) fn check(&self) {
+        let (mut totals, mut sizes) = ([(0, 0); 2], [0; 4]);
+        for load in self.channels.values().map(Load::of) {
+            let total = &mut totals[load.priority as usize];
+            *total = (total.0 + load.unconfirmed, total.1 + load.unreached);
+            for (size, is) in sizes.iter_mut().zip([load.busy, load.idle, load.uncommitted, load.uncalled]) {
+                *size += usize::from(is);
+            }
+        }
+        debug_assert_eq!(totals, self.totals);
+        debug_assert_eq!(
+            sizes,
+            [&self.busy, &self.idle, &self.uncommitted, &self.uncalled].map(BTreeSet::len)
+        );
+    }
+}
+
+impl Publisher {
+    /// Changes a channel that [`Publishing::check_room`] allows. An idle one is released if it needs room.
+    pub(super) fn use_channel(
+        &mut self,
+        env: &mut Env<'_>,
+        channel: &ChannelName,
+        number: impl FnOnce(&mut Outgoing) -> Sequence,
+    ) -> Sequence {
+        let publishing = &mut self.publishing;
+        if !publishing.channels.contains_key(channel) {
+            if publishing.channels.len() >= env.cx.config.active_channels()
+                && let Some(idle) = publishing.idle.first().cloned()
+            {
+                let load = publishing.release(&idle);
+                publishing.orphaned[load.priority as usize] += load.unreached;
+                env.broadcast.forget_acked(&idle);
+            }
+            publishing.open(channel);
+        }
+        let number = |outgoing: &mut Outgoing| {
+            outgoing.idle_sweeps = 0;
+            number(outgoing)
+        };
+        publishing.update(channel, number).unwrap_or_default()
+    }
+
+    /// Releases the channels that have been idle for a minute.
+    pub(crate) fn release_idle(&mut self, env: &mut Env<'_>) {
+        for channel in self.publishing.idle.clone() {
+            let Some(outgoing) = self.publishing.channels.get_mut(&channel) else { continue };
+            outgoing.idle_sweeps = outgoing.idle_sweeps.saturating_add(1);
+            if outgoing.idle_sweeps > IDLE_SWEEPS && outgoing.spread.reached == outgoing.spread.called {
+                self.publishing.release(&channel);
+                env.broadcast.forget_acked(&channel);
+            }
+        }
+        self.tell_ready(env);
+    }
+}
