@@ -117,3 +117,8 @@ pub use windows::is_public;
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+/// Runs the example of the single-crate guide.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/single-crates.md")]
+struct SingleCrates;

@@ -39,3 +39,13 @@ pub fn dressed(mut join: Join) -> Join {
 pub fn typed() -> Lines<BufReader<Stdin>> {
     BufReader::new(stdin()).lines()
 }
+
+/// Runs the example of the getting-started guide.
+#[cfg(doctest)]
+#[doc = include_str!("../../../../docs/getting-started.md")]
+struct GettingStarted;
+
+/// Runs the example of the resolver guide.
+#[cfg(doctest)]
+#[doc = include_str!("../../../../docs/custom-resolver.md")]
+struct CustomResolver;
