@@ -51,7 +51,7 @@ usage: cargo xtask COMMAND
                                  target; --keep adds what was found to crates/fuzz/corpora
   sim SCENARIO [OPTIONS]         thousands of nodes in virtual time; `sim --list` names the
                                  scenarios, `sim --help` the options; --debug first: with assertions
-  sim suite [--quick]            the whole table of docs/simulation.md, continued where it stopped
+  sim suite [--quick]            all scenarios, resumable; writes its report to target/sim/
   netlab [pairs|meshes|wan|congestion] [FILTER]
                                  NATs, firewalls and lossy links in network namespaces; prints a table.
                                  Needs Linux, root, iproute2 and nftables

@@ -27,7 +27,7 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run the whole table and write docs/simulation.md. What was run before with the same code is
+    /// Run the whole table and write target/sim/report.md. What was run before with the same code is
     /// not run again.
     Suite(SuiteOptions),
     /// Run one seed and print its outcome as JSON: what the others are made of.

@@ -145,8 +145,7 @@ fn tell(
     options: &SuiteOptions,
 ) -> Result<Verdict, Failure> {
     let mut empty = Vec::new();
-    let document_file =
-        if record { root().join("docs/simulation.md") } else { options.store.join("quick.md") };
+    let document_file = options.store.join(if record { "report.md" } else { "quick.md" });
     let pictures = document_file.with_extension("");
     for (index, row) in rows.iter().enumerate() {
         let outcomes: Vec<Outcome> =
@@ -171,7 +170,7 @@ fn tell(
         page.sections.push(Section { scenario, report, seeds, note, picture });
     }
     if record && !empty.is_empty() {
-        println!("docs/simulation.md is as it was: nothing was run of {}", empty.join(", "));
+        println!("{} was not written: no runs of {}", document_file.display(), empty.join(", "));
         return Ok(Verdict::Failed);
     }
     write(&document_file, &document(&page))?;
