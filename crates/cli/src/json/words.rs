@@ -125,7 +125,9 @@ pub(crate) const fn publish_reason_word(error: &PublishError) -> &'static str {
         PublishError::Rejected(PublishRejection::Busy) => "busy",
         PublishError::Rejected(PublishRejection::KeyTooLong { .. }) => "key_too_long",
         PublishError::Rejected(PublishRejection::TooManyHops { .. }) => "too_many_hops",
-        PublishError::Rejected(PublishRejection::TooManyChannels(_)) => "too_many_channels",
+        PublishError::Rejected(
+            PublishRejection::TooManyChannels(_) | PublishRejection::ChannelsExhausted(_),
+        ) => "too_many_channels",
         PublishError::Rejected(PublishRejection::Leaving) => "leaving",
         PublishError::OutboxFull { .. } => "outbox_full",
         PublishError::Store(_) => "store",

@@ -22,7 +22,7 @@ use crate::driver::host::Host;
 use crate::driver::replay::{FrameReader, SessionError, connect, write_frames};
 use crate::types::{Left, PublishError, StoredError};
 
-/// Most streams that one session watches: as many as a node follows by default.
+/// Most streams that one session watches: as many as may be busy by default.
 pub(super) const WATCHED_MAX: usize = 16_384;
 
 /// Most ranges remembered per stream and store. Beyond, only its last report counts.
