@@ -18,6 +18,8 @@ pub enum IncompleteReason {
     HistoryTruncated,
     /// The channel name is invalid, so nothing can be received.
     InvalidChannel,
+    /// The subscription ended while its history was being replayed. Its cursor is accurate.
+    HistoryInterrupted,
 }
 
 impl IncompleteReason {
@@ -31,6 +33,7 @@ impl IncompleteReason {
             Self::HistoryUnanswered => "history_unanswered",
             Self::HistoryTruncated => "history_truncated",
             Self::InvalidChannel => "invalid_channel",
+            Self::HistoryInterrupted => "history_interrupted",
         }
     }
 }
@@ -44,6 +47,7 @@ impl fmt::Display for IncompleteReason {
             Self::HistoryUnanswered => "the history request was not answered",
             Self::HistoryTruncated => "the history has more publishers or keys than members keep",
             Self::InvalidChannel => "the channel name is invalid",
+            Self::HistoryInterrupted => "the subscription ended before all history was read",
         })
     }
 }

@@ -33,7 +33,8 @@ pub struct Answer {
 
 #[derive(Debug)]
 enum Rest {
-    List { query: ReplayQuery, last: Option<HashMap<StreamId, Start>>, after: Option<StreamId> },
+    Choose { query: ReplayQuery, count: u32, last: Last },
+    List { query: ReplayQuery, starts: HashMap<StreamId, Start>, after: Option<StreamId> },
     Values { query: ReplayQuery, after: Option<ValueKey> },
     Read(Merge),
 }
@@ -42,11 +43,12 @@ impl Answer {
     /// Lists streams.
     #[must_use]
     pub fn list(query: ReplayQuery) -> Self {
-        Self {
-            channels: query.channels.clone(),
-            end: None,
-            rest: Rest::List { query, last: None, after: None },
-        }
+        let channels = query.channels.clone();
+        let rest = match query.window {
+            Window::Last(count @ 1..) => Rest::Choose { query, count, last: Last::default() },
+            _ => Rest::List { query, starts: HashMap::new(), after: None },
+        };
+        Self { channels, end: None, rest }
     }
 
     /// Gives the latest values, by channel and key.
@@ -78,18 +80,20 @@ impl Answer {
         };
         let mut frames = Vec::new();
         let more = match &mut self.rest {
-            Rest::List { query, last, after } => {
-                if let (Window::Last(count), None) = (query.window, &last) {
-                    *last = choose_last(log, query, count)?;
-                    if last.is_none() {
-                        query.window = Window::Since(0);
-                    }
+            Rest::Choose { query, count, last } => {
+                if let Some(window) = last.step(log, query, *count)? {
+                    let (query, starts) =
+                        (ReplayQuery { window, ..query.clone() }, std::mem::take(&mut last.starts));
+                    self.rest = Rest::List { query, starts, after: None };
                 }
+                true
+            }
+            Rest::List { query, starts, after } => {
                 let page = log.streams(query, after.as_ref())?;
                 for mut listed in page.items {
                     listed.start = match query.window {
                         Window::Since(ms) => start_since(log, &listed, ms)?,
-                        Window::Last(_) => last.as_ref().and_then(|last| last.get(&listed.stream)).copied(),
+                        Window::Last(_) => starts.get(&listed.stream).copied(),
                     };
                     frames.push(ReplayReply::Listed(listed));
                 }
@@ -134,43 +138,63 @@ fn start_since(log: &(impl Log + ?Sized), listed: &Listed, ms: u64) -> Result<Op
     Ok(found)
 }
 
-/// Where the newest `count` messages of all selected streams begin. `None` if they are in too many streams,
-/// and everything is offered instead.
-fn choose_last(
-    log: &(impl Log + ?Sized),
-    query: &ReplayQuery,
-    count: u32,
-) -> Result<Option<HashMap<StreamId, Start>>, StoreError> {
-    let (mut candidates, mut after, mut dropped) = (BinaryHeap::new(), None, false);
-    loop {
-        let page = log.streams(query, after.as_ref())?;
-        for listed in page.items {
-            candidates.extend(listed.held.last().map(|last| Reverse((listed.last_ms, listed.stream, last))));
-            if candidates.len() > CANDIDATES_MAX.min(count as usize) {
-                dropped = candidates.pop().is_some();
+/// The choice of the newest messages of all selected streams, made a page's worth at a time.
+#[derive(Debug, Default)]
+struct Last {
+    /// Streams with the time and the end of their last batch, the oldest on top, while they are listed.
+    candidates: BinaryHeap<Reverse<(u64, StreamId, Sequence)>>,
+    after: Option<StreamId>,
+    /// Messages in all streams.
+    total: u64,
+    /// From the end of the listing on: the newest batch of each candidate that is not chosen yet.
+    newest: Option<BinaryHeap<(u64, StreamId, Sequence)>>,
+    chosen: u64,
+    starts: HashMap<StreamId, Start>,
+}
+
+impl Last {
+    /// Returns the window to list with, once the choice is made.
+    fn step(
+        &mut self,
+        log: &(impl Log + ?Sized),
+        query: &ReplayQuery,
+        count: u32,
+    ) -> Result<Option<Window>, StoreError> {
+        let Some(newest) = &mut self.newest else {
+            let page = log.streams(query, self.after.as_ref())?;
+            for listed in page.items {
+                let lengths = listed.held.ranges().map(|(first, last)| last.get() - first.get() + 1);
+                self.total = lengths.fold(self.total, u64::saturating_add);
+                self.candidates
+                    .extend(listed.held.last().map(|last| Reverse((listed.last_ms, listed.stream, last))));
+                if self.candidates.len() > CANDIDATES_MAX.min(count as usize) {
+                    self.candidates.pop();
+                }
+            }
+            self.after = page.next;
+            if self.after.is_none() {
+                self.newest = Some(self.candidates.drain().map(|Reverse(candidate)| candidate).collect());
+            }
+            return Ok((self.after.is_none() && self.total <= u64::from(count)).then_some(Window::Since(0)));
+        };
+        for _ in 0..PAGE_ENTRIES {
+            let left = u64::from(count) - self.chosen;
+            let Some((_, stream, through)) = newest.pop().filter(|_| left > 0) else {
+                // With messages in more streams than are remembered, everything is offered instead.
+                let overflowed = self.starts.len() == CANDIDATES_MAX && count as usize > CANDIDATES_MAX;
+                return Ok(Some(if overflowed { Window::Since(0) } else { query.window }));
+            };
+            let Some(head) = log.at_or_before(&stream, through)? else { continue };
+            let length = head.last.get() - head.first.get() + 1;
+            self.chosen += left.min(length);
+            self.starts
+                .insert(stream.clone(), (head.first.plus(length.saturating_sub(left)), head.published_ms));
+            if let Some(earlier) = log.at_or_before(&stream, head.first.previous())? {
+                newest.push((earlier.published_ms, stream, earlier.last));
             }
         }
-        after = page.next;
-        if after.is_none() {
-            break;
-        }
+        Ok(None)
     }
-    let mut newest: BinaryHeap<_> = candidates.into_iter().map(|Reverse(candidate)| candidate).collect();
-    let (mut starts, mut left) = (HashMap::new(), u64::from(count));
-    while left > 0
-        && let Some((_, stream, through)) = newest.pop()
-    {
-        let Some(head) = log.at_or_before(&stream, through)? else { continue };
-        let taken = left.min(head.last.get() - head.first.get() + 1);
-        left -= taken;
-        let first = head.first.plus(head.last.get() - head.first.get() + 1 - taken);
-        starts.insert(stream.clone(), (first, head.published_ms));
-        if let Some(earlier) = log.at_or_before(&stream, head.first.previous())? {
-            newest.push((earlier.published_ms, stream, earlier.last));
-        }
-    }
-    let overflowed = dropped && starts.len() == CANDIDATES_MAX && count as usize > CANDIDATES_MAX;
-    Ok((!overflowed).then_some(starts))
 }
 
 /// A k-way merge of ranges. Those of one publisher and channel form a chain, which has one head at a time.

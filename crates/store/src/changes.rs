@@ -19,6 +19,8 @@ pub struct Changes {
     pub(crate) revocations: Vec<Revocation>,
     /// `None` removes the entry.
     pub(crate) outbox: BTreeMap<u64, Option<OutboxEntry>>,
+    /// Applied after `outbox`.
+    pub(crate) marks: BTreeMap<u64, Option<(NodeId, Epoch, Sequence)>>,
 }
 
 impl Changes {
@@ -48,9 +50,15 @@ impl Changes {
         self.outbox.insert(id, Some(entry));
     }
 
+    /// Replaces the [`sent_as`](OutboxEntry::sent_as) of an outbox entry, if there is one.
+    pub fn mark_outbox(&mut self, id: u64, sent_as: Option<(NodeId, Epoch, Sequence)>) {
+        self.marks.insert(id, sent_as);
+    }
+
     /// Removes an outbox entry.
     pub fn remove_outbox(&mut self, id: u64) {
         self.outbox.insert(id, None);
+        self.marks.remove(&id);
     }
 
     /// Whether there is nothing to write.
@@ -60,11 +68,13 @@ impl Changes {
             && self.values.is_empty()
             && self.revocations.is_empty()
             && self.outbox.is_empty()
+            && self.marks.is_empty()
     }
 
-    /// Takes over what nobody would submit again after a failed commit: revocations and removals.
+    /// Takes over what nobody would submit again after a failed commit: revocations, marks and removals.
     pub fn carry_over(&mut self, failed: &Self) {
         self.revocations.extend(&failed.revocations);
+        failed.marks.iter().for_each(|(id, mark)| _ = self.marks.entry(*id).or_insert(*mark));
         self.outbox
             .extend(failed.outbox.iter().filter(|(_, entry)| entry.is_none()).map(|(id, _)| (*id, None)));
     }

@@ -23,10 +23,7 @@ impl Log for Store {
         Ok(ReplayEnd {
             store: Some(self.id()),
             revision: meta.revision,
-            archived: match channels {
-                Channels::One(channel) => self.rules().keeps(channel),
-                Channels::All | Channels::Matching(_) => !self.rules().is_empty(),
-            },
+            archived: self.rules().channels().any(|kept| kept.covers(channels)),
             truncated: meta.lost_values.iter().any(lost),
         })
     }

@@ -13,7 +13,7 @@ use peerchannel_wire::{Batch, Listed, LoggedBatch, PublisherRecord, Sequence, St
 use prost::Message as _;
 use redb::{ReadableTable as _, Table, TableDefinition, WriteTransaction};
 
-use crate::changes::{Changes, Committed};
+use crate::changes::{Changes, Committed, OutboxEntry};
 use crate::error::Fault;
 use crate::log::ValueStamp;
 use crate::rules::{Pool, Rules};
@@ -60,6 +60,13 @@ pub(crate) fn apply(
         if let Some(old) = old {
             meta.outbox_bytes = meta.outbox_bytes.saturating_sub(OutboxRow::parse(old.value())?.cost());
         }
+    }
+    for (id, sent_as) in &changes.marks {
+        let Some(entry) = outbox.get(id)?.map(|row| OutboxRow::parse(row.value())).transpose()? else {
+            continue;
+        };
+        outbox
+            .insert(id, &OutboxRow::new(&OutboxEntry { sent_as: *sent_as, ..entry }).encode_to_vec()[..])?;
     }
     let mut revocations = transaction.open_table(schema::REVOCATIONS)?;
     for revocation in &changes.revocations {

@@ -12,7 +12,7 @@ use thiserror::Error;
 use crate::error::{DecodeError, limit};
 use crate::generated as proto;
 use crate::id::{Epoch, NodeId, Sequence};
-use crate::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
+use crate::limits::{CURSOR_STREAMS_MAX, SEQUENCE_MAX, WIDE_CURSOR_STREAMS_MAX};
 use crate::name::ChannelName;
 use crate::stream::channel;
 
@@ -21,6 +21,10 @@ const VERSION: u32 = 1;
 /// The same encoding with more streams than version 1 allows.
 const WIDE_VERSION: u32 = 2;
 const CHECKSUM_LEN: usize = 4;
+
+/// A position that is a flag, so that the format stays. No node has this key, and no stream is younger.
+const ARCHIVE_MARK: (NodeId, Epoch) =
+    (NodeId::from_bytes([0; 32]), Epoch::new(SEQUENCE_MAX).expect("the limit itself"));
 
 /// How far the messages of a channel, or of the channels that match a pattern, were read.
 ///
@@ -65,6 +69,17 @@ impl Cursor {
             return origin;
         }
         NodeId::from_bytes(blake3::keyed_hash(origin.as_bytes(), channel.as_str().as_bytes()).into())
+    }
+
+    /// Whether it was last used with an archive, which may then be the only one to know what it missed.
+    #[must_use]
+    pub fn relies_on_archive(&self) -> bool {
+        self.positions.contains_key(&ARCHIVE_MARK)
+    }
+
+    /// Makes [`relies_on_archive`](Self::relies_on_archive) true.
+    pub fn rely_on_archive(&mut self) {
+        self.positions.insert(ARCHIVE_MARK, Sequence::ZERO.next());
     }
 
     /// The cursor as bytes, for a database or a file.

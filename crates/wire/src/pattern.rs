@@ -127,6 +127,23 @@ impl Channels {
         }
     }
 
+    /// Whether every channel of another selection is selected.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::All, _) => true,
+            (_, Self::One(channel)) => self.contains(channel),
+            // The other one is read as a name, whose `#` only a `#` at or before its level matches.
+            (Self::Matching(wide), Self::Matching(narrow)) => {
+                let hash_level =
+                    |pattern: &ChannelPattern| pattern.as_str().split('/').position(|level| level == "#");
+                wide.matches(narrow.as_name())
+                    && hash_level(narrow).is_none_or(|at| hash_level(wide).is_some_and(|own| own <= at))
+            }
+            _ => false,
+        }
+    }
+
     /// What all selected names begin with, to narrow a search in sorted names.
     #[must_use]
     pub fn prefix(&self) -> &str {
@@ -166,6 +183,17 @@ mod tests {
         check("#", &["a", "/", "a/$b"], &["$sys/a"]);
         check("$sys/#", &["$sys/a"], &["sys/a"]);
         check("a/b", &["a/b"], &["a/b/", "a"]);
+    }
+
+    #[test]
+    fn a_pattern_covers_another_if_it_matches_all_of_its_channels() {
+        let covers = |a: &str, b: &str| {
+            Channels::Matching(a.parse().unwrap()).covers(&Channels::Matching(b.parse().unwrap()))
+        };
+        assert!(covers("a/#", "a/+/b") && covers("a/#", "a/#") && covers("#", "a/#") && covers("+/+", "a/+"));
+        assert!(
+            !covers("a/+", "a/#") && !covers("a/b", "a/+") && !covers("a/#", "#") && !covers("a/+/#", "a/#")
+        );
     }
 
     #[test]

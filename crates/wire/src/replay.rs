@@ -189,7 +189,7 @@ pub struct ReplayEnd {
     pub store: Option<NonZeroU64>,
     /// The store's revision when the answer began.
     pub revision: u64,
-    /// The store keeps some of the requested channels.
+    /// The store keeps all of the requested channels.
     pub archived: bool,
     /// Latest values were evicted.
     pub truncated: bool,

@@ -89,16 +89,14 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         // What does not leave the outbox now is looked at again by the next run.
         let _ = timeout(args.timeout, mesh.flush_outbox()).await;
     }
+    let kept = mesh.store_usage().await.ok().flatten().map_or(0, |usage| usage.outbox_messages);
     session::leave(&mesh).await;
     ledger.settle();
-    let kept = if has_store {
-        "\n  they stay in the outbox, and the next run with this --store sends them"
-    } else {
-        ""
-    };
-    let has_open = !ledger.outstanding.is_empty();
     ledger.report(why, lane).map_err(|failure| match failure {
-        Failure::Runtime(text) if has_open => Failure::Runtime(text + kept),
+        Failure::Runtime(text) if kept > 0 => Failure::Runtime(format!(
+            "{text}\n  the outbox holds {}, for the next run with this --store",
+            count(kept)
+        )),
         failure => failure,
     })
 }

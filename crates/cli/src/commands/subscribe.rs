@@ -4,7 +4,7 @@ mod place;
 
 use std::time::Duration;
 
-use peerchannel::{Channels, History, Incoming, Mesh, Subscription};
+use peerchannel::{Channels, History, Incoming, IncompleteReason, Mesh, Subscription};
 
 use self::place::Place;
 use crate::args::{Settings, SubscribeArgs};
@@ -183,6 +183,12 @@ impl Printer {
                 return Ok(());
             }
             let Some(incoming) = self.next().await? else { return Ok(()) };
+            // The next run goes on from the cursor.
+            if self.place.is_some()
+                && matches!(&incoming, Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryInterrupted)
+            {
+                continue;
+            }
             self.printed += u64::from(matches!(incoming, Incoming::Message(_)));
             self.losses.note(&incoming);
             self.unwritten = Some(self.text(incoming));

@@ -49,3 +49,8 @@ struct GettingStarted;
 #[cfg(doctest)]
 #[doc = include_str!("../../../../docs/custom-resolver.md")]
 struct CustomResolver;
+
+/// Compiles the example of the guide to durable channels.
+#[cfg(doctest)]
+#[doc = include_str!("../../../../docs/durable-channels.md")]
+struct DurableChannels;

@@ -52,6 +52,14 @@ impl Reader {
         reader
     }
 
+    /// Notes that only another member's word supports the position of a stream: should one of its earlier
+    /// messages come all the same, it is news.
+    pub fn doubt(&mut self, origin: NodeId, epoch: Epoch) {
+        if self.cursor.positions.contains_key(&(origin, epoch)) {
+            self.before_gap.insert((origin, epoch), Sequence::ZERO);
+        }
+    }
+
     /// Keeps a wide cursor small: streams that were idle for a day count as read by their time instead.
     /// Call it only when all history was read. `now_ms` gives the time in ms since 1970.
     pub fn compact(&mut self, now_ms: impl FnOnce() -> u64) {

@@ -121,7 +121,8 @@ impl Mesh {
     }
 
     /// Waits until the [outbox](Join::store) is empty: a custodian has each of its messages, and so has an
-    /// archive if the mesh has one for the channel. Returns at once without a store. Cancel safe.
+    /// archive if the mesh has one for the channel. Returns at once without a store. Messages that have to
+    /// wait for a later run are not waited for; [`store_usage`](Self::store_usage) counts them. Cancel safe.
     ///
     /// # Errors
     /// [`Left`]. What is left in the outbox is sent by the next run.

@@ -1,8 +1,11 @@
 //! The driver's end of one message subscription: its queue, and the backlog behind a lossless one.
 
+use std::sync::Weak;
+
 use peerchannel_mesh::PastItem;
 use peerchannel_wire::{Sequence, StreamId, StreamRange};
 
+use super::arrivals::Arrivals;
 use super::backlog::{Backlog, all_gone};
 use super::items::Messages;
 use super::queue::{QueueSender, Queued};
@@ -30,15 +33,24 @@ impl<T: Queued> Sink<T> for QueueSender<T> {
 pub(crate) struct Feed {
     queue: QueueSender<Incoming>,
     backlog: Backlog,
+    // Keeps the feed open for as long as somebody holds it, also after the queue has ended.
+    arrivals: Weak<Arrivals>,
 }
 
 impl Feed {
-    pub(crate) fn new(queue: QueueSender<Incoming>) -> Self {
-        Self { queue, backlog: Backlog::default() }
+    pub(crate) fn new(queue: QueueSender<Incoming>, arrivals: Weak<Arrivals>) -> Self {
+        Self { queue, backlog: Backlog::default(), arrivals }
     }
 
     /// Like [`Sink::send`], for a batch.
     pub(crate) fn send_batch(&mut self, messages: Messages) -> bool {
+        if let Some(arrivals) = self.arrivals.upgrade() {
+            let (stream, first) = messages.first();
+            arrivals.note_message(stream, first);
+            if !self.queue.is_open() {
+                return true;
+            }
+        }
         self.queue.offer_run(messages).map_or_else(|messages| self.send(messages.collect()), |()| true)
     }
 
@@ -68,7 +80,11 @@ impl Feed {
 
 impl Sink<Incoming> for Feed {
     fn send(&mut self, items: Vec<Incoming>) -> bool {
-        let Some(rest) = self.queue.offer(items) else { return false };
+        let arrivals = self.arrivals.upgrade();
+        if let Some(arrivals) = &arrivals {
+            items.iter().for_each(|item| arrivals.note(item));
+        }
+        let Some(rest) = self.queue.offer(items) else { return arrivals.is_some() };
         let before = (self.backlog.is_empty(), self.backlog.positions().len());
         rest.for_each(|item| self.backlog.push(item));
         if before != (self.backlog.is_empty(), self.backlog.positions().len()) {
@@ -78,7 +94,7 @@ impl Sink<Incoming> for Feed {
     }
 
     fn is_open(&self) -> bool {
-        self.queue.is_open()
+        self.queue.is_open() || self.arrivals.strong_count() > 0
     }
 }
 

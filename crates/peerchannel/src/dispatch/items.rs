@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use peerchannel_mesh::{Deliveries, GapReason, Reader};
-use peerchannel_wire::{ChannelName, MemberName, Sequence};
+use peerchannel_wire::{ChannelName, MemberName, Sequence, StreamId};
 
 use super::queue::Queued;
 use super::runs::Run;
@@ -22,6 +22,10 @@ pub(crate) struct Messages {
 impl Messages {
     pub(crate) const fn new(deliveries: Deliveries, name: MemberName) -> Self {
         Self { deliveries, name }
+    }
+
+    pub(super) fn first(&self) -> (StreamId, Sequence) {
+        (self.deliveries.stream().clone(), self.deliveries.batch().first())
     }
 
     pub(super) const fn channel(&self) -> &ChannelName {

@@ -8,6 +8,7 @@
 //! * Every queue and backlog is bounded. A reader is told how many items were dropped.
 //! * Items leave a subscription in the order in which they were delivered to it.
 
+mod arrivals;
 mod backlog;
 mod feed;
 mod items;
@@ -16,6 +17,7 @@ mod queue;
 mod registry;
 mod runs;
 
+pub(crate) use self::arrivals::Arrivals;
 pub(crate) use self::items::Messages;
 pub(crate) use self::prelude::{Next, Prelude, PreludeSender, Step, prelude};
 pub(crate) use self::queue::{Beginning, QueueLimits, QueueReceiver};

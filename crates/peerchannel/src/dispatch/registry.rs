@@ -6,7 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use peerchannel_mesh::{Interest, PastItem};
@@ -14,6 +14,7 @@ use peerchannel_wire::{ChannelName, ChannelPattern, Channels, NodeId, Sequence, 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::arrivals::Arrivals;
 use super::feed::{Feed, Sink};
 use super::items::Messages;
 use super::queue::{Beginning, QueueLimits, QueueReceiver, QueueSender, Queued as _, queue};
@@ -85,20 +86,20 @@ impl Registry {
         if let Some(early) = subscribed.early() {
             early.hand_over(channels, &sender);
         }
-        self.add_feed(&mut subscribed, channels, sender);
+        self.add_feed(&mut subscribed, channels, Feed::new(sender, Weak::new()));
         receiver
     }
 
     /// The same without what was delivered right after the join.
     pub(crate) fn messages_from_now(&self, channels: &Channels, largest: usize) -> QueueReceiver<Incoming> {
         let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
-        self.add_feed(&mut self.lock(), channels, sender);
+        self.add_feed(&mut self.lock(), channels, Feed::new(sender, Weak::new()));
         receiver
     }
 
-    fn add_feed(&self, subscribed: &mut Subscribers, channels: &Channels, sender: QueueSender<Incoming>) {
+    fn add_feed(&self, subscribed: &mut Subscribers, channels: &Channels, feed: Feed) {
         if !subscribed.closed {
-            add(subscribed.list_of(channels), Feed::new(sender));
+            add(subscribed.list_of(channels), feed);
             self.interest_may_differ();
         }
     }
@@ -113,10 +114,11 @@ impl Registry {
         &self,
         channels: &Channels,
         largest: usize,
+        arrivals: &Arc<Arrivals>,
     ) -> (Beginning<Incoming>, QueueReceiver<Incoming>) {
         let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
         let beginning = sender.hold();
-        self.add_feed(&mut self.lock(), channels, sender);
+        self.add_feed(&mut self.lock(), channels, Feed::new(sender, Arc::downgrade(arrivals)));
         (beginning, receiver)
     }
 

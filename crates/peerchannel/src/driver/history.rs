@@ -55,7 +55,8 @@ impl Driver {
             Channels::Matching(pattern) => pattern.as_name().clone(),
             Channels::All => return,
         };
-        let (beginning, receiver) = self.registry.messages_after(&channels, largest);
+        let arrivals = Arc::default();
+        let (beginning, receiver) = self.registry.messages_after(&channels, largest, &arrivals);
         if lossless {
             self.registry.make_lossless(&receiver);
         }
@@ -63,11 +64,11 @@ impl Driver {
             beginning.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         }
         let ((output, prelude), start) = (prelude(largest), Arc::default());
-        let is_wide =
-            matches!(&history, History::From(cursor) if cursor.positions.len() > CURSOR_STREAMS_MAX);
+        let needs_replay = matches!(&history, History::From(cursor)
+            if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
         let for_core =
-            matches!(channels, Channels::One(_)) && !is_wide && !self.durable.host().knows_archive();
-        let began = Began { channels, name, history, wall_ms: wall_ms() };
+            matches!(channels, Channels::One(_)) && !needs_replay && !self.durable.host().knows_archive();
+        let began = Began { channels, name, history, wall_ms: wall_ms(), arrivals };
         let waiting = Waiting { began, output, beginning, start: Arc::clone(&start), reports: Vec::new() };
         if for_core {
             let (Began { name, history, .. }, most) = (&waiting.began, self.registry.history_bytes());
@@ -94,8 +95,9 @@ impl Driver {
             self.durable.replay_turns().clone(),
             waiting.began,
             waiting.output,
+            waiting.beginning,
         );
-        self.spawn_background(replay.run(waiting.beginning));
+        self.spawn_background(replay.run());
     }
 
     pub(super) fn tell_history(&mut self, token: u64, past: Past) {

@@ -72,6 +72,10 @@ impl Host {
         self.with(|core, _| core.neighbors().map(|neighbor| neighbor.node).collect()).unwrap_or_default()
     }
 
+    pub(super) fn knows_members(&self) -> bool {
+        self.readiness.borrow().members_known
+    }
+
     /// Waits until this node knows the members and where the streams stand. Cancel safe.
     pub(super) async fn settled(&self) -> Result<(), Left> {
         // The core has no event for the second, which follows the first neighbor within moments.
@@ -79,7 +83,7 @@ impl Host {
         // A neighbor of release 0.1.0 may never complete the table of members.
         const POLLS_FOR_MEMBERS: u32 = 200;
         for polls in 0.. {
-            let members_known = self.readiness.borrow().members_known || polls >= POLLS_FOR_MEMBERS;
+            let members_known = self.knows_members() || polls >= POLLS_FOR_MEMBERS;
             if members_known && self.with(|core, _| core.knows_baseline())? {
                 break;
             }

@@ -1853,7 +1853,7 @@ pub struct ReplayEnd {
     /// The store's revision when the answer began.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// The store keeps some of the requested channels.
+    /// The store keeps all of the requested channels.
     #[prost(bool, tag = "3")]
     pub archived: bool,
     /// Latest values were evicted.

@@ -36,6 +36,9 @@ pub(super) async fn run(
     session::leave(mesh).await;
     let failure = std::iter::from_fn(|| later_events.try_next()).find_map(|event| match event {
         MeshEvent::StoreFailed { error } => Some(error),
+        MeshEvent::Overloaded("outbox") => {
+            Some("the outbox was full, so messages were sent without it".to_owned())
+        }
         _ => None,
     });
     let published = count(accepted);

@@ -106,7 +106,9 @@ mod tests {
     fn a_place_in_another_channel_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("place");
-        let read = |mesh: &str, channel: &str| Place::read(file.clone(), mesh, channel);
+        let read = |mesh: &str, channel: &str| {
+            Place::read(file.clone(), mesh, &Channels::One(ChannelName::new(channel).unwrap()))
+        };
         assert!(read("kitchen", "chat").unwrap().cursor().is_none(), "there is no file yet");
         let place = read("kitchen", "chat").unwrap();
         let positions = std::collections::BTreeMap::new();

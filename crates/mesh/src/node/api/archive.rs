@@ -1,6 +1,8 @@
 //! The public methods for a driver that keeps messages on disk, or replays them from other members.
 
-use peerchannel_wire::{Batch, Body, ChannelName, Channels, LoggedBatch, Position, Sequence, StreamId};
+use peerchannel_wire::{
+    Batch, Body, ChannelName, Channels, LoggedBatch, NodeId, Position, Sequence, StreamId,
+};
 
 use crate::node::Node;
 use crate::policy::{FilterView, Origination, Verdict};
@@ -43,10 +45,16 @@ impl Node {
             .map(|(stream, contiguous)| Position { stream, contiguous })
     }
 
-    /// Whether messages of a stream have arrived as new ones, rather than as history.
+    /// Whether a node is a neighbor that keeps messages for others.
     #[must_use]
-    pub fn is_live(&self, stream: &StreamId) -> bool {
-        self.broadcast.streams().get(stream).is_some_and(|inbound| inbound.proven && !inbound.is_past)
+    pub fn is_custodian_neighbor(&self, node: NodeId) -> bool {
+        self.links.flooding().any(|link| link.peer == node && link.status.is_custodian())
+    }
+
+    /// Whether a filter or a ban applies to a stream.
+    #[must_use]
+    pub fn is_filtered(&self, stream: &StreamId) -> bool {
+        !self.policy.passes_all(stream)
     }
 
     /// The last own message of a channel in this epoch.

@@ -10,12 +10,13 @@
 //! # Invariants
 //! * Nothing is confirmed, here or to another member, before the store has synced it.
 //! * The driver never waits for the disk. A store that fails stops no live message.
-//! * Locks are taken in the order core, outbox, then receipts or writer, and none across an await.
+//! * Locks are taken in the order core, outbox or its releases, then receipts or writer, and none across an await.
 
 mod archive;
 mod outbox;
 mod pump;
 mod receipts;
+mod release;
 mod sync;
 mod writer;
 
@@ -35,6 +36,7 @@ pub(crate) use self::writer::Receipt;
 use self::writer::Writer;
 use super::host::Host;
 use super::replay::{FrameReader, SessionError, record_of};
+use super::shared::SharedCore;
 use crate::net::MemberStream;
 use crate::platform::blocking;
 use crate::types::{JoinError, StartError, StoreOptions};
@@ -97,7 +99,9 @@ impl Durable {
     /// What the driver runs, and aborts when the mesh is left.
     pub(super) fn tasks(&self) -> Vec<Task> {
         let (host, receipts) = (|| self.host.clone(), || self.receipts.clone());
-        let mut tasks: Vec<Task> = vec![Box::pin(receipts().collect(host()))];
+        let own =
+            self.local.as_ref().filter(|_| self.host.archive.is_some()).map(|local| local.writer.clone());
+        let mut tasks: Vec<Task> = vec![Box::pin(receipts().collect(host(), own))];
         if let Some(Local { writer, outbox, demands }) = &self.local {
             tasks.push(Box::pin(pump::run(host(), outbox.clone())));
             tasks.push(Box::pin(outbox.clone().release_continually(host(), receipts())));
@@ -118,19 +122,20 @@ impl Durable {
     /// Has what is left written, and fails whoever still waits.
     pub(super) fn close(&self) {
         if let Some(Local { writer, outbox, .. }) = &self.local {
-            outbox.release(&self.host, &self.receipts);
+            if self.host.knows_members() {
+                outbox.release(&self.host, &self.receipts);
+            }
             outbox.close();
             writer.close();
         }
     }
 
-    /// Queues the batches that the core has retained. Own ones follow when the outbox releases them.
+    /// Queues the batches that the core has retained.
     pub(super) fn archive_retained(&self, core: &mut Node) {
         let Some((local, store)) = self.local.as_ref().zip(self.host.archive.as_ref()) else { return };
         for logged in core.take_retained() {
-            let StreamId { origin, epoch, channel } = &logged.stream;
-            if (*origin, *epoch) != (self.host.info.node, core.epoch()) && store.rules().keeps(channel) {
-                let publisher = record_of(core, *origin);
+            if store.rules().keeps(&logged.stream.channel) {
+                let publisher = record_of(core, logged.stream.origin);
                 local.writer.append_live(logged, publisher, &self.host.registry);
             }
         }
@@ -148,6 +153,10 @@ impl Durable {
 
     pub(super) fn note_committed(&self, channel: ChannelName) {
         self.outbox().inspect(|outbox| outbox.note_committed(channel));
+    }
+
+    pub(super) fn note_rejoined(&self, core: &SharedCore) {
+        self.outbox().inspect(|outbox| outbox.note_rejoined(core));
     }
 
     pub(super) fn note_publish_ready(&self) {

@@ -8,7 +8,7 @@
 //! A queued message is synced before `publish` returns. A sent one is written behind, with the number that
 //! it was sent under, by which the next run asks the mesh whether to send it again.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,17 +17,17 @@ use bytes::Bytes;
 use peerchannel_mesh::{PublishError as Rejection, Published};
 use peerchannel_store::{OutboxEntry, Usage};
 use peerchannel_wire::limits::KEY_MAX;
-use peerchannel_wire::{ChannelName, LoggedBatch, NodeId, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Sequence, StreamId};
 use tokio::sync::{Notify, RwLock, RwLockWriteGuard, watch};
 use tokio::time::sleep;
 
-use super::receipts::{REFRESH, Receipts, keeps};
+use super::receipts::{REFRESH, Receipts};
+use super::release::{Fate, Unreleased};
 use super::writer::{Receipt, Writer};
 use crate::driver::command::{Accepted, WhenBusy};
 use crate::driver::host::Host;
-use crate::driver::replay::record_of;
 use crate::driver::shared::SharedCore;
-use crate::types::{Left, PublishError};
+use crate::types::{Left, MeshEvent, PublishError};
 
 /// An online publisher waits for a queue of so many messages instead of joining it. Otherwise a steady one
 /// would keep it from ever running empty.
@@ -43,33 +43,29 @@ pub(crate) struct Outbox {
     /// The pump holds it for writing while the numbers on disk must come true.
     numbering: RwLock<()>,
     pump: Notify,
-    committed: Notify,
-    /// The queue or the whole outbox ran empty.
+    unreleased: Unreleased,
+    /// The queue got shorter, or nothing is pending.
     emptied: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct State {
     next_id: u64,
-    /// The cost of the entries that this run has yet to release.
+    /// The cost of all entries.
     bytes: u64,
+    /// How many of them this run is not done with.
+    pending: u64,
     /// The ids that the pump has not passed.
     queue: Range<u64>,
-    last_queued: Option<Receipt>,
+    /// Queued messages with their cost, until their write has ended; and the ids of those that failed.
+    writes: VecDeque<(u64, u64, Receipt)>,
+    failed: Vec<Range<u64>>,
     /// Those who hold a queued message, and when the ones that were dropped are forgotten.
     waiting: BTreeMap<u64, watch::Sender<Option<Accepted>>>,
     prune_at: usize,
-    sent: HashMap<ChannelName, VecDeque<Sent>>,
-    /// Channels in which something may be committed and not released.
-    releasable: HashSet<ChannelName>,
+    /// The application was told that messages are sent without being kept.
+    told_full: bool,
     closed: bool,
-}
-
-struct Sent {
-    id: u64,
-    cost: u64,
-    published: Published,
-    position: Sequence,
 }
 
 impl Outbox {
@@ -77,11 +73,20 @@ impl Outbox {
         let state = State {
             next_id: usage.outbox_next,
             bytes: usage.outbox_bytes,
+            pending: usage.outbox_messages,
             queue: 0..usage.outbox_next,
             ..State::default()
         };
-        let (pump, committed, emptied) = Default::default();
-        Self { writer, limit, state: Mutex::new(state), numbering: RwLock::new(()), pump, committed, emptied }
+        let (pump, unreleased, emptied) = Default::default();
+        Self {
+            writer,
+            limit,
+            state: Mutex::new(state),
+            numbering: RwLock::new(()),
+            pump,
+            unreleased,
+            emptied,
+        }
     }
 
     /// Queues a message, or has `live` publish it at once. Cancel safe.
@@ -93,14 +98,15 @@ impl Outbox {
         live: impl Future<Output = Result<Accepted, PublishError>>,
     ) -> Result<Accepted, PublishError> {
         let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.readiness.clone());
+        let mut failing = self.writer.failing();
         loop {
             let (queue, online) = (self.queue(), readiness.borrow_and_update().online);
-            if online && queue.is_empty() {
+            // Live messaging goes on without the store, ahead of the queue.
+            if online && (queue.is_empty() || *failing.borrow_and_update()) {
                 break;
             }
             if !online || queue.end - queue.start > SHORT_QUEUE || when_busy == WhenBusy::Fail {
                 match self.enqueue(host, entry.clone()).await {
-                    // Live messaging goes on without the store, ahead of the queue.
                     Err(PublishError::Store(_)) if online => break,
                     Err(PublishError::OutboxFull { .. }) if online && when_busy == WhenBusy::Wait => {}
                     result => return result,
@@ -108,6 +114,7 @@ impl Outbox {
             }
             tokio::select! {
                 _ = emptied.changed() => {}
+                _ = failing.changed() => {}
                 changed = readiness.changed() => changed.map_err(|_| Left)?,
             }
         }
@@ -119,8 +126,16 @@ impl Outbox {
         drop(numbering);
         match result {
             // The last neighbor was lost meanwhile.
-            Err(PublishError::Rejected(Rejection::HeldFull { .. })) => self.enqueue(host, entry).await,
+            Err(PublishError::Rejected(Rejection::HeldFull { .. } | Rejection::TooManyChannels(_)))
+                if !host.is_online() =>
+            {
+                self.enqueue(host, entry).await
+            }
             Ok(accepted) => {
+                let is_full = accepted.synced.is_none() && accepted.position > Sequence::ZERO;
+                if is_full && !std::mem::replace(&mut self.lock().told_full, true) {
+                    host.registry.event(MeshEvent::Overloaded("outbox"));
+                }
                 if let Some(receipt) = accepted.synced.as_ref().filter(|_| !host.is_online()) {
                     // The core holds it whatever the store says, so an error would invite a duplicate.
                     let _ = receipt.synced().await;
@@ -145,7 +160,7 @@ impl Outbox {
             channel: entry.channel.clone(),
         };
         let (sender, queued) = watch::channel(None);
-        let (id, receipt) = {
+        let receipt = {
             let mut state = self.lock();
             if state.closed {
                 return Err(Left.into());
@@ -158,10 +173,13 @@ impl Outbox {
             }
             state.waiting.insert(id, sender);
             let receipt = self.writer.submit(|changes| changes.put_outbox(id, entry));
-            (id, state.last_queued.insert(receipt).clone())
+            state.writes.push_back((id, cost, receipt.clone()));
+            receipt
         };
         self.wake_pump();
-        receipt.synced().await.inspect_err(|_| self.discard(id, cost))?;
+        let synced = receipt.synced().await;
+        self.settle_writes();
+        synced?;
         let published = Published { stream, sequence: Sequence::ZERO };
         Ok(Accepted { synced: Some(receipt), queued: Some(queued), ..Accepted::untracked(published) })
     }
@@ -172,27 +190,39 @@ impl Outbox {
         let sent_as =
             Some((stream.origin, stream.epoch, *sequence)).filter(|_| *sequence > Sequence::ZERO)?;
         let entry = OutboxEntry { channel: stream.channel.clone(), key, payload, sent_as: Some(sent_as) };
-        let mut state = self.lock();
-        let Some(id) = state.admit(entry.cost(), self.limit) else {
-            // This node's archive gets it from memory instead.
-            self.writer.demands().note_missed();
-            return None;
-        };
-        state.add_sent(id, entry.cost(), accepted);
+        let id = self.lock().admit(entry.cost(), self.limit)?;
+        self.unreleased.add(id, entry.cost(), accepted);
         Some(self.writer.submit(|changes| changes.put_outbox(id, entry)))
     }
 
-    /// Waits until every message is released, and that is on disk. Cancel safe.
+    /// Waits until this run is done with every message, and that is on disk. Cancel safe.
     pub(crate) async fn flushed(&self, host: &Host) -> Result<(), Left> {
         let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.readiness.clone());
-        tokio::select! {
-            biased;
-            _ = emptied.wait_for(|()| self.lock().bytes == 0) => {}
-            _ = readiness.wait_for(|_| false) => return Err(Left),
+        while self.lock().pending > 0 {
+            tokio::select! {
+                _ = emptied.changed() => {}
+                changed = readiness.changed() => changed.map_err(|_| Left)?,
+            }
         }
         // A failure is an event, and the removals are tried again.
         let _ = self.writer.submit(|_| {}).synced().await;
         Ok(())
+    }
+
+    /// Takes back the queued messages whose write has failed, whether or not their publishers still wait.
+    fn settle_writes(&self) {
+        let mut state = self.lock();
+        while let Some((id, cost, receipt)) =
+            state.writes.pop_front_if(|(.., receipt)| receipt.is_synced().is_some())
+        {
+            if receipt.is_synced() == Some(false) {
+                match state.failed.last_mut().filter(|failed| failed.end == id) {
+                    Some(failed) => failed.end += 1,
+                    None => state.failed.push(id..id + 1),
+                }
+                self.finish_locked(&mut state, id, cost, Fate::Removed);
+            }
+        }
     }
 
     // ---- for the pump ------------------------------------------------------
@@ -201,10 +231,18 @@ impl Outbox {
         self.lock().queue.clone()
     }
 
-    /// The queue, and the write that has to be awaited before all of it can be read.
-    pub(super) fn queue_and_write(&self) -> (Range<u64>, Option<Receipt>) {
-        let state = self.lock();
-        (state.queue.clone(), state.last_queued.clone())
+    /// The queue once all of it can be read, and its ids that are void although they may be on disk.
+    pub(super) async fn written_queue(&self) -> (Range<u64>, Vec<Range<u64>>) {
+        let (queue, write) = {
+            let state = self.lock();
+            (state.queue.clone(), state.writes.back().map(|(.., receipt)| receipt.clone()))
+        };
+        if let Some(write) = write {
+            // Its publisher is told of a failure.
+            let _ = write.synced().await;
+        }
+        self.settle_writes();
+        (queue, self.lock().failed.clone())
     }
 
     pub(super) async fn lock_numbering(&self) -> RwLockWriteGuard<'_, ()> {
@@ -213,40 +251,39 @@ impl Outbox {
 
     /// The core has accepted a queued message.
     pub(super) fn note_sent(&self, id: u64, cost: u64, accepted: &Accepted) {
-        let mut state = self.lock();
-        if let Some(waiting) = state.waiting.remove(&id) {
-            waiting.send_replace(Some(accepted.clone()));
-        }
+        let waiting = self.lock().waiting.remove(&id);
+        waiting.inspect(|waiting| _ = waiting.send_replace(Some(accepted.clone())));
         if accepted.position == Sequence::ZERO {
-            drop(state);
-            return self.discard(id, cost);
+            return self.finish(id, cost, Fate::Removed);
         }
-        state.add_sent(id, cost, accepted);
+        self.unreleased.add(id, cost, accepted);
         // Its commit may have been noted already.
-        state.releasable.insert(accepted.published.stream.channel.clone());
-        self.committed.notify_one();
+        self.note_committed(accepted.published.stream.channel.clone());
     }
 
     /// The pump is done with all ids below this one.
     pub(super) fn advance(&self, to: u64) {
         let mut state = self.lock();
         state.queue.start = state.queue.start.max(to);
-        if state.queue.is_empty() {
+        state.failed.retain(|failed| failed.end > to);
+        self.emptied.send_replace(());
+    }
+
+    /// This run is done with an entry.
+    pub(super) fn finish(&self, id: u64, cost: u64, fate: Fate) {
+        self.finish_locked(&mut self.lock(), id, cost, fate);
+    }
+
+    fn finish_locked(&self, state: &mut State, id: u64, cost: u64, fate: Fate) {
+        if fate == Fate::Removed {
+            self.writer.submit(|changes| changes.remove_outbox(id));
+            state.bytes = state.bytes.saturating_sub(cost);
+        }
+        state.waiting.remove(&id);
+        state.pending = state.pending.saturating_sub(1);
+        if state.pending == 0 {
             self.emptied.send_replace(());
         }
-    }
-
-    /// Removes an entry that is not to be sent.
-    pub(super) fn discard(&self, id: u64, cost: u64) {
-        self.writer.submit(|changes| changes.remove_outbox(id));
-        self.postpone(id, cost);
-    }
-
-    /// Leaves an entry to a later run.
-    pub(super) fn postpone(&self, id: u64, cost: u64) {
-        let mut state = self.lock();
-        state.waiting.remove(&id);
-        self.free(&mut state, cost);
     }
 
     pub(super) fn wake_pump(&self) {
@@ -265,78 +302,45 @@ impl Outbox {
     // ---- releasing ---------------------------------------------------------
 
     pub(super) fn note_committed(&self, channel: ChannelName) {
-        self.lock().releasable.insert(channel);
-        self.committed.notify_one();
+        self.unreleased.note_committed(channel);
+    }
+
+    /// The core has renumbered the uncommitted messages.
+    pub(super) fn note_rejoined(&self, core: &SharedCore) {
+        let located = self.unreleased.locate_all(core);
+        self.writer.submit(|changes| {
+            for (id, Published { stream, sequence }) in located {
+                changes.mark_outbox(id, Some((stream.origin, stream.epoch, sequence)));
+            }
+        });
     }
 
     pub(super) async fn release_continually(self: Arc<Self>, host: Arc<Host>, receipts: Arc<Receipts>) {
         let (mut reports, mut peers) = (receipts.reports(), host.peers.clone());
-        loop {
-            let awaits_archives = !self.lock().releasable.is_empty();
+        // Before that, the mesh seems to have no archive.
+        while host.settled().await.is_ok() {
+            self.release(&host, &receipts);
+            let awaits_archive = self.unreleased.awaits_archive();
             tokio::select! {
-                () = self.committed.notified() => {}
-                _ = reports.changed(), if awaits_archives => {}
-                _ = peers.changed(), if awaits_archives => {}
-                () = sleep(REFRESH), if awaits_archives => {}
+                () = self.unreleased.committed() => {}
+                _ = reports.changed(), if awaits_archive => {}
+                _ = peers.changed(), if awaits_archive => {}
+                () = sleep(REFRESH), if awaits_archive => {}
             }
             sleep(RELEASE_PAUSE).await;
-            self.release(&host, &receipts);
         }
     }
 
-    /// Removes what is committed and, if the mesh has an archive for it, on an archive's disk. Where that
-    /// archive is this node, the batch enters it in the same commit.
     pub(super) fn release(&self, host: &Host, receipts: &Receipts) {
-        let Ok(core) = host.core() else { return };
-        let archives: Vec<NodeId> = host.archives().into_iter().map(|(node, _)| node).collect();
-        let channels = std::mem::take(&mut self.lock().releasable);
-        for channel in channels {
-            let through = core.committed_through(&channel);
-            let (mut ids, mut batches, mut cost) = (Vec::new(), Vec::new(), 0);
-            while let Some(sent) = self.pop_committed(&channel, through) {
-                let Published { stream, sequence } = core.locate(&sent.published, sent.position);
-                if keeps(host, &stream) {
-                    add_batch(&core, &mut batches, stream, sequence);
-                } else if !receipts.is_settled(&archives, &stream, sequence) {
-                    let mut state = self.lock();
-                    state.sent.entry(channel.clone()).or_default().push_front(sent);
-                    state.releasable.insert(channel.clone());
-                    break;
-                }
-                ids.push(sent.id);
-                cost += sent.cost;
-            }
-            if !ids.is_empty() {
-                let publisher = core.with(|core, _| record_of(core, host.info.node));
-                self.writer.submit(|changes| {
-                    ids.into_iter().for_each(|id| changes.remove_outbox(id));
-                    batches.into_iter().for_each(|batch| changes.append(batch));
-                    publisher.into_iter().for_each(|publisher| changes.describe(publisher));
-                });
-                self.free(&mut self.lock(), cost);
-            }
-        }
-    }
-
-    fn pop_committed(&self, channel: &ChannelName, through: Sequence) -> Option<Sent> {
-        let mut state = self.lock();
-        let sent = state.sent.get_mut(channel)?;
-        let first = sent.pop_front_if(|sent| sent.position <= through);
-        if sent.is_empty() {
-            state.sent.remove(channel);
-        }
-        first
-    }
-
-    fn free(&self, state: &mut State, cost: u64) {
-        state.bytes = state.bytes.saturating_sub(cost);
-        if state.bytes == 0 {
-            self.emptied.send_replace(());
+        let taken = host.core().map(|core| self.unreleased.take(host, &core, receipts));
+        for (sent, fate) in taken.unwrap_or_default() {
+            self.finish(sent.id, sent.cost, fate);
         }
     }
 
     /// Takes no more, and tells those who hold a queued message that this run will not send it.
     pub(super) fn close(&self) {
+        self.settle_writes();
         let mut state = self.lock();
         state.closed = true;
         state.waiting.clear();
@@ -351,20 +355,8 @@ impl State {
     /// The id of a new entry, if there is room.
     fn admit(&mut self, cost: u64, limit: u64) -> Option<u64> {
         self.bytes = Some(self.bytes + cost).filter(|bytes| *bytes <= limit)?;
+        self.pending += 1;
         self.next_id += 1;
         Some(self.next_id - 1)
-    }
-
-    fn add_sent(&mut self, id: u64, cost: u64, accepted: &Accepted) {
-        let sent = Sent { id, cost, published: accepted.published.clone(), position: accepted.position };
-        self.sent.entry(sent.published.stream.channel.clone()).or_default().push_back(sent);
-    }
-}
-
-/// Adds the retained batch of an own message, unless it is the last one there.
-fn add_batch(core: &SharedCore, batches: &mut Vec<LoggedBatch>, stream: StreamId, sequence: Sequence) {
-    if batches.last().is_none_or(|last| last.stream != stream || last.batch.last() < sequence) {
-        let batch = core.with(|core, _| core.retention().at_or_before(&stream, sequence).cloned());
-        batches.extend(batch.map(|batch| LoggedBatch { stream, batch, stored_ms: 0 }));
     }
 }

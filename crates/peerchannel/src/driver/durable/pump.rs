@@ -3,19 +3,21 @@
 //! Each is marked on disk with the number that it is about to get, and only then given to the core. After a
 //! crash, a marked message is sent again only if neither the neighbors nor an archive know that number.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::PublishError as Rejection;
 use peerchannel_store::OutboxEntry;
-use peerchannel_wire::{ChannelName, Channels, NodeId, ReplayQuery, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Channels, NodeId, ReplayQuery, Sequence, StreamId, Tier};
 use tokio::time::{sleep, timeout};
 
 use super::outbox::Outbox;
+use super::release::Fate;
 use crate::driver::host::Host;
 use crate::driver::replay::Survey;
-use crate::types::{Left, MeshEvent};
+use crate::types::Left;
 
 /// How often a busy core or a store that cannot be read is tried again without a signal.
 const RETRY: Duration = Duration::from_millis(250);
@@ -31,23 +33,25 @@ struct Pump {
     /// Lower ids are from earlier runs.
     inherited: u64,
     /// What the mesh has of this store's earlier identities.
-    known: HashMap<NodeId, (Survey, HashMap<StreamId, Sequence>)>,
+    known: HashMap<(NodeId, Channels), Known>,
+}
+
+struct Known {
+    survey: Survey,
+    /// Where this node's core stands.
+    positions: HashMap<StreamId, Sequence>,
 }
 
 impl Pump {
     async fn run(mut self) -> Result<(), Left> {
         loop {
-            let (queue, write) = self.outbox.queue_and_write();
-            if queue.is_empty() {
+            if self.outbox.queue().is_empty() {
                 self.known = HashMap::new();
                 self.outbox.pump_woken().await;
                 continue;
             }
-            if let Some(write) = write {
-                // Its publisher is told of a failure.
-                let _ = write.synced().await;
-            }
             self.host.readiness.clone().wait_for(|readiness| readiness.online).await.map_err(|_| Left)?;
+            let (queue, void) = self.outbox.written_queue().await;
             let Ok(mut page) = self.outbox.writer().read(move |store| store.outbox(queue.start)).await else {
                 sleep(RETRY).await;
                 continue;
@@ -56,12 +60,13 @@ impl Pump {
             let next = page.last().map_or(queue.end, |(id, _)| id + 1);
             let mut unsent = VecDeque::new();
             for (id, entry) in page {
-                if entry.sent_as.is_some() && id >= self.inherited {
-                    // It was published directly in this run.
-                } else if self.has_arrived(&entry).await? {
-                    self.outbox.discard(id, entry.cost());
-                } else {
-                    unsent.push_back((id, entry));
+                let was_published_directly = entry.sent_as.is_some() && id >= self.inherited;
+                if was_published_directly || void.iter().any(|void| void.contains(&id)) {
+                    continue;
+                }
+                match self.fate_of(&entry).await? {
+                    Some(fate) => self.outbox.finish(id, entry.cost(), fate),
+                    None => unsent.push_back((id, entry)),
                 }
             }
             self.send(unsent).await?;
@@ -69,23 +74,42 @@ impl Pump {
         }
     }
 
-    /// Whether an earlier run got a message to the mesh.
-    async fn has_arrived(&mut self, entry: &OutboxEntry) -> Result<bool, Left> {
-        let Some((origin, epoch, sequence)) = entry.sent_as else { return Ok(false) };
-        if !self.known.contains_key(&origin) {
-            self.host.settled().await?;
-            let query = ReplayQuery { publisher: Some(origin), ..ReplayQuery::new(Channels::All) };
-            let survey = Survey::take(&self.host, &query, |_| true).await;
-            let positions = self.host.with(|core, _| {
-                let own = core.positions(&Channels::All).filter(|position| position.stream.origin == origin);
-                own.map(|position| (position.stream, position.contiguous)).collect()
-            })?;
-            self.known.insert(origin, (survey, positions));
-        }
+    /// What becomes of a message that an earlier run got to the mesh; `None` if it has to be sent.
+    async fn fate_of(&mut self, entry: &OutboxEntry) -> Result<Option<Fate>, Left> {
+        let Some((origin, epoch, sequence)) = entry.sent_as else { return Ok(None) };
         let stream = StreamId { origin, epoch, channel: entry.channel.clone() };
-        Ok(self.known.get(&origin).is_some_and(|(survey, positions)| {
-            survey.has(&stream, sequence) || positions.get(&stream).is_some_and(|at| sequence <= *at)
-        }))
+        let known = self.known(origin, Channels::All).await?;
+        if known.survey.has(Tier::Archive, &stream, sequence) {
+            return Ok(Some(Fate::Removed));
+        }
+        let has_passed = known.positions.get(&stream).is_some_and(|at| sequence <= *at);
+        if !has_passed && !known.survey.has(Tier::Memory, &stream, sequence) {
+            return Ok(None);
+        }
+        // Members have it, so it is not sent again. It is kept for as long as this run would keep its own.
+        let mut is_safe = known.survey.has_custodian();
+        if self.host.archive.is_some() || !self.host.archives().is_empty() {
+            let survey = &self.known(origin, Channels::One(stream.channel.clone())).await?.survey;
+            is_safe = survey.has(Tier::Archive, &stream, sequence) || (is_safe && !survey.may_be_archived());
+        }
+        Ok(Some(if is_safe { Fate::Removed } else { Fate::Postponed }))
+    }
+
+    async fn known(&mut self, origin: NodeId, channels: Channels) -> Result<&Known, Left> {
+        match self.known.entry((origin, channels.clone())) {
+            Entry::Occupied(known) => Ok(known.into_mut()),
+            Entry::Vacant(place) => {
+                self.host.settled().await?;
+                let query = ReplayQuery { publisher: Some(origin), ..ReplayQuery::new(channels) };
+                let survey = Survey::take(&self.host, &query, |_| true).await;
+                let positions = self.host.with(|core, _| {
+                    let own =
+                        core.positions(&query.channels).filter(|position| position.stream.origin == origin);
+                    own.map(|position| (position.stream, position.contiguous)).collect()
+                })?;
+                Ok(place.insert(Known { survey, positions }))
+            }
+        }
     }
 
     async fn send(&self, mut entries: VecDeque<(u64, OutboxEntry)>) -> Result<(), Left> {
@@ -98,12 +122,12 @@ impl Pump {
             {
                 match result {
                     Ok(accepted) => self.outbox.note_sent(*id, entry.cost(), &accepted),
-                    Err(Rejection::Busy | Rejection::HeldFull { .. }) => {
+                    Err(Rejection::Busy | Rejection::HeldFull { .. } | Rejection::TooManyChannels(_)) => {
                         let _ = timeout(RETRY, self.outbox.pump_woken()).await;
                         continue;
                     }
                     Err(Rejection::Leaving) => return Err(Left),
-                    Err(error) => self.postpone(*id, entry.clone(), &error).await,
+                    Err(error) => self.postpone(*id, entry, &error).await,
                 }
                 entries.pop_front();
                 tokio::task::coop::consume_budget().await;
@@ -113,13 +137,11 @@ impl Pump {
     }
 
     /// Keeps a message that this run cannot publish, for one with other limits.
-    async fn postpone(&self, id: u64, entry: OutboxEntry, error: &Rejection) {
-        let error = format!("a message for {:?} stays in the outbox: {error}", entry.channel);
-        self.host.registry.event(MeshEvent::StoreFailed { error });
-        self.outbox.postpone(id, entry.cost());
+    async fn postpone(&self, id: u64, entry: &OutboxEntry, error: &Rejection) {
+        tracing::warn!(channel = %entry.channel, %error, "a message stays in the outbox for a run with other limits");
+        self.outbox.finish(id, entry.cost(), Fate::Postponed);
         // Another message is about to get its number.
-        let unmarked = OutboxEntry { sent_as: None, ..entry };
-        let _ = self.outbox.writer().submit(|changes| changes.put_outbox(id, unmarked)).synced().await;
+        let _ = self.outbox.writer().submit(|changes| changes.mark_outbox(id, None)).synced().await;
     }
 
     /// Writes the numbers that the entries will get.
@@ -134,7 +156,7 @@ impl Pump {
             }
         })?;
         let write = self.outbox.writer().submit(|changes| {
-            entries.iter().for_each(|(id, entry)| changes.put_outbox(*id, entry.clone()));
+            entries.iter().for_each(|(id, entry)| changes.mark_outbox(*id, entry.sent_as));
         });
         // A full disk must not keep the outbox from draining. Only a crash on top of it repeats messages.
         let _ = write.synced().await;

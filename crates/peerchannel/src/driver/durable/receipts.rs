@@ -12,11 +12,13 @@ use std::time::Duration;
 use peerchannel_mesh::Published;
 use peerchannel_wire::{Listed, NodeId, ReplayReply, ReplayRequest, Sequence, SequenceSet, StreamId};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
+use super::writer::Writer;
 use crate::driver::command::Accepted;
 use crate::driver::host::Host;
 use crate::driver::replay::{FrameReader, SessionError, connect, write_frames};
@@ -124,7 +126,9 @@ impl Receipts {
         if *stored >= wanted {
             return Ok(());
         }
-        let (own, sent) = (*stored, accepted.sent().await?);
+        // The outbox entry stays until the own archive has the message: the two are one copy.
+        let own = host.archive.as_ref().filter(|_| *stored == 1).map(|store| store.id());
+        let sent = accepted.sent().await?;
         if sent.position == Sequence::ZERO {
             return Err(StoredError::Filtered);
         }
@@ -132,9 +136,13 @@ impl Receipts {
         loop {
             let Published { stream, sequence } = host.core()?.locate(&sent.published, sent.position);
             let synced = |watched: &Watched| {
-                watched.stores.values().filter(|held| held.synced.contains(sequence)).count()
+                watched
+                    .stores
+                    .iter()
+                    .filter(|(id, held)| Some(**id) != own && held.synced.contains(sequence))
+                    .count()
             };
-            *stored = own + self.ask(&stream, sequence, synced).unwrap_or(0);
+            *stored = usize::from(own.is_some()) + self.ask(&stream, sequence, synced).unwrap_or(0);
             if *stored >= wanted {
                 return Ok(());
             }
@@ -146,13 +154,25 @@ impl Receipts {
         }
     }
 
-    /// Whether an outbox may forget a message: one of the archives has had it, or none keeps its channel.
-    pub(super) fn is_settled(&self, archives: &[NodeId], stream: &StreamId, sequence: Sequence) -> bool {
-        let settled = |watched: &Watched| {
-            watched.stores.values().any(|held| sequence <= held.expired || held.synced.contains(sequence))
-                || archives.iter().all(|node| watched.declined.contains(node))
+    /// Whether an outbox may forget a message: this node's archive has had it, if that keeps its channel.
+    /// Otherwise one of the other archives has, or none of them keeps the channel.
+    pub(super) fn is_settled(
+        &self,
+        host: &Host,
+        archives: &[NodeId],
+        stream: &StreamId,
+        sequence: Sequence,
+    ) -> bool {
+        let own = host.archive.as_ref().filter(|_| keeps(host, stream)).map(|store| store.id());
+        let has = |held: &Held| sequence <= held.expired || held.synced.contains(sequence);
+        let settled = |watched: &Watched| match own {
+            Some(own) => watched.stores.get(&own).is_some_and(has),
+            None => {
+                watched.stores.values().any(has)
+                    || archives.iter().all(|node| watched.declined.contains(node))
+            }
         };
-        archives.is_empty() || self.ask(stream, sequence, settled).unwrap_or(false)
+        (own.is_none() && archives.is_empty()) || self.ask(stream, sequence, settled).unwrap_or(false)
     }
 
     pub(super) fn reports(&self) -> watch::Receiver<()> {
@@ -176,10 +196,17 @@ impl Receipts {
     }
 
     /// Keeps a session with each archive for as long as somebody waits.
-    pub(super) async fn collect(self: Arc<Self>, host: Arc<Host>) {
+    pub(super) async fn collect(self: Arc<Self>, host: Arc<Host>, own: Option<Arc<Writer>>) {
         let (mut wanted, mut peers) = (self.wanted.subscribe(), host.peers.clone());
-        while wanted.wait_for(|()| !self.lock().order.is_empty()).await.is_ok() {
+        loop {
+            // Not `wait_for`, which would take the state's lock under that of the channel.
+            while self.lock().order.is_empty() {
+                let _ = wanted.changed().await;
+            }
             let (mut tasks, mut sessions) = (JoinSet::new(), HashMap::<_, AbortHandle>::new());
+            if let Some(writer) = own.clone() {
+                tasks.spawn(self.clone().follow_own(host.info.node, writer));
+            }
             // A full table starts over, and those who still wait add their streams again.
             let began = Instant::now();
             let is_over = |state: MutexGuard<'_, State>| {
@@ -207,6 +234,37 @@ impl Receipts {
         }
     }
 
+    /// Does for this node's own archive what a session does for another one.
+    async fn follow_own(self: Arc<Self>, node: NodeId, writer: Arc<Writer>) {
+        let (mut commits, mut wanted, mut named) = (writer.commits(), self.wanted.subscribe(), 0);
+        let store = writer.store().id();
+        loop {
+            let new: Vec<StreamId> = self.lock().order.iter().skip(named).cloned().collect();
+            if !new.is_empty() {
+                let look_up = writer.read(move |store| {
+                    new.iter().map(|stream| store.stream(stream)).collect::<Result<Vec<_>, _>>()
+                });
+                for listed in look_up.await.unwrap_or_default() {
+                    self.note_synced(node, store, &listed);
+                    named += 1;
+                }
+                self.reported.send_replace(());
+            }
+            tokio::select! {
+                _ = wanted.changed() => {}
+                commit = commits.recv() => match commit {
+                    Ok(Ok(changed)) if !changed.is_empty() => {
+                        changed.iter().for_each(|listed| self.note_synced(node, store, listed));
+                        self.reported.send_replace(());
+                    }
+                    Err(RecvError::Lagged(_)) => named = 0,
+                    Err(RecvError::Closed) => return,
+                    Ok(_) => {}
+                },
+            }
+        }
+    }
+
     async fn follow(self: Arc<Self>, host: Arc<Host>, archive: NodeId) {
         let mut pause = PAUSE_MIN;
         loop {
@@ -226,7 +284,7 @@ impl Receipts {
         let stream = timeout(CONNECT_TIMEOUT, connect(host, archive, &ReplayRequest::Receipts)).await??;
         let (reader, writer) = tokio::io::split(stream);
         let mut frames = FrameReader::of_replies(reader);
-        let greeting = frames.reply(CONNECT_TIMEOUT).await?;
+        let greeting = frames.reply(CONNECT_TIMEOUT, CONNECT_TIMEOUT).await?;
         let store = if let ReplayReply::End(end) = greeting { end.store } else { None };
         let store = store.ok_or(SessionError::Violation("an archive without a store"))?;
         // A copy of this node's own store is not another one.
@@ -246,7 +304,7 @@ impl Receipts {
         store: NonZeroU64,
     ) -> SessionError {
         loop {
-            match frames.reply(Duration::MAX).await {
+            match frames.reply(Duration::MAX, Duration::MAX).await {
                 Ok(ReplayReply::Listed(listed)) => self.note_synced(archive, store, &listed),
                 Ok(ReplayReply::Declined(stream)) => {
                     self.lock()
@@ -319,6 +377,6 @@ impl Receipts {
 }
 
 /// Whether this node archives the channel of a stream.
-pub(super) fn keeps(host: &Host, stream: &StreamId) -> bool {
+fn keeps(host: &Host, stream: &StreamId) -> bool {
     host.archive.as_ref().is_some_and(|store| store.rules().keeps(&stream.channel))
 }

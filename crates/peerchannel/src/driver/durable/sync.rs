@@ -3,7 +3,7 @@
 //! Each archive pulls for itself: it lists a source's streams, subtracts what it has, and reads the rest.
 //! Batches are immutable and signed, so there is nothing to agree on.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,7 +14,9 @@ use peerchannel_wire::{
     StreamRange, Tier,
 };
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::Instrument as _;
 
 use super::writer::Writer;
 use crate::driver::host::Host;
@@ -34,6 +36,9 @@ const RETRY: Duration = Duration::from_secs(2);
 /// For so long after messages were missed, each neighbor is asked once.
 const NEIGHBORS_FOR: Duration = Duration::from_secs(30);
 
+/// How often one of them is asked if it fails.
+const ATTEMPTS_MAX: u32 = 3;
+
 /// Most ranges per listing; more take another one (8 MiB).
 const MISSING_MAX: usize = 1 << 16;
 
@@ -46,11 +51,17 @@ const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 /// Most publishers that wait to be pulled from. The others ask again.
 const PULLS_MAX: usize = 1024;
 
+/// Most publishers that are pulled from at once, so that a silent one holds up no other.
+const FETCHES_MAX: usize = 8;
+
+/// How long one source may take before the next has its turn. What it has sent stays.
+const FETCH_MAX: Duration = Duration::from_secs(120);
+
 /// Why an archive should look for messages now.
 #[derive(Default)]
 pub(super) struct Demands {
     missed: watch::Sender<()>,
-    pulls: Mutex<BTreeSet<NodeId>>,
+    pulls: Mutex<VecDeque<NodeId>>,
     pulled: Notify,
 }
 
@@ -63,14 +74,14 @@ impl Demands {
     /// A publisher waits for messages that this archive lacks.
     pub(super) fn pull_from(&self, publisher: NodeId) {
         let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
-        if pulls.len() < PULLS_MAX {
-            pulls.insert(publisher);
+        if pulls.len() < PULLS_MAX && !pulls.contains(&publisher) {
+            pulls.push_back(publisher);
         }
         self.pulled.notify_one();
     }
 
-    fn take_pulls(&self) -> BTreeSet<NodeId> {
-        std::mem::take(&mut self.pulls.lock().unwrap_or_else(PoisonError::into_inner))
+    fn take_pull(&self) -> Option<NodeId> {
+        self.pulls.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
     }
 }
 
@@ -115,31 +126,57 @@ pub(super) async fn from_archives(host: Arc<Host>, writer: Arc<Writer>, demands:
 /// Fetches what only memory has: after downtime or a failure of the store, and when a publisher asks.
 pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
     let (mut peers, mut missed) = (host.peers.clone(), demands.missed.subscribe());
-    let (mut asked, mut until) = (HashSet::new(), None);
+    // Members by `Some`, and this node by `None`.
+    let (mut asked, mut running, mut until) = (HashMap::<_, u32>::new(), HashSet::new(), None);
+    let mut tasks = JoinSet::new();
     while host.settled().await.is_ok() {
-        let is_recent = Instant::now() < *until.get_or_insert_with(|| Instant::now() + NEIGHBORS_FOR);
+        // One at a time, because they hold much the same.
+        let is_due = Instant::now() < *until.get_or_insert_with(|| Instant::now() + NEIGHBORS_FOR)
+            && !running.iter().any(|(_, publisher): &(_, Option<NodeId>)| publisher.is_none());
         let members = [None].into_iter().chain(host.neighbors().into_iter().map(Some));
-        let next = members.filter(|_| is_recent).find(|member| asked.insert(*member));
-        let pulls = demands.take_pulls().into_iter().map(|publisher| (Some(publisher), Some(publisher)));
-        for (member, publisher) in pulls.chain(next.map(|member| (member, None))) {
-            let fetch = Fetch { host: &host, writer: &writer, source: Source { member, tier: Tier::Memory } };
-            for channels in writer.store().rules().channels() {
-                if fetch
-                    .everything(ReplayQuery { publisher, ..ReplayQuery::new(channels.clone()) })
-                    .await
-                    .is_none()
-                {
-                    break;
+        let attempts = |member: &Option<NodeId>| asked.get(member).copied().unwrap_or(0);
+        let next = members.filter(|member| is_due && attempts(member) < ATTEMPTS_MAX).min_by_key(attempts);
+        if let Some(member) = next {
+            *asked.entry(member).or_default() += 1;
+        }
+        let room = FETCHES_MAX.saturating_sub(tasks.len());
+        let pulls = std::iter::from_fn(|| demands.take_pull())
+            .take(room)
+            .map(|publisher| (Some(publisher), Some(publisher)));
+        for job @ (member, publisher) in
+            pulls.chain(next.map(|member| (member, None))).filter(|job| running.insert(*job))
+        {
+            let (host, writer) = (host.clone(), writer.clone());
+            tasks.spawn(
+                async move {
+                    let fetch =
+                        Fetch { host: &host, writer: &writer, source: Source { member, tier: Tier::Memory } };
+                    for channels in writer.store().rules().channels() {
+                        if fetch
+                            .everything(ReplayQuery { publisher, ..ReplayQuery::new(channels.clone()) })
+                            .await
+                            .is_none()
+                        {
+                            sleep(RETRY).await;
+                            return (job, false);
+                        }
+                    }
+                    sleep(PAUSE).await;
+                    (job, true)
+                }
+                .in_current_span(),
+            );
+        }
+        tokio::select! {
+            Some(Ok((job, is_done))) = tasks.join_next() => {
+                running.remove(&job);
+                if let ((member, None), true) = (job, is_done) {
+                    asked.entry(member).and_modify(|attempts| *attempts = ATTEMPTS_MAX);
                 }
             }
-        }
-        if next.is_none() {
-            sleep(PAUSE).await;
-            tokio::select! {
-                _ = peers.changed() => {}
-                () = demands.pulled.notified() => {}
-                _ = missed.changed() => (asked, until) = (HashSet::new(), None),
-            }
+            _ = peers.changed() => {}
+            () = demands.pulled.notified() => {}
+            _ = missed.changed() => (asked, until) = (HashMap::new(), None),
         }
     }
 }
@@ -180,7 +217,7 @@ impl Fetch<'_> {
             Ok(end)
         };
         let log = |error: &SessionError| tracing::debug!(source = ?self.source, %error, "the archive could not catch up");
-        fetched.await.inspect_err(log).ok()
+        timeout(FETCH_MAX, fetched).await.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(log).ok()
     }
 
     /// What the source has and the store lacks, and the end of the listing unless there is more.
@@ -191,20 +228,31 @@ impl Fetch<'_> {
         let mut reading = self.source.ask(self.host, |tier| ReplayRequest::List(tier, query.clone())).await?;
         let (mut missing, mut end) = (Vec::new(), None);
         while end.is_none() && missing.len() < MISSING_MAX {
-            let mut offered: Vec<Listed> = Vec::new();
+            let mut offered: Vec<(Listed, bool)> = Vec::new();
             while end.is_none() && offered.len() < COMPARED_AT_ONCE {
                 match reading.next().await? {
-                    ReplayReply::Listed(listed) if query.contains(&listed.stream) => offered.push(listed),
+                    ReplayReply::Listed(listed) if query.contains(&listed.stream) => {
+                        let is_filtered = self.host.with(|core, _| core.is_filtered(&listed.stream))?;
+                        offered.push((listed, is_filtered));
+                    }
                     ReplayReply::End(last) => end = Some(last),
                     _ => return Err(SessionError::Violation("a frame that was not asked for")),
                 }
             }
             let compare = self.writer.read(move |store| {
                 let mut ranges = Vec::new();
-                for Listed { stream, mut held, .. } in offered {
-                    let own = store.stream(&stream)?;
-                    held.remove(Sequence::ZERO, own.expired);
-                    let lacking = held.without(&own.held);
+                for (listed, is_filtered) in offered {
+                    let (own, stream) = (store.stream(&listed.stream)?, &listed.stream);
+                    let mut lacking = listed.held.without(&own.held);
+                    // What this node's own filter has withheld would only be withheld again.
+                    if !is_filtered {
+                        listed
+                            .certain()
+                            .without(&own.certain())
+                            .ranges()
+                            .for_each(|(first, last)| lacking.insert(first, last));
+                    }
+                    lacking.remove(Sequence::ZERO, own.expired);
                     ranges.extend(
                         lacking
                             .ranges()

@@ -38,6 +38,11 @@ const EXPIRY_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct Receipt(watch::Receiver<Option<Result<(), StoreError>>>);
 
 impl Receipt {
+    /// `None` while the commit is still to end.
+    pub(super) fn is_synced(&self) -> Option<bool> {
+        self.0.borrow().as_ref().map(Result::is_ok)
+    }
+
     /// Waits until the changes are on disk. Cancel safe.
     pub(crate) async fn synced(&self) -> Result<(), PublishError> {
         let outcome = self.0.clone().wait_for(Option::is_some).await.map_err(|_| Left)?.clone();
@@ -51,6 +56,7 @@ pub(super) struct Writer {
     state: Mutex<State>,
     wake: Notify,
     commits: broadcast::Sender<Commit>,
+    failing: watch::Sender<bool>,
     demands: Arc<Demands>,
 }
 
@@ -83,15 +89,34 @@ impl State {
 /// A store that has failed, and when it is tried again.
 struct Outage {
     error: StoreError,
-    pause: Duration,
     until: Instant,
     is_open: bool,
+}
+
+/// The last pause and its end. It outlasts a recovery: on a full disk a small commit can succeed.
+#[derive(Default)]
+struct Backoff(Option<(Duration, Instant)>);
+
+impl Backoff {
+    /// When to try again after a failure.
+    fn next(&mut self) -> Instant {
+        let recent = self.0.filter(|(_, ended)| ended.elapsed() < 2 * RETRY_MAX);
+        let pause = recent.map_or(RETRY_MIN, |(pause, _)| RETRY_MAX.min(2 * pause));
+        self.0.insert((pause, Instant::now() + pause)).1
+    }
 }
 
 impl Writer {
     pub(super) fn new(store: Arc<Store>, demands: Arc<Demands>) -> Self {
         let commits = broadcast::Sender::new(COMMITS_MAX);
-        Self { store, state: Mutex::default(), wake: Notify::new(), commits, demands }
+        Self {
+            store,
+            state: Mutex::default(),
+            wake: Notify::new(),
+            commits,
+            failing: watch::Sender::new(false),
+            demands,
+        }
     }
 
     /// Adds to the next commit. The caller bounds how much it submits before it awaits a receipt.
@@ -152,12 +177,13 @@ impl Writer {
         self.commits.subscribe()
     }
 
-    pub(super) const fn store(&self) -> &Arc<Store> {
-        &self.store
+    /// Whether the last commit failed.
+    pub(super) fn failing(&self) -> watch::Receiver<bool> {
+        self.failing.subscribe()
     }
 
-    pub(super) fn demands(&self) -> &Demands {
-        &self.demands
+    pub(super) const fn store(&self) -> &Arc<Store> {
+        &self.store
     }
 
     pub(super) fn close(&self) {
@@ -168,7 +194,7 @@ impl Writer {
     pub(super) async fn run(self: Arc<Self>, registry: Arc<Registry>) {
         // The limits may be lower than in the last run.
         let mut expiry_ms: Option<u64> = (!self.store.rules().is_empty()).then_some(0);
-        let mut outage: Option<Outage> = None;
+        let (mut outage, mut backoff) = (None::<Outage>, Backoff::default());
         loop {
             let wait = match (&outage, expiry_ms) {
                 (Some(outage), _) => outage.until.saturating_duration_since(Instant::now()).max(RETRY_MIN),
@@ -192,7 +218,10 @@ impl Writer {
             let result = match &outage {
                 Some(outage) if Instant::now() < outage.until && !closed => Err(outage.error.clone()),
                 None if changes.is_empty() && !is_due => Ok(()),
-                _ => self.commit(&changes, &mut outage, &registry).await.map(|due| expiry_ms = due),
+                _ => self
+                    .commit(&changes, &mut outage, &mut backoff, &registry)
+                    .await
+                    .map(|due| expiry_ms = due),
             };
             if self.finish(result.is_err().then_some(&*changes)) {
                 registry.request_catch_up();
@@ -215,6 +244,7 @@ impl Writer {
         &self,
         changes: &Arc<Changes>,
         outage: &mut Option<Outage>,
+        backoff: &mut Backoff,
         registry: &Registry,
     ) -> Result<Option<u64>, StoreError> {
         let (changes, is_open) = (changes.clone(), outage.as_ref().is_none_or(|outage| outage.is_open));
@@ -227,6 +257,7 @@ impl Writer {
         match committed.await {
             Ok(committed) => {
                 if outage.take().is_some() {
+                    self.failing.send_replace(false);
                     registry.event(MeshEvent::StoreRecovered);
                     self.demands.note_missed();
                 }
@@ -235,14 +266,13 @@ impl Writer {
             }
             Err(error) => {
                 if outage.is_none() {
+                    self.failing.send_replace(true);
                     tracing::error!(%error, "the message store failed");
                     registry.event(MeshEvent::StoreFailed { error: error.to_string() });
                 }
                 // What is stored can be served meanwhile.
                 let is_open = self.read(Store::reopen).await.is_ok();
-                let pause = outage.as_ref().map_or(RETRY_MIN, |outage| RETRY_MAX.min(2 * outage.pause));
-                *outage =
-                    Some(Outage { error: error.clone(), pause, until: Instant::now() + pause, is_open });
+                *outage = Some(Outage { error: error.clone(), until: backoff.next(), is_open });
                 Err(error)
             }
         }

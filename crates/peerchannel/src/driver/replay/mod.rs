@@ -13,7 +13,9 @@
 
 mod history;
 mod memory;
+mod output;
 mod plan;
+mod read;
 mod serve;
 mod session;
 mod source;
@@ -21,8 +23,9 @@ mod survey;
 mod values;
 mod verify;
 
-pub(super) use self::history::{Began, Replay, report};
+pub(super) use self::history::{Began, Replay};
 pub(super) use self::memory::record_of;
+pub(super) use self::output::report;
 pub(super) use self::serve::serve;
 pub(super) use self::session::{FrameReader, SessionError, connect, write_frames};
 pub(super) use self::source::{Reading, Source};

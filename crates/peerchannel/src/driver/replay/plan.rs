@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use peerchannel_mesh::{CLOCKS_DIFFER_MS, History, Reader};
-use peerchannel_wire::{ChannelName, Cursor, Listed, NodeId, Sequence, StreamId, Window};
+use peerchannel_wire::{ChannelName, Cursor, Listed, NodeId, Sequence, SequenceSet, StreamId, Tier, Window};
 
 use super::survey::{Offer, Survey};
 
@@ -20,6 +20,8 @@ pub(super) struct Progress {
     window: Option<Window>,
     cursor: Cursor,
     read: HashMap<StreamId, Sequence>,
+    /// The ends that earlier plans aimed for. Their sources may be gone since.
+    ends: HashMap<StreamId, Sequence>,
     /// A publisher whose messages are not wanted.
     silent: Option<NodeId>,
 }
@@ -30,6 +32,8 @@ pub(super) struct Part {
     pub(super) stream: StreamId,
     pub(super) read: Sequence,
     pub(super) end: Sequence,
+    /// Up to here messages exist for certain, or by the word of an archive.
+    pub(super) proven: Sequence,
     pub(super) offers: Vec<Offer>,
 }
 
@@ -37,7 +41,9 @@ impl Progress {
     /// `name` is the channel or the pattern. A cursor skips the messages of `silent`.
     pub(super) fn new(name: ChannelName, history: History, now_ms: u64, silent: Option<NodeId>) -> Self {
         let window = match history {
-            History::From(cursor) => return Self { window: None, cursor, read: HashMap::new(), silent },
+            History::From(cursor) => {
+                return Self { window: None, cursor, read: HashMap::new(), ends: HashMap::new(), silent };
+            }
             History::Last(count) => Window::Last(count),
             History::Latest => Window::Last(0),
             History::Since(age) => {
@@ -45,7 +51,7 @@ impl Progress {
             }
         };
         let cursor = Cursor { channel: name, since_ms: now_ms, positions: BTreeMap::new() };
-        Self { window: Some(window), cursor, read: HashMap::new(), silent: None }
+        Self { window: Some(window), cursor, read: HashMap::new(), ends: HashMap::new(), silent: None }
     }
 
     /// What to ask the sources for.
@@ -61,6 +67,15 @@ impl Progress {
     /// Whether the first plan is still to be made.
     pub(super) const fn is_open(&self) -> bool {
         self.window.is_some()
+    }
+
+    /// Whether the cursor was last used with an archive.
+    pub(super) fn relies_on_archive(&self) -> bool {
+        self.cursor.relies_on_archive()
+    }
+
+    pub(super) fn rely_on_archive(&mut self) {
+        self.cursor.rely_on_archive();
     }
 
     /// Whether a listed stream may have something to read.
@@ -85,9 +100,10 @@ impl Progress {
     }
 
     /// What is to be read, the oldest first. Changes nothing, so that it can be tried on a later survey.
-    pub(super) fn draft(&self, survey: &mut Survey, cut: &Cut) -> Draft {
+    /// `arrivals` tells where live delivery began since the subscription was made.
+    pub(super) fn draft(&self, survey: &mut Survey, cut: &Cut, arrivals: &Cut) -> Draft {
         let mut streams = std::mem::take(&mut survey.streams);
-        for stream in cut.keys() {
+        for stream in cut.keys().chain(arrivals.keys()).chain(self.ends.keys()) {
             streams.entry(stream.clone()).or_default();
         }
         let (leader, since_ms) = match self.window {
@@ -95,17 +111,24 @@ impl Progress {
             Some(Window::Since(ms)) => (None, ms),
             None => (None, u64::MAX),
         };
-        let part = |(stream, offers): (StreamId, Vec<Offer>)| {
-            let cut = cut.get(&stream).copied();
-            let end = offers.iter().map(Offer::end).chain(cut).max().unwrap_or_default();
+        let part = |(stream, mut offers): (StreamId, Vec<Offer>)| {
+            let known = cut.get(&stream).copied();
+            let listed = offers.iter().map(Offer::end).max().unwrap_or_default();
+            let end = known.into_iter().chain(self.ends.get(&stream).copied()).fold(listed, Sequence::max);
             let read = match self.position(&stream) {
                 _ if self.silent == Some(stream.origin) => end,
                 Some(read) => read,
-                None if self.window.is_none() => self.resume(&stream, &offers).unwrap_or(end),
-                // What follows the cut was published after the subscription began.
-                None => begin(&offers, leader, since_ms).unwrap_or(end).min(cut.unwrap_or(end)),
+                None if self.window.is_none() => self.resume(&stream, &offers).unwrap_or(listed),
+                // What was delivered since, or follows the cut, was published after the subscription began.
+                None => {
+                    let windowed = begin(&offers, leader, since_ms).unwrap_or(end);
+                    known.into_iter().chain(arrivals.get(&stream).copied()).fold(windowed, Sequence::min)
+                }
             };
-            Part { stream, read, end, offers }
+            let archived = offers.iter().filter(|offer| survey.sources[offer.source].0.tier == Tier::Archive);
+            let proven = archived.map(Offer::end).chain(known).max().unwrap_or_default();
+            prefer_certain(&mut offers);
+            Part { stream, read, end, proven, offers }
         };
         let mut parts: Vec<Part> = streams.into_iter().map(part).collect();
         let start_ms =
@@ -119,7 +142,7 @@ impl Progress {
         let Draft { mut parts, since_ms } = draft;
         self.window = None;
         self.cursor.since_ms = self.cursor.since_ms.min(since_ms.saturating_add(CLOCKS_DIFFER_MS));
-        let mut last_ms = BTreeMap::new();
+        let (mut last_ms, mut doubted) = (BTreeMap::new(), Vec::new());
         for part in &parts {
             let key = (self.cursor.author(part.stream.origin, &part.stream.channel), part.stream.epoch);
             let listed_ms = part.offers.iter().map(|offer| offer.last_ms).max();
@@ -134,15 +157,20 @@ impl Progress {
             if is_named || !is_implied {
                 self.cursor.positions.insert(key, part.read);
                 last_ms.extend(listed_ms.map(|ms| (key, ms)));
+                // It may be about to arrive here, all of it newer than the subscription.
+                doubted.extend((!is_named && !cut.contains_key(&part.stream)).then_some(key));
             }
         }
         // Old streams that are left out of the cursor keep their position for this run.
-        self.read = parts.iter().map(|part| (part.stream.clone(), part.read)).collect();
+        self.read.extend(parts.iter().map(|part| (part.stream.clone(), part.read)));
         parts.retain(|part| part.read < part.end);
-        (parts, Reader::wide(self.cursor.clone(), &last_ms))
+        self.ends = parts.iter().map(|part| (part.stream.clone(), part.end)).collect();
+        let mut reader = Reader::wide(self.cursor.clone(), &last_ms);
+        doubted.into_iter().for_each(|(author, epoch)| reader.doubt(author, epoch));
+        (parts, reader)
     }
 
-    /// How far a stream without a position counts as read; `None` is entirely.
+    /// How far a stream without a position counts as read; `None` is all that is listed.
     fn resume(&self, stream: &StreamId, offers: &[Offer]) -> Option<Sequence> {
         let since_ms = self.unread_since_ms();
         if stream.epoch.get() >= since_ms {
@@ -205,6 +233,20 @@ impl Part {
     }
 }
 
+/// Takes out of each offer what it may lack and another one has for certain.
+fn prefer_certain(offers: &mut [Offer]) {
+    if offers.iter().any(|offer| offer.doubtful.first().is_some()) {
+        let certain: SequenceSet = offers
+            .iter()
+            .flat_map(|offer| offer.held.without(&offer.doubtful).ranges().collect::<Vec<_>>())
+            .collect();
+        for offer in offers {
+            let elsewhere = offer.doubtful.without(&offer.doubtful.without(&certain));
+            offer.held = offer.held.without(&elsewhere);
+        }
+    }
+}
+
 /// The source whose choice of the last messages counts, and the time of the oldest of them. No source
 /// leads if none has enough.
 fn choose_leader(
@@ -244,7 +286,7 @@ fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> Option<Seque
 mod tests {
     use std::time::Duration;
 
-    use peerchannel_wire::{Epoch, SequenceSet, Tier};
+    use peerchannel_wire::Epoch;
 
     use super::super::source::Source;
     use super::*;
@@ -275,7 +317,7 @@ mod tests {
             };
             survey.add(*source, listed, |_| true);
         }
-        progress.draft(&mut survey, cut)
+        progress.draft(&mut survey, cut, &Cut::new())
     }
 
     /// Publisher, first and last message of what is read, and the cursor before it.
@@ -314,6 +356,53 @@ mod tests {
         let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions };
         let rows: [Row<'_>; 2] = [(0, 1, &[5, 8], None), (0, 2, &[150, 200], Some(150))];
         assert_eq!(plan(History::From(cursor), &rows, &[(1, 9)]).0, [(1, 4, 9), (2, 1, 200)]);
+    }
+
+    #[test]
+    fn what_was_delivered_since_the_subscription_began_is_read_whatever_the_window() {
+        let progress = Progress::new(stream(0).channel, History::Last(0), NOW_MS, None);
+        let (cut, arrivals) = ([(stream(1), seq(8))].into(), [(stream(1), seq(5))].into());
+        let part = &progress.draft(&mut Survey::default(), &cut, &arrivals).parts[0];
+        assert_eq!((part.read, part.end), (seq(5), seq(8)));
+    }
+
+    #[test]
+    fn a_stream_that_a_later_survey_lacks_keeps_its_position_and_its_end() {
+        let (mut progress, cut) =
+            (Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None), Cut::new());
+        let rows: [Row<'_>; 2] = [(0, 1, &[1, 9], Some(1)), (0, 2, &[1, 9], Some(1))];
+        progress.adopt(draft(&progress, &rows, &cut), &cut);
+        progress.advance(&stream(1), seq(3));
+        progress.advance(&stream(2), seq(9));
+        for rows in [&[][..], &[], &rows] {
+            let (parts, _) = progress.adopt(draft(&progress, rows, &cut), &cut);
+            assert_eq!(
+                parts.iter().map(|part| (part.read, part.end)).collect::<Vec<_>>(),
+                [(seq(3), seq(9))]
+            );
+        }
+    }
+
+    #[test]
+    fn a_cursor_misses_a_stream_that_only_the_cut_knows() {
+        let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions: BTreeMap::new() };
+        assert_eq!(plan(History::From(cursor), &[], &[(1, 500)]).0, [(1, 1, 500)]);
+    }
+
+    #[test]
+    fn a_withheld_body_is_read_from_a_source_that_has_it() {
+        let set = |bounds| SequenceSet::from_bounds(bounds).unwrap();
+        let offer = |held, doubtful| Offer {
+            source: 0,
+            expired: seq(0),
+            held: set(held),
+            doubtful: set(doubtful),
+            last_ms: 0,
+            start: None,
+        };
+        let mut offers = [offer(&[1, 9], &[2, 3, 8, 8]), offer(&[1, 5], &[])];
+        prefer_certain(&mut offers);
+        assert_eq!(offers[0].held.to_bounds(), [1, 1, 4, 9]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use peerchannel_wire::limits::{REPLAY_REPLY_MAX, REPLAY_REQUEST_MAX};
 use peerchannel_wire::{ChannelName, DecodeError, FrameDecoder, NodeId, ReplayReply, ReplayRequest};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::driver::approach::approach;
 use crate::driver::host::Host;
@@ -18,6 +18,9 @@ use crate::types::{Left, Printable, StreamError};
 
 /// How long a write may make no progress. A reader that stalls for longer opens a new session.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Bytes a second at which a frame must arrive: a tenth of what links need.
+const RATE_MIN: usize = 8 << 10;
 
 /// Bytes per read of replies: a full batch. Requests are small, and a server has many sessions.
 const REPLY_BUFFER: usize = 64 << 10;
@@ -85,18 +88,25 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { stream, decoder: FrameDecoder::new(REPLAY_REQUEST_MAX), buffer: vec![0; REQUEST_BUFFER] }
     }
 
-    /// The next reply, unless nothing arrives for `patience`. Cancel safe.
-    pub(crate) async fn reply(&mut self, patience: Duration) -> Result<ReplayReply, SessionError> {
+    /// The next reply, unless nothing arrives for `patience`. Frames of no kind, by which a source shows
+    /// that it is still searching, are accepted for `limit`. Cancel safe.
+    pub(crate) async fn reply(
+        &mut self,
+        patience: Duration,
+        limit: Duration,
+    ) -> Result<ReplayReply, SessionError> {
+        let began = Instant::now();
         loop {
             match ReplayReply::decode(self.frame(patience).await?)? {
                 Some(ReplayReply::Failed(why)) => return Err(SessionError::Failed(why)),
                 Some(reply) => return Ok(reply),
+                None if began.elapsed() > limit => return Err(SessionError::Violation("no progress")),
                 None => {}
             }
         }
     }
 
-    /// The same of a request. Cancel safe.
+    /// The next request, unless nothing arrives for `patience`. Cancel safe.
     pub(crate) async fn request(&mut self, patience: Duration) -> Result<ReplayRequest, SessionError> {
         Ok(ReplayRequest::decode(self.frame(patience).await?)?)
     }
@@ -106,9 +116,14 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     async fn frame(&mut self, patience: Duration) -> Result<Bytes, SessionError> {
+        let began = Instant::now();
         loop {
             if let Some(frame) = self.decoder.next_frame()? {
                 return Ok(frame);
+            }
+            let earned = Duration::from_secs((self.decoder.pending() / RATE_MIN) as u64);
+            if began.elapsed() > patience.saturating_add(earned) {
+                return Err(SessionError::Violation("a frame that trickles"));
             }
             match timeout(patience, self.stream.read(&mut self.buffer)).await?? {
                 0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),

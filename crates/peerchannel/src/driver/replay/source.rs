@@ -16,6 +16,9 @@ use crate::platform::blocking;
 /// How long a member may take to be reached, and then be silent: hole punching takes some seconds.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
+/// How long a source may search its streams or values (a guess).
+pub(super) const SEARCH_MAX: Duration = Duration::from_secs(120);
+
 /// The memory or the archive of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Source {
@@ -46,7 +49,8 @@ impl Source {
             None => Inner::Local(Box::new(LocalAnswer::new(host.clone(), request)?), Vec::new().into_iter()),
             Some(member) => {
                 let stream = timeout(PATIENCE, connect(host, member, &request)).await??;
-                Inner::Remote(Box::new(FrameReader::of_replies(stream)))
+                let limit = if matches!(request, ReplayRequest::Read(..)) { PATIENCE } else { SEARCH_MAX };
+                Inner::Remote(Box::new(FrameReader::of_replies(stream)), limit)
             }
         }))
     }
@@ -57,7 +61,8 @@ pub(crate) struct Reading(Inner);
 
 enum Inner {
     Local(Box<LocalAnswer>, std::vec::IntoIter<ReplayReply>),
-    Remote(Box<FrameReader<MemberStream>>),
+    /// With how long it may search for its next frame.
+    Remote(Box<FrameReader<MemberStream>>, Duration),
 }
 
 impl Reading {
@@ -66,7 +71,7 @@ impl Reading {
         // Frames can be ready for a long time, and each may cost a signature check.
         tokio::task::coop::consume_budget().await;
         match &mut self.0 {
-            Inner::Remote(frames) => frames.reply(PATIENCE).await,
+            Inner::Remote(frames, limit) => frames.reply(PATIENCE, *limit).await,
             Inner::Local(answer, page) => loop {
                 match page.next() {
                     Some(frame) => return Ok(frame),

@@ -6,22 +6,21 @@ use std::time::Duration;
 
 use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
 use peerchannel_wire::{
-    Listed, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, Sequence, SequenceSet, StreamId,
+    Listed, MemberStatus, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, Sequence, SequenceSet,
+    StreamId, Tier,
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::session::SessionError;
-use super::source::Source;
+use super::source::{SEARCH_MAX, Source};
 use crate::driver::host::Host;
+use crate::types::StreamError;
 
 /// How long silent sources are waited for once a good one has answered: a crashed member is not known as
 /// such for some seconds.
 const GRACE: Duration = Duration::from_secs(3);
-
-/// How long a listing may take as a whole, however much of it keeps coming (a guess).
-const SURVEY_MAX: Duration = Duration::from_secs(120);
 
 /// Most ranges of all listings together: 32 MiB.
 const RANGES_MAX: usize = 1 << 21;
@@ -38,6 +37,10 @@ pub(crate) struct Survey {
     /// Streams that matter were left out.
     pub(super) truncated: bool,
     ranges: usize,
+    /// The sources that are the memory of a custodian.
+    custodians: Vec<usize>,
+    /// One of these is of a release without replay sessions.
+    is_refused: bool,
 }
 
 /// What one source holds of one stream.
@@ -47,6 +50,8 @@ pub(super) struct Offer {
     pub(super) source: usize,
     pub(super) expired: Sequence,
     pub(super) held: SequenceSet,
+    /// The part of `held` that may lack messages.
+    pub(super) doubtful: SequenceSet,
     pub(super) last_ms: u64,
     pub(super) start: Option<(Sequence, u64)>,
 }
@@ -72,31 +77,47 @@ impl Survey {
             tasks.spawn(async move {
                 if let Err(error) = list(&host, (index, source), query, &sender).await {
                     tracing::debug!(?source, %error, "a source of history did not answer");
-                    let _ = sender.send((index, None)).await;
+                    let _ = sender.send((index, Err(error))).await;
                 }
             });
         }
-        let mut survey =
-            Self { sources: sources.into_iter().map(|source| (source, None)).collect(), ..Self::default() };
-        let (limit, wants_archive) = (Instant::now() + SURVEY_MAX, host.knows_archive());
+        let is_custodian = |index: &usize| {
+            let neighbor = sources[*index].member.filter(|_| sources[*index].tier == Tier::Memory);
+            neighbor.is_some_and(|node| host.with(|core, _| core.is_custodian_neighbor(node)) == Ok(true))
+        };
+        let custodians = (0..sources.len()).filter(is_custodian).collect();
+        let mut survey = Self {
+            custodians,
+            sources: sources.into_iter().map(|source| (source, None)).collect(),
+            ..Self::default()
+        };
+        let (limit, wants_archive) = (Instant::now() + SEARCH_MAX, host.knows_archive());
         let (mut open, mut answering, mut grace) =
             (survey.sources.len(), vec![false; survey.sources.len()], None);
         while open > 0 {
             let until = grace.filter(|_| !answering.contains(&true)).unwrap_or(limit);
             let Ok(Some((index, frame))) = timeout_at(until, frames.recv()).await else { break };
-            answering[index] = matches!(frame, Some(ReplayReply::Listed(_)));
+            answering[index] = matches!(frame, Ok(ReplayReply::Listed(_)));
             match frame {
-                Some(ReplayReply::Listed(listed)) if query.contains(&listed.stream) => {
+                Ok(ReplayReply::Listed(listed)) if query.contains(&listed.stream) => {
                     survey.add(index, listed, &matters);
                 }
-                Some(ReplayReply::Listed(_)) => {}
-                Some(ReplayReply::End(end)) => {
+                Ok(ReplayReply::Listed(_)) => {}
+                Ok(ReplayReply::End(mut end)) => {
+                    end.archived &= survey.sources[index].0.tier == Tier::Archive;
                     survey.sources[index].1 = Some(end);
                     open -= 1;
                 }
-                _ => open -= 1,
+                other => {
+                    let is_refused = matches!(
+                        other,
+                        Err(SessionError::Stream(StreamError::NotTaken | StreamError::Unsupported))
+                    );
+                    survey.is_refused |= is_refused && survey.custodians.contains(&index);
+                    open -= 1;
+                }
             }
-            if grace.is_none() && survey.is_answered(wants_archive) {
+            if grace.is_none() && (survey.is_archived() || (!wants_archive && survey.has_custodian())) {
                 grace = Some(Instant::now() + GRACE);
             }
             if Instant::now() >= limit {
@@ -111,30 +132,56 @@ impl Survey {
         if is_new && self.streams.len() >= WIDE_CURSOR_STREAMS_MAX / 2 && !matters(&listed) {
             return;
         }
-        let ranges = self.ranges + listed.held.ranges().count() + 1;
+        let ranges = self.ranges + listed.held.ranges().chain(listed.doubtful.ranges()).count() + 1;
         if (is_new && self.streams.len() >= WIDE_CURSOR_STREAMS_MAX) || ranges > RANGES_MAX {
             self.truncated = true;
             return;
         }
         self.ranges = ranges;
-        let Listed { stream, expired, held, last_ms, start, .. } = listed;
+        let Listed { stream, expired, held, doubtful, last_ms, start } = listed;
+        let expired = if self.sources[source].0.tier == Tier::Archive { expired } else { Sequence::ZERO };
         let offers = self.streams.entry(stream).or_default();
         offers.retain(|offer| offer.source != source);
         offers.reserve_exact(1);
-        offers.push(Offer { source, expired, held, last_ms, start });
+        offers.push(Offer { source, expired, held, doubtful, last_ms, start });
     }
 
-    /// Whether an archive of the channels has answered; or, where there is none, any other member.
-    pub(super) fn is_answered(&self, wants_archive: bool) -> bool {
-        let good = |(source, end): &(Source, Option<ReplayEnd>)| {
-            end.is_some_and(|end| end.archived || (!wants_archive && source.member.is_some()))
+    /// Whether an archive has answered that keeps all of the channels.
+    pub(crate) fn is_archived(&self) -> bool {
+        self.sources.iter().any(|(_, end)| end.is_some_and(|end| end.archived))
+    }
+
+    /// Whether a neighbor that keeps messages for others has answered.
+    pub(crate) fn has_custodian(&self) -> bool {
+        self.custodians.iter().any(|index| self.sources[*index].1.is_some())
+    }
+
+    /// Whether an archive keeps the channels, or has not said that it does not.
+    pub(crate) fn may_be_archived(&self) -> bool {
+        self.sources
+            .iter()
+            .any(|(source, end)| source.tier == Tier::Archive && end.is_none_or(|end| end.archived))
+    }
+
+    /// Whether the sources that know the most may be missing.
+    pub(super) fn is_unanswered(&self, host: &Host) -> bool {
+        let failed = host.with(|core, _| core.archives().any(|(_, status)| status == MemberStatus::Failed));
+        // Short-lived neighbors that hold nothing know no more than this node.
+        let has_neighbors = self.sources.iter().any(|(source, _)| source.member.is_some());
+        let needs_custodian = !self.custodians.is_empty() || (has_neighbors && self.streams.is_empty());
+        !self.is_archived()
+            && (self.may_be_archived()
+                || failed == Ok(true)
+                || self.is_refused
+                || (needs_custodian && !self.has_custodian()))
+    }
+
+    /// Whether a source of a tier holds a message, or has let it expire.
+    pub(crate) fn has(&self, tier: Tier, stream: &StreamId, sequence: Sequence) -> bool {
+        let holds = |offer: &Offer| offer.held.contains(sequence) && !offer.doubtful.contains(sequence);
+        let has = |offer: &Offer| {
+            self.sources[offer.source].0.tier == tier && (sequence <= offer.expired || holds(offer))
         };
-        self.sources.iter().any(good)
-    }
-
-    /// Whether a source holds a message, or has let it expire.
-    pub(crate) fn has(&self, stream: &StreamId, sequence: Sequence) -> bool {
-        let has = |offer: &Offer| sequence <= offer.expired || offer.held.contains(sequence);
         self.streams.get(stream).is_some_and(|offers| offers.iter().any(has))
     }
 }
@@ -144,13 +191,13 @@ async fn list(
     host: &Arc<Host>,
     (index, source): (usize, Source),
     query: ReplayQuery,
-    frames: &mpsc::Sender<(usize, Option<ReplayReply>)>,
+    frames: &mpsc::Sender<(usize, Result<ReplayReply, SessionError>)>,
 ) -> Result<(), SessionError> {
     let mut reading = source.ask(host, |tier| ReplayRequest::List(tier, query)).await?;
     loop {
         let frame = reading.next().await?;
         let goes_on = matches!(frame, ReplayReply::Listed(_));
-        if frames.send((index, Some(frame))).await.is_err() || !goes_on {
+        if frames.send((index, Ok(frame))).await.is_err() || !goes_on {
             return Ok(());
         }
     }

@@ -1,14 +1,130 @@
 //! Merges the latest values of several sources, which all send them in the order of channel and key.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
+use peerchannel_mesh::IncompleteReason;
 use peerchannel_store::{ValueKey, ValueStamp};
-use peerchannel_wire::{LoggedBatch, ReplayQuery, ReplayReply, ReplayRequest, Sequence};
+use peerchannel_wire::{
+    Channels, LoggedBatch, ReplayQuery, ReplayReply, ReplayRequest, Sequence, StreamId, Tier,
+};
+use tokio::time::Instant;
 
+use super::output::Output;
 use super::session::SessionError;
 use super::source::{Reading, Source};
+use super::survey::Survey;
 use super::verify::{Checked, Verifier};
 use crate::driver::host::Host;
+use crate::types::Left;
+
+/// Neighbors whose latest values are merged with those of the archives: each may send 8 MiB.
+const NEIGHBORS_MAX: usize = 2;
+
+/// The latest values that a subscription is yet to get.
+pub(super) struct Latest {
+    query: ReplayQuery,
+    /// What a lone archive has yielded already. The next listing adds only what supersedes it.
+    shown: HashMap<ValueKey, ValueStamp>,
+}
+
+/// Which values a listing yields.
+pub(super) enum Scope<'a> {
+    /// All, and another listing follows.
+    Alone,
+    /// Those for which the function says `false`: the others come as ordinary messages.
+    Except(&'a (dyn Fn(&StreamId, Sequence) -> bool + Sync)),
+}
+
+impl Latest {
+    pub(super) fn new(channels: Channels) -> Self {
+        Self { query: ReplayQuery::new(channels), shown: HashMap::new() }
+    }
+
+    /// The archives that answered, this node's memory, and the neighbors that listed the most streams.
+    pub(super) fn sources(survey: &Survey) -> Vec<Source> {
+        let mut listed = vec![0_usize; survey.sources.len()];
+        survey.streams.values().flatten().for_each(|offer| listed[offer.source] += 1);
+        let answered = survey.sources.iter().zip(listed).filter(|((_, end), _)| end.is_some());
+        let (mut neighbors, others): (Vec<_>, Vec<_>) =
+            answered.partition(|((source, _), _)| source.member.is_some() && source.tier == Tier::Memory);
+        neighbors.sort_by_key(|(_, streams)| std::cmp::Reverse(*streams));
+        neighbors.truncate(NEIGHBORS_MAX);
+        others.into_iter().chain(neighbors).map(|((source, _), _)| *source).collect()
+    }
+
+    /// Whether the best sources have evicted values.
+    pub(super) fn is_truncated(survey: &Survey) -> bool {
+        let mut ends = survey.sources.iter().filter_map(|(_, end)| *end);
+        if survey.is_archived() {
+            ends.filter(|end| end.archived).all(|end| end.truncated)
+        } else {
+            ends.any(|end| end.truncated)
+        }
+    }
+
+    pub(super) async fn list(
+        &mut self,
+        host: &Arc<Host>,
+        output: &mut Output,
+        mut sources: Vec<Source>,
+        scope: Scope<'_>,
+    ) -> Result<(), Left> {
+        // One of these must be heard to the end.
+        let has_archive = sources.iter().any(|source| source.tier == Tier::Archive);
+        let is_main = |source: &Source| {
+            if has_archive { source.tier == Tier::Archive } else { source.member.is_some() }
+        };
+        let mut failures = HashMap::<Source, u32>::new();
+        self.query.after = None;
+        loop {
+            output.room().await;
+            let before = self.query.after.clone();
+            let (source, error) = match self.take_turn(host, output, &sources, &scope).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => continue,
+                Err((_, SessionError::Left(left))) => return Err(left),
+                Err(failure) => failure,
+            };
+            tracing::debug!(?source, %error, "a source of latest values failed");
+            let failures = failures.entry(source).or_default();
+            *failures += u32::from(self.query.after == before);
+            if *failures >= 2 {
+                sources.retain(|other| *other != source);
+                if is_main(&source) && !sources.iter().any(is_main) {
+                    output.report(&self.query.channels, IncompleteReason::HistoryUnanswered).await;
+                }
+            }
+        }
+    }
+
+    /// Yields values until they end, which it returns, or until the turn is over.
+    async fn take_turn(
+        &mut self,
+        host: &Arc<Host>,
+        output: &mut Output,
+        sources: &[Source],
+        scope: &Scope<'_>,
+    ) -> Result<bool, (Source, SessionError)> {
+        let _turn = output.turn().await;
+        let (began, mut values) = (Instant::now(), Values::ask(host, sources, self.query.clone()).await?);
+        while let Some((Value { key, sequence, stamp, logged }, checked)) = values.next().await? {
+            let is_deletion = logged.batch.payload_of(sequence).is_some_and(|payload| payload.is_empty());
+            let is_news = self.shown.get(&key).map_or(!is_deletion, |old| stamp.supersedes(old));
+            if is_news
+                && !matches!(scope, Scope::Except(comes_later) if comes_later(&logged.stream, sequence))
+            {
+                output.send(output.items(&logged, &checked, sequence, sequence)).await;
+                self.shown.extend(matches!(scope, Scope::Alone).then(|| (key.clone(), stamp)));
+            }
+            self.query.after = Some(key);
+            if !output.keeps_turn(began).await {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
 
 /// The key and the sequence of the one message that has its body in the batch of a value.
 pub(super) fn key_of(value: &LoggedBatch) -> Option<(ValueKey, Sequence)> {
@@ -18,15 +134,15 @@ pub(super) fn key_of(value: &LoggedBatch) -> Option<(ValueKey, Sequence)> {
 }
 
 /// One source's value of a key.
-pub(super) struct Value {
-    pub(super) key: ValueKey,
-    pub(super) sequence: Sequence,
-    pub(super) stamp: ValueStamp,
-    pub(super) logged: LoggedBatch,
+struct Value {
+    key: ValueKey,
+    sequence: Sequence,
+    stamp: ValueStamp,
+    logged: LoggedBatch,
 }
 
 /// An open answer of each source.
-pub(super) struct Values {
+struct Values {
     host: Arc<Host>,
     query: ReplayQuery,
     verifier: Verifier,
@@ -36,7 +152,7 @@ pub(super) struct Values {
 
 impl Values {
     /// An error names the source that caused it.
-    pub(super) async fn ask(
+    async fn ask(
         host: &Arc<Host>,
         sources: &[Source],
         query: ReplayQuery,
@@ -50,7 +166,7 @@ impl Values {
     }
 
     /// The newest value of the next key.
-    pub(super) async fn next(&mut self) -> Result<Option<(Value, Checked)>, (Source, SessionError)> {
+    async fn next(&mut self) -> Result<Option<(Value, Checked)>, (Source, SessionError)> {
         for (source, reading, next) in self.open.iter_mut().filter(|(.., next)| next.is_none()) {
             let read = read(&self.host, &self.query, &mut self.verifier, reading).await;
             *next = read.map_err(|error| (*source, error))?;

@@ -136,7 +136,7 @@ async fn an_archive_that_comes_late_fetches_from_memory_and_a_restarted_one_coun
 #[tokio::test(start_paused = true)]
 async fn power_failures_of_an_archive_lose_nothing_that_was_confirmed() {
     let (mut world, mut disk, mut confirmed) = (World::new(), SimulatedDisk::default(), Vec::new());
-    for round in 0..20 {
+    for round in 0..20_u32 {
         let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
         let ann = beside(&archive, world.join("ann")).await;
         sleep(Duration::from_millis(500)).await;
@@ -307,4 +307,58 @@ async fn a_revoked_ticket_stays_revoked_after_a_restart() {
     };
     event(&mut refused.events(), "a refusal", is_refusal).await;
     crate::common::within(admitted.wait_online()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cursor_that_is_resumed_without_its_archive_says_so_and_skips_nothing() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let ann = beside(&archive, world.join("ann")).await;
+    publish(&ann, "c", 0..3, 1).await;
+    let mut all = history(&archive, "c", ALL).await;
+    expect(&mut all, [0]).await;
+    let cursor = all.cursor().unwrap();
+    all.close();
+    let mut rest = Vec::new();
+    while let Some(item) = within(all.next()).await {
+        rest.push(item);
+    }
+    assert!(!rest.iter().any(|item| matches!(item, Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryUnanswered)));
+    drop(all);
+    kill(&world, ann);
+    let disk = crash(&world, archive, &disk);
+
+    let (bob, _cid) = world.pair().await;
+    let mut early = history(&bob, "c", History::From(cursor)).await;
+    assert!(matches!(within(early.next()).await, Some(Incoming::Incomplete(_))));
+    let _archive = beside(&bob, world.join("archive").store_with(on(&disk))).await;
+    sleep(Duration::from_secs(1)).await;
+    expect(&mut history(&bob, "c", History::From(early.cursor().unwrap())).await, 1..3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_rest_of_a_replay_is_reported_if_its_archive_leaves() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let ann = beside(&archive, world.join("ann")).await;
+    for number in 0..300 {
+        let message = within(ann.channel("c").publish(format!("{number:30000}"))).await.unwrap();
+        within(message.stored(usize::from(number == 299))).await.unwrap();
+    }
+    kill(&world, ann);
+    let disk = crash(&world, archive, &disk);
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let (bob, _cid) = (beside(&archive, world.join("bob")).await, beside(&archive, world.join("cid")).await);
+    let mut all = history(&bob, "c", ALL).await;
+    expect(&mut all, [0]).await;
+    archive.leave().await;
+    let mut read = 1;
+    let gap = loop {
+        match within(all.next()).await.unwrap() {
+            Incoming::Message(_) => read += 1,
+            Incoming::Gap(gap) => break gap,
+            _ => {}
+        }
+    };
+    assert_eq!(read + gap.count(), 300);
 }

@@ -121,3 +121,44 @@ async fn offline_nothing_is_accepted_that_the_outbox_cannot_keep() {
     within(channel.publish(format!("{:1000}", 2))).await.unwrap();
     expect(&mut all, [2]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_later_run_neither_repeats_nor_forgets_what_only_memory_has() {
+    let (mut world, disk, outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let mut live = archive.channel("c").subscribe();
+    let first = beside(&archive, sensor(&mut world, &outbox)).await;
+    sleep(Duration::from_secs(1)).await;
+    disk.set_full(true);
+    within(first.channel("c").publish("0").await.unwrap().committed()).await.unwrap();
+    first.leave().await;
+    for (is_full, kept) in [(true, 1), (false, 0)] {
+        disk.set_full(is_full);
+        sleep(Duration::from_secs(100)).await;
+        let later = beside(&archive, sensor(&mut world, &outbox)).await;
+        within(later.flush_outbox()).await.unwrap();
+        assert_eq!(later.store_usage().await.unwrap().unwrap().outbox_messages, kept);
+        later.leave().await;
+    }
+    expect(&mut live, [0]).await;
+    expect_nothing(&mut live).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outbox_that_cannot_be_read_holds_up_no_live_message() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let offline = sensor(&mut world, &disk).await.unwrap();
+    publish(&offline, "c", 0..1, 0).await;
+    disk.set_full(true);
+    // Its publisher does not stay for the failure.
+    let _ = tokio::time::timeout(Duration::ZERO, offline.channel("c").publish("void")).await;
+    let reader = world.join("reader").resolver(at(&offline)).await.unwrap();
+    let mut live = reader.channel("c").subscribe();
+    within(offline.wait_online()).await.unwrap();
+    publish(&offline, "c", 1..2, 0).await;
+    expect(&mut live, [1]).await;
+    disk.set_full(false);
+    within(offline.flush_outbox()).await.unwrap();
+    expect(&mut live, [0]).await;
+    expect_nothing(&mut live).await;
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use peerchannel::{History, HistoryError, Mesh, SimulatedDisk, Subscription};
+use peerchannel::{History, HistoryError, Incoming, Limits, Mesh, SimulatedDisk, Subscription};
 
 use super::{ALL, beside, crash, expect, expect_nothing, kill, on, publish};
 use crate::world::{World, next_message, within};
@@ -90,4 +90,29 @@ async fn ten_thousand_channels_are_delivered_archived_and_resumed_exactly() {
     let mut rest = matching(&bob, "s/+", History::From(cursor)).await;
     read(&mut rest, CHANNELS + 1 - 6000, &mut seen).await;
     expect_nothing(&mut rest).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_arrives_with_the_first_neighbor_is_not_taken_for_history() {
+    let mut world = World::new();
+    let reader = world.join("reader").await.unwrap();
+    let mut live = matching(&reader, "s/#", History::Last(0)).await;
+    let ann = world.join("ann").resolver(crate::common::at(&reader)).await.unwrap();
+    publish(&ann, "s/a", 0..3, 0).await;
+    expect(&mut live, 0..3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_archive_of_other_channels_does_not_answer_for_one_that_is_down() {
+    let mut world = World::new();
+    let keeping =
+        |pattern: &str| on(&SimulatedDisk::default()).keep(pattern.parse().unwrap(), Limits::default());
+    let orders = world.join("orders").store_with(keeping("orders")).await.unwrap();
+    let sensors = beside(&orders, world.join("sensors").store_with(keeping("s/#"))).await;
+    let reader = beside(&orders, world.join("reader")).await;
+    kill(&world, sensors);
+    assert!(matches!(
+        within(matching(&reader, "s/+", ALL).await.next()).await,
+        Some(Incoming::Incomplete(_))
+    ));
 }

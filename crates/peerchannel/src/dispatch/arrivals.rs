@@ -1,0 +1,74 @@
+//! What has been delivered since a subscription began, while it is still busy with its history.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
+use peerchannel_wire::{Sequence, StreamId};
+
+use crate::types::{Incoming, Incomplete, Lane};
+
+/// Reports that are kept: one of each reason for a few channels (a guess).
+const REPORTS_MAX: usize = 64;
+
+/// Where live delivery began in each stream, and the reports of loss. The messages themselves may be
+/// dropped, because a replay can fetch them again.
+#[derive(Debug, Default)]
+pub(crate) struct Arrivals(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    before: HashMap<StreamId, Sequence>,
+    reports: Vec<Incomplete>,
+}
+
+impl Arrivals {
+    pub(super) fn note(&self, item: &Incoming) {
+        match item {
+            Incoming::Message(message)
+                if message.lane == Lane::Reliable && message.sequence > Sequence::ZERO =>
+            {
+                let stream =
+                    StreamId { origin: message.from, epoch: message.epoch, channel: message.channel.clone() };
+                self.note_message(stream, message.sequence);
+            }
+            Incoming::Gap(gap) => {
+                self.note_message(
+                    StreamId { origin: gap.from, epoch: gap.epoch, channel: gap.channel.clone() },
+                    gap.first,
+                );
+            }
+            Incoming::Incomplete(report) => {
+                let reports = &mut self.lock().reports;
+                if reports.len() < REPORTS_MAX && !reports.contains(report) {
+                    reports.push(report.clone());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn note_message(&self, stream: StreamId, sequence: Sequence) {
+        let before = &mut self.lock().before;
+        if before.len() < WIDE_CURSOR_STREAMS_MAX {
+            before.entry(stream).or_insert(sequence.previous());
+        }
+    }
+
+    /// The message before the first one that was delivered, by stream.
+    pub(crate) fn beginnings(&self) -> HashMap<StreamId, Sequence> {
+        self.lock().before.clone()
+    }
+
+    pub(crate) fn has(&self, stream: &StreamId) -> bool {
+        self.lock().before.contains_key(stream)
+    }
+
+    pub(crate) fn take_reports(&self) -> Vec<Incomplete> {
+        std::mem::take(&mut self.lock().reports)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,160 @@
+//! Reads the parts of a plan, each time from the source that has the most in one piece.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use peerchannel_mesh::GapReason;
+use peerchannel_wire::limits::REPLAY_RANGES_MAX;
+use peerchannel_wire::{ReplayReply, ReplayRequest, Sequence, StreamId, StreamRange};
+use tokio::time::Instant;
+
+use super::output::Output;
+use super::plan::{Part, Progress};
+use super::session::SessionError;
+use super::source::Source;
+use super::verify::Verifier;
+use crate::driver::host::Host;
+use crate::types::{Gap, Incoming, Left};
+
+/// What a pass does about messages that no source has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Missing {
+    /// A gap, unless a source had less than it listed: then the pass ends.
+    Retry,
+    Gap,
+    /// The stream stops there, because no other member was asked yet.
+    Stop,
+}
+
+/// The reading of one pass.
+pub(super) struct Pass<'a> {
+    host: &'a Arc<Host>,
+    progress: &'a mut Progress,
+    output: &'a mut Output,
+    verifier: Verifier,
+}
+
+impl<'a> Pass<'a> {
+    pub(super) fn new(host: &'a Arc<Host>, progress: &'a mut Progress, output: &'a mut Output) -> Self {
+        Self { host, progress, output, verifier: Verifier::default() }
+    }
+
+    /// Returns `false` if the sources must be surveyed again.
+    pub(super) async fn read(
+        mut self,
+        sources: &[Source],
+        parts: Vec<Part>,
+        missing: Missing,
+    ) -> Result<bool, Left> {
+        let (mut waiting, mut active, mut is_stale) = (parts.into_iter(), Vec::<Part>::new(), false);
+        loop {
+            if missing == Missing::Retry && is_stale && active.iter().any(|part| part.hole().is_some()) {
+                return Ok(false);
+            }
+            self.pass_holes(&mut active, missing).await?;
+            active.retain(|part| part.read < part.end);
+            if active.len() < REPLAY_RANGES_MAX && waiting.len() > 0 {
+                active.extend(waiting.by_ref().take(REPLAY_RANGES_MAX - active.len()));
+                continue;
+            }
+            let offered = |source: &usize| {
+                let runs =
+                    active.iter().filter_map(|part| Some(part.run_of(*source)?.get() - part.read.get()));
+                runs.fold(0, u64::saturating_add)
+            };
+            // The last of equals wins, and the cheapest source is the first.
+            let Some(best) = (0..sources.len()).rev().max_by_key(offered).filter(|_| !active.is_empty())
+            else {
+                return Ok(true);
+            };
+            self.output.room().await;
+            let steps = self.output.steps();
+            match self.read_turn((best, sources[best]), &mut active).await {
+                Ok(was_short) => is_stale |= was_short,
+                Err(SessionError::Left(left)) => return Err(left),
+                Err(error) => {
+                    tracing::debug!(source = ?sources[best], %error, "a source of history failed");
+                    if self.output.steps() == steps {
+                        active.iter_mut().for_each(|part| part.withdraw(best, part.end));
+                        is_stale = true;
+                    }
+                }
+            }
+        }
+    }
+
+    async fn pass_holes(&mut self, parts: &mut [Part], missing: Missing) -> Result<(), Left> {
+        let mut gaps = Vec::new();
+        for part in parts {
+            let Some(last) = part.hole() else { continue };
+            if missing == Missing::Stop && part.offers.iter().all(|offer| offer.expired < last) {
+                part.end = part.read;
+                continue;
+            }
+            let name = self.host.core()?.name_of(part.stream.origin).unwrap_or_default();
+            let gap = Gap::new(part.stream.clone(), name, part.read.next(), last, GapReason::Gone);
+            gaps.push(Incoming::Gap(Gap { history: true, hearsay: last > part.proven, ..gap }));
+            part.read = last;
+            self.progress.advance(&part.stream, last);
+        }
+        if !gaps.is_empty() {
+            self.output.send(gaps).await;
+        }
+        Ok(())
+    }
+
+    /// Reads what one source has of the parts. Returns whether it had less than it listed.
+    async fn read_turn(
+        &mut self,
+        (index, source): (usize, Source),
+        parts: &mut [Part],
+    ) -> Result<bool, SessionError> {
+        let mut asked: HashMap<StreamId, (&mut Part, Sequence)> = parts
+            .iter_mut()
+            .filter_map(|part| part.run_of(index).map(|last| (part.stream.clone(), (part, last))))
+            .collect();
+        let range = |(part, last): &(&mut Part, Sequence)| {
+            StreamRange::new(part.stream.clone(), part.read.next(), *last)
+        };
+        let ranges = asked.values().filter_map(range).collect();
+        let _turn = self.output.turn().await;
+        let mut reading = source.ask(self.host, |tier| ReplayRequest::Read(tier, ranges)).await?;
+        let (began, mut was_short) = (Instant::now(), false);
+        loop {
+            let mut frame = reading.next().await?;
+            if let ReplayReply::Publisher(publisher) = frame {
+                self.verifier.learn(self.host, publisher)?;
+                frame = reading.next().await?;
+            }
+            let logged = match frame {
+                ReplayReply::Batch(logged) => logged,
+                ReplayReply::End(_) => break,
+                _ => return Err(SessionError::Violation("a frame that was not asked for")),
+            };
+            let wanted = asked
+                .get_mut(&logged.stream)
+                .filter(|(part, last)| part.read < logged.batch.last().min(*last));
+            let Some((part, last)) = wanted else {
+                return Err(SessionError::Violation("a batch that was not asked for"));
+            };
+            if logged.batch.first() > part.read.next() {
+                part.withdraw(index, logged.batch.first().previous());
+                return Ok(true);
+            }
+            let checked = self.verifier.check(self.host, &logged)?;
+            let through = logged.batch.last().min(*last);
+            let items = self.output.items(&logged, &checked, part.read.next(), through);
+            part.read = through;
+            self.progress.advance(&part.stream, through);
+            self.output.send(items).await;
+            if !self.output.keeps_turn(began).await {
+                return Ok(false);
+            }
+        }
+        for (part, last) in asked.into_values().filter(|(part, last)| part.read < *last) {
+            part.withdraw(index, last);
+            was_short = true;
+        }
+        Ok(was_short)
+    }
+}
