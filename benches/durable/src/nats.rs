@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use async_nats::jetstream::consumer::{AckPolicy, pull, push};
+use async_nats::jetstream::consumer::push::OrderedConfig;
 use async_nats::jetstream::context::{Context, ContextBuilder};
 use async_nats::jetstream::stream::{Config, StorageType};
 use futures_util::StreamExt as _;
@@ -57,17 +57,9 @@ pub(crate) async fn publish(address: &str, count: u64) -> Result<Duration> {
 
 pub(crate) async fn replay(address: &str, count: u64) -> Result<Duration> {
     let (stream, began) = (connect(address).await?.get_stream("c").await?, Instant::now());
-    if std::env::var_os("PUSH").is_some() {
-        let config = push::OrderedConfig { deliver_subject: "replay".into(), ..Default::default() };
-        let mut messages = stream.create_consumer(config).await?.messages().await?;
-        for number in 0..count {
-            check(&messages.next().await.ok_or("the consumer ended")??.payload, number)?;
-        }
-        return Ok(began.elapsed());
-    }
-    let consumer =
-        stream.create_consumer(pull::Config { ack_policy: AckPolicy::None, ..Default::default() }).await?;
-    let mut messages = consumer.stream().max_messages_per_batch(WINDOW as usize).messages().await?;
+    // An ordered push consumer: faster than a pull consumer without acknowledgements.
+    let config = OrderedConfig { deliver_subject: "replay".into(), ..Default::default() };
+    let mut messages = stream.create_consumer(config).await?.messages().await?;
     for number in 0..count {
         check(&messages.next().await.ok_or("the consumer ended")??.payload, number)?;
     }
