@@ -66,8 +66,8 @@ pub(crate) const KEYS: &[Key] = &[
         "What max-neighbors is for a node that others can dial, in meshes of ten and more"),
     key("streams_max", Size(|c| &mut c.mesh.streams_max), "16 to 1048576",
         "Streams (a channel of an author) whose positions are kept; when full, new ones are refused; one author may use half of them in one join; the same at all members"),
-    key("channels_per_origin_max", Size(|c| &mut c.mesh.channels_per_origin_max), "1 to 1048576",
-        "Channels of one author with messages under way; idle ones do not count"),
+    key("channels_per_origin_max", Size(|c| &mut c.mesh.channels_per_origin_max), "0 to 1048576",
+        "Channels of one author with messages under way; idle ones do not count; 0 is half of streams_max, at most 16384"),
     key("passive_max", Size(|c| &mut c.mesh.passive_max), "8 to 4096",
         "Nodes remembered that members told of and that might become neighbors"),
     key("candidates_max", Size(|c| &mut c.mesh.candidates_max), "8 to 65536",
@@ -194,7 +194,6 @@ pub(crate) fn apply(tuned: &[Tuned], config: &mut Config) {
     let buffers = ["publish_window_bytes", "held_alone_bytes", "hold_back_bytes"].map(size);
     lower(&mut mesh.max_message, &buffers);
     lower(&mut mesh.max_message, &[retention.map(|bytes| bytes / 4)]);
-    lower(&mut mesh.channels_per_origin_max, &[size("streams_max")]);
     for tuned in tuned {
         if let Some(key) = KEYS.iter().find(|key| key.name == tuned.name) {
             key.set(config, tuned.value);

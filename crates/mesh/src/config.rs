@@ -59,8 +59,8 @@ pub struct Config {
     /// refused and reported. One origin may use half as many channels in one epoch, idle ones included, or
     /// `channels_per_origin_max` if that is more. All members should agree.
     pub streams_max: usize,
-    /// Channels of one origin that may have messages under way at a time; idle ones do not count. Default
-    /// 16 384 (a guess). A value above `streams_max` counts as that.
+    /// Channels of one origin that may have messages under way at a time; idle ones do not count. Default 0,
+    /// which stands for half of `streams_max`, at most 16 384. A value above `streams_max` counts as that.
     pub channels_per_origin_max: usize,
     /// Members a node keeps records of. Default 10 000 (protocol.md section 5). In a larger
     /// mesh it keeps a uniform sample of about that size, and an estimate of the whole. All
@@ -111,7 +111,7 @@ impl Default for Config {
             publish_window_bytes: 8 << 20,
             held_alone_bytes: 4 << 20,
             streams_max: 65_536,
-            channels_per_origin_max: 16_384,
+            channels_per_origin_max: 0,
             members_max: 10_000,
             passive_max: 64,
             candidates_max: 256,
@@ -201,6 +201,9 @@ pub const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Shortest time of what is done again and again, so that no node is busy with nothing else.
 const TIME_MIN: Duration = Duration::from_millis(100);
+
+/// Busy channels of one origin, unless `channels_per_origin_max` is set or `streams_max` is low (a guess).
+const ACTIVE_CHANNELS_DEFAULT: usize = 16_384;
 
 /// Streams of one origin that a member without the custody feature (release 0.1.0) follows by default.
 pub(crate) const LEGACY_CHANNELS_MAX: usize = 256;
@@ -318,7 +321,7 @@ impl Config {
         }
         range("min_rate", self.min_rate, 0, 1 << 30)?;
         range("streams_max", self.streams_max, 16, 1 << 20)?;
-        range("channels_per_origin_max", self.channels_per_origin_max, 1, 1 << 20)?;
+        range("channels_per_origin_max", self.channels_per_origin_max, 0, 1 << 20)?;
         range("members_max", self.members_max, 2, 1 << 20)?;
         at_least("dialable_high", self.dialable_high, "neighbors_high", high)?;
         range("dialable_high", self.dialable_high, 1, NEIGHBORS_MAX)?;
@@ -342,7 +345,10 @@ impl Config {
 
     /// Channels of one origin that may be busy at a time.
     pub(crate) fn active_channels(&self) -> usize {
-        self.channels_per_origin_max.min(self.streams_max)
+        match self.channels_per_origin_max {
+            0 => ACTIVE_CHANNELS_DEFAULT.min(self.streams_max / 2),
+            channels => channels.min(self.streams_max),
+        }
     }
 
     /// Channels that one origin may use in one epoch, idle ones included.

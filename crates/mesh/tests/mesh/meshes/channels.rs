@@ -315,3 +315,13 @@ fn a_tree_carries_many_channels_with_few_copies() {
     expect(&mut world, 4..14, 1020);
     assert_undisturbed(&world);
 }
+
+#[test]
+fn one_origin_gets_half_of_a_small_stream_table_unless_more_is_configured() {
+    for (channels, allowed) in [(Config::default().channels_per_origin_max, 32), (48, 48), (64, 64)] {
+        let mut world = settled(World::full(2, &limited(channels, 64)));
+        publish(&mut world, 0, 0..allowed, 8);
+        assert_eq!(try_publish(&mut world, 0, allowed, 8), Err(PublishError::ChannelsExhausted(allowed)));
+        expect(&mut world, 1..2, allowed);
+    }
+}
