@@ -127,8 +127,8 @@ impl Publishing {
         }
     }
 
-    /// Whether a channel is open or can be opened.
-    pub(super) fn check_room(&self, config: &Config, channel: &ChannelName) -> Result<(), PublishError> {
+    /// Whether a channel is open or can be opened. If all are busy, `Event::PublishReady` follows.
+    pub(super) fn check_room(&mut self, config: &Config, channel: &ChannelName) -> Result<(), PublishError> {
         if self.channels.contains_key(channel) {
             return Ok(());
         }
@@ -136,6 +136,7 @@ impl Publishing {
             return Err(PublishError::ChannelsExhausted(self.used()));
         }
         if !self.has_free_channel(config) {
+            self.wants_channel = true;
             return Err(PublishError::TooManyChannels(self.channels.len()));
         }
         Ok(())

@@ -67,7 +67,6 @@ impl Publisher {
     ) -> Result<(), PublishError> {
         let room = self.publishing.check_room(&env.cx.config, channel);
         if matches!(room, Err(PublishError::TooManyChannels(_))) && env.links.has_neighbors() {
-            self.publishing.wants_channel = true;
             self.watch_slow(env, now);
             return Err(PublishError::Busy);
         }

@@ -325,3 +325,14 @@ fn one_origin_gets_half_of_a_small_stream_table_unless_more_is_configured() {
         expect(&mut world, 1..2, allowed);
     }
 }
+
+#[test]
+fn a_publisher_without_neighbors_is_told_when_a_channel_is_free() {
+    let mut world = settled(World::full(1, &limited(4, 16)));
+    publish(&mut world, 0, 0..4, 8);
+    assert_eq!(try_publish(&mut world, 0, 4, 8), Err(PublishError::TooManyChannels(4)));
+    world.add(&limited(4, 16), vec![0]);
+    world.start(1);
+    world.run_for(SECOND);
+    assert!(world.saw(0, |event| *event == Event::PublishReady));
+}
