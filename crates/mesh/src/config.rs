@@ -61,6 +61,9 @@ pub struct Config {
     pub streams_max: usize,
     /// Channels of one origin that may have messages under way at a time; idle ones do not count. Default 0,
     /// which stands for half of `streams_max`, at most 16 384. A value above `streams_max` counts as that.
+    ///
+    /// While only neighbors of release 0.1.0 can commit its messages, a node opens no more channels than
+    /// they are expected to follow: this many, or 256 by default.
     pub channels_per_origin_max: usize,
     /// Members a node keeps records of. Default 10 000 (protocol.md section 5). In a larger
     /// mesh it keeps a uniform sample of about that size, and an estimate of the whole. All
@@ -349,6 +352,11 @@ impl Config {
             0 => ACTIVE_CHANNELS_DEFAULT.min(self.streams_max / 2),
             channels => channels.min(self.streams_max),
         }
+    }
+
+    /// Channels of one origin that members of release 0.1.0 follow, if they are configured like this node.
+    pub(crate) const fn legacy_channels(&self) -> usize {
+        if self.channels_per_origin_max == 0 { LEGACY_CHANNELS_MAX } else { self.channels_per_origin_max }
     }
 
     /// Channels that one origin may use in one epoch, idle ones included.

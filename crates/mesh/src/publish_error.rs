@@ -57,8 +57,11 @@ pub enum PublishError {
     },
     /// As many channels as `channels_per_origin_max` allows have unacknowledged messages. A reliable message
     /// gets [`Busy`](Self::Busy) instead while there is a neighbor.
+    ///
+    /// Or only neighbors of release 0.1.0 can commit messages, and they follow no further channel. No
+    /// `Event::PublishReady` follows then.
     #[error(
-        "{0} channels have unacknowledged messages, which is the limit: wait, or raise channels_per_origin_max"
+        "{0} channels are in use by this node, which is the limit: wait for acknowledgements, upgrade neighbors of release 0.1.0, or raise channels_per_origin_max at all members"
     )]
     TooManyChannels(usize),
     /// The node is leaving the mesh.

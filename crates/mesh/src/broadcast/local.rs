@@ -108,11 +108,18 @@ impl Broadcast {
         advanced
     }
 
-    /// Drops the acknowledgements of a channel that was released.
-    pub(crate) fn forget_acked(&mut self, channel: &ChannelName) {
-        for neighbor in self.peers.values_mut() {
-            neighbor.acked.remove(channel);
+    /// Drops the acknowledgements of a channel that was released. Those of neighbors of an earlier release
+    /// stay, because they show which streams such a neighbor follows.
+    pub(crate) fn forget_acked(&mut self, links: &Links, channel: &ChannelName) {
+        for link in links.iter().filter(|link| link.features.contains(Features::CUSTODY)) {
+            self.peers.of_mut(link).acked.remove(channel);
         }
+    }
+
+    /// The own channels in which a neighbor has acknowledged a message.
+    pub(crate) fn acked_channels(&self, id: LinkId) -> impl Iterator<Item = &ChannelName> {
+        let acked = self.peers.by_id(id).acked.iter();
+        acked.filter(|(_, through)| **through > Sequence::ZERO).map(|(channel, _)| channel)
     }
 
     /// Whether a join has more streams than a neighbor of an earlier release follows.

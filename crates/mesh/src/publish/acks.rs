@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{ChannelName, Position, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{ChannelName, Features, Position, Sequence, StreamId, StreamRange};
 
 use super::channels::CALLED_APART;
 use super::receipts::lag::Lag;
@@ -155,9 +155,16 @@ impl Publisher {
                 continue;
             }
             let channel = &position.stream.channel;
-            let Some(outgoing) = self.publishing.channels.get(channel) else { continue };
+            let Some(flooded) = self.publishing.position(channel, |own| own.flooded) else { continue };
             // Nobody can have what was not sent.
-            let through = position.contiguous.min(outgoing.flooded);
+            let through = position.contiguous.min(flooded);
+            if !self.publishing.channels.contains_key(channel) {
+                if !link.features.contains(Features::CUSTODY) {
+                    // It shows that the neighbor follows this stream.
+                    env.broadcast.note_acked(env.links, id, channel, through);
+                }
+                continue;
+            }
             if env.broadcast.note_acked(env.links, id, channel, through)
                 && let Some(link) = env.links.get(id)
             {

@@ -43,6 +43,8 @@ pub(crate) struct Publishing {
     totals: [(usize, u64); 2],
     /// Unreached bytes of channels that were released for room, by priority. The next batch takes them over.
     orphaned: [u64; 2],
+    /// Channels with a reliable message in this epoch, released ones included.
+    pub(super) streams: usize,
     /// Uncalled channels that the last merge had to leave.
     unmerged: usize,
     /// The neighbors that the window waited for when all busy channels were last confirmed.
@@ -207,6 +209,7 @@ impl Publishing {
             *released = Released { priority: released.priority, ..Released::default() };
             released.priority != Priority::Normal
         });
+        self.streams = self.channels.values().filter(|outgoing| outgoing.accepted > Sequence::ZERO).count();
     }
 
     /// Channels of this join, released ones included.
@@ -302,7 +305,7 @@ impl Publisher {
             {
                 let load = publishing.release(&idle);
                 publishing.orphaned[load.priority as usize] += load.unreached;
-                env.broadcast.forget_acked(&idle);
+                env.broadcast.forget_acked(env.links, &idle);
             }
             publishing.open(channel);
         }
@@ -320,7 +323,7 @@ impl Publisher {
             outgoing.idle_sweeps = outgoing.idle_sweeps.saturating_add(1);
             if outgoing.idle_sweeps > IDLE_SWEEPS && outgoing.spread.reached == outgoing.spread.called {
                 self.publishing.release(&channel);
-                env.broadcast.forget_acked(&channel);
+                env.broadcast.forget_acked(env.links, &channel);
             }
         }
         self.tell_ready(env);

@@ -15,6 +15,7 @@ mod active_publishers;
 mod budget;
 mod channels;
 mod custody;
+mod legacy;
 mod outgoing;
 mod receipts;
 mod send;

@@ -79,6 +79,7 @@ impl Publisher {
         }
         let limit = env.cx.config.max_message;
         check_publish(env.cx, payload.len(), limit)?;
+        self.check_legacy_limit(env, channel)?;
         self.check_channel(env, now, channel)?;
         self.check_window(env, now, channel, payload.len())?;
         let verdict = self.judge_own(env, channel, &key, &payload);
@@ -89,6 +90,7 @@ impl Publisher {
         } else {
             Sequence::ZERO
         };
+        self.publishing.streams += usize::from(sequence.get() == 1);
         env.cx.stats.published += 1;
         env.broadcast.note_published(now);
         self.echo(env.cx, verdict, &stream, sequence, DeliveryLane::Reliable, published_ms, key, payload);

@@ -108,11 +108,11 @@ impl Publisher {
 
     fn has_room(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
         let (window, far) = (env.cx.config.publish_window_bytes, self.far_window(env.cx));
-        let (unconfirmed, unreached) =
-            (self.publishing.unconfirmed_bytes(), self.publishing.unreached_bytes());
+        let (unconfirmed, unreached) = (self.window_bytes(env), self.publishing.unreached_bytes());
         let fits = unconfirmed + size <= window && unreached + size as u64 <= far;
         // Half of it is left to the others. One that is larger than that goes alone.
         let (near, spread) = self.publishing.in_background();
+        let near = near.min(unconfirmed);
         let in_share = priority == Priority::Normal
             || (near == 0 || near + size <= window / 2) && (spread == 0 || spread + size as u64 <= far / 2);
         fits && in_share && !self.queues_are_high(env, priority, size)
@@ -150,12 +150,13 @@ impl Publisher {
 
     /// Whether half is free, so that publishers are not woken for one message each.
     fn has_much_room(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
-        let unconfirmed = self.publishing.unconfirmed_bytes();
+        let unconfirmed = self.window_bytes(env);
         if !env.links.has_neighbors() {
             return unconfirmed <= env.cx.config.held_alone_bytes / 2;
         }
         let window = env.cx.config.publish_window_bytes;
         let (near, far) = self.publishing.in_background();
+        let near = near.min(unconfirmed);
         let in_share =
             priority == Priority::Normal || (near <= window / 4 && far <= self.far_window(env.cx) / 4);
         let fits = self.publishing.unreached_bytes() + size as u64 <= self.far_window(env.cx);

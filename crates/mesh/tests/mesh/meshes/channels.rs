@@ -336,3 +336,37 @@ fn a_publisher_without_neighbors_is_told_when_a_channel_is_free() {
     world.run_for(SECOND);
     assert!(world.saw(0, |event| *event == Event::PublishReady));
 }
+
+/// Three members to be started. The last is of release 0.1.0, and follows so many channels of an origin.
+fn with_legacy_member(config: &Config, channels: usize) -> World {
+    let mut world = World::new(3, config);
+    world.features = |index| if index == 2 { !Features::CUSTODY } else { Features::SUPPORTED };
+    world.members[2].config = limited(channels, 2 * channels);
+    world
+}
+
+#[test]
+fn channels_that_only_legacy_neighbors_would_refuse_fail_at_once() {
+    for (config, channels) in [(Config::default(), 256), (limited(300, 16_384), 300)] {
+        let mut world = started(with_legacy_member(&config, channels));
+        leave(&mut world, 1);
+        publish(&mut world, 0, 0..channels, 8);
+        assert_eq!(try_publish(&mut world, 0, channels, 8), Err(PublishError::TooManyChannels(channels)));
+        publish(&mut world, 0, 0..channels, 8);
+        expect(&mut world, 2..3, 2 * channels);
+    }
+}
+
+#[test]
+fn messages_that_legacy_neighbors_refuse_do_not_block_other_channels() {
+    let mut world = started(with_legacy_member(&Config::default(), 256));
+    publish(&mut world, 0, 0..300, 8);
+    // The channels are released.
+    world.run_for(100 * SECOND);
+    world.kill(1, SECOND);
+    while try_publish(&mut world, 0, 299, 30_000).is_ok() {}
+    world.run_for(5 * SECOND);
+    (0..2).for_each(|_| publish(&mut world, 0, 0..256, 30_000));
+    assert_eq!(try_publish(&mut world, 0, 298, 8), Err(PublishError::TooManyChannels(300)));
+    expect(&mut world, 2..3, 3 * 256);
+}
