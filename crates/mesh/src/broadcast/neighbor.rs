@@ -40,6 +40,10 @@ pub(crate) struct Neighbor {
     pub(super) pulls: PullWindow,
     /// When it was last sent a fingerprint of all positions.
     pub(super) digest_sent: Option<Time>,
+    /// It is of release 0.1.0, and has shown more streams of a join than that follows by default.
+    pub(super) follows_many: bool,
+    /// Limits how often that is examined.
+    pub(super) recounts: TokenBucket,
     /// Streams the neighbor does without: it is told their positions.
     pub(super) unwanted: BTreeSet<StreamId>,
     /// Own streams: what the neighbor acknowledged.

@@ -16,6 +16,7 @@ use peerchannel_wire::{
 
 use crate::broadcast::local::LocalStream;
 use crate::broadcast::stream::baseline::Baseline;
+use crate::broadcast::stream::table::JoinRanks;
 use crate::broadcast::{Broadcast, BroadcastEvent, Env};
 use crate::config::LEGACY_CHANNELS_MAX;
 use crate::context::{Context, Timer};
@@ -74,6 +75,13 @@ const COMPARED_PER_STREAM: usize = 32;
 
 /// See [`COMPARED_MAX`].
 const COMPARED_IN: Duration = Duration::from_secs(10);
+
+/// Streams of each join that a neighbor of an earlier release is told of. One with a raised limit takes the
+/// surplus, and is then told of all.
+const LEGACY_LISTED: usize = LEGACY_CHANNELS_MAX + LISTED;
+
+/// Least time between two counts of the streams that such a neighbor has shown. Each is a pass over all.
+const RECOUNT_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) type Positions = Vec<(StreamId, Sequence)>;
 
@@ -207,7 +215,7 @@ impl Broadcast {
                     if reply && self.may_compare(env, now, link, from, until) {
                         let own = self.own_flooded(env.cx, from, until).collect();
                         let mut mine = listing(self.positions(env, now, &own, from, until));
-                        if !env.links.supports(link, Features::CUSTODY) {
+                        if self.may_follow_few(env, now, link) {
                             self.omit_refused(env.cx, &mut mine, &positions);
                         }
                         answer.extend(listed(mine, from, until, false));
@@ -220,16 +228,36 @@ impl Broadcast {
         }
     }
 
+    /// Whether a neighbor is of an earlier release, and has not shown more streams of a join than that
+    /// follows by default.
+    fn may_follow_few(&mut self, env: &Env<'_>, now: Time, id: LinkId) -> bool {
+        let Some(link) = env.links.get(id).filter(|link| !link.features.contains(Features::CUSTODY)) else {
+            return false;
+        };
+        let neighbor = self.peers.of_mut(link);
+        if !neighbor.follows_many && neighbor.recounts.take(now, 1, RECOUNT_PAUSE) {
+            let mut ranks = JoinRanks::default();
+            let many = self
+                .streams
+                .iter()
+                .filter(|(_, inbound)| inbound.sources.has(id, Sequence::ZERO.next()))
+                .any(|(stream, _)| ranks.next(stream) >= LEGACY_CHANNELS_MAX)
+                || self.acked_channels(id).count() > LEGACY_CHANNELS_MAX;
+            self.peers.of_mut(link).follows_many = many;
+        }
+        !self.peers.of(link).follows_many
+    }
+
     /// Keeps what a neighbor of an earlier release can follow: the streams that it listed, and the first of
     /// each join. It would be told of all others again in every comparison.
     fn omit_refused(&self, cx: &Context, mine: &mut Positions, theirs: &[Position]) {
-        let own_limit = self.local.keys().nth(LEGACY_CHANNELS_MAX);
+        let own_limit = self.local.keys().nth(LEGACY_LISTED);
         let listed: BTreeSet<&StreamId> = theirs.iter().map(|position| &position.stream).collect();
         mine.retain(|(id, _)| {
             let is_first = if cx.is_own(id) {
                 own_limit.is_none_or(|limit| id.channel < *limit)
             } else {
-                self.streams.rank(id) < LEGACY_CHANNELS_MAX
+                self.streams.rank(id) < LEGACY_LISTED
             };
             is_first || listed.contains(id)
         });

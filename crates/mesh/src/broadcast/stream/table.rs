@@ -325,6 +325,21 @@ impl Streams {
     }
 }
 
+/// Numbers the streams of each join from zero, in a list that has them next to each other.
+#[derive(Debug, Default)]
+pub(in crate::broadcast) struct JoinRanks {
+    join: Option<(NodeId, Epoch)>,
+    rank: usize,
+}
+
+impl JoinRanks {
+    pub(in crate::broadcast) fn next(&mut self, id: &StreamId) -> usize {
+        let join = Some((id.origin, id.epoch));
+        self.rank = if std::mem::replace(&mut self.join, join) == join { self.rank + 1 } else { 0 };
+        self.rank
+    }
+}
+
 /// Notes the last epoch of an origin that is over. One entry per origin that ever ended here:
 /// bounded like the streams themselves: gives the epoch that had to go.
 fn raise(last: &mut BTreeMap<NodeId, Epoch>, id: &StreamId, max: usize) -> Option<Epoch> {

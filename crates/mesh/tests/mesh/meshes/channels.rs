@@ -370,3 +370,15 @@ fn messages_that_legacy_neighbors_refuse_do_not_block_other_channels() {
     assert_eq!(try_publish(&mut world, 0, 298, 8), Err(PublishError::TooManyChannels(300)));
     expect(&mut world, 2..3, 3 * 256);
 }
+
+#[test]
+fn a_legacy_member_with_a_raised_limit_repairs_every_channel() {
+    let mut world = started(with_legacy_member(&Config::default(), 4000));
+    world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
+    (0..2).for_each(|index| world.break_link(index, 2));
+    world.run_for(SECOND);
+    publish(&mut world, 0, 0..3000, 8);
+    world.run_for(SECOND);
+    world.cut.clear();
+    expect(&mut world, 1..3, 3000);
+}
