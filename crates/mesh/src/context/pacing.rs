@@ -102,10 +102,12 @@ impl Pacing {
             *ordered += bytes;
             return outputs.push(Output::Control { link, frame });
         }
-        if queued.unwrap_or(0) < LINK_MAX / share && self.bytes < TOTAL_MAX / share {
+        let queued = queued.unwrap_or(0);
+        // Every link may queue one burst, so that others cannot starve it by using up the common share.
+        let total_max = if queued < BURST { TOTAL_MAX } else { TOTAL_MAX / share };
+        if queued < LINK_MAX / share && self.bytes < total_max {
             self.bytes += self.queues.entry(link).or_default().push(frame, bytes);
-        } else if queued.is_none() || matches!(paced, Paced::Essential(_)) {
-            // One link must not starve the others by using up the common limit.
+        } else if matches!(paced, Paced::Essential(_)) {
             self.output_all(outputs, link);
             outputs.push(Output::Control { link, frame });
         }
@@ -204,5 +206,17 @@ mod tests {
         assert!(!outputs.is_empty() && !pacing.is_ready());
         (0..8).for_each(|link| pacing.forget_link(LinkId(link)));
         assert_eq!(pacing.bytes, 0);
+    }
+
+    #[test]
+    fn a_link_is_paced_however_much_waits_for_others() {
+        let (mut pacing, mut outputs) = (Pacing::default(), Outputs::default());
+        for link in (0..8).map(LinkId) {
+            pacing.set_congested(link, true);
+            for _ in 0..3000 {
+                pacing.send(&mut outputs, link, ControlFrame::Ping(0), Paced::Repeatable(1000));
+            }
+            assert!(outputs.is_empty() && pacing.queues.contains_key(&link), "{link:?}");
+        }
     }
 }
