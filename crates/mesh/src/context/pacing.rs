@@ -17,7 +17,7 @@ use crate::output::Output;
 /// the half of the queue that is left at that report.
 const BURST: usize = 32 * 1024;
 
-/// Bytes that may wait for one link: acknowledgements for a full join of 32,768 channels.
+/// Bytes that may wait for one link: an acknowledgement for each of 16,384 busy channels.
 const LINK_MAX: usize = 4 << 20;
 
 /// Bytes that may wait for all links together (a guess).
@@ -36,6 +36,9 @@ pub(crate) enum Paced {
     Repeatable(usize),
     /// If it cannot wait, it goes to the driver, which may end the link. With its bytes.
     Essential(usize),
+    /// Part of a listing of the stream table, which waits as long as necessary and counts against no limit. The sender
+    /// bounds it: a link has at most one baseline and one listing of acknowledgements. With its bytes.
+    Listing(usize),
 }
 
 impl Paced {
@@ -56,9 +59,8 @@ impl Paced {
                 Self::Repeatable(ranges(list))
             }
             ControlFrame::Announce(list) => Self::Essential(ranges(list)),
-            ControlFrame::Ack(list) | ControlFrame::Baseline { positions: list, .. } => {
-                Self::Essential(positions(list))
-            }
+            ControlFrame::Ack(list) => Self::Essential(positions(list)),
+            ControlFrame::Baseline { positions: list, .. } => Self::Listing(positions(list)),
             ControlFrame::Unwanted(list) | ControlFrame::Wanted(list) => Self::Essential(Self::bytes(list)),
             _ => return None,
         })
@@ -85,8 +87,16 @@ pub(crate) struct Pacing {
 
 #[derive(Debug, Default)]
 struct Queue {
-    frames: VecDeque<(ControlFrame, usize)>,
+    frames: VecDeque<Waiting>,
+    // Invariant: the bytes of all frames that are not part of a listing.
     bytes: usize,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    frame: ControlFrame,
+    bytes: usize,
+    is_listing: bool,
 }
 
 impl Pacing {
@@ -94,13 +104,17 @@ impl Pacing {
     pub(super) fn send(&mut self, outputs: &mut Outputs, link: LinkId, frame: ControlFrame, paced: Paced) {
         let (bytes, share) = match paced {
             Paced::Repeatable(bytes) => (bytes, REPEATABLE_SHARE),
-            Paced::Essential(bytes) => (bytes, 1),
+            Paced::Essential(bytes) | Paced::Listing(bytes) => (bytes, 1),
         };
         let queued = self.queues.get(&link).map(|queue| queue.bytes);
         let ordered = ordered_on(&mut self.ordered, link);
         if queued.is_none() && *ordered < BURST && !self.congested.contains(&link) {
             *ordered += bytes;
             return outputs.push(Output::Control { link, frame });
+        }
+        if matches!(paced, Paced::Listing(_)) {
+            let waiting = Waiting { frame, bytes, is_listing: true };
+            return self.queues.entry(link).or_default().frames.push_back(waiting);
         }
         let queued = queued.unwrap_or(0);
         // Every link may queue one burst, so that others cannot starve it by using up the common share.
@@ -116,24 +130,37 @@ impl Pacing {
     fn output_all(&mut self, outputs: &mut Outputs, link: LinkId) {
         let queue = self.queues.remove(&link).unwrap_or_default();
         self.bytes -= queue.bytes;
-        queue.frames.into_iter().for_each(|(frame, _)| outputs.push(Output::Control { link, frame }));
+        queue
+            .frames
+            .into_iter()
+            .for_each(|Waiting { frame, .. }| outputs.push(Output::Control { link, frame }));
     }
 
     /// Outputs one burst on each link that is not congested.
     pub(crate) fn flush(&mut self, outputs: &mut Outputs) {
         for (&link, queue) in self.queues.iter_mut().filter(|(link, _)| !self.congested.contains(link)) {
-            let (ordered, mut sent) = (ordered_on(&mut self.ordered, link), 0);
-            while *ordered + sent < BURST
-                && let Some((frame, bytes)) = queue.frames.pop_front()
+            let ordered = ordered_on(&mut self.ordered, link);
+            while *ordered < BURST
+                && let Some(Waiting { frame, bytes, is_listing }) = queue.frames.pop_front()
             {
-                sent += bytes;
+                *ordered += bytes;
+                if !is_listing {
+                    queue.bytes -= bytes;
+                    self.bytes -= bytes;
+                }
                 outputs.push(Output::Control { link, frame });
             }
-            queue.bytes -= sent;
-            self.bytes -= sent;
-            *ordered += sent;
         }
         self.queues.retain(|_, queue| !queue.frames.is_empty());
+    }
+
+    /// Drops what is left of a listing of acknowledgements, which a new one replaces.
+    pub(crate) fn cancel_ack_listing(&mut self, link: LinkId) {
+        let Some(queue) = self.queues.get_mut(&link) else { return };
+        queue.frames.retain(|waiting| !(waiting.is_listing && matches!(waiting.frame, ControlFrame::Ack(_))));
+        if queue.frames.is_empty() {
+            self.queues.remove(&link);
+        }
     }
 
     /// Whether frames wait for a link that is not congested.
@@ -168,16 +195,17 @@ impl Queue {
     /// Appends a frame, or merges it into the last one. Returns the bytes that this adds.
     fn push(&mut self, frame: ControlFrame, bytes: usize) -> usize {
         let added = match (self.frames.back_mut(), frame) {
-            (Some((ControlFrame::Ack(last), size)), ControlFrame::Ack(more))
-                if last.len() + more.len() <= POSITIONS_MAX =>
-            {
+            (
+                Some(Waiting { frame: ControlFrame::Ack(last), bytes: size, is_listing: false }),
+                ControlFrame::Ack(more),
+            ) if last.len() + more.len() <= POSITIONS_MAX => {
                 last.extend(more);
                 *size += bytes;
                 bytes
             }
             (_, frame) => {
                 let bytes = bytes + size_of::<ControlFrame>();
-                self.frames.push_back((frame, bytes));
+                self.frames.push_back(Waiting { frame, bytes, is_listing: false });
                 bytes
             }
         };

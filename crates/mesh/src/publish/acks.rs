@@ -8,7 +8,7 @@ use super::channels::CALLED_APART;
 use super::receipts::lag::Lag;
 use super::{Env, PublishEvent, Publisher};
 use crate::broadcast::broadcast_env;
-use crate::context::{Context, Leaving, Timer, TokenBucket};
+use crate::context::{Context, Leaving, Paced, Timer, TokenBucket};
 use crate::input::LinkId;
 use crate::links::{Level, Link, Links};
 use crate::output::Event;
@@ -76,11 +76,9 @@ impl Publisher {
         if let Some(link) = publisher
             && let Some(inbound) = env.broadcast.streams().get(stream)
         {
-            self.send_ack(
-                env,
-                link.id,
-                vec![Position { stream: stream.clone(), contiguous: inbound.contiguous }],
-            );
+            let position = Position { stream: stream.clone(), contiguous: inbound.contiguous };
+            let frame = self.acknowledge(env, link.id, vec![position]);
+            env.cx.send_control(link.id, frame);
         }
         self.answer_calls(env, now, stream);
     }
@@ -106,8 +104,11 @@ impl Publisher {
             .filter(|(stream, _)| Some(stream.epoch) == link.epoch)
             .map(|(stream, inbound)| Position { stream: stream.clone(), contiguous: inbound.contiguous })
             .collect();
+        env.cx.pacing.cancel_ack_listing(id);
         for chunk in positions.chunks(peerchannel_wire::limits::POSITIONS_MAX) {
-            self.send_ack(env, id, chunk.to_vec());
+            let frame = self.acknowledge(env, id, chunk.to_vec());
+            let bytes = Paced::bytes(chunk.iter().map(|position| &position.stream));
+            env.cx.send_paced(id, frame, Some(Paced::Listing(bytes)));
         }
     }
 

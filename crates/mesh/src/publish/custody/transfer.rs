@@ -99,13 +99,18 @@ impl Publisher {
         }
     }
 
-    /// Acknowledges messages to their publisher, and takes custody if that commits them.
-    pub(in crate::publish) fn send_ack(&mut self, env: &mut Env<'_>, to: LinkId, positions: Vec<Position>) {
+    /// The frame that acknowledges messages to their publisher. Takes custody if that commits them.
+    pub(in crate::publish) fn acknowledge(
+        &mut self,
+        env: &Env<'_>,
+        to: LinkId,
+        positions: Vec<Position>,
+    ) -> ControlFrame {
         // A publisher without the feature takes every acknowledgement for a commit.
         if self.custody.is_custodian() || !env.links.supports(to, Features::CUSTODY) {
             positions.iter().for_each(|position| self.custody.take(position));
         }
-        env.cx.send_control(to, ControlFrame::Ack(positions));
+        ControlFrame::Ack(positions)
     }
 
     /// The retained messages for which this leaving node has not found another custodian yet.
