@@ -7,9 +7,10 @@ use peerchannel_wire::{Batch, ChannelName, ControlFrame, Features, Position, Seq
 
 use super::expiry::ENDED_STREAM_LIFETIME_CROWDED;
 use super::inbound::Repair;
-use super::table::{Evidence, Unfollowed};
+use super::table::{Evidence, JoinRanks, Unfollowed};
 use crate::broadcast::local::LocalStream;
 use crate::broadcast::{Broadcast, BroadcastEvent, Env};
+use crate::config::LEGACY_CHANNELS_MAX;
 use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::time::Time;
@@ -130,8 +131,14 @@ impl Broadcast {
             .iter()
             .filter(|(_, inbound)| !inbound.over || !old(inbound.progress))
             .map(|(stream, inbound)| Position { stream: stream.clone(), contiguous: inbound.stood() });
-        let positions: Vec<Position> =
-            own.into_iter().chain(others).filter(|position| position.contiguous > Sequence::ZERO).collect();
+        // The neighbor waits only 5 s for its baseline, so what it follows by default comes first.
+        let mut ranks = JoinRanks::default();
+        let (mut positions, further): (Vec<Position>, Vec<Position>) = own
+            .into_iter()
+            .chain(others)
+            .filter(|position| position.contiguous > Sequence::ZERO)
+            .partition(|position| ranks.next(&position.stream) < LEGACY_CHANNELS_MAX);
+        positions.extend(further);
         let mut chunks = positions.chunks(POSITIONS_MAX).peekable();
         if chunks.peek().is_none() {
             return env.cx.send_control(id, ControlFrame::Baseline { positions: Vec::new(), last: true });
