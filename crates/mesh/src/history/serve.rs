@@ -14,10 +14,11 @@ use peerchannel_wire::{
 use super::reader::CLOCKS_DIFFER_MS;
 use super::{Env, Histories};
 use crate::broadcast::{Inbound, broadcast_env};
-use crate::context::united;
+use crate::context::{Paced, united};
 use crate::input::LinkId;
 use crate::links::Level;
 use crate::output::Output;
+use crate::publish::BACKFILL_NONCE;
 use crate::store::LISTED_MAX;
 use crate::time::Time;
 
@@ -96,7 +97,12 @@ impl Histories {
         for range in &pull.ranges {
             self.serve_history(env, now, from, range, &mut budget, &mut answer);
         }
-        env.cx.send_control(from, ControlFrame::HistoryAnswer(answer));
+        // A handoff pulls every stream at once, and repeats the pulls that stall.
+        let paced = (pull.nonce == BACKFILL_NONCE).then(|| {
+            let named = answer.later.iter().chain(&answer.gone).chain(&answer.barred);
+            Paced::Repeatable(Paced::bytes(named.map(StreamRange::stream)))
+        });
+        env.cx.send_paced(from, ControlFrame::HistoryAnswer(answer), paced);
     }
 
     fn serve_history(

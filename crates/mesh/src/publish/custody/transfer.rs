@@ -10,7 +10,7 @@ use super::backfill::{BACKFILL_NONCE, Backfills};
 use super::role::Role;
 use super::search::{Requester, Retry};
 use crate::broadcast::{COMPARED_AFTER_END, broadcast_env};
-use crate::context::{Context, Leaving, Timer};
+use crate::context::{Context, Leaving, Paced, Timer};
 use crate::input::LinkId;
 use crate::links::Link;
 use crate::output::Event;
@@ -280,8 +280,9 @@ impl Publisher {
 
     fn pull_backfill(&mut self, env: &mut Env<'_>, from: LinkId, ranges: Vec<StreamRange>) {
         if !ranges.is_empty() && env.links.supports(from, Features::HISTORY) {
-            env.cx
-                .send_control(from, ControlFrame::HistoryPull(HistoryPull { nonce: BACKFILL_NONCE, ranges }));
+            let paced = Paced::Repeatable(Paced::bytes(ranges.iter().map(StreamRange::stream)));
+            let pull = HistoryPull { nonce: BACKFILL_NONCE, ranges };
+            env.cx.send_paced(from, ControlFrame::HistoryPull(pull), Some(paced));
         }
     }
 
