@@ -121,6 +121,18 @@ impl Broadcast {
         }
     }
 
+    /// Asks every neighbor how far it is in a stream that is about to get a gap. With many streams, either
+    /// end may put off or skip a comparison of all, so the question names this one.
+    pub(super) fn compare_before_gap(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+        if self.streams.len() + self.local.len() <= MANY_STREAMS {
+            return self.compare_with_all(env, now);
+        }
+        let next = self.streams.between(Some(stream), None).nth(1).map(|(next, _)| next);
+        for id in env.links.flooding_ids() {
+            env.cx.send_control(id, ControlFrame::Digest(listed(Vec::new(), Some(stream), next, true)));
+        }
+    }
+
     pub(crate) fn send_digest(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let streams = self.streams.len() + self.local.len();
         let counted = if streams > MANY_STREAMS { u32::try_from(streams).unwrap_or(u32::MAX) } else { 0 };

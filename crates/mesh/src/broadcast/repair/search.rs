@@ -215,7 +215,7 @@ impl Broadcast {
             env.cx.timers.set(Timer::Repair(stream.clone()), since + last_chance);
             if news {
                 // Others may have it without having said so.
-                self.compare_with_all(env, now);
+                self.compare_before_gap(env, now, stream);
             }
             return;
         }

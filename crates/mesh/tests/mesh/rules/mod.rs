@@ -11,6 +11,7 @@ mod history;
 mod introductions;
 mod large;
 mod links;
+mod many_streams;
 mod neighbors;
 mod receipts;
 mod splits;
