@@ -41,7 +41,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// 1024 that a neighbor passes on.
 const CALLS_PER_SECOND: [usize; 2] = [384, 128];
 
-/// With many channels, the pause between two passes over the queries, and after the rate limit was hit.
+/// Above this many queries, a pass over them for each event costs too much (a guess).
+const MANY_QUERIES: usize = 64;
+
+/// With many channels, the pause between two passes over many queries, and after the rate limit was hit.
 const PASS_PAUSE: Duration = Duration::from_millis(10);
 
 /// As many questions wait for their answers as may: this number.
@@ -95,7 +98,7 @@ enum Purpose {
 pub(crate) struct DeliveryQueries {
     next: u64,
     waiting: Vec<DeliveryQuery>,
-    /// With many channels, the queries are not looked at again before this time.
+    /// With many channels, many queries are not looked at again before this time.
     resting_until: Time,
     /// With many channels, limits the calls for queries and those for a waiting publisher.
     calls: [TokenBucket; 2],
@@ -171,7 +174,7 @@ impl Publisher {
         if self.queries.waiting.is_empty() {
             return;
         }
-        if self.publishing.used() > CALLED_APART {
+        if self.publishing.used() > CALLED_APART && self.queries.waiting.len() > MANY_QUERIES {
             if now < self.queries.resting_until {
                 return env.cx.timers.set_by(Timer::Calls, self.queries.resting_until);
             }

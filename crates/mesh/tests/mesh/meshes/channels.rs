@@ -382,3 +382,22 @@ fn a_legacy_member_with_a_raised_limit_repairs_every_channel() {
     world.cut.clear();
     expect(&mut world, 1..3, 3000);
 }
+
+#[test]
+fn a_single_query_is_as_fast_with_many_channels_as_with_few() {
+    let time = |channels| {
+        let mut world = settled(World::full(2, &Config::default()));
+        publish(&mut world, 0, 0..channels, 8);
+        world.run_for(SECOND);
+        let began = world.now;
+        for answers in 1..=20 {
+            let sequence = Sequence::new(try_publish(&mut world, 0, 0, 8).unwrap()).unwrap();
+            world.with(0, |node, now| _ = node.count_members_with(now, &numbered(0), sequence, SECOND));
+            let answered = |w: &World| count(w, 0, |event| matches!(event, Event::Reached { .. })) == answers;
+            world.run_until(SECOND, "the answer", answered);
+            world.run_for(SECOND / 1000);
+        }
+        world.now.since(began)
+    };
+    assert_eq!(time(100), time(1));
+}
