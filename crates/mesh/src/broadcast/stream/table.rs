@@ -9,18 +9,23 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
 
 use super::floor::Floor;
 use super::inbound::Inbound;
 use crate::config::Config;
-use crate::context::{Moment, StreamList, lower_bound};
+use crate::context::{Moment, StreamList, TokenBucket, lower_bound};
 use crate::membership::TOMBSTONE_LIFETIME;
 use crate::time::Time;
 
-/// Streams that are examined in search of an idle one, which bounds the work for a new stream (a guess).
-const EXAMINED_MAX: usize = 16;
+/// Streams that are always examined in search of an idle one (a guess).
+const EXAMINED_MIN: usize = 16;
+
+/// Passes over the streams of a join that searches may make each second beyond that, which bounds the work
+/// that refused streams cause (a guess).
+const PASSES_PER_SECOND: usize = 4;
 
 /// What a stream is followed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,8 +62,8 @@ pub(crate) struct Streams {
     /// told, as it could be old or new.
     crowded_out: BTreeMap<NodeId, Epoch>,
     /// Of each join with at least `per_origin_max` streams, the channels that are not released, at most that
-    /// many. The next to examine comes first.
-    counted: BTreeMap<(NodeId, Epoch), VecDeque<ChannelName>>,
+    /// many. The next to examine comes first. With the rate limit on examining them.
+    counted: BTreeMap<(NodeId, Epoch), (VecDeque<ChannelName>, TokenBucket)>,
     /// Places that hold only proven streams, as of the last change of the table. Saves searching them again
     /// for every message that is refused.
     all_proven: Range<usize>,
@@ -171,7 +176,7 @@ impl Streams {
         let place = match self.table.place(id) {
             Ok(place) => place,
             Err(_) => {
-                self.make_room(id, evidence)?;
+                self.make_room(id, evidence, now)?;
                 let (turn, stood) = self.dormant.remove(id).unwrap_or_default();
                 self.turns.remove(&turn);
                 let mut inbound = Inbound::new(baseline.max(stood), now);
@@ -186,7 +191,7 @@ impl Streams {
     }
 
     /// Makes room for a new stream, if that is allowed and necessary.
-    fn make_room(&mut self, id: &StreamId, evidence: Evidence) -> Result<(), Unfollowed> {
+    fn make_room(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), Unfollowed> {
         if self.floors.get(&id.origin).is_some_and(|floor| floor.bars(id.epoch)) {
             return Err(Unfollowed::Stale);
         }
@@ -194,7 +199,7 @@ impl Streams {
             return Err(Unfollowed::Full);
         }
         if (self.per_origin_max..self.per_join_max).contains(&self.count(id.origin, id.epoch)) {
-            self.release_one(id, evidence)?;
+            self.release_one(id, evidence, now)?;
         }
         let siblings = self.table.places_of(id.origin, id.epoch);
         let candidates = if siblings.len() >= self.per_join_max {
@@ -218,20 +223,27 @@ impl Streams {
 
     /// Counts a new stream against its origin's limit in place of an idle one. Failing that, a stream with a
     /// message evicts one that was only said to exist.
-    fn release_one(&mut self, id: &StreamId, evidence: Evidence) -> Result<(), Unfollowed> {
-        let counted = self.counted.entry((id.origin, id.epoch)).or_insert_with(|| {
+    fn release_one(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), Unfollowed> {
+        let (counted, budget) = self.counted.entry((id.origin, id.epoch)).or_insert_with(|| {
             let siblings = self.table.at(self.table.places_of(id.origin, id.epoch));
-            siblings.take(self.per_origin_max).map(|(other, _)| other.channel.clone()).collect()
+            let channels = siblings.take(self.per_origin_max).map(|(other, _)| other.channel.clone());
+            (channels.collect(), TokenBucket::default())
         });
         let sibling = |channel: &ChannelName| StreamId { channel: channel.clone(), ..*id };
-        let examined = counted.len().min(EXAMINED_MAX);
-        let first = |is: fn(&Inbound) -> bool| {
-            counted.iter().take(examined).position(|channel| self.table.get(&sibling(channel)).is_none_or(is))
-        };
-        let idle = first(Inbound::is_idle);
-        let Some(index) =
-            idle.or_else(|| first(|inbound| !inbound.proven).filter(|_| evidence == Evidence::Carried))
-        else {
+        let rate = PASSES_PER_SECOND * self.per_origin_max;
+        let (mut examined, mut idle, mut unproven) = (0, None, None);
+        while idle.is_none()
+            && let Some(channel) = counted.get(examined)
+            && (examined < EXAMINED_MIN || budget.take(now, rate, Duration::from_secs(1)))
+        {
+            match self.table.get(&sibling(channel)).filter(|inbound| !inbound.is_idle()) {
+                None => idle = Some(examined),
+                Some(inbound) if !inbound.proven => unproven = unproven.or(Some(examined)),
+                Some(_) => {}
+            }
+            examined += 1;
+        }
+        let Some(index) = idle.or(unproven.filter(|_| evidence == Evidence::Carried)) else {
             counted.rotate_left(examined);
             return Err(Unfollowed::Full);
         };
@@ -445,5 +457,19 @@ mod tests {
         assert!(!follow(&id("more"), Evidence::Said));
         assert!(follow(&id("real"), Evidence::Carried));
         assert_eq!(streams.len(), 2);
+    }
+
+    #[test]
+    fn an_idle_stream_is_found_behind_many_busy_ones() {
+        let id = |number: usize| StreamId {
+            origin: NodeId::from_bytes([1; 32]),
+            epoch: Epoch::new(1).unwrap(),
+            channel: ChannelName::new(&format!("{number:03}")).unwrap(),
+        };
+        let mut streams = streams(1000, 100);
+        for number in 0..200 {
+            let position = seq(u64::from(number >= 40));
+            assert!(streams.follow(&id(number), position, Evidence::Said, Time::ZERO).is_ok(), "{number}");
+        }
     }
 }
