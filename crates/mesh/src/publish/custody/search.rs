@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use peerchannel_wire::StreamRange;
+use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
 
+use crate::context::TokenBucket;
 use crate::input::LinkId;
 use crate::time::Time;
 
@@ -26,15 +28,15 @@ const REPLIES_MAX: u8 = 16;
 /// Streams asked about at once: at most 100 KiB, under half of a control lane's queue.
 const PAGE_STREAMS: usize = 512;
 
-/// Time that an attempt takes at least for each page after the first: 400 requests a second, of the 512
-/// that a neighbor accepts.
-const PAGE_PAUSE: Duration = Duration::from_millis(20);
+/// Least pause between two pages.
+const PAGE_PAUSE: Duration = Duration::from_millis(5);
 
-/// So many pages follow each other after only [`QUICK_PAUSE`]: the burst that a neighbor accepts.
-const QUICK_PAGES: u32 = 60;
+/// Requests that may be sent in a burst, and within [`REQUESTS_WINDOW`]: 400 a second. A neighbor accepts
+/// 512 of either.
+const REQUESTS_MAX: usize = 480;
 
-/// See [`QUICK_PAGES`].
-const QUICK_PAUSE: Duration = Duration::from_millis(5);
+/// See [`REQUESTS_MAX`].
+const REQUESTS_WINDOW: Duration = Duration::from_millis(1200);
 
 /// The backoff of one search: each pause is a quarter of the time spent so far.
 #[derive(Debug)]
@@ -44,25 +46,26 @@ pub(super) struct Retry {
     discovered: Time,
     /// What the current attempt has still to ask about. Bounded by own channels and followed streams.
     unasked: VecDeque<StreamRange>,
-    /// Pages that it has sent, and when the next is due.
-    pages: u32,
+    /// When its next page is due. After the last of several, when the replies to that are.
     page_due: Time,
-    /// When it began, and how long the search had lasted then.
-    began: Time,
+    /// The time that those replies get. Zero if it has only one page.
+    reply_time: Duration,
+    /// How long the search had lasted when it began.
     elapsed: Duration,
+    requests: TokenBucket,
 }
 
 impl Retry {
-    pub(super) const fn new(now: Time) -> Self {
+    pub(super) fn new(now: Time) -> Self {
         Self {
             since: now,
             due: now,
             discovered: now,
             unasked: VecDeque::new(),
-            pages: 0,
             page_due: now,
-            began: now,
+            reply_time: Duration::ZERO,
             elapsed: Duration::ZERO,
+            requests: TokenBucket::default(),
         }
     }
 
@@ -73,8 +76,10 @@ impl Retry {
 
     /// Begins an attempt that asks about these ranges.
     pub(super) fn attempt(&mut self, now: Time, rtt: Duration, ranges: VecDeque<StreamRange>) {
-        (self.began, self.elapsed) = (now, now.since(self.since));
-        (self.unasked, self.pages, self.page_due) = (ranges, 0, now);
+        self.elapsed = now.since(self.since);
+        self.reply_time =
+            if ranges.len() > PAGE_STREAMS { (rtt * 2).clamp(RETRY_MIN, RETRY_MAX) } else { Duration::ZERO };
+        (self.unasked, self.page_due) = (ranges, now);
         self.due = now + (self.elapsed / 4).max(rtt * 2).clamp(RETRY_MIN, RETRY_MAX);
     }
 
@@ -83,9 +88,20 @@ impl Retry {
         if now < self.page_due || self.unasked.is_empty() {
             return Vec::new();
         }
-        self.pages += 1;
-        self.page_due = now + if self.pages < QUICK_PAGES { QUICK_PAUSE } else { PAGE_PAUSE };
-        self.unasked.drain(..self.unasked.len().min(PAGE_STREAMS)).collect()
+        self.page_due = now + PAGE_PAUSE;
+        let count = self.unasked.len().min(PAGE_STREAMS);
+        if !self.requests.take_several(
+            now,
+            count.div_ceil(EXTENSION_STREAMS_MAX),
+            REQUESTS_MAX,
+            REQUESTS_WINDOW,
+        ) {
+            return Vec::new();
+        }
+        if count == self.unasked.len() {
+            self.page_due = now + self.reply_time;
+        }
+        self.unasked.drain(..count).collect()
     }
 
     /// Whether the search began before the current attempt.
@@ -114,11 +130,7 @@ impl Retry {
     }
 
     pub(super) fn due(&self) -> Time {
-        if self.unasked.is_empty() {
-            self.due.max(self.began + PAGE_PAUSE * self.pages.saturating_sub(1))
-        } else {
-            self.page_due
-        }
+        if self.unasked.is_empty() { self.due.max(self.page_due) } else { self.page_due }
     }
 }
 
@@ -163,6 +175,8 @@ impl ReplyRoutes {
 
 #[cfg(test)]
 mod tests {
+    use peerchannel_wire::{ChannelName, Sequence};
+
     use super::*;
 
     #[test]
@@ -172,5 +186,29 @@ mod tests {
         assert!(!routes.insert(1, Requester::Neighbor(LinkId(1))));
         assert_eq!(routes.route(0), None);
         assert_eq!((0..100).filter_map(|_| routes.route(1)).count(), usize::from(REPLIES_MAX));
+    }
+
+    #[test]
+    fn a_short_attempt_follows_a_long_one_within_the_leave_timeout() {
+        let stream = crate::context::Context::for_tests().own_stream(&ChannelName::new("c").unwrap());
+        let range = StreamRange::new(stream, Sequence::ZERO.next(), Sequence::ZERO.next()).unwrap();
+        let (mut now, mut retry, mut limit) = (Time::ZERO, Retry::new(Time::ZERO), TokenBucket::default());
+        let mut attempt = |streams: usize| {
+            now = now.max(retry.due());
+            retry.attempt(now, Duration::from_millis(10), vec![range.clone(); streams].into());
+            while !retry.unasked.is_empty() {
+                now = now.max(retry.due());
+                let requests = retry.next_page(now).len().div_ceil(EXTENSION_STREAMS_MAX);
+                assert!(
+                    limit.take_several(now, requests, 512, Duration::from_secs(1)),
+                    "a neighbor drops it"
+                );
+            }
+            now.since(Time::ZERO)
+        };
+        attempt(32_768);
+        let second = attempt(1);
+        assert!(second < Duration::from_millis(500), "{second:?}");
+        (0..3).for_each(|_| _ = attempt(32_768));
     }
 }
