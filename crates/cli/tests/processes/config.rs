@@ -68,6 +68,7 @@ fn every_line_of_the_default_file_can_be_set() {
             .filter(|line| !line.starts_with([' ', '#']))
         {
             let line = line.replace("[ADDR:]PORT", "127.0.0.1:9464").replace("ADDR:PORT", "192.0.2.7:4000");
+            let line = line.replace("PATTERN[,bytes=SIZE][,age=TIME]", "sensors/#,bytes=1GB,age=30d");
             let (key, value) = line.split_once(" = ").unwrap();
             let shown = shown(&format!("{table}{line}\n"), &[], &[]);
             // That it is not this credential says nothing.
