@@ -66,7 +66,7 @@ fn what_another_has_is_taken_over_when_it_is_gone_or_its_lease_is_over() {
         ledger.heard(NOW, node(9), epoch(1), task(theirs));
         ledger.heard(NOW, node(2), epoch(1), claim(theirs, 1));
         ledger.timeout(NOW + STEP);
-        assert_eq!(begun(&mut ledger), []);
+        assert_eq!(begun(&mut ledger), [0_u32; 0]);
         ledger
     };
     let mut ledger = taken();
@@ -74,11 +74,11 @@ fn what_another_has_is_taken_over_when_it_is_gone_or_its_lease_is_over() {
     assert_eq!(begun(&mut ledger), [2]);
     let mut ledger = taken();
     ledger.gone(NOW + STEP, node(2), Some(epoch(1)));
-    assert_eq!(begun(&mut ledger), [], "the join that is known already");
+    assert_eq!(begun(&mut ledger), [0_u32; 0], "the join that is known already");
     let renew = renewal(&[id(theirs)]);
     ledger.heard(NOW + LEASE / 2, node(2), epoch(1), renew);
     ledger.timeout(NOW + LEASE);
-    assert_eq!(begun(&mut ledger), [], "it was renewed");
+    assert_eq!(begun(&mut ledger), [0_u32; 0], "it was renewed");
     ledger.timeout(NOW + LEASE * 2);
     ledger.timeout(NOW + LEASE * 2 + STEP);
     assert_eq!(begun(&mut ledger), [2]);
