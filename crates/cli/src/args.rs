@@ -3,24 +3,27 @@
 //! Every mesh option can also come from a `PEERCHANNEL_*` variable or a `--config` file; how
 //! the three are laid over each other is in [`layers`].
 
+mod cert;
 mod directory;
 mod duration;
+mod files;
 mod general;
 mod layers;
 mod mesh;
 mod messages;
+mod paths;
 mod store;
 
-use std::ffi::OsString;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+pub(crate) use cert::{CaArgs, CertCommand, IssueArgs, RevokeArgs};
 pub(crate) use directory::{ResolverCommand, ServeArgs, Shape};
-use duration::parse_date;
 pub(crate) use duration::{duration_text, duration_value, parse_duration, parse_size, parse_truth};
+pub(crate) use files::{ReceiveFilesArgs, SendFileArgs};
 pub(crate) use general::{General, Global};
 pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
 pub(crate) use mesh::{MeshOptions, Preset};
@@ -29,9 +32,6 @@ pub(crate) use store::ArchiveArgs;
 
 /// Most nodes of a demo: each has its own port, keys and 64 MiB for a moment while it joins.
 const DEMO_NODES_MAX: i64 = 32;
-
-/// Longest validity of a certificate: a century. Beyond, somebody mistook the unit.
-const DAYS_MAX: i64 = 36_500;
 
 const ABOUT: &str = "Serverless multiparty messaging: named meshes, ordered exactly-once delivery, \
 password security, over QUIC";
@@ -141,81 +141,6 @@ pub(crate) struct ChatArgs {
     /// Plain lines even on a terminal
     #[arg(long)]
     pub(crate) plain: bool,
-    #[command(flatten)]
-    pub(crate) options: MeshOptions,
-}
-
-/// `send-file`.
-#[derive(Debug, Args)]
-#[command(after_help = "\
-Whoever runs `receive-files` fetches it, from this node and from each other. Ends when as many members
-as --count have it and nobody is still fetching. Members that do not run `receive-files`, or whose
---max-size is smaller, do not answer.
-
-  peerchannel send-file kitchen film.mp4 --password-file kitchen.pass
-  peerchannel send-file ops release.tar --count 20 --timeout 10m --password-env OPS_PASSWORD")]
-#[command(override_usage = "peerchannel send-file [OPTIONS] [MESH] <FILE>")]
-pub(crate) struct SendFileArgs {
-    /// The mesh's name, or a ticket; may be left out with --ticket-file
-    #[arg(value_name = "MESH", required_unless_present = "ticket_file")]
-    first: Option<OsString>,
-    /// The file
-    #[arg(value_name = "FILE", required_unless_present = "ticket_file")]
-    second: Option<PathBuf>,
-    /// Only to this member: its name, or its node id
-    #[arg(long, value_name = "MEMBER", conflicts_with = "count")]
-    pub(crate) to: Option<String>,
-    /// Wait until so many members have it
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) count: u64,
-    /// Give up after this time (1)
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
-    pub(crate) timeout: Option<Duration>,
-    /// The channel where files are offered
-    #[arg(long, value_name = "C", default_value = "files")]
-    pub(crate) channel: String,
-    #[command(flatten)]
-    pub(crate) options: MeshOptions,
-}
-
-impl SendFileArgs {
-    /// The mesh and the file. clap's `allow_missing_positional` would reject options between the two.
-    pub(crate) fn operands(&self) -> Result<(Option<String>, PathBuf), &'static str> {
-        let first = self.first.as_ref().ok_or("name the file to send")?;
-        let Some(file) = &self.second else { return Ok((None, PathBuf::from(first))) };
-        let mesh = first.to_str().ok_or("the mesh's name is not valid UTF-8")?;
-        Ok((Some(mesh.to_owned()), file.clone()))
-    }
-}
-
-/// `receive-files`.
-#[derive(Debug, Args)]
-#[command(after_help = "\
-Prints the path of each file when it is complete and verified. Goes on where an earlier run stopped,
-overwrites nothing, and passes on to others what it has. Without --count, it exits 1 if a download
-failed or is incomplete.
-
-  peerchannel receive-files kitchen --dir downloads --password-file kitchen.pass
-  peerchannel receive-files ops --dir . --count 1 --timeout 10m --password-env OPS_PASSWORD")]
-pub(crate) struct ReceiveFilesArgs {
-    /// The mesh's name, or a ticket; may be left out with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
-    pub(crate) mesh: Option<String>,
-    /// The folder to put them into, which must exist
-    #[arg(long, value_name = "DIR")]
-    pub(crate) dir: PathBuf,
-    /// Stop after N files; interrupted before, it fails (1)
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) count: Option<u64>,
-    /// Stop after this time: with --count unreached that is a failure (1)
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
-    pub(crate) timeout: Option<Duration>,
-    /// Take no larger files: 500MB, 2GB
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
-    pub(crate) max_size: Option<u64>,
-    /// The channel where files are offered
-    #[arg(long, value_name = "C", default_value = "files")]
-    pub(crate) channel: String,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
 }
@@ -356,77 +281,6 @@ pub(crate) enum KeyCommand {
     Passphrase,
 }
 
-/// `cert`.
-#[derive(Debug, Subcommand)]
-#[command(after_help = "\
-Example:
-  peerchannel cert ca plant-ca
-  peerchannel cert issue plant-ca ann
-  peerchannel chat plant --ca plant-ca/ca.pem --crl plant-ca/crl.pem --cert plant-ca/ann.pem --key plant-ca/ann.key
-  peerchannel cert revoke plant-ca ann
-
-Private keys are readable by their owner only, and nothing is overwritten without --force.
-Certificates of any other authority do as well.")]
-pub(crate) enum CertCommand {
-    /// Make an authority in a folder: ca.pem, ca.key, crl.pem
-    Ca(CaArgs),
-    /// Issue a certificate and its private key: DIR/NAME.pem, DIR/NAME.key
-    Issue(IssueArgs),
-    /// Revoke all certificates of a name, in DIR/crl.pem
-    Revoke(RevokeArgs),
-    /// Print what is in a file with certificates or revocation lists
-    Show {
-        /// The file, in PEM
-        file: PathBuf,
-    },
-}
-
-/// `cert ca`.
-#[derive(Debug, Args)]
-pub(crate) struct CaArgs {
-    /// The folder, made if it is missing
-    pub(crate) dir: PathBuf,
-    /// What the authority is called
-    #[arg(long, value_name = "NAME", default_value = "peerchannel authority")]
-    pub(crate) name: String,
-    /// For how many days it is valid
-    #[arg(long, value_name = "N", default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
-    pub(crate) days: u32,
-    /// Replace the authority that is there: its certificates are worth nothing any more
-    #[arg(long)]
-    pub(crate) force: bool,
-}
-
-/// `cert issue`.
-#[derive(Debug, Args)]
-pub(crate) struct IssueArgs {
-    /// The authority's folder
-    pub(crate) dir: PathBuf,
-    /// The member's name, as all others will see it
-    pub(crate) name: String,
-    /// A host name that the certificate is for too (repeatable); meshes do not need any
-    #[arg(long, value_name = "HOST")]
-    pub(crate) dns: Vec<String>,
-    /// The first day it is valid, as 2027-01-31 (UTC); default: now
-    #[arg(long, value_name = "DATE", value_parser = parse_date)]
-    pub(crate) starts: Option<SystemTime>,
-    /// For how many days it is valid
-    #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
-    pub(crate) days: u32,
-    /// Replace the certificate and the key of that name that are there
-    #[arg(long)]
-    pub(crate) force: bool,
-}
-
-/// `cert revoke`.
-#[derive(Debug, Args)]
-pub(crate) struct RevokeArgs {
-    /// The authority's folder
-    pub(crate) dir: PathBuf,
-    /// The name that was given to `cert issue`
-    pub(crate) name: String,
-}
-
 /// `config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
@@ -471,21 +325,5 @@ mod tests {
     fn two_credentials_in_one_place_are_a_usage_fault() {
         let parsed = Cli::try_parse_from(["peerchannel", "members", "m", "--open", "--password-file", "f"]);
         assert!(parsed.unwrap_err().to_string().contains("--password-file"));
-    }
-
-    #[test]
-    fn send_file_takes_options_before_between_and_after_its_operands() {
-        let parse = |line: &str| {
-            let cli = Cli::try_parse_from(format!("peerchannel send-file {line}").split(' '))?;
-            let Command::SendFile(args) = cli.command else { panic!("another command") };
-            Ok::<_, clap::Error>(args.operands().unwrap())
-        };
-        for line in ["--open m f", "m --open f", "m --count 2 f", "m f --open", "m --ticket-file t f"] {
-            assert_eq!(parse(line).unwrap(), (Some("m".into()), "f".into()), "{line}");
-        }
-        for line in ["--ticket-file t f", "f --ticket-file t"] {
-            assert_eq!(parse(line).unwrap(), (None, "f".into()), "{line}");
-        }
-        assert!(parse("m --open").unwrap_err().to_string().contains("<FILE>"));
     }
 }

@@ -1,22 +1,24 @@
 //! What is proved to join: certificates in files, and the mesh's password, from a file, a variable
 //! or a prompt, never from the command line.
 
+mod certificate;
+
 use std::env::VarError;
 use std::fmt;
-use std::io::{ErrorKind, Read as _};
+use std::io::ErrorKind;
 use std::path::Path;
 
-use peerchannel::{CertificateFiles, ParseTicketError, Ticket};
+use peerchannel::{CertificateFiles, ParseTicketError, Text, TextEncoding, Ticket, exposed_mode};
 use zeroize::Zeroizing;
 
 use crate::args::MeshOptions;
 use crate::failure::Failure;
-#[cfg(unix)]
 use crate::output::tell;
+use crate::printable::shell_word;
 use crate::signals::Stop;
 
 /// Longest password file that is read: one line of at most 1024 bytes, and room to say so.
-const FILE_BYTES_MAX: u64 = 64 * 1024;
+const FILE_BYTES_MAX: usize = 64 * 1024;
 
 /// The variable that holds the password itself, where nothing else was said.
 const VARIABLE: &str = "PEERCHANNEL_PASSWORD";
@@ -51,7 +53,7 @@ impl Credential {
         if options.open {
             return Ok(Self::Open);
         }
-        let certificate = certificate(options)?;
+        let certificate = certificate::files(options)?;
         let chosen =
             options.has_credential() || certificate.is_some() || std::env::var_os(VARIABLE).is_some();
         if !chosen && tickets(options).any(|ticket| ticket.grant().is_some()) {
@@ -77,8 +79,7 @@ impl Credential {
 
 /// The tickets among the resolvers. One that is damaged is found when it is used.
 fn tickets(options: &MeshOptions) -> impl Iterator<Item = Ticket> {
-    let texts = options.resolver.iter().filter_map(|uri| uri.trim().strip_prefix("ticket:"));
-    texts.filter_map(|text| text.trim().parse().ok())
+    options.resolver.iter().filter_map(|uri| uri.parse().ok())
 }
 
 /// The ticket in a file, which may have line ends anywhere.
@@ -95,34 +96,10 @@ pub(crate) fn read_ticket(path: &Path) -> Result<String, Failure> {
 pub(crate) fn open_ticket(path: &Path) -> Result<(Ticket, std::fs::File), Failure> {
     let fault = |why: String| Failure::runtime(format!("ticket file {}: {why}", path.display()));
     let file = std::fs::File::open(path).map_err(|error| fault(format!("cannot read it: {error}")))?;
-    let mut text = String::new();
-    (&file)
-        .take(FILE_BYTES_MAX)
-        .read_to_string(&mut text)
-        .map_err(|error| fault(format!("cannot read it: {error}")))?;
-    let ticket: Ticket = text.parse().map_err(|error: ParseTicketError| fault(error.to_string()))?;
+    let text =
+        Text::read(&file, FILE_BYTES_MAX).map_err(|error| fault(format!("cannot read it: {error}")))?;
+    let ticket: Ticket = text.as_str().parse().map_err(|error: ParseTicketError| fault(error.to_string()))?;
     Ok((ticket, file))
-}
-
-/// The files of a certificate, if one was chosen.
-fn certificate(options: &MeshOptions) -> Result<Option<CertificateFiles>, Failure> {
-    if !options.has_certificate() {
-        return Ok(None);
-    }
-    let (Some(ca), Some(cert), Some(key)) = (&options.ca, &options.cert, &options.key) else {
-        let given = [options.ca.is_some(), options.cert.is_some(), options.key.is_some()];
-        let missing = ["--ca FILE", "--cert FILE", "--key FILE"].into_iter().zip(given);
-        let missing: Vec<_> = missing.filter(|(_, given)| !given).map(|(option, _)| option).collect();
-        return Err(Failure::usage(format!(
-            "a mesh with certificates needs {} too; `peerchannel cert` makes them",
-            missing.join(" and ")
-        )));
-    };
-    if let Ok(file) = std::fs::File::open(key) {
-        warn_if_readable_by_others(key, &file);
-    }
-    let files = CertificateFiles::new(ca, cert, key);
-    Ok(Some(options.crl.iter().fold(files, CertificateFiles::revocations)))
 }
 
 /// The password, from where it was said to be.
@@ -237,15 +214,9 @@ pub(crate) fn read(option: &str, path: &Path) -> Result<Zeroizing<String>, Failu
     let file =
         std::fs::File::open(path).map_err(|error| fault(format!("cannot read it: {error} ({option})")))?;
     warn_if_readable_by_others(path, &file);
-    let mut text = Zeroizing::new(String::new());
-    file.take(FILE_BYTES_MAX + 1)
-        .read_to_string(&mut text)
-        .map_err(|error| fault(format!("cannot read it: {error}; it must hold one line of UTF-8")))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(fault("it is too long: it must hold one line with the password".into()));
-    }
-    let line = text.strip_suffix('\n').unwrap_or(&text);
-    let line = line.strip_suffix('\r').unwrap_or(line);
+    let text =
+        Text::read(&file, FILE_BYTES_MAX).map_err(|error| fault(format!("cannot read it: {error}")))?;
+    let line = text.as_str().trim_start_matches('\n').trim_end_matches(['\n', '\r']);
     if line.is_empty() {
         return Err(fault(
             "it is empty: put the password there, `peerchannel key passphrase` makes one".into(),
@@ -254,23 +225,17 @@ pub(crate) fn read(option: &str, path: &Path) -> Result<Zeroizing<String>, Failu
     if line.contains('\n') {
         return Err(fault("it has more than one line: it must hold the password alone".into()));
     }
-    Ok(Zeroizing::new(line.to_owned()))
+    // To release 0.1.0 this mark is part of the password. The library accepts it with and without.
+    let mark = if text.encoding() == TextEncoding::Utf8WithMark { "\u{feff}" } else { "" };
+    Ok(Zeroizing::new([mark, line].concat()))
 }
 
 /// Tells of a secret that others can read.
-#[cfg(unix)]
 pub(crate) fn warn_if_readable_by_others(path: &Path, file: &std::fs::File) {
-    use std::os::unix::fs::PermissionsExt as _;
-    let Ok(facts) = file.metadata() else { return };
-    let mode = facts.permissions().mode();
-    if facts.is_file() && mode & 0o077 != 0 {
-        let path = path.display();
-        tell(&format!("note: {path} can be read by others: chmod 600 {path}"));
+    if exposed_mode(file).is_some() {
+        tell(&format!("note: {} can be read by others: chmod 600 {}", path.display(), shell_word(path)));
     }
 }
-
-#[cfg(not(unix))]
-pub(crate) fn warn_if_readable_by_others(_path: &Path, _file: &std::fs::File) {}
 
 #[cfg(test)]
 mod tests {
@@ -292,6 +257,7 @@ mod tests {
         };
         assert_eq!(with(b"six words\n").as_deref(), Ok("six words"));
         assert_eq!(with(b" six words \r\n").as_deref(), Ok(" six words "));
+        assert_eq!(with(b"\nsix words\n\n").as_deref(), Ok("six words"));
         assert!(with(b"").unwrap_err().contains("is empty"));
         assert!(with(b"\n").unwrap_err().contains("is empty"));
         assert!(with(b"a\nb\n").unwrap_err().contains("more than one line"));

@@ -91,15 +91,17 @@ async fn join_with(
     }
     // Before it is read: what is written meanwhile is read again.
     let password_file = PasswordFile::of(&options);
-    let has_store = options.store.is_some();
+    let slow_step = if MeshName::new(mesh).is_ok_and(|name| name.normalized() != name) {
+        "note: looking for members that use the mesh name as written"
+    } else if options.store.is_some() {
+        "note: checking the message store and the credential, which takes a while"
+    } else {
+        "note: making the key of the password, which takes a while on purpose"
+    };
     let join = prepare(mesh, options, stop).await?.role(role);
     let slow = async {
         sleep(SILENT_TIME).await;
-        tell(if has_store {
-            "note: checking the message store and the credential, which takes a while"
-        } else {
-            "note: making the key of the password, which takes a while on purpose"
-        });
+        tell(slow_step);
         std::future::pending::<()>().await;
     };
     let mesh = tokio::select! {
@@ -120,7 +122,7 @@ pub(crate) fn mesh_name(given: Option<&str>, options: &MeshOptions) -> Result<St
         (Some(text), _) => match text.parse::<Ticket>() {
             Ok(ticket) => ticket,
             // Too long for a name, and it begins as a ticket does.
-            Err(error) if MeshName::new(text).is_err() && text.starts_with("pc1") => {
+            Err(error) if MeshName::new(text).is_err() && text.to_ascii_lowercase().contains("pc1") => {
                 return Err(Failure::usage(error.to_string()));
             }
             Err(_) => return Ok(text.to_owned()),
@@ -160,6 +162,12 @@ async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Jo
     if let Some(path) = options.identity {
         join = join.identity(path);
     }
+    if let Some(folder) = options.state_dir {
+        join = join.state_folder(folder);
+    }
+    if options.literal_name == Some(true) {
+        join = join.literal_name();
+    }
     match options.store {
         Some(folder) => {
             let rules = options.keep.into_iter();
@@ -183,11 +191,7 @@ async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Jo
         join = join.advertise(address);
     }
     for uri in options.resolver {
-        // A ticket given here is checked like any other: for this mesh, not expired, signed.
-        join = match uri.trim().strip_prefix("ticket:") {
-            Some(ticket) => join.ticket(ticket),
-            None => join.resolver(uri),
-        };
+        join = join.resolver(uri);
     }
     Ok(join)
 }

@@ -95,10 +95,14 @@ mod api;
 
 pub mod service;
 
+#[cfg(feature = "cbor")]
+pub use api::Cbor;
+#[cfg(feature = "json")]
+pub use api::Json;
 pub use api::{
-    Channel, Directs, Events, IncomingRequest, Join, Mesh, Node, NodeOptions, Published, Publisher, Replies,
-    Reply, Request, RequestAll, RequestAny, Requests, Sent, Streams, Subscribed, Subscription, TypedChannel,
-    TypedIncoming, TypedSubscription,
+    Channel, Codec, Directs, Events, IncomingRequest, Join, Mesh, Node, NodeOptions, Protobuf, Published,
+    Publisher, Replies, Reply, Request, RequestAll, RequestAny, Requests, Sent, Streams, Subscribed,
+    Subscription, TypedChannel, TypedIncoming, TypedSubscription,
 };
 pub use driver::CertificateFiles;
 pub use net::{MemberStream, REQUEST_MAX};
@@ -121,7 +125,7 @@ pub use peerchannel_mesh::{
 pub use peerchannel_nat::{NatKind, UdpReach};
 pub use peerchannel_security::{
     Applicant, CertificateError, CertificateFault, GrantError, Identity, IdentityError, PasswordError,
-    StretchError, X509File,
+    StretchError, Text, TextEncoding, TextError, X509File, exposed_mode,
 };
 pub use peerchannel_store::{Disk, Limits, SimulatedDisk, StoreError, Usage as StoreUsage};
 pub use peerchannel_transport::{BindError, CongestionControl, DatagramSocket, Path};

@@ -129,7 +129,7 @@ pub enum ParseResolverUriError {
 }
 
 /// Parses `lan`, `static:ADDR[,ADDR]`, `ticket:T`, `dns:NAME[:PORT][@SERVER]`,
-/// `dht[:ADDR,…]`, `service:[NODEKEY@]ADDR[,…]` or `none`.
+/// `dht[:ADDR,…]`, `service:[NODEKEY@]ADDR[,…]` or `none`. A ticket needs no `ticket:`.
 ///
 /// In `service:`, a node key holds for its address and those after it, up to the next key. In its place
 /// there may be the name of the directory's [certificate](DirectoryProof::Name).
@@ -148,7 +148,13 @@ pub fn parse_resolver_uri(text: &str) -> Result<ResolverUri, ParseResolverUriErr
         "dns" => Ok(ResolverUri::Dns(rest.parse()?)),
         "dht" if text.len() == scheme.len() => Ok(ResolverUri::Dht(Vec::new())),
         "dht" => parse_hosts("dht", rest).map(ResolverUri::Dht),
-        _ => Err(ParseResolverUriError::Unknown(text.chars().take(80).collect())),
+        _ => match text.parse() {
+            Ok(ticket) => Ok(ResolverUri::Ticket(Box::new(ticket))),
+            Err(ParseTicketError::Prefix(_) | ParseTicketError::Version(_)) => {
+                Err(ParseResolverUriError::Unknown(text.chars().take(80).collect()))
+            }
+            Err(damaged) => Err(damaged.into()),
+        },
     }
 }
 
@@ -200,6 +206,18 @@ impl FromStr for ResolverUri {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         parse_resolver_uri(text)
+    }
+}
+
+impl From<ResolverUri> for String {
+    fn from(uri: ResolverUri) -> Self {
+        uri.to_string()
+    }
+}
+
+impl From<&ResolverUri> for String {
+    fn from(uri: &ResolverUri) -> Self {
+        uri.to_string()
     }
 }
 

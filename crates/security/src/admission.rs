@@ -168,6 +168,28 @@ impl Admission {
         Some(Self { password: Some(Passwords::new(former)), ..self.clone() })
     }
 
+    /// What to try in turn if a responder cannot prove the password: the same with its
+    /// [other spelling](StretchedPassword::other_spelling), and with the former password in each of its own.
+    #[must_use]
+    pub fn fallbacks(&self) -> Vec<Self> {
+        let Some(accepted) = self.password.as_ref().map(Passwords::accepted) else { return Vec::new() };
+        let other = |password: &Option<StretchedPassword>| password.as_ref()?.other_spelling();
+        [other(&accepted.newest), accepted.former.clone(), other(&accepted.former)]
+            .into_iter()
+            .flatten()
+            .map(|password| Self { password: Some(Passwords::new(password)), ..self.clone() })
+            .collect()
+    }
+
+    /// Notes that one of the [`fallbacks`](Self::fallbacks) admitted this node. If it was the other spelling,
+    /// the mesh uses that one: it is tried first from now on, and tickets are made of it.
+    pub fn note_admitted_by(&self, fallback: &Self) {
+        let proven = fallback.password.as_ref().and_then(|passwords| passwords.accepted().newest);
+        if let Some((passwords, proven)) = self.password.as_ref().zip(proven) {
+            passwords.prefer(&proven);
+        }
+    }
+
     /// Makes a grant, with a random `id`: whoever has its secret is admitted until it ends, or until
     /// it is revoked. With a number of uses this node alone admits by it, and only while it is in the
     /// mesh. `now_ms` and `expires_ms` are milliseconds since 1970.

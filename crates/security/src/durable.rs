@@ -1,12 +1,10 @@
 //! Writing a small file so that a crash leaves the old one or the new one, never a part.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-/// Room beyond the length of a file: below it the standard library would take a look at the
-/// rest through a buffer of its own.
-const READ_ROOM: usize = 64;
+use crate::text::Text;
 
 /// Replaces `path` with `content`, which is on the disk when this returns: write beside it,
 /// fsync, rename, fsync the directory. One writer at a time (the caller holds the lock).
@@ -44,17 +42,7 @@ pub(crate) fn create(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// The text of a file of at most `limit` bytes.
 pub(crate) fn read(path: &Path, limit: usize) -> io::Result<String> {
-    let limit = u64::try_from(limit).unwrap_or(u64::MAX);
-    let file = File::open(path)?;
-    // Its whole length at once: growing would leave copies of a secret behind. The rest of the
-    // room is for the read that finds the end.
-    let length = file.metadata()?.len().min(limit);
-    let mut text = String::with_capacity(usize::try_from(length).unwrap_or(0) + READ_ROOM);
-    file.take(limit.saturating_add(1)).read_to_string(&mut text)?;
-    if u64::try_from(text.len()).is_ok_and(|length| length > limit) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is far too long"));
-    }
-    Ok(text)
+    Ok(Text::read(File::open(path)?, limit)?.as_str().to_owned())
 }
 
 /// `path` with `.suffix` appended to its name.

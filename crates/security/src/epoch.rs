@@ -51,6 +51,11 @@ impl Epochs {
         }
     }
 
+    /// Notes an epoch unless a later one is known.
+    pub(crate) fn raise(&mut self, mesh: MeshId, epoch: Epoch) {
+        self.set(mesh, self.last.get(&mesh).map_or(epoch, |last| epoch.max(*last)));
+    }
+
     /// In the order of mesh ids.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&MeshId, Epoch)> {
         self.last.iter().map(|(mesh, epoch)| (mesh, *epoch))

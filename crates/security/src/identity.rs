@@ -21,6 +21,7 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 use crate::durable;
+use crate::exposure::exposed_mode;
 
 const KIND: &str = "peerchannel identity";
 const VERSION: &str = "1";
@@ -272,24 +273,11 @@ fn parse(text: &str) -> Result<Zeroizing<[u8; 32]>, Fault> {
     }
 }
 
-#[cfg(unix)]
 fn check_permissions(path: &Path) -> Result<(), IdentityError> {
-    use std::os::unix::fs::PermissionsExt as _;
-    let metadata = std::fs::metadata(path)
-        .map_err(|source| IdentityError::Unreadable { path: path.to_owned(), source })?;
-    let mode = metadata.permissions().mode() & 0o777;
-    if mode & 0o077 == 0 {
-        Ok(())
-    } else {
-        Err(IdentityError::ReadableByOthers { path: path.to_owned(), mode })
+    match std::fs::File::open(path).ok().as_ref().and_then(exposed_mode) {
+        Some(mode) => Err(IdentityError::ReadableByOthers { path: path.to_owned(), mode }),
+        None => Ok(()),
     }
-}
-
-/// Elsewhere the directory's access list says who may read: the user's own directory is private.
-#[cfg(not(unix))]
-#[allow(clippy::unnecessary_wraps)]
-fn check_permissions(_: &Path) -> Result<(), IdentityError> {
-    Ok(())
 }
 
 #[cfg(test)]

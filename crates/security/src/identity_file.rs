@@ -3,7 +3,8 @@
 //! Three files: `PATH`, the key, written once; `PATH.epochs`, the last epoch of each mesh,
 //! replaced at each join; `PATH.lock`, empty, locked while a node runs and never removed (a
 //! lock on a removed file protects nothing). docs/protocol.md section 4. Whoever holds the lock
-//! may keep further small files beside them.
+//! may keep further small files beside them. With a state folder all but the key are there instead, named
+//! after the node id.
 
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -28,16 +29,18 @@ const EPOCH_FILE_MAX: usize = 128 + MESHES_MAX * 96;
 #[derive(Debug)]
 pub struct IdentityFile {
     identity: Identity,
-    path: PathBuf,
+    key: PathBuf,
+    // What the names of the state files begin with. `None` if there is no place to write them.
+    state: Option<PathBuf>,
     epochs: Epochs,
-    epochs_path: PathBuf,
-    // Unlocked by the system when it is closed, however the process ends.
-    _lock: File,
+    // Unlocked by the system when they are closed, however the process ends.
+    _locks: Vec<File>,
 }
 
 impl IdentityFile {
     /// Opens the identity at `path`, creating it if there is none, and locks it.
     ///
+    /// If its folder is read-only, nothing is stored: see [`is_persistent`](Self::is_persistent).
     /// Reads and writes small files: blocks for a few milliseconds.
     ///
     /// # Errors
@@ -45,19 +48,62 @@ impl IdentityFile {
     /// [`Identity::load`] and [`Identity::save_new`]. Nothing is created on an error except,
     /// possibly, the lock file.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, IdentityError> {
-        let path = &resolve(path.as_ref())?;
-        let lock = lock(path)?;
-        let epochs_path = durable::beside(path, "epochs");
-        let epochs = load_epochs(&epochs_path)?;
-        let exists = path.try_exists().map_err(|source| unreadable(path, source))?;
-        let identity = if exists {
-            Identity::load(path)?
+        Self::open_in(&resolve(path.as_ref())?, None)
+    }
+
+    /// Like [`open`](Self::open), with the lock, the epochs and other state in a folder that is created if it
+    /// is missing. Identities can share one. State that is beside the key is carried over.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn open_with_state(path: impl AsRef<Path>, folder: impl AsRef<Path>) -> Result<Self, IdentityError> {
+        Self::open_in(&resolve(path.as_ref())?, Some(folder.as_ref()))
+    }
+
+    fn open_in(key: &Path, folder: Option<&Path>) -> Result<Self, IdentityError> {
+        let exists = || key.try_exists().map_err(|source| unreadable(key, source));
+        let (mut locks, mut state) = match lock(key, key) {
+            Ok(lock) => (vec![lock], Some(key.to_owned())),
+            Err(IdentityError::Unwritable { source, .. }) if is_read_only(&source) && exists()? => {
+                (Vec::new(), None)
+            }
+            Err(error) => return Err(error),
+        };
+        let mut epochs = load_epochs(&durable::beside(key, "epochs"))?;
+        let identity = if exists()? {
+            Identity::load(key)?
         } else {
             let identity = Identity::generate();
-            identity.save_new(path)?;
+            identity.save_new(key)?;
             identity
         };
-        Ok(Self { identity, path: path.clone(), epochs, epochs_path, _lock: lock })
+        if let Some(folder) = folder {
+            std::fs::create_dir_all(folder)
+                .map_err(|source| IdentityError::Unwritable { path: folder.to_owned(), source })?;
+            let state = state.insert(folder.join(identity.node_id().to_string()));
+            locks.push(lock(state, key)?);
+            for (mesh, epoch) in load_epochs(&durable::beside(state, "epochs"))?.iter() {
+                epochs.raise(*mesh, epoch);
+            }
+        } else if state.is_none() {
+            // A lock needs no write access. Whoever can write here locks the first of these.
+            for file in [&durable::beside(key, "lock"), key].into_iter().flat_map(File::open) {
+                match file.try_lock() {
+                    Err(TryLockError::WouldBlock) => {
+                        return Err(IdentityError::InUse { path: key.to_owned() });
+                    }
+                    _ => locks.push(file),
+                }
+            }
+        }
+        Ok(Self { identity, key: key.to_owned(), state, epochs, _locks: locks })
+    }
+
+    /// Whether its state survives a restart. If not, because the key is in a read-only folder and there is no
+    /// state folder, epochs follow the clock and [`write_beside`](Self::write_beside) does nothing.
+    #[must_use]
+    pub const fn is_persistent(&self) -> bool {
+        self.state.is_some()
     }
 
     /// The identity.
@@ -76,14 +122,15 @@ impl IdentityFile {
     /// [`IdentityError::Unwritable`], [`IdentityError::EpochsExhausted`] or
     /// [`IdentityError::ClockBeyondEpochs`]; no epoch was used up then.
     pub fn next_epoch(&mut self, mesh: &MeshId, wall_clock_ms: u64) -> Result<Epoch, IdentityError> {
+        let path = durable::beside(self.state.as_ref().unwrap_or(&self.key), "epochs");
         let epoch = self.epochs.after(mesh, wall_clock_ms).map_err(|reason| match reason {
-            NoEpoch::Exhausted => IdentityError::EpochsExhausted { path: self.epochs_path.clone() },
+            NoEpoch::Exhausted => IdentityError::EpochsExhausted { path: path.clone() },
             NoEpoch::ClockBeyond => IdentityError::ClockBeyondEpochs { wall_clock_ms },
         })?;
         let mut epochs = self.epochs.clone();
         epochs.set(*mesh, epoch);
-        durable::replace(&self.epochs_path, write_epochs(&epochs).as_bytes())
-            .map_err(|source| IdentityError::Unwritable { path: self.epochs_path.clone(), source })?;
+        self.write_beside("epochs", &write_epochs(&epochs))
+            .map_err(|source| IdentityError::Unwritable { path, source })?;
         self.epochs = epochs;
         Ok(epoch)
     }
@@ -95,11 +142,13 @@ impl IdentityFile {
     /// What the system says, and [`io::ErrorKind::InvalidData`] for a file of more than `limit`
     /// bytes or one that is not UTF-8.
     pub fn read_beside(&self, name: &str, limit: usize) -> io::Result<Option<String>> {
-        match durable::read(&durable::beside(&self.path, name), limit) {
-            Ok(text) => Ok(Some(text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
+        for place in self.state.iter().chain([&self.key]) {
+            match durable::read(&durable::beside(place, name), limit) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                read => return read.map(Some),
+            }
         }
+        Ok(None)
     }
 
     /// Replaces `PATH.NAME`, readable by its owner only: what a node remembers over a restart. A
@@ -108,7 +157,9 @@ impl IdentityFile {
     /// # Errors
     /// What the system says; the old text is then still there.
     pub fn write_beside(&self, name: &str, text: &str) -> io::Result<()> {
-        durable::replace(&durable::beside(&self.path, name), text.as_bytes())
+        self.state
+            .iter()
+            .try_for_each(|state| durable::replace(&durable::beside(state, name), text.as_bytes()))
     }
 }
 
@@ -180,8 +231,12 @@ fn unreadable(path: &Path, source: io::Error) -> IdentityError {
     IdentityError::Unreadable { path: path.to_owned(), source }
 }
 
-fn lock(path: &Path) -> Result<File, IdentityError> {
-    let lock_path = durable::beside(path, "lock");
+fn is_read_only(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
+}
+
+fn lock(state: &Path, key: &Path) -> Result<File, IdentityError> {
+    let lock_path = durable::beside(state, "lock");
     let unwritable = |source| IdentityError::Unwritable { path: lock_path.clone(), source };
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(false);
@@ -190,7 +245,7 @@ fn lock(path: &Path) -> Result<File, IdentityError> {
     let lock = options.open(&lock_path).map_err(unwritable)?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
-        Err(TryLockError::WouldBlock) => Err(IdentityError::InUse { path: path.to_owned() }),
+        Err(TryLockError::WouldBlock) => Err(IdentityError::InUse { path: key.to_owned() }),
         Err(TryLockError::Error(source)) => Err(unwritable(source)),
     }
 }
@@ -252,6 +307,24 @@ mod tests {
     }
 
     #[test]
+    fn a_state_folder_takes_over_the_epochs_and_other_state() {
+        let directory = tempfile::tempdir().unwrap();
+        let (key, folder) = (store(&directory), directory.path().join("state/deep"));
+        let mut beside = IdentityFile::open(&key).unwrap();
+        beside.next_epoch(&MESH, 1000).unwrap();
+        beside.write_beside("anchors", "old").unwrap();
+        assert!(matches!(IdentityFile::open_with_state(&key, &folder), Err(IdentityError::InUse { .. })));
+        drop(beside);
+        for (epoch, anchors) in [(1001, "old"), (1002, "new")] {
+            let mut file = IdentityFile::open_with_state(&key, &folder).unwrap();
+            assert_eq!(file.next_epoch(&MESH, 5).unwrap().get(), epoch);
+            assert_eq!(file.read_beside("anchors", 9).unwrap().unwrap(), anchors);
+            file.write_beside("anchors", "new").unwrap();
+        }
+        assert_eq!(fs::read_to_string(durable::beside(&key, "anchors")).unwrap(), "old");
+    }
+
+    #[test]
     fn two_nodes_cannot_use_one_identity_at_once() {
         let directory = tempfile::tempdir().unwrap();
         let first = IdentityFile::open(store(&directory)).unwrap();
@@ -301,7 +374,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut file = IdentityFile::open(store(&directory)).unwrap();
         let epoch = file.next_epoch(&MESH, 5).unwrap();
-        let stored = parse_epochs(&fs::read_to_string(&file.epochs_path).unwrap()).unwrap();
+        let stored =
+            parse_epochs(&fs::read_to_string(durable::beside(&file.key, "epochs")).unwrap()).unwrap();
         assert_eq!(stored.iter().collect::<Vec<_>>(), [(&MESH, epoch)]);
     }
 

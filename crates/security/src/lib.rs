@@ -100,6 +100,7 @@ mod admission;
 mod certificate;
 mod durable;
 mod epoch;
+mod exposure;
 mod identity;
 mod identity_file;
 mod mesh_id;
@@ -108,6 +109,7 @@ mod network_rates;
 mod pake;
 mod password;
 mod recent;
+mod text;
 mod tls;
 mod token_bucket;
 mod verify;
@@ -120,6 +122,7 @@ pub use certificate::{
     Authorities, CLOCK_SKEW, CertificateError, CertificateFault, CertificateHolder, Certification, Certified,
     Revocations, TrustStore, TrustUpdate, X509File,
 };
+pub use exposure::exposed_mode;
 pub use identity::{Identity, IdentityError};
 pub use identity_file::{EphemeralEpochs, EpochSource, IdentityFile};
 pub use mesh_id::{mesh_id, mesh_tag, resolver_key};
@@ -129,6 +132,7 @@ pub use password::{
     PASSWORD_BITS_MIN, PASSWORD_BYTES_MAX, Password, PasswordError, ResolverSecret, StretchError,
     StretchedPassword,
 };
+pub use text::{Text, TextEncoding, TextError};
 pub use tls::{PresentedNode, Tls, TlsError, node_id_from_spki};
 pub use token_bucket::TokenBucket;
 pub use verify::verify;

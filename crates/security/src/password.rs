@@ -8,7 +8,9 @@ use std::fmt;
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use peerchannel_wire::{CredentialKind, GrantTerms, MeshId, MeshName, PasswordKey};
+use subtle::ConstantTimeEq as _;
 use thiserror::Error;
+use unicode_normalization::UnicodeNormalization as _;
 use zeroize::Zeroizing;
 
 use crate::mesh_id::mesh_id;
@@ -29,6 +31,8 @@ const ESTIMATED_CHARS_MAX: usize = 100;
 const STRETCH_KIB: u32 = 64 * 1024;
 /// Argon2id passes.
 const STRETCH_PASSES: u32 = 3;
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 const GRANT_SECRET: &str = "peerchannel 2026 grant secret v1";
 const RESOLVER_SECRET: &str = "peerchannel 2026 resolver secret v1";
@@ -64,25 +68,55 @@ pub enum PasswordError {
 #[error("stretching the password needs 64 MiB of memory, and there is not that much")]
 pub struct StretchError;
 
-/// The password of a mesh as a person gave it: 1 to 1024 bytes of UTF-8, taken literally
-/// (nothing is trimmed or normalised).
+/// The password of a mesh as a person gave it: 1 to 1024 bytes of UTF-8.
+///
+/// Passwords are equal if they are after the mapping of RFC 8265 section 4.2 (Unicode NFC, and every kind of
+/// space as U+0020) and without a leading byte order mark. Nothing is trimmed, and no character is rejected.
 ///
 /// Wiped from memory on drop and never shown by `Debug`.
 #[derive(Clone)]
 pub struct Password(Zeroizing<String>);
 
 impl Password {
-    /// Takes a password literally.
+    /// Checks the length of a password.
     ///
     /// # Errors
     /// [`PasswordError::Empty`] or [`PasswordError::TooLong`]. Strength is checked apart, by
     /// [`check_strength`](Self::check_strength).
     pub fn new(text: &str) -> Result<Self, PasswordError> {
         match text.len() {
-            0 => Err(PasswordError::Empty),
+            _ if text.trim_start_matches(BYTE_ORDER_MARK).is_empty() => Err(PasswordError::Empty),
             length if length > PASSWORD_BYTES_MAX => Err(PasswordError::TooLong { length }),
             _ => Ok(Self(Zeroizing::new(text.to_owned()))),
         }
+    }
+
+    /// Describes a character that is part of the password although its user probably cannot see it.
+    #[must_use]
+    pub fn invisible_character(&self) -> Option<&'static str> {
+        let text = self.normalized();
+        let is_zero_width =
+            |c| matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2060}' | BYTE_ORDER_MARK);
+        if text.ends_with(['\r', '\n']) {
+            Some("a trailing line break")
+        } else if text.ends_with(char::is_whitespace) {
+            Some("a trailing space or tab")
+        } else if text.starts_with(char::is_whitespace) {
+            Some("a leading space or tab")
+        } else {
+            text.contains(is_zero_width).then_some("a zero-width character")
+        }
+    }
+
+    fn normalized(&self) -> Zeroizing<String> {
+        let is_space =
+            |c: char| c.is_whitespace() && !c.is_control() && !matches!(c, '\u{2028}' | '\u{2029}');
+        let mapped =
+            self.0.trim_start_matches(BYTE_ORDER_MARK).chars().map(|c| if is_space(c) { ' ' } else { c });
+        // NFC at most triples the length. Growing would leave a copy behind.
+        let mut text = Zeroizing::new(String::with_capacity(3 * self.0.len()));
+        text.extend(mapped.nfc());
+        text
     }
 
     /// Its strength in bits: log2 of the guesses that zxcvbn estimates for the first 100
@@ -126,6 +160,9 @@ impl fmt::Debug for Password {
 pub struct StretchedPassword {
     mesh: MeshId,
     key: Zeroizing<[u8; 32]>,
+    /// The key of the password's other spelling. Release 0.1.0 stretches the bytes as they are given, so a
+    /// password that normalization changes has two keys.
+    other_key: Option<Zeroizing<[u8; 32]>>,
     strong: bool,
 }
 
@@ -133,7 +170,8 @@ impl StretchedPassword {
     /// Stretches a password for the mesh of this name with Argon2id (64 MiB, 3 passes, one
     /// lane, the mesh id as salt).
     ///
-    /// **Blocks** for 0.2 to 0.6 s of one core: call it once per join, off the executor.
+    /// **Blocks** for 0.2 to 0.6 s of one core, or twice that for a password that normalization changes:
+    /// call it once per join, off the executor.
     ///
     /// # Errors
     /// [`StretchError`] if the memory cannot be had.
@@ -168,29 +206,48 @@ impl StretchedPassword {
         passes: u32,
     ) -> Result<Self, StretchError> {
         let mesh = mesh_id(name, kind);
-        let mut key = Zeroizing::new([0; 32]);
         // Costs and lengths are within Argon2's limits by their constants: what can fail is
         // memory.
-        let params = Params::new(kib, passes, 1, Some(key.len())).map_err(|_| StretchError)?;
+        let params = Params::new(kib, passes, 1, Some(32)).map_err(|_| StretchError)?;
         let blocks = params.block_count();
         let mut memory = Vec::new();
         memory.try_reserve_exact(blocks).map_err(|_| StretchError)?;
         memory.resize(blocks, argon2::Block::default());
         let mut memory = Zeroizing::new(memory);
-        Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-            .hash_password_into_with_memory(
-                password.0.as_bytes(),
-                mesh.as_bytes(),
-                key.as_mut_slice(),
-                memory.as_mut_slice(),
-            )
-            .map_err(|_| StretchError)?;
-        Ok(Self { mesh, key, strong: password.check_strength().is_ok() })
+        let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
+        let mut stretch = |text: &str| {
+            let mut key = Zeroizing::new([0; 32]);
+            argon2
+                .hash_password_into_with_memory(
+                    text.as_bytes(),
+                    mesh.as_bytes(),
+                    key.as_mut_slice(),
+                    memory.as_mut_slice(),
+                )
+                .map(|()| key)
+                .map_err(|_| StretchError)
+        };
+        let normalized = password.normalized();
+        let other_key = (normalized != password.0).then(|| stretch(&password.0)).transpose()?;
+        Ok(Self { mesh, key: stretch(&normalized)?, other_key, strong: password.check_strength().is_ok() })
     }
 
     /// What a member told: it does so only if the password is strong.
     pub(crate) fn of_member(mesh: MeshId, key: &PasswordKey) -> Self {
-        Self { mesh, key: Zeroizing::new(key.0), strong: true }
+        Self { mesh, key: Zeroizing::new(key.0), other_key: None, strong: true }
+    }
+
+    /// The same password as release 0.1.0 stretches it, if that differs; and of that, this one again.
+    #[must_use]
+    pub fn other_spelling(&self) -> Option<Self> {
+        Some(Self { key: self.other_key.clone()?, other_key: Some(self.key.clone()), ..*self })
+    }
+
+    /// Whether the two have a key in common.
+    pub(crate) fn is_spelling_of(&self, other: &Self) -> bool {
+        let keys =
+            |password: &Self| [Some(password.key.clone()), password.other_key.clone()].into_iter().flatten();
+        keys(self).any(|own| keys(other).any(|key| own.ct_eq(&*key).into()))
     }
 
     /// Whether it may be tried offline: [`Password::check_strength`] allowed it.
@@ -302,6 +359,34 @@ mod tests {
         assert_eq!(error, PasswordError::TooLong { length: 1025 });
         let stretch = |text| StretchedPassword::danger_low_cost(&password(text), &name("m")).unwrap();
         assert_ne!(*stretch("word").key(), *stretch("word ").key());
+    }
+
+    #[test]
+    fn spellings_that_look_alike_have_one_key_and_keep_that_of_their_bytes() {
+        let stretch = |text| StretchedPassword::danger_low_cost(&password(text), &name("m")).unwrap();
+        let clean = stretch("caf\u{e9} noir");
+        assert!(clean.other_spelling().is_none());
+        for text in
+            ["\u{feff}caf\u{e9} noir", "cafe\u{301} noir", "caf\u{e9}\u{a0}noir", "caf\u{e9}\u{3000}noir"]
+        {
+            assert_eq!(stretch(text).key(), clean.key(), "{text:?}");
+            assert_ne!(stretch(text).other_spelling().unwrap().key(), clean.key(), "{text:?}");
+        }
+        assert_ne!(stretch("caf\u{e9}\tnoir").key(), clean.key());
+        assert_eq!(Password::new("\u{feff}").unwrap_err(), PasswordError::Empty);
+    }
+
+    #[test]
+    fn invisible_characters_are_named() {
+        for (text, part) in [
+            ("a\u{a0}", "trailing space"),
+            (" a", "leading"),
+            ("a\n", "line break"),
+            ("a\u{200b}b", "zero-width"),
+        ] {
+            assert!(password(text).invisible_character().unwrap().contains(part), "{text:?}");
+        }
+        assert_eq!(password("\u{feff}a b").invisible_character(), None);
     }
 
     #[test]

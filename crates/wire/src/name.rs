@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use thiserror::Error;
+use unicode_normalization::UnicodeNormalization as _;
 
 use crate::limits::{CHANNEL_NAME_MAX, MEMBER_NAME_MAX, MESH_NAME_MAX};
 
@@ -63,6 +64,11 @@ fn check(kind: &'static str, name: &str, limit: usize) -> Result<(), NameError> 
     Ok(())
 }
 
+/// Whether two texts are canonically equivalent, as an accented letter is to its base letter and accent.
+pub(crate) fn is_equivalent(a: &str, b: &str) -> bool {
+    a == b || (!(a.is_ascii() && b.is_ascii()) && a.nfd().eq(b.nfd()))
+}
+
 /// The name of a mesh: what people tell each other to meet.
 ///
 /// 1 to 190 bytes of UTF-8, no control characters, no white space at the ends. Names that
@@ -81,6 +87,20 @@ impl MeshName {
         // Lower case can be longer than the original in a few scripts.
         check("mesh", &lower, MESH_NAME_MAX)?;
         Ok(Self(lower.into()))
+    }
+
+    /// The name in Unicode NFC, and without the `net.p2p://` and the final `/` of a WCF address.
+    ///
+    /// ```
+    /// use peerchannel_wire::MeshName;
+    ///
+    /// assert_eq!(MeshName::new("net.p2p://Kitchen/")?.normalized(), MeshName::new("kitchen")?);
+    /// # Ok::<(), peerchannel_wire::NameError>(())
+    /// ```
+    #[must_use]
+    pub fn normalized(&self) -> Self {
+        let name = self.0.strip_prefix("net.p2p://").map_or(self.as_str(), |name| name.trim_end_matches('/'));
+        Self::new(&name.nfc().collect::<String>()).unwrap_or_else(|_| self.clone())
     }
 
     /// The name in lower case.
@@ -105,6 +125,20 @@ impl ChannelName {
         Ok(Self(name.into()))
     }
 
+    /// The name in Unicode NFC, which is the same for all of its spellings that look alike.
+    #[must_use]
+    pub fn normalized(&self) -> Self {
+        if self.0.is_ascii() {
+            return self.clone();
+        }
+        Self::new(&self.0.nfc().collect::<String>()).unwrap_or_else(|_| self.clone())
+    }
+
+    /// Whether its Unicode NFC and NFD forms differ, or it is in neither.
+    pub(crate) fn has_other_spellings(&self) -> bool {
+        !(self.0.nfc().eq(self.0.chars()) && self.0.nfd().eq(self.0.chars()))
+    }
+
     /// The name.
     #[must_use]
     pub fn as_str(&self) -> &str {
@@ -126,6 +160,18 @@ impl MemberName {
             check("member", name, MEMBER_NAME_MAX)?;
         }
         Ok(Self(name.into()))
+    }
+
+    /// The name in Unicode NFC.
+    #[must_use]
+    pub fn normalized(&self) -> Self {
+        Self::new(&self.0.nfc().collect::<String>()).unwrap_or_else(|_| self.clone())
+    }
+
+    /// Whether a text is this name, in any Unicode normalization form.
+    #[must_use]
+    pub fn matches(&self, text: &str) -> bool {
+        is_equivalent(&self.0, text)
     }
 
     /// The name; empty if none was given.
@@ -172,6 +218,20 @@ mod tests {
         check(&"x".repeat(191), "limit is 190");
         check("a\nb", "control character");
         check(" a", "white space");
+    }
+
+    #[test]
+    fn spellings_of_a_name_normalize_alike() {
+        let mesh = |name: &str| MeshName::new(name).unwrap().normalized().to_string();
+        for name in ["K\u{fc}che", "Ku\u{308}che", "NET.P2P://ku\u{308}che/", "net.p2p://k\u{fc}che"] {
+            assert_eq!(mesh(name), "k\u{fc}che");
+        }
+        for name in ["net.p2p://", "kitchen/", "a/b"] {
+            assert_eq!(mesh(name), name);
+        }
+        let zoe = MemberName::new("Zoe\u{308}").unwrap();
+        assert!(zoe.matches("Zo\u{eb}") && !zoe.matches("Zoe"));
+        assert_eq!(zoe.normalized().as_str(), "Zo\u{eb}");
     }
 
     #[test]

@@ -5,12 +5,13 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-use crate::name::{ChannelName, NameError};
+use crate::name::{ChannelName, NameError, is_equivalent};
 
 /// A pattern over channel names, whose levels are separated by `/`.
 ///
 /// `+` matches one level. `#` comes last and matches any number of levels, including none. A wildcard in
-/// the first level does not match names that begin with `$`.
+/// the first level does not match names that begin with `$`. Levels match in any Unicode
+/// normalization form.
 ///
 /// ```
 /// use peerchannel_wire::{ChannelName, ChannelPattern};
@@ -65,7 +66,7 @@ impl ChannelPattern {
             match (wanted, levels.next()) {
                 ("#", _) => return true,
                 ("+", Some(_)) => {}
-                (wanted, Some(level)) if wanted == level => {}
+                (wanted, Some(level)) if is_equivalent(wanted, level) => {}
                 _ => return false,
             }
         }
@@ -117,6 +118,27 @@ pub enum Channels {
 }
 
 impl Channels {
+    /// A channel under every spelling that looks alike, such as its Unicode NFC and NFD forms.
+    #[must_use]
+    pub fn named(name: ChannelName) -> Self {
+        let pattern = ChannelPattern(name);
+        if pattern.0.has_other_spellings() && !pattern.has_wildcards() {
+            Self::Matching(pattern)
+        } else {
+            Self::One(pattern.0)
+        }
+    }
+
+    /// The name, if it selects one channel in one or all spellings.
+    #[must_use]
+    pub fn name(&self) -> Option<&ChannelName> {
+        match self {
+            Self::One(name) => Some(name),
+            Self::Matching(pattern) if !pattern.has_wildcards() => Some(pattern.as_name()),
+            Self::Matching(_) | Self::All => None,
+        }
+    }
+
     /// Whether a channel is selected.
     #[must_use]
     pub fn contains(&self, channel: &ChannelName) -> bool {
@@ -151,6 +173,9 @@ impl Channels {
             Self::All => "",
             Self::Matching(pattern) => {
                 let literal = pattern.as_str().split(['+', '#']).next().unwrap_or_default();
+                // Other spellings may differ from the letter before the first non-ASCII character on.
+                let stable = literal.find(|c: char| !c.is_ascii()).map(|at| at.saturating_sub(1));
+                let literal = &literal[..stable.unwrap_or(literal.len())];
                 // `a/#` also matches `a`.
                 literal.strip_suffix('/').unwrap_or(literal)
             }
@@ -182,6 +207,8 @@ mod tests {
         check("a/+/c/#", &["a/b/c", "a//c/d"], &["a/c", "a/b/d"]);
         check("#", &["a", "/", "a/$b"], &["$sys/a"]);
         check("$sys/#", &["$sys/a"], &["sys/a"]);
+        check("a/k\u{fc}che/#", &["a/k\u{fc}che", "a/ku\u{308}che/b"], &["a/kuche"]);
+        check("a/ku\u{308}che", &["a/k\u{fc}che", "a/ku\u{308}che"], &["a/ku"]);
         check("a/b", &["a/b"], &["a/b/", "a"]);
     }
 

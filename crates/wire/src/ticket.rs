@@ -226,6 +226,18 @@ impl fmt::Display for Ticket {
     }
 }
 
+impl From<Ticket> for String {
+    fn from(ticket: Ticket) -> Self {
+        ticket.to_string()
+    }
+}
+
+impl From<&Ticket> for String {
+    fn from(ticket: &Ticket) -> Self {
+        ticket.to_string()
+    }
+}
+
 /// A text that is not a ticket this version can use.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -258,13 +270,15 @@ pub enum ParseTicketError {
 impl FromStr for Ticket {
     type Err = ParseTicketError;
 
-    /// White space anywhere is ignored (mail programs break lines), and so is case.
+    /// Accepts a ticket as it is pasted from mail or chat. It ignores case, white space and `>` anywhere,
+    /// quotes, backticks or brackets around it, a `ticket:` prefix and a final period.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text.len() > TICKET_TEXT_MAX {
             return Err(ParseTicketError::TooLong(text.len()));
         }
-        let not_a_ticket = || ParseTicketError::Prefix(text.trim().chars().take(8).collect());
-        let compact: String = text.chars().filter(|c| !c.is_whitespace()).collect();
+        let (skipped, text) = unwrapped(text);
+        let not_a_ticket = || ParseTicketError::Prefix(text.chars().take(8).collect());
+        let compact: String = text.chars().filter(|c| !is_layout(*c)).collect();
         let head = compact.get(..PREFIX.len() + 1).ok_or_else(not_a_ticket)?.to_ascii_lowercase();
         let version = head.strip_prefix(PREFIX).ok_or_else(not_a_ticket)?;
         if !version.bytes().all(|b| b.is_ascii_digit()) {
@@ -274,9 +288,9 @@ impl FromStr for Ticket {
             return Err(ParseTicketError::Version(version.to_owned()));
         }
         let coded = &compact[head.len()..];
-        let mut rest = text.chars().enumerate().filter(|(_, c)| !c.is_whitespace()).skip(head.len());
+        let mut rest = text.chars().enumerate().filter(|(_, c)| !is_layout(*c)).skip(head.len());
         if let Some((index, character)) = rest.find(|(_, c)| !is_base32(*c)) {
-            return Err(ParseTicketError::Character { character, position: index + 1 });
+            return Err(ParseTicketError::Character { character, position: skipped + index + 1 });
         }
         let bytes = BASE32.decode(coded.as_bytes()).map_err(|_| ParseTicketError::Checksum)?;
         let (body, sum) = bytes.split_last_chunk::<CHECKSUM_LEN>().ok_or(ParseTicketError::Checksum)?;
@@ -285,6 +299,26 @@ impl FromStr for Ticket {
         }
         Self::decode(Bytes::copy_from_slice(body))
     }
+}
+
+/// The text without what surrounds a pasted ticket, and how many characters preceded it.
+fn unwrapped(text: &str) -> (usize, &str) {
+    const LABEL: &str = "ticket:";
+    let is_wrapping =
+        |c: char| is_layout(c) || "\"'`<()\u{ab}\u{bb}\u{2018}\u{2019}\u{201c}\u{201d}\u{201e}".contains(c);
+    let mut rest = text.trim_start_matches(is_wrapping);
+    while let Some((_, after)) =
+        rest.split_at_checked(LABEL.len()).filter(|(label, _)| label.eq_ignore_ascii_case(LABEL))
+    {
+        rest = after.trim_start_matches(is_wrapping);
+    }
+    let skipped = text[..text.len() - rest.len()].chars().count();
+    (skipped, rest.trim_end_matches(|c| is_wrapping(c) || c == '.'))
+}
+
+/// What mail and chat programs insert when they quote or wrap a long word.
+const fn is_layout(character: char) -> bool {
+    character.is_whitespace() || matches!(character, '>' | '\u{ad}' | '\u{200b}' | '\u{feff}')
 }
 
 /// Base32 of RFC 4648 in lower case, without padding; upper case is read as lower case.
@@ -360,6 +394,28 @@ mod tests {
         let (a, b) = text.split_at(40);
         assert_eq!(format!("  {a}\r\n  {b}\n").parse(), Ok(ticket()));
         assert_eq!(text.to_uppercase().parse(), Ok(ticket()));
+    }
+
+    #[test]
+    fn what_surrounds_a_pasted_ticket_does_not_matter() {
+        let text = ticket().to_string();
+        let (a, b) = text.split_at(40);
+        for form in [
+            "\"T\"",
+            "'T'",
+            "`T`",
+            "```\nT\n```",
+            "T.",
+            "ticket:T",
+            "\u{201c}ticket: T\u{201d}.",
+            "<T>",
+            "\u{feff}T",
+        ] {
+            assert_eq!(form.replace('T', &text).parse(), Ok(ticket()), "{form}");
+        }
+        assert_eq!(format!("> > ticket:{a}\r\n> > {b}\r\n>").parse(), Ok(ticket()));
+        let damaged = format!("\"{a}.{b}\"").parse::<Ticket>();
+        assert_eq!(damaged, Err(ParseTicketError::Character { character: '.', position: 42 }));
     }
 
     #[test]

@@ -8,15 +8,17 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use clap::{Arg, ArgAction, CommandFactory as _, Parser};
+use peerchannel::Text;
 use serde::Serialize;
 use toml::{Table, Value};
 
+use super::paths::{expand_home, look_beside};
 use super::{General, Global, MeshOptions, parse_truth};
 use crate::failure::Failure;
 use crate::tuning::{KEYS, Tuned};
 
 /// Longest file that is read: a thousand times what options need.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The prefix of all variables.
 const PREFIX: &str = "PEERCHANNEL_";
@@ -64,7 +66,7 @@ impl Settings {
 pub(crate) fn load(global: &Global) -> Result<Settings, Failure> {
     let variables = from_variables(|name| std::env::var_os(name))?;
     let path = global.config.clone().or_else(|| std::env::var_os("PEERCHANNEL_CONFIG").map(Into::into));
-    let file = path.map_or_else(|| Ok(Layer::default()), |path| from_file(&path))?;
+    let file = path.map_or_else(|| Ok(Layer::default()), |path| from_file(&expand_home(path)))?;
     let flags = global.general.clone();
     let general = flags.clone().over(variables.general.clone()).over(file.general.clone());
     Ok(Settings { general, flags, variables, file })
@@ -115,16 +117,15 @@ fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Layer, 
 
 fn from_file(path: &Path) -> Result<Layer, Failure> {
     let fault = |why: String| Failure::usage(format!("config file {}: {why}", path.display()));
-    let size = std::fs::metadata(path).map_err(|error| fault(format!("cannot read it: {error}")))?.len();
-    if size > FILE_BYTES_MAX {
-        return Err(fault(format!("{size} bytes are too many, at most {FILE_BYTES_MAX}")));
-    }
-    let text = std::fs::read_to_string(path).map_err(|error| fault(format!("cannot read it: {error}")))?;
-    parse_file(&text).map_err(fault)
+    let text = std::fs::File::open(path).and_then(|file| Text::read(file, FILE_BYTES_MAX));
+    let text = text.map_err(|error| fault(format!("cannot read it: {error}")))?;
+    let mut layer = parse_file(text.as_str()).map_err(fault)?;
+    layer.mesh.paths_mut().for_each(|named| look_beside(path, named));
+    Ok(layer)
 }
 
 fn parse_file(text: &str) -> Result<Layer, String> {
-    let table: Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
+    let table: Table = text.parse().map_err(|error| syntax_error(text, &error))?;
     let command = Layer::command();
     let mut all = Vec::new();
     for (key, value) in &table {
@@ -149,6 +150,19 @@ fn parse_file(text: &str) -> Result<Layer, String> {
         all.extend(typed);
     }
     parse(&all)
+}
+
+/// The parser's message, with the remedy for two mistakes that it does not explain.
+fn syntax_error(text: &str, error: &toml::de::Error) -> String {
+    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or(text);
+    let line = text.lines().nth(before.matches('\n').count()).unwrap_or_default();
+    if line.contains(['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}']) {
+        format!("{error}replace the typographic quotes with straight ones")
+    } else if line.contains('\\') {
+        format!("{error}write a Windows path in single quotes, as 'C:\\Users\\ann'")
+    } else {
+        error.to_string()
+    }
 }
 
 /// A line of the table `[tuning]` as it would be typed.
@@ -267,6 +281,8 @@ mod tests {
             ("echo = 1", "echo must be true or false"),
             ("name = 1.5", "name must be a text or a number, found float"),
             ("name = ", "line 1"),
+            ("name = \u{201c}ann\u{201d}", "typographic quotes"),
+            ("identity = \"C:\\Users\"", "single quotes"),
             ("open = true\nask_password = true", "cannot be used with"),
         ] {
             let error = parse_file(text).unwrap_err();

@@ -11,15 +11,13 @@ use clap::{Arg, Args, Command, ValueEnum};
 use peerchannel::{Config, CongestionControl, Features};
 use serde::{Serialize, Serializer};
 
+use super::paths::path;
 use super::store::Keep;
 use super::{duration_value, parse_truth};
 use crate::tuning::Tuned;
 
 const MESH: &str = "Mesh options";
 const CREDENTIAL: &str = "Credential (a password, certificates, both, or --open)";
-
-/// What every ticket begins with.
-const TICKET_BEGIN: &str = "pc1";
 
 /// How to join a mesh, as far as somebody said it. Nothing is set that nobody set. Serialized, it is
 /// what stands in the configuration file.
@@ -39,7 +37,7 @@ pub(crate) struct MeshOptions {
     /// Where to look for the mesh (repeatable): lan (default), static:ADDR[,ADDR...],
     /// ticket:TICKET, dns:NAME[:PORT][@SERVER], dht (the BitTorrent DHT), service:[NODEKEY@|NAME@]ADDR[,...],
     /// none (nobody is looked for, and others have to know this node's address)
-    #[arg(long, value_name = "URI", help_heading = MESH, value_parser = Quiet(check_resolver))]
+    #[arg(long, value_name = "URI", help_heading = MESH)]
     pub(crate) resolver: Vec<String>,
     /// Ask the router to forward this node's port (PCP, NAT-PMP or UPnP)
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -51,14 +49,14 @@ pub(crate) struct MeshOptions {
     #[arg(long, value_name = "ALGORITHM", help_heading = MESH, hide_possible_values = true)]
     pub(crate) congestion_control: Option<Congestion>,
     /// A ticket: where the mesh is and, if it was made to admit, all that is needed to join
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIAL)]
+    #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL)]
     pub(crate) ticket_file: Option<PathBuf>,
     /// A password here would be seen by everybody on the machine: refused, and not repeated.
     #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "", value_parser = Quiet(refuse_password))]
     #[serde(skip)]
     pub(crate) password: Option<String>,
     /// The mesh's password is the content of this file
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIAL, group = "credential")]
+    #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, group = "credential")]
     pub(crate) password_file: Option<PathBuf>,
     /// When that file changes, this node proves its new content, and accepts the password of before
     /// for so long beside it; default: 1h
@@ -78,10 +76,16 @@ pub(crate) struct MeshOptions {
     #[arg(long, help_heading = CREDENTIAL, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) allow_weak_password: Option<bool>,
     /// The node's key, created if missing; default: a new identity each time
-    #[arg(long, value_name = "FILE", help_heading = MESH)]
+    #[arg(long, value_name = "FILE", value_parser = path(), help_heading = MESH)]
     pub(crate) identity: Option<PathBuf>,
+    /// Where a node with --identity keeps its epochs, known peers and lock; default: beside the identity
+    #[arg(long, value_name = "DIR", value_parser = path(), help_heading = MESH)]
+    pub(crate) state_dir: Option<PathBuf>,
+    /// Use the mesh name as written, as release 0.1.0 does: not in Unicode NFC, and with any net.p2p://
+    #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) literal_name: Option<bool>,
     /// Keep messages on disk in this folder: an archive for a member that stays, an outbox for `publish`
-    #[arg(long, value_name = "DIR", help_heading = MESH)]
+    #[arg(long, value_name = "DIR", value_parser = path(), help_heading = MESH)]
     pub(crate) store: Option<PathBuf>,
     /// With --store: archive only these channels (repeatable; the first match applies), as
     /// 'sensors/#,bytes=1GB,age=30d'; default: all channels, 10 GiB
@@ -112,16 +116,19 @@ pub(crate) struct MeshOptions {
     #[serde(serialize_with = "features_text")]
     pub(crate) features: Option<Features>,
     /// Certificates of the mesh's authorities: everybody shows one of theirs (`peerchannel cert`)
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIAL, conflicts_with = "open")]
+    #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) ca: Option<PathBuf>,
     /// This member's certificate; its name is the one that others see
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIAL, conflicts_with = "open")]
+    #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) cert: Option<PathBuf>,
     /// The private key of the certificate
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIAL, conflicts_with = "open")]
+    #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) key: Option<PathBuf>,
+    /// The passphrase of an encrypted --key, or of a PKCS#12 --cert, is the content of this file
+    #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
+    pub(crate) key_password_file: Option<PathBuf>,
     /// Revocation lists of the authorities (repeatable); looked at every 2 s, as are the other three
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIAL, conflicts_with = "open")]
+    #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) crl: Vec<PathBuf>,
     /// A number of the library's configuration (repeatable), as max_message=65536; `peerchannel
     /// config default` explains them
@@ -248,14 +255,6 @@ fn refuse_password(_: &str) -> Result<(), &'static str> {
     )
 }
 
-fn check_resolver(text: &str) -> Result<(), &'static str> {
-    let begin = text.trim().get(..TICKET_BEGIN.len());
-    if begin.is_some_and(|begin| begin.eq_ignore_ascii_case(TICKET_BEGIN)) {
-        return Err("--resolver: this is a ticket: write --resolver ticket:pc1...\n");
-    }
-    Ok(())
-}
-
 impl MeshOptions {
     /// These options, completed by others of less weight. A credential replaces any other
     /// credential, a list the whole list.
@@ -275,6 +274,7 @@ impl MeshOptions {
             self.ca = self.ca.or(lower.ca);
             self.cert = self.cert.or(lower.cert);
             self.key = self.key.or(lower.key);
+            self.key_password_file = self.key_password_file.or(lower.key_password_file);
             self.crl = list(self.crl, lower.crl);
         }
         Self {
@@ -289,6 +289,8 @@ impl MeshOptions {
             allow_weak_password: self.allow_weak_password.or(lower.allow_weak_password),
             ticket_file: self.ticket_file.or(lower.ticket_file),
             identity: self.identity.or(lower.identity),
+            state_dir: self.state_dir.or(lower.state_dir),
+            literal_name: self.literal_name.or(lower.literal_name),
             store: self.store.or(lower.store),
             keep: list(self.keep, lower.keep),
             no_origin_auth: self.no_origin_auth.or(lower.no_origin_auth),
@@ -310,6 +312,7 @@ impl MeshOptions {
             resolver: vec!["lan".to_owned()],
             port_mapping: Some(false),
             no_relay: Some(false),
+            literal_name: Some(false),
             congestion_control: Some(Congestion::LossTolerant),
             password_overlap: Some(crate::password_file::OVERLAP),
             min_neighbors: Some(config.mesh.neighbors_low),
@@ -323,6 +326,14 @@ impl MeshOptions {
             ..Self::default()
         };
         self.over(defaults)
+    }
+
+    /// Every file and folder that is set.
+    pub(super) fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        let credentials =
+            [&mut self.ticket_file, &mut self.password_file, &mut self.ca, &mut self.cert, &mut self.key];
+        let others = [&mut self.key_password_file, &mut self.identity, &mut self.state_dir, &mut self.store];
+        credentials.into_iter().chain(others).flatten().chain(&mut self.crl)
     }
 
     /// Whether certificates were chosen.

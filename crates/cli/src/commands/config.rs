@@ -133,7 +133,7 @@ fn table(layer: &Layer) -> Result<Table, Failure> {
     let mut layer = layer.clone();
     for resolver in &mut layer.mesh.resolver {
         // Whoever has such a ticket gets in: it is a secret, and this is pasted into reports.
-        let ticket = resolver.trim().strip_prefix("ticket:").and_then(|text| text.parse::<Ticket>().ok());
+        let ticket = resolver.parse::<Ticket>().ok();
         if ticket.is_some_and(|ticket| ticket.grant().is_some()) {
             "ticket:(one that admits)".clone_into(resolver);
         }

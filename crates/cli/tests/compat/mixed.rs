@@ -39,6 +39,7 @@ both_directions!(
     one_shot_publishers_reach_a_subscriber,
     relay_forwards_messages,
     password_is_checked,
+    unnormalized_password_and_channel_work_as_written,
     history_and_latest_values_are_served,
     cursor_is_resumed,
     file_is_transferred,
@@ -105,6 +106,33 @@ fn relay_forwards_messages(relay: Build, ends: Build) {
     // A one-shot publisher joins at the far end of the line.
     succeed(ends.open("publish m --channel c --name cy", &resolver), &lines("", 0..20));
     assert_receives(ann, "cy", 0..20);
+}
+
+fn unnormalized_password_and_channel_work_as_written(member: Build, newcomer: Build) {
+    let place = Place::new();
+    place.secret("password", "\u{feff}cre\u{300}me anchor\u{a0}tundra pickle orbit lamp");
+    let ann = place.node_of(&member.binary(), "ann", &["--resolver", "none"]);
+    let command = |args: &str| {
+        let mut command =
+            newcomer.command(&format!("{args} --channel ku\u{308}che --resolver {}", seed(&ann)));
+        command.arg(place.credential());
+        command
+    };
+    run(command("publish m --name bob"), &lines("", 0..5), ONLINE).expect(0, &[]);
+    assert_receives(&ann, "bob", 0..5);
+    assert_eq!(ann.all("message")[0]["channel"], "ku\u{308}che");
+    assert_receives(&Proc::start("late", command("subscribe m --json --history 5")), "bob", 0..5);
+}
+
+#[test]
+#[ignore = "needs the old binary: run `cargo xtask compat mesh`"]
+fn a_mesh_of_old_nodes_is_joined_by_its_unnormalized_name() {
+    for mesh in ["ku\u{308}che", "net.p2p://kitchen/"] {
+        let ann = Proc::start("ann", Build::Old.open(&format!("node {mesh}"), "none"));
+        let publish = Build::New.open(&format!("publish {mesh} --channel c --name bob"), &seed(&ann));
+        run(publish, &lines("", 0..5), ONLINE).expect(0, &["as written"]);
+        assert_receives(&ann, "bob", 0..5);
+    }
 }
 
 fn password_is_checked(member: Build, newcomer: Build) {

@@ -183,7 +183,7 @@ fn resolvers_and_tickets_are_checked() {
     resolver("dht:127.0.0.1", 2, &["dht:127.0.0.1", "no port"]);
     resolver("service:xyz@127.0.0.1:1", 2, &["xyz", "64 hex digits"]);
     resolver("ticket:hello", 2, &["ticket cannot be used"]);
-    resolver("pc1abcdef", 2, &["this is a ticket: write --resolver ticket:pc1"]);
+    resolver("pc1abcdef", 2, &["the ticket is damaged"]);
 }
 
 #[test]

@@ -39,6 +39,7 @@ mod port;
 mod refusal;
 mod resolvers;
 #[cfg(unix)]
+mod saved_files;
 mod shared_store;
 mod tickets;
 mod upgrade;

@@ -81,7 +81,7 @@ impl Membership {
         }
         if self.metadata != metadata {
             self.metadata = metadata;
-            self.change_own_record(cx, now, Duration::ZERO);
+            self.amend_own_record(cx, now);
         }
         Ok(())
     }

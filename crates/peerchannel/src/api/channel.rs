@@ -8,11 +8,13 @@ use peerchannel_mesh::{Filter, Priority, PublishError as Rejection, VOLATILE_LIF
 use peerchannel_wire::{ChannelName, Channels, NameError, NodeId};
 use tokio::sync::mpsc;
 
+use super::codec::Codec;
 use super::published::{Published, Sent};
 use super::publisher::Publisher;
 use super::request::{Question, Request, RequestAll, RequestAny, Requests};
 use super::streams::Streams;
 use super::subscription::Subscription;
+use super::typed::TypedChannel;
 use crate::driver::{Accepted, Command, DriverHandle, PublishLane, WhenBusy, approach};
 use crate::net::{MemberStream, stream};
 use crate::types::{Incomplete, Left, PublishError, StreamError};
@@ -53,6 +55,36 @@ impl Channel {
     pub const fn max_message(mut self, bytes: usize) -> Self {
         self.largest = bytes;
         self
+    }
+
+    /// This channel with messages of one type, which a [`Codec`] converts to and from bytes.
+    #[must_use]
+    pub const fn with_codec<T, C: Codec<T>>(self) -> TypedChannel<T, C> {
+        TypedChannel::new(self)
+    }
+
+    /// This channel with messages of a serde type as JSON.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// #[derive(serde::Serialize, serde::Deserialize)]
+    /// struct Reading { celsius: f32 }
+    ///
+    /// mesh.channel("attic").json().publish(&Reading { celsius: 21.5 }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[cfg(feature = "json")]
+    #[must_use]
+    pub const fn json<T>(self) -> TypedChannel<T, super::Json> {
+        TypedChannel::new(self)
+    }
+
+    /// This channel with messages of a serde type as CBOR.
+    #[cfg(feature = "cbor")]
+    #[must_use]
+    pub const fn cbor<T>(self) -> TypedChannel<T, super::Cbor> {
+        TypedChannel::new(self)
     }
 
     /// The output half: a handle that can publish, and neither subscribe nor take streams. For the
@@ -279,10 +311,10 @@ impl Channel {
     pub fn subscribe(&self) -> Subscription {
         let registry = self.driver.registry();
         let receiver = match &self.name {
-            Ok(name) => registry.messages(&Channels::One(name.clone()), self.largest),
+            Ok(name) => registry.messages(&Channels::named(name.clone()), self.largest),
             Err(error) => registry.failed(Incomplete::invalid_channel(error.clone())),
         };
-        Subscription::new(receiver, self.driver.clone(), self.name.clone().map(Channels::One))
+        Subscription::new(receiver, self.driver.clone(), self.name.clone().map(Channels::named))
     }
 
     /// Opens a stream of bytes to one member: for a file, a call, a protocol of the application's

@@ -11,11 +11,12 @@ use peerchannel_mesh::{Filter, Role};
 use peerchannel_resolver::Resolver;
 use peerchannel_security::{AdmissionRule, Applicant, Identity, Password};
 use peerchannel_transport::{CongestionControl, DatagramSocket};
-use peerchannel_wire::{Features, GrantTerms, MemberName, MeshName};
+use peerchannel_wire::{Features, GrantTerms, MemberName, MeshName, Ticket};
 use zeroize::Zeroizing;
 
 use super::mesh::Mesh;
 use super::node::NodeOptions;
+use super::spelling;
 use crate::driver::{self, CertificateFiles, CheckedChoice, ResolverChoice, Secret};
 use crate::net::LocalNode;
 use crate::types::{Config, JoinError, StoreOptions};
@@ -44,6 +45,7 @@ use crate::types::{Config, JoinError, StoreOptions};
 #[must_use = "a join does nothing until it is awaited"]
 pub struct Join {
     mesh: String,
+    literal_name: bool,
     node: Option<LocalNode>,
     options: NodeOptions,
     // The first option given that only a node of one's own can take.
@@ -64,8 +66,13 @@ pub struct Join {
 
 impl Join {
     pub(crate) fn new(mesh: String, node: Option<LocalNode>) -> Self {
+        let (mesh, resolvers) = match mesh.parse::<Ticket>() {
+            Ok(ticket) => (ticket.facts().mesh.to_string(), vec![ResolverChoice::Ticket(mesh)]),
+            Err(_) => (mesh, Vec::new()),
+        };
         Self {
             mesh,
+            literal_name: false,
             node,
             options: NodeOptions::new(),
             option_of_node: None,
@@ -74,7 +81,7 @@ impl Join {
             certificate: None,
             rule: None,
             open: false,
-            resolvers: Vec::new(),
+            resolvers,
             name: String::new(),
             filter: None,
             config: Config::default(),
@@ -84,8 +91,16 @@ impl Join {
         }
     }
 
-    /// The mesh's password, taken literally. Nodes with another one are refused, and refuse
-    /// this one; nothing about it can be tried offline. Below 40 bits of estimated strength it
+    /// Uses the mesh's name as it is written, as release 0.1.0 does. Default: a name that is not
+    /// [normalized](MeshName::normalized) is, unless a ticket or a lookup of 4 s (14 s with the DHT) shows that
+    /// members use it as written.
+    pub fn literal_name(mut self) -> Self {
+        self.literal_name = true;
+        self
+    }
+
+    /// The mesh's password, normalized by RFC 8265 and not trimmed. Nodes with another one are refused, and
+    /// refuse this one; nothing about it can be tried offline. Below 40 bits of estimated strength it
     /// is not accepted: use six random words. Default: none.
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.password = Some(Zeroizing::new(password.into()));
@@ -154,6 +169,12 @@ impl Join {
         self.of_node("identity")
     }
 
+    /// See [`NodeOptions::state_folder`]. Default: beside the identity file.
+    pub fn state_folder(mut self, folder: impl Into<PathBuf>) -> Self {
+        self.options = self.options.state_folder(folder);
+        self.of_node("state_folder")
+    }
+
     /// An identity that the program keeps itself. Its epochs follow the clock: after a restart
     /// with a clock that was set back, it rejoins above the known epoch. Default: a new one for each
     /// process.
@@ -162,7 +183,7 @@ impl Join {
         self.of_node("identity_key")
     }
 
-    /// A ticket: it says where nodes of the mesh can be found, and which mesh is meant. The
+    /// A [`Ticket`] or its text: it says where nodes of the mesh can be found, and which mesh is meant. The
     /// mesh's credential is still needed, unless the ticket was made
     /// [to admit](Mesh::admit_by_ticket). May be given repeatedly. Default: none.
     pub fn ticket(mut self, ticket: impl Into<String>) -> Self {
@@ -170,7 +191,8 @@ impl Join {
         self
     }
 
-    /// Where to look for other nodes: `lan`, `static:ADDR[,ADDR...]`, `ticket:TICKET`,
+    /// Where to look for other nodes, as a [`ResolverUri`](crate::resolver::ResolverUri) or its text: `lan`,
+    /// `static:ADDR[,ADDR...]`, `ticket:TICKET`,
     /// `service:[NODEKEY@|NAME@]ADDR[,...]`, or `none` for a first node whose address others know; with
     /// the cargo features of these names also `dns:NAME[:PORT][@SERVER]` and `dht[:ADDR,...]`, the
     /// BitTorrent DHT. May be given repeatedly: all are asked. The default is `lan`, or only the
@@ -299,7 +321,7 @@ impl Join {
 
     async fn join(mut self) -> Result<Mesh, JoinError> {
         let mesh = MeshName::new(&self.mesh)?;
-        let name = MemberName::new(&self.name)?;
+        let name = MemberName::new(&self.name)?.normalized();
         if let Some(echo) = self.echo {
             self.config.mesh.echo = echo;
         }
@@ -328,7 +350,7 @@ impl Join {
             (None, _) => self.options.start().await?.local,
         };
         let (filter, config, certificate, rule) = (self.filter, self.config, self.certificate, self.rule);
-        let plan = driver::Plan {
+        let mut plan = driver::Plan {
             mesh,
             name,
             password,
@@ -341,7 +363,11 @@ impl Join {
             private,
             role: self.role,
             store: self.store,
+            metadata: bytes::Bytes::new(),
         };
+        if !self.literal_name {
+            spelling::choose(&node, &mut plan).await?;
+        }
         driver::start(node, plan).await.map(Mesh::new)
     }
 

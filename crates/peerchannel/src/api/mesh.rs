@@ -57,10 +57,10 @@ impl Mesh {
     /// made [to admit](Self::admit_by_ticket). A damaged ticket is reported when the join is awaited.
     pub fn join_ticket(ticket: impl Into<String>) -> Join {
         let text = ticket.into();
-        let name = text
-            .parse::<Ticket>()
-            .map_or_else(|_| "unknown".to_owned(), |ticket| ticket.facts().mesh.to_string());
-        Self::join(name).ticket(text)
+        match text.parse::<Ticket>() {
+            Ok(_) => Self::join(text),
+            Err(_) => Self::join("unknown").ticket(text),
+        }
     }
 
     pub(super) const fn new(driver: DriverHandle) -> Self {
@@ -70,7 +70,7 @@ impl Mesh {
     /// A channel of this mesh, by its name: 1 to 127 bytes of UTF-8, case-sensitive. Nothing
     /// is sent and nothing needs to exist. With a name that cannot be used every publish
     /// fails and says so; [`try_channel`](Self::try_channel) is for names from outside the
-    /// program.
+    /// program. Subscribers and listeners match the name in any Unicode normalization form.
     #[must_use]
     pub fn channel(&self, name: impl AsRef<str>) -> Channel {
         Channel::new(self.driver.clone(), ChannelName::new(name.as_ref()))
@@ -437,7 +437,15 @@ impl Mesh {
     /// # Errors
     /// [`RevokeError`].
     pub async fn revoke_ticket(&self, ticket: &str) -> Result<(), RevokeError> {
-        let (terms, _) = ticket.trim().parse::<Ticket>()?.grant().ok_or(RevokeError::AdmitsNobody)?;
+        self.revoke(&ticket.parse()?).await
+    }
+
+    /// Like [`revoke_ticket`](Self::revoke_ticket), for a ticket that is parsed already. Cancel safe.
+    ///
+    /// # Errors
+    /// [`RevokeError`].
+    pub async fn revoke(&self, ticket: &Ticket) -> Result<(), RevokeError> {
+        let (terms, _) = ticket.grant().ok_or(RevokeError::AdmitsNobody)?;
         let revocation = Revocation { grant: terms.id, expires_ms: terms.expires_ms };
         Ok(self.driver.ask(|reply| Command::Revoke { revocation, reply }).await?)
     }

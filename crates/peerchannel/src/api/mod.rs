@@ -9,17 +9,24 @@
 //! * The core is reached only through that handle.
 
 mod channel;
+mod codec;
 mod join;
 mod mesh;
 mod node;
 mod published;
 mod publisher;
 mod request;
+mod spelling;
 mod streams;
 mod subscription;
 mod typed;
 
 pub use self::channel::Channel;
+#[cfg(feature = "cbor")]
+pub use self::codec::Cbor;
+#[cfg(feature = "json")]
+pub use self::codec::Json;
+pub use self::codec::{Codec, Protobuf};
 pub use self::join::Join;
 pub use self::mesh::Mesh;
 pub use self::node::{Node, NodeOptions};

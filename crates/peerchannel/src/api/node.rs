@@ -27,6 +27,7 @@ pub struct NodeOptions {
     socket: Option<Arc<dyn DatagramSocket>>,
     advertise: Vec<SocketAddr>,
     identity: IdentityChoice,
+    state_folder: Option<PathBuf>,
     withheld: Features,
     congestion_control: CongestionControl,
     refuses_to_relay: bool,
@@ -78,6 +79,14 @@ impl NodeOptions {
     /// Default: none, and a new identity for each process.
     pub fn identity(mut self, path: impl Into<PathBuf>) -> Self {
         self.identity = IdentityChoice::File(path.into());
+        self
+    }
+
+    /// The folder for what a node with an [identity file](Self::identity) remembers over a restart: its
+    /// epochs, the addresses of members, and a lock. It is created if it is missing. Default: beside the
+    /// identity file, or nowhere if that is read-only.
+    pub fn state_folder(mut self, folder: impl Into<PathBuf>) -> Self {
+        self.state_folder = Some(folder.into());
         self
     }
 
@@ -134,7 +143,17 @@ impl NodeOptions {
             IdentityChoice::Key(identity) => (identity, EpochSource::ephemeral()),
             IdentityChoice::File(path) => {
                 // Reads, and perhaps writes and syncs, a few small files.
-                let file = blocking(move || IdentityFile::open(path)).await??;
+                let open = move || match self.state_folder {
+                    Some(folder) => IdentityFile::open_with_state(path, folder),
+                    None => IdentityFile::open(path),
+                };
+                let file = blocking(open).await??;
+                if !file.is_persistent() {
+                    tracing::warn!(
+                        "the identity's folder is read-only, so this node forgets its peers when it stops: set a \
+                         state folder (state-dir)"
+                    );
+                }
                 (file.identity().clone(), EpochSource::Stored(Box::new(file)))
             }
         };

@@ -1,45 +1,47 @@
-//! Typed channels: protobuf messages instead of bytes.
+//! Typed channels: values of one type instead of bytes.
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use futures_core::Stream;
 use peerchannel_mesh::History;
 use peerchannel_wire::Cursor;
 
 use super::channel::Channel;
+use super::codec::{Codec, Protobuf};
 use super::published::Published;
 use super::subscription::Subscription;
 use crate::types::{Gap, HistoryError, Incoming, Incomplete, Message, PublishError};
 
-/// A channel whose messages are protobuf messages of one type.
+/// A channel whose messages are of one type: protobuf, or what another [`Codec`] converts.
 ///
 /// What other members publish there is not under this node's control: a message that is not a
 /// `T` comes as [`TypedIncoming::Invalid`].
-pub struct TypedChannel<T> {
+pub struct TypedChannel<T, C = Protobuf> {
     channel: Channel,
-    of: PhantomData<fn() -> T>,
+    of: PhantomData<fn() -> (T, C)>,
 }
 
-impl<T: prost::Message + Default> TypedChannel<T> {
+impl<T, C> TypedChannel<T, C> {
     pub(crate) const fn new(channel: Channel) -> Self {
         Self { channel, of: PhantomData }
     }
+}
 
+impl<T, C: Codec<T>> TypedChannel<T, C> {
     /// Publishes a message; see [`Channel::publish`].
     ///
     /// # Errors
     /// [`PublishError`]; a message over the limit names it.
     pub async fn publish(&self, message: &T) -> Result<Published, PublishError> {
-        let payload = Bytes::from(message.encode_to_vec());
+        let payload = C::encode(message).map_err(|error| PublishError::Encode(error.to_string()))?;
         self.channel.publish(payload).await
     }
 
     /// Subscribes; see [`Channel::subscribe`].
-    pub fn subscribe(&self) -> TypedSubscription<T> {
+    pub fn subscribe(&self) -> TypedSubscription<T, C> {
         TypedSubscription { subscription: self.channel.subscribe(), of: PhantomData }
     }
 
@@ -50,13 +52,13 @@ impl<T: prost::Message + Default> TypedChannel<T> {
     }
 }
 
-impl<T> Clone for TypedChannel<T> {
+impl<T, C> Clone for TypedChannel<T, C> {
     fn clone(&self) -> Self {
         Self { channel: self.channel.clone(), of: PhantomData }
     }
 }
 
-impl<T> fmt::Debug for TypedChannel<T> {
+impl<T, C> fmt::Debug for TypedChannel<T, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("TypedChannel").field(&self.channel).finish()
     }
@@ -65,7 +67,7 @@ impl<T> fmt::Debug for TypedChannel<T> {
 /// What a typed subscription yields.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
-pub enum TypedIncoming<T> {
+pub enum TypedIncoming<T, E = prost::DecodeError> {
     /// A message.
     Message {
         /// The decoded body.
@@ -78,7 +80,7 @@ pub enum TypedIncoming<T> {
         /// The message as it came.
         message: Message,
         /// What is wrong with its body.
-        error: prost::DecodeError,
+        error: E,
     },
     /// Messages that will never come.
     Gap(Gap),
@@ -90,17 +92,17 @@ pub enum TypedIncoming<T> {
 
 /// A subscription to a typed channel.
 #[must_use = "a subscription that is dropped receives nothing"]
-pub struct TypedSubscription<T> {
+pub struct TypedSubscription<T, C = Protobuf> {
     subscription: Subscription,
-    of: PhantomData<fn() -> T>,
+    of: PhantomData<fn() -> (T, C)>,
 }
 
-impl<T: prost::Message + Default> TypedSubscription<T> {
+impl<T, C: Codec<T>> TypedSubscription<T, C> {
     /// Waits for the next item; `None` when the mesh was left and everything was read.
     ///
     /// Cancel safe: dropping the future loses nothing.
-    pub async fn next(&mut self) -> Option<TypedIncoming<T>> {
-        self.subscription.next().await.map(typed)
+    pub async fn next(&mut self) -> Option<TypedIncoming<T, C::Error>> {
+        self.subscription.next().await.map(typed::<T, C>)
     }
 
     /// Applies backpressure instead of dropping messages; see [`Subscription::lossless`].
@@ -128,24 +130,24 @@ impl<T: prost::Message + Default> TypedSubscription<T> {
     }
 }
 
-impl<T: prost::Message + Default> Stream for TypedSubscription<T> {
-    type Item = TypedIncoming<T>;
+impl<T, C: Codec<T>> Stream for TypedSubscription<T, C> {
+    type Item = TypedIncoming<T, C::Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let item = ready!(Pin::new(&mut self.subscription).poll_next(context));
-        Poll::Ready(item.map(typed))
+        Poll::Ready(item.map(typed::<T, C>))
     }
 }
 
-impl<T> fmt::Debug for TypedSubscription<T> {
+impl<T, C> fmt::Debug for TypedSubscription<T, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("TypedSubscription").field(&self.subscription).finish()
     }
 }
 
-fn typed<T: prost::Message + Default>(item: Incoming) -> TypedIncoming<T> {
+fn typed<T, C: Codec<T>>(item: Incoming) -> TypedIncoming<T, C::Error> {
     match item {
-        Incoming::Message(message) => match T::decode(message.payload.clone()) {
+        Incoming::Message(message) => match C::decode(message.payload.clone()) {
             Ok(body) => TypedIncoming::Message { body, message },
             Err(error) => TypedIncoming::Invalid { message, error },
         },

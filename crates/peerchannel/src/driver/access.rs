@@ -57,12 +57,11 @@ impl Driver {
     }
 
     /// Proves another password from now on, and accepts the former one beside it for a while.
-    pub(super) fn change_password(&mut self, password: StretchedPassword, overlap: Duration) {
-        let resolver_secret = password.resolver_secret();
-        if !self.entry.admission.replace_password(password) {
+    pub(super) fn change_password(&mut self, password: &StretchedPassword, overlap: Duration) {
+        if !self.entry.admission.replace_password(password.clone()) {
             return self.shorten_overlap(overlap);
         }
-        self.discovery.replace_secret(resolver_secret);
+        self.discovery.replace_secret(password);
         let far = Duration::from_secs(365 * 24 * 3600);
         self.password_change = Some(PasswordChange::Overlaps(Instant::now() + overlap.min(far)));
         tracing::info!(mesh = %self.info.mesh_name, ?overlap, "the password changed");

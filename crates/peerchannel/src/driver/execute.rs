@@ -99,7 +99,7 @@ impl Driver {
                 let _ = reply.send(self.core.with(|core, now| core.bans(now).map(ban).collect()));
             }
             Command::ChangePassword { password, overlap, reply } => {
-                self.change_password(password, overlap);
+                self.change_password(&password, overlap);
                 let _ = reply.send(());
             }
             Command::Reloader(reply) => {

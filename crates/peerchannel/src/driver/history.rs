@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use peerchannel_mesh::{History, IncompleteReason, Past, PastItem, Reader};
-use peerchannel_wire::Channels;
 use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
+use peerchannel_wire::{Channels, Position};
 use tokio::sync::oneshot;
 
 use super::Driver;
@@ -66,8 +66,7 @@ impl Driver {
         let ((output, prelude), start) = (prelude(largest), Arc::default());
         let needs_replay = matches!(&history, History::From(cursor)
             if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
-        let for_core =
-            matches!(channels, Channels::One(_)) && !needs_replay && !self.durable.host().knows_archive();
+        let for_core = channels.name().is_some() && !needs_replay && !self.durable.host().knows_archive();
         let began = Began { channels, name, history, wall_ms: wall_ms(), arrivals };
         let waiting = Waiting { began, output, beginning, start: Arc::clone(&start), reports: Vec::new() };
         if for_core {
@@ -100,13 +99,22 @@ impl Driver {
         self.spawn_background(replay.run());
     }
 
+    /// Whether somebody publishes under another spelling of the name, which the core does not gather.
+    fn is_spelled_otherwise(&self, Began { channels, name, .. }: &Began) -> bool {
+        let is_other = |position: Position| position.stream.channel != *name;
+        !matches!(channels, Channels::One(_))
+            && self.core.with(|core, _| core.positions(channels).any(is_other))
+    }
+
     pub(super) fn tell_history(&mut self, token: u64, past: Past) {
         if self.durable.host().knows_archive() {
             self.replay_waiting_histories();
         }
-        let Some(Waiting { beginning, start, reports, .. }) = self.beginnings.0.remove(&token) else {
-            return;
-        };
+        let Some(waiting) = self.beginnings.0.remove(&token) else { return };
+        if self.is_spelled_otherwise(&waiting.began) {
+            return self.replay(waiting);
+        }
+        let Waiting { beginning, start, reports, .. } = waiting;
         let items: Vec<Incoming> = past
             .items
             .into_iter()

@@ -4,6 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use bytes::Bytes;
 use peerchannel_mesh::{Filter, Me, Role};
 use peerchannel_security::{Admission, AdmissionRule, Password, StretchError, StretchedPassword, mesh_id};
 use peerchannel_wire::{CredentialKind, GrantTerms, MemberName, MeshName};
@@ -52,11 +53,14 @@ pub(crate) struct Plan {
     pub(crate) config: Config,
     pub(crate) role: Role,
     pub(crate) store: Option<StoreOptions>,
+    /// What the first member record says.
+    pub(crate) metadata: Bytes,
     /// The node closes with the mesh.
     pub(crate) private: bool,
 }
 
 /// What lets a node into a mesh with a password.
+#[derive(Clone)]
 pub(crate) enum Secret {
     Password(Password),
     /// A ticket that admits it.
@@ -93,7 +97,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     };
     if let Some(Loaded { holder, .. }) = &loaded {
         let asked = std::mem::replace(&mut plan.name, holder.name().clone());
-        if !asked.as_str().is_empty() && asked != plan.name {
+        if !asked.as_str().is_empty() && !plan.name.matches(asked.as_str()) {
             let (certified, asked) = (plan.name.as_str().to_owned(), asked.as_str().to_owned());
             return Err(JoinError::NameOfCertificate { certified, asked });
         }
@@ -122,9 +126,8 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         certification: certification.as_ref(),
         listening: node.state().owns_port.then_some(node.state().local_address),
     };
-    let secret = password.as_ref().map(StretchedPassword::resolver_secret);
     let (mut discovery, rendezvous) =
-        Discovery::open(&mesh, plan.resolvers, &local, secret, registry.clone())?;
+        Discovery::open(&mesh, plan.resolvers, &local, password.as_ref(), registry.clone())?;
     let mut admission = match (password, certification.clone()) {
         (None, None) => match ticket {
             Some((terms, secret)) => Admission::ticket(&plan.mesh, terms, *secret),
@@ -153,6 +156,10 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let leave_timeout = plan.config.mesh.leave_timeout;
     let mut core = peerchannel_mesh::Node::new(plan.config.mesh.clone(), me, rand::random(), now)?;
     core.set_role(now, plan.role);
+    if !plan.metadata.is_empty() {
+        // It fails only for more than the few bytes that this crate passes.
+        let _ = core.set_metadata(now, plan.metadata);
+    }
     let certificates = reloader.map(Certificates::new);
     if let Some(certificates) = &certificates {
         core.set_certificate(now, certificates.own());
@@ -287,6 +294,11 @@ pub(crate) async fn stretch(
     name: MeshName,
     kind: CredentialKind,
 ) -> std::io::Result<Result<StretchedPassword, StretchError>> {
+    if let Some(character) = password.invisible_character() {
+        tracing::warn!(
+            "the password has {character}, which is part of it: remove it unless every member has it"
+        );
+    }
     let stretched = blocking(move || match kind {
         CredentialKind::PasswordAndCertificate => {
             StretchedPassword::stretch_beside_certificate(&password, &name)

@@ -34,6 +34,7 @@ pub(crate) struct Listeners {
 struct Tables {
     // The mesh was left: later listeners end at once.
     closed: bool,
+    // Both by the normalized name.
     streams: HashMap<ChannelName, StreamListener>,
     requests: HashMap<ChannelName, RequestListener>,
     replay: Option<StreamListener>,
@@ -50,7 +51,7 @@ impl Listeners {
         let mut tables = self.lock();
         if !tables.closed {
             tables.streams.retain(|_, listener| !listener.is_closed());
-            tables.streams.insert(channel.clone(), listener);
+            tables.streams.insert(channel.normalized(), listener);
             self.registry.interest_may_differ();
         }
         streams
@@ -69,7 +70,9 @@ impl Listeners {
         let mut tables = self.lock();
         if !tables.closed {
             tables.requests.retain(|_, listener| listener.is_open());
-            tables.requests.insert(channel.clone(), RequestListener { arrived, permits: Arc::default() });
+            tables
+                .requests
+                .insert(channel.normalized(), RequestListener { arrived, permits: Arc::default() });
             self.registry.interest_may_differ();
         }
         requests
@@ -89,12 +92,12 @@ impl Listeners {
         if channel.as_str() == REPLAY_CHANNEL {
             tables.replay.clone()
         } else {
-            tables.streams.get(channel).cloned()
+            tables.streams.get(&channel.normalized()).cloned()
         }
     }
 
     pub(super) fn request_listener(&self, channel: &ChannelName) -> Option<RequestListener> {
-        self.lock().requests.get(channel).filter(|listener| listener.is_open()).cloned()
+        self.lock().requests.get(&channel.normalized()).filter(|listener| listener.is_open()).cloned()
     }
 
     /// Whether the application accepts streams or requests in any channel.

@@ -81,23 +81,27 @@ pub(crate) async fn prove(node: &NodeState, admission: &Admission, connection: &
     }
 }
 
-/// Opens a control stream and proves the mesh's credential on it. While the password changes, the peer
-/// may have either.
+/// Opens a control stream and proves the mesh's credential on it. The peer may have the former password,
+/// or another spelling.
 pub(super) async fn be_admitted(
     node: &NodeState,
     admission: &Admission,
     connection: &Connection,
     want: Want,
 ) -> Result<(ControlStream, Features), Ended> {
-    let ended = try_admission(node, admission, connection, want).await;
+    let mut ended = try_admission(node, admission, connection, want).await;
     let other_password =
         Refused { reason: AdmissionRefusal::BadCredential, retry_after: None, by: RefusedBy::Us };
-    match (&ended, admission.with_former_password()) {
-        (Err(Ended::Refused(refused)), Some(former)) if *refused == other_password => {
-            try_admission(node, &former, connection, want).await
+    for fallback in admission.fallbacks() {
+        if !matches!(&ended, Err(Ended::Refused(refused)) if *refused == other_password) {
+            break;
         }
-        _ => ended,
+        ended = try_admission(node, &fallback, connection, want).await;
+        if ended.is_ok() {
+            admission.note_admitted_by(&fallback);
+        }
     }
+    ended
 }
 
 async fn try_admission(

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use peerchannel_security::Text;
 use peerchannel_wire::{MemberName, NameError, NodeId};
 use thiserror::Error;
 
@@ -95,6 +96,7 @@ impl Contacts {
     pub fn add(&mut self, name: &str, node: NodeId) -> Result<(), ContactsError> {
         let name = checked(name)?;
         let mut nodes = self.nodes.clone();
+        nodes.retain(|other, _| !other.matches(name.as_str()));
         nodes.insert(name, node);
         self.keep(nodes)
     }
@@ -105,14 +107,15 @@ impl Contacts {
     /// [`ContactsError`], and nothing changes.
     pub fn remove(&mut self, name: &str) -> Result<(), ContactsError> {
         let mut nodes = self.nodes.clone();
-        nodes.retain(|other, _| other.as_str() != name);
+        nodes.retain(|other, _| !other.matches(name));
         self.keep(nodes)
     }
 
     /// Who has a name.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<NodeId> {
-        self.iter().find(|(other, _)| *other == name).map(|(_, node)| node)
+        let exact = self.nodes.iter().find(|(other, _)| other.as_str() == name);
+        exact.or_else(|| self.nodes.iter().find(|(other, _)| other.matches(name))).map(|(_, node)| *node)
     }
 
     /// The name of a node; if it has several, the first in their order.
@@ -152,7 +155,7 @@ fn read(path: &Path) -> io::Result<String> {
     if fs::metadata(path)?.len() > FILE_MAX {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is too long to be a book of contacts"));
     }
-    fs::read_to_string(path)
+    Ok(Text::decode(&fs::read(path)?)?.as_str().to_owned())
 }
 
 /// The old file or the new one, whatever happens.

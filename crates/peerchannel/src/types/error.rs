@@ -256,6 +256,9 @@ pub enum PublishError {
         /// The limit in bytes.
         limit: u64,
     },
+    /// The [`Codec`](crate::Codec) of a typed channel cannot represent the message.
+    #[error("the message cannot be encoded: {0}")]
+    Encode(String),
 }
 
 /// Why it is not certain that a message will survive this node.

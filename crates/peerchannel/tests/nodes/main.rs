@@ -3,6 +3,8 @@
 
 mod certificates;
 mod chat;
+#[cfg(all(feature = "json", feature = "cbor"))]
+mod codecs;
 mod common;
 mod durable;
 mod epochs;
@@ -22,6 +24,7 @@ mod requests;
 mod resolvers;
 mod routers;
 mod shutdown;
+mod spellings;
 mod streams;
 mod uplinks;
 mod world;

@@ -23,10 +23,15 @@ impl World {
 
     /// A node with an address of its own, 10.0.0.1 and so on, and nobody to find.
     pub(crate) fn join(&mut self, name: &str) -> Join {
+        self.join_mesh("m", name).open()
+    }
+
+    /// The same of any mesh, and without a credential.
+    pub(crate) fn join_mesh(&mut self, mesh: impl Into<String>, name: &str) -> Join {
         self.places += 1;
         let address = SocketAddr::from(([10, 0, 0, self.places], 4000));
         let socket = self.network.socket(address);
-        Mesh::join("m").open().name(name).socket(socket).resolver("static:10.0.0.255:9")
+        Mesh::join(mesh).name(name).socket(socket).resolver("static:10.0.0.255:9")
     }
 
     /// A node that knows one other, and learns of no more.

@@ -53,8 +53,7 @@ impl Passwords {
     /// Proves another one from now on, and accepts the one before beside it. `false`: it is the same.
     pub(super) fn replace(&self, password: StretchedPassword) -> bool {
         let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let is_same = |newest: &StretchedPassword| newest.key().ct_eq(password.key()).into();
-        if accepted.newest.as_ref().is_some_and(is_same) {
+        if accepted.newest.as_ref().is_some_and(|newest| newest.is_spelling_of(&password)) {
             return false;
         }
         accepted.former = accepted.newest.replace(password);
@@ -66,6 +65,15 @@ impl Passwords {
     pub(super) fn learn(&self, mesh: &MeshId, key: &PasswordKey) {
         let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
         accepted.newest.get_or_insert_with(|| StretchedPassword::of_member(*mesh, key));
+    }
+
+    /// Proves this spelling of the newest password first from now on, and makes grants of it.
+    pub(super) fn prefer(&self, proven: &StretchedPassword) {
+        let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let other = accepted.newest.as_ref().and_then(StretchedPassword::other_spelling);
+        if let Some(other) = other.filter(|other| other.key().ct_eq(proven.key()).into()) {
+            accepted.newest = Some(other);
+        }
     }
 
     pub(super) fn forget_former(&self) {

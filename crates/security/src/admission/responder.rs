@@ -288,6 +288,8 @@ impl Responder {
                 let Accepted { newest, former, .. } = passwords.accepted();
                 // Who joined by a ticket and is not admitted itself can tell nobody from a stranger.
                 let newest = newest.ok_or_else(busy)?;
+                // A reply has room for two proofs. Whoever has a third key is reached by dialing it.
+                let former = former.or_else(|| newest.other_spelling());
                 let (newest, former) = (prove(&newest)?, former.as_ref().map(prove).transpose()?);
                 let credential = ReplyCredential::Password {
                     share: newest.share,

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use peerchannel::{Channels, Cursor, ParseCursorError};
+use peerchannel::{Channels, Cursor, ParseCursorError, Text};
 use tokio::time::Instant;
 
 use crate::failure::Failure;
@@ -13,6 +13,9 @@ use crate::printable::printable;
 
 /// How often the place is written while messages come: what may come again after a crash.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// Several times the largest cursor.
+const FILE_BYTES_MAX: usize = 64 << 20;
 
 /// A place and its file: the cursor in one line, and in the next what it is a place in.
 pub(super) struct Place {
@@ -35,8 +38,9 @@ impl Place {
         let fault = |why: String| {
             Failure::runtime(format!("--cursor {}: {why}; remove the file to begin anew", file.display()))
         };
-        let kept = match fs::read_to_string(&file) {
+        let kept = match File::open(&file).and_then(|file| Text::read(file, FILE_BYTES_MAX)) {
             Ok(text) => {
+                let text = text.as_str();
                 let (cursor, other) = text.trim_end().split_once('\n').unwrap_or((text.trim_end(), &of));
                 if other != of {
                     return Err(fault(format!("it holds a place in {}, not in {of}", printable(other))));

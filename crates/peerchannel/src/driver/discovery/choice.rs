@@ -68,6 +68,7 @@ pub(crate) enum ResolverChoice {
 }
 
 /// A choice that was understood and can be used for the mesh.
+#[derive(Clone)]
 pub(crate) enum CheckedChoice {
     Uri(ResolverUri),
     Custom(Arc<dyn Resolver>),
@@ -110,6 +111,14 @@ impl CheckedChoice {
             if is_new && choice.check_names(has_authorities).is_ok() {
                 choices.push(choice);
             }
+        }
+    }
+
+    /// The mesh's name as a ticket spells it.
+    pub(crate) fn mesh_name(&self) -> Option<&MeshName> {
+        match self {
+            Self::Uri(ResolverUri::Ticket(ticket)) => Some(&ticket.facts().mesh),
+            _ => None,
         }
     }
 
@@ -202,7 +211,7 @@ impl CheckedChoice {
 
 fn check_ticket(ticket: &Ticket, mesh: &MeshName) -> Result<(), JoinError> {
     let facts = ticket.facts();
-    if facts.mesh != *mesh {
+    if facts.mesh.normalized() != mesh.normalized() {
         let (ticket, mesh) = (facts.mesh.as_str().to_owned(), mesh.as_str().to_owned());
         return Err(JoinError::TicketOfOtherMesh { ticket, mesh });
     }

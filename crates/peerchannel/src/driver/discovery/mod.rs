@@ -14,7 +14,7 @@ use peerchannel_mesh::Candidate;
 use peerchannel_resolver::{
     Announcement, CompositeResolver, MeshKey, Registration, Resolver as _, keep_registered,
 };
-use peerchannel_security::{ResolverSecret, resolver_key};
+use peerchannel_security::{ResolverSecret, StretchedPassword, resolver_key};
 use peerchannel_wire::{MeshId, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -39,7 +39,8 @@ pub(super) struct Discovery {
     resolver: Arc<CompositeResolver>,
     key: MeshKey,
     health: Arc<Health>,
-    secret: Option<watch::Sender<ResolverSecret>>,
+    // One for each spelling of the password.
+    secrets: Vec<watch::Sender<ResolverSecret>>,
     // The registrars unregister and end when this sender is dropped.
     announcement: Option<watch::Sender<Announcement>>,
     registrars: JoinSet<()>,
@@ -48,28 +49,32 @@ pub(super) struct Discovery {
 }
 
 impl Discovery {
-    /// Constructs the resolvers without using the network. `secret` is set if this node knows the mesh's
-    /// password.
+    /// Constructs the resolvers without using the network. `password` is set if this node knows the mesh's.
     pub(super) fn open(
         mesh: &MeshId,
         choices: Vec<CheckedChoice>,
         local: &Local<'_>,
-        secret: Option<ResolverSecret>,
+        password: Option<&StretchedPassword>,
         registry: Arc<Registry>,
     ) -> Result<(Self, Rendezvous), JoinError> {
         let key = MeshKey::from_bytes(resolver_key(mesh));
         let mut rendezvous = Rendezvous::new(key);
-        let secret = secret.map(watch::Sender::new);
+        let secrets: Vec<_> = password.into_iter().flat_map(secrets_of).map(watch::Sender::new).collect();
         let health = Health::new(registry);
         let mut resolvers = Vec::new();
         for choice in choices {
-            resolvers.push(health.watch(choice.open(local, secret.as_ref(), &mut rendezvous)?));
+            // The DHT has a place for each secret.
+            let again =
+                secrets.get(1).filter(|_| choice.is_public()).map(|secret| (choice.clone(), Some(secret)));
+            for (choice, secret) in std::iter::once((choice, secrets.first())).chain(again) {
+                resolvers.push(health.watch(choice.open(local, secret, &mut rendezvous)?));
+            }
         }
         let discovery = Self {
             resolver: Arc::new(CompositeResolver::new(resolvers)),
             key,
             health,
-            secret,
+            secrets,
             announcement: None,
             registrars: JoinSet::new(),
             found: Vec::new(),
@@ -102,11 +107,11 @@ impl Discovery {
     }
 
     /// Moves the registrations to where nodes with the new password look for them.
-    pub(super) fn replace_secret(&self, new: ResolverSecret) {
-        if let Some(secret) = &self.secret {
+    pub(super) fn replace_secret(&self, password: &StretchedPassword) {
+        for (secret, new) in self.secrets.iter().zip(secrets_of(password).cycle()) {
             secret.send_replace(new);
-            self.announce(None);
         }
+        self.announce(None);
     }
 
     /// A lookup to run as a task. A failed lookup finds nobody; `Health` reports the error.
@@ -161,4 +166,9 @@ impl Discovery {
     pub(super) fn status(&self) -> Vec<ResolverInfo> {
         self.health.report()
     }
+}
+
+fn secrets_of(password: &StretchedPassword) -> impl Iterator<Item = ResolverSecret> + Clone + use<> {
+    let other = password.other_spelling().map(|other| other.resolver_secret());
+    std::iter::once(password.resolver_secret()).chain(other)
 }

@@ -121,8 +121,7 @@ impl Output {
 }
 
 pub(crate) fn report(channels: &Channels, reason: IncompleteReason) -> Incoming {
-    let channel = if let Channels::One(name) = channels { Some(name.clone()) } else { None };
-    Incoming::Incomplete(Incomplete::new(channel, reason))
+    Incoming::Incomplete(Incomplete::new(channels.name().cloned(), reason))
 }
 
 fn gap(
