@@ -64,7 +64,7 @@ impl Credential {
                 return Err(Failure::usage(format!(
                     "this ticket says where {mesh:?} is, and admits nobody: what the mesh asks for is needed too, \
                      --password-file FILE or --ask-password, --ca, --cert and --key, or --open; or, for one with a \
-                     password, a ticket made by `peerchannel invite --admit`"
+                     password, a ticket made by `peerchannel invite MESH --admit --ask-password`"
                 )));
             }
             let password = Secret(password(mesh, options, stop).await?);

@@ -64,12 +64,23 @@ pub(crate) fn with_causes(error: &dyn Error) -> String {
 
 impl From<JoinError> for Failure {
     fn from(error: JoinError) -> Self {
-        let text = with_causes(&error);
+        let option = match &error {
+            JoinError::Start(StartError::Bind(_)) => "--listen: ",
+            JoinError::Start(StartError::Advertise(_)) => "--advertise: ",
+            JoinError::Resolver { .. } => "--",
+            JoinError::WeakPasswordInPublic | JoinError::TicketInPublic => "--resolver dht: ",
+            JoinError::NameOfCertificate { .. } => "--name: ",
+            JoinError::Store(_) => "--store: ",
+            _ => "",
+        };
+        let text = format!("{option}{}", with_causes(&error));
         match error {
             JoinError::Password(PasswordError::WeakPassword { .. }) => Self::runtime(format!(
                 "{text} (--allow-weak-password); `peerchannel key passphrase` makes a good one"
             )),
-            JoinError::Start(StartError::Identity(error)) => error.into(),
+            JoinError::Start(StartError::Identity(error)) => {
+                Self::runtime(format!("--identity: {}", Self::from(error)))
+            }
             JoinError::Name(_) => Self::usage(format!("name: {text}")),
             JoinError::NoCredential { .. }
             | JoinError::TwoCredentials

@@ -25,7 +25,9 @@ fn advice(reason: &Refusal) -> Option<(Duration, String)> {
             let text = match reason {
                 CertificateRefusal::NotYetValid => "or wait until it begins",
                 CertificateRefusal::Declined => "ask who runs it",
-                _ => "ask who keeps the authority of this mesh for a new one (`peerchannel cert issue`)",
+                _ => {
+                    "ask who keeps the authority of this mesh for a new one (`peerchannel cert issue DIR NAME`)"
+                }
             };
             (REFUSED_GRACE, text.to_owned())
         }
@@ -34,9 +36,10 @@ fn advice(reason: &Refusal) -> Option<(Duration, String)> {
             "that one does not answer: the ticket was used up, or its time is over; ask for a new one"
                 .to_owned(),
         ),
-        Refusal::Ticket(_) => {
-            (REFUSED_GRACE, "a member makes one by `peerchannel invite --admit`".to_owned())
-        }
+        Refusal::Ticket(_) => (
+            REFUSED_GRACE,
+            "a member makes one by `peerchannel invite MESH --admit --ask-password`".to_owned(),
+        ),
         _ => return None,
     };
     Some((grace, text))

@@ -1,10 +1,12 @@
 //! From options to a joined mesh, and out of it again in time.
 
+pub(crate) mod hint;
+
 use std::time::Duration;
 
 use peerchannel::{
-    ChannelName, ChannelPattern, Config, Join, MemberStatus, Mesh, MeshEvent, MeshName, Role, StoreOptions,
-    Ticket,
+    ChannelName, ChannelPattern, Config, ConfigError, Join, MemberStatus, Mesh, MeshEvent, MeshName, Role,
+    StoreOptions, Ticket,
 };
 use tokio::time::sleep;
 
@@ -86,6 +88,7 @@ async fn join_with(
     let ticket = mesh.filter(|text| text.parse::<Ticket>().is_ok());
     options.resolver.extend(ticket.map(|ticket| format!("ticket:{ticket}")));
     let mesh = &mesh_name(mesh, &options)?;
+    hint::remember(&options);
     if let Some(path) = &options.ticket_file {
         options.resolver.push(format!("ticket:{}", credential::read_ticket(path)?));
     }
@@ -135,7 +138,7 @@ pub(crate) fn mesh_name(given: Option<&str>, options: &MeshOptions) -> Result<St
 
 async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Join, Failure> {
     MeshName::new(mesh).map_err(|error| Failure::usage(format!("mesh name {mesh:?}: {error}")))?;
-    let mut join = Mesh::join(mesh).config(config(&options));
+    let mut join = Mesh::join(mesh).config(checked_config(&options)?);
     join = match Credential::find(mesh, &options, stop).await? {
         Credential::Open => join.open(),
         Credential::Ticket => join,
@@ -217,6 +220,32 @@ pub(crate) fn config(options: &MeshOptions) -> Config {
     mesh.origin_auth = options.no_origin_auth.map_or(mesh.origin_auth, |no| !no);
     tuning::apply(&options.tuning, &mut config);
     config
+}
+
+/// The same, or a failure that names the option at fault.
+pub(crate) fn checked_config(options: &MeshOptions) -> Result<Config, Failure> {
+    let config = config(options);
+    match config.validate() {
+        Ok(()) => Ok(config),
+        Err(ConfigError::Neighbors { low, target, high }) => {
+            Err(neighbors_failure(options, [low, target, high]))
+        }
+        Err(error) => Err(Failure::usage(format!("--tuning: the configuration cannot work: {error}"))),
+    }
+}
+
+/// Suggests the nearest limits that work, keeping the highest one that was set.
+fn neighbors_failure(options: &MeshOptions, [min, ideal, max]: [usize; 3]) -> Failure {
+    const MOST: usize = 64;
+    let flags =
+        |min, ideal, max| format!("--min-neighbors {min} --ideal-neighbors {ideal} --max-neighbors {max}");
+    let new_max = options.max_neighbors.unwrap_or(max.max(ideal).max(min)).clamp(1, MOST);
+    let new_ideal = options.ideal_neighbors.unwrap_or(ideal.max(min)).clamp(1, new_max);
+    Failure::usage(format!(
+        "{} cannot work: each is 1 to {MOST}, and none is above the next; use `{}`",
+        flags(min, ideal, max),
+        flags(min.clamp(1, new_ideal), new_ideal, new_max)
+    ))
 }
 
 /// Leaves, and warns of messages that this node had in custody and could not hand off.

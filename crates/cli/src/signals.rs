@@ -1,4 +1,4 @@
-//! Being told to stop: Ctrl-C everywhere, SIGTERM and SIGHUP where they exist.
+//! Being told to stop: Ctrl-C everywhere, SIGTERM and SIGHUP where they exist. `nohup` is respected.
 
 use std::io;
 
@@ -38,7 +38,7 @@ impl Stop {
 struct Signals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
-    hang_up: tokio::signal::unix::Signal,
+    hang_up: Option<tokio::signal::unix::Signal>,
 }
 
 #[cfg(unix)]
@@ -48,7 +48,7 @@ impl Signals {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            hang_up: signal(SignalKind::hangup())?,
+            hang_up: (!is_under_nohup()).then(|| signal(SignalKind::hangup())).transpose()?,
         })
     }
 
@@ -56,9 +56,22 @@ impl Signals {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
-            _ = self.hang_up.recv() => {}
+            Some(()) = async { self.hang_up.as_mut()?.recv().await } => {}
         }
     }
+}
+
+/// Whether SIGHUP may be ignored, which a handler would undo.
+#[cfg(unix)]
+fn is_under_nohup() -> bool {
+    use std::io::IsTerminal as _;
+
+    // A mask in hex, whose lowest bit is SIGHUP (proc_pid_status(5)).
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored =
+        status.lines().find_map(|line| line.strip_prefix("SigIgn:")?.trim().chars().last()?.to_digit(16));
+    // Other systems tell it only through unsafe code. `nohup` leaves no output on a terminal.
+    ignored.map_or_else(|| !(io::stdout().is_terminal() || io::stderr().is_terminal()), |mask| mask & 1 == 1)
 }
 
 #[cfg(not(unix))]

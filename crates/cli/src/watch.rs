@@ -10,6 +10,7 @@ use crate::args::duration_text;
 use crate::failure::Failure;
 use crate::kept_out::KeptOut;
 use crate::notes::Notes;
+use crate::session::hint;
 
 /// Tells on stderr why nobody answers. Ends only with a credential that does not let this node in, or if
 /// nobody is found while `patience` lasts; `None`: it looks on.
@@ -53,7 +54,7 @@ pub(crate) async fn still_alone(mesh: &Mesh) {
 
 /// The failure of a command that found nobody of a mesh, with what is known about why.
 pub(crate) async fn nobody(mesh: &Mesh, waited: Duration, why: Option<&str>) -> Failure {
-    let name = mesh.mesh_name();
+    let doctor = hint::command("doctor", mesh.mesh_name());
     let why = why.map_or_else(
         || {
             "Is a node running, with the same credential, where --resolver looks? (Who joins with --open finds \
@@ -62,10 +63,7 @@ pub(crate) async fn nobody(mesh: &Mesh, waited: Duration, why: Option<&str>) -> 
         },
         |why| format!("{why}."),
     );
-    Failure::runtime(format!(
-        "{}. {why} `peerchannel doctor {name}` may know more",
-        nobody_text(mesh, waited).await
-    ))
+    Failure::runtime(format!("{}. {why} `{doctor}` may know more", nobody_text(mesh, waited).await))
 }
 
 /// That nobody was found, and who was asked.

@@ -22,7 +22,7 @@ pub enum StoreError {
     NewerFormat {
         /// The folder.
         path: PathBuf,
-        /// Its format.
+        /// The version number of its format.
         found: u32,
     },
     /// It was created for a mesh with another name or kind of credential.

@@ -64,7 +64,7 @@ pub struct Usage {
     pub outbox_messages: u64,
     /// Their bytes.
     pub outbox_bytes: u64,
-    /// An id above that of every outbox entry.
+    /// A number above the id of all messages in the outbox.
     pub outbox_next: u64,
 }
 

@@ -96,8 +96,7 @@ fn shown(options: MeshOptions, settings: &Settings) -> Result<String, Failure> {
         said.push((*place, table(layer)?));
     }
     let complete = settings.complete(options);
-    let config = session::config(&complete);
-    config.validate().map_err(|error| Failure::usage(error.to_string()))?;
+    let config = session::checked_config(&complete)?;
     let counts = Layer { general: settings.general.clone(), mesh: complete };
     let mut text = String::new();
     for (key, value) in table(&with_defaults(counts, &config))? {

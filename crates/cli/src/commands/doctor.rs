@@ -54,7 +54,10 @@ pub(super) async fn run(args: DoctorArgs, settings: &Settings, mut stop: Stop) -
         tell("resolver", checks::resolver(uri).await)?;
     }
     if args.mesh.is_none() && args.options.ticket_file.is_none() {
-        tell("mesh", Finding::Ok("not asked for: `peerchannel doctor MESH` checks one".into()))?;
+        tell(
+            "mesh",
+            Finding::Ok("not asked for: `peerchannel doctor MESH --ask-password` checks one".into()),
+        )?;
     } else {
         let findings =
             mesh::examine(args.mesh.as_deref(), args.options, settings, args.timeout, &mut stop).await?;

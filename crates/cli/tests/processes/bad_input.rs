@@ -170,7 +170,7 @@ fn addresses_are_checked() {
         check(&["m", "--open", "--listen", bad], 2, &["--listen", "ADDRESS:PORT, as 0.0.0.0:4555 or [::]:0"]);
     }
     check(&["m", "--open", "--advertise", "0.0.0.0:0"], 1, &["0.0.0.0:0", "advertised"]);
-    check(&["m", "--open", "--min-neighbors", "9"], 2, &["low 9"]);
+    check(&["m", "--open", "--min-neighbors", "9"], 2, &["--min-neighbors 9"]);
 }
 
 #[test]

@@ -1,11 +1,17 @@
 //! The chat as real processes: files from within it, and the whole screen.
 
+#[cfg(target_os = "linux")]
+mod terminal;
+
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::process::Command;
 
 use serde_json::json;
 
-use crate::common::{self, ONLINE, Place, Proc, peerchannel, run};
+#[cfg(target_os = "linux")]
+use self::terminal::Terminal;
+use crate::common::{ONLINE, Place, Proc, peerchannel, run};
 
 /// A command with a mesh's credential and a node to find.
 fn at(place: &Place, address: &str, args: &[&str]) -> Command {
@@ -46,20 +52,9 @@ fn a_file_is_offered_in_the_chat_and_its_progress_told() {
     assert_eq!(chat.wait_end(ONLINE).0.code(), Some(0));
 }
 
-/// `script` of util-linux gives it a terminal.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_chat_on_the_whole_screen_begins_with_what_was_said_and_leaves_the_terminal_as_it_was() {
-    use std::io::Read as _;
-    use std::sync::{Arc, Mutex};
-    use std::time::Instant;
-
-    if !Command::new("script").arg("--version").output().is_ok_and(|ran| ran.status.success()) {
-        return common::skip(
-            "the chat on the whole screen",
-            "there is no `script`, which gives it a terminal",
-        );
-    }
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     // What one says alone is no history: it waits for the first that comes.
@@ -68,37 +63,58 @@ fn a_chat_on_the_whole_screen_begins_with_what_was_said_and_leaves_the_terminal_
     ann.send(&json!({ "cmd": "publish", "channel": "chat", "payload": "said-before" }));
     cleo.wait("message", ONLINE);
 
-    // Its words are arguments of a command that a shell reads.
-    let chat = at(&place, &ann.addr(), &["chat", "m", "--name", "bob"]);
-    let quoted = |word: &std::ffi::OsStr| format!("'{}'", word.to_str().unwrap());
-    let words: Vec<String> = std::iter::once(chat.get_program()).chain(chat.get_args()).map(quoted).collect();
-    let mut command = Command::new("script");
-    command.args(["-qefc", &format!("stty rows 24 cols 80; exec {}", words.join(" ")), "/dev/null"]);
-    command.env("SHELL", "/bin/sh").env("TERM", "xterm");
-    let mut screen = Proc::start_unread("the screen", command);
-    let (mut drawn, seen) = (screen.take_stdout(), Arc::<Mutex<String>>::default());
-    let kept = seen.clone();
-    let reader = std::thread::spawn(move || {
-        let mut bytes = [0; 4096];
-        while let Ok(count @ 1..) = drawn.read(&mut bytes) {
-            kept.lock().unwrap().push_str(&String::from_utf8_lossy(&bytes[..count]));
-        }
-    });
-    let wait = |text: &str| {
-        let begun = Instant::now();
-        while !seen.lock().unwrap().contains(text) {
-            assert!(begun.elapsed() < ONLINE * 5, "{text:?} is not in {:?}", seen.lock().unwrap());
-            std::thread::sleep(std::time::Duration::from_millis(20));
-        }
+    let Some(mut terminal) = Terminal::run(&at(&place, &ann.addr(), &["chat", "m", "--name", "bob"])) else {
+        return;
     };
-    wait("said-before");
-    wait("end here");
-    screen.send_line("hello\r");
+    terminal.wait("said-before");
+    terminal.wait("end here");
+    terminal.process.send_line("hello\r");
     ann.wait_from(0, "message", ONLINE, |event| event["payload"] == "hello" && event["name"] == "bob");
-    screen.send_line("/quit\r");
-    assert_eq!(screen.wait_end(ONLINE).0.code(), Some(0));
-    reader.join().unwrap();
     // Back to the screen of before.
-    let seen = seen.lock().unwrap();
+    let seen = terminal.quit();
     assert!(seen.contains("\u{1b}[?1049h") && seen.contains("\u{1b}[?1049l"), "{seen:?}");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_paste_is_sent_whole_and_runs_no_command() {
+    for mode in ["--name=bob", "--plain"] {
+        let place = Place::open();
+        let ann = place.node("ann", &[]);
+        let Some(mut terminal) = Terminal::run(&at(&place, &ann.addr(), &["chat", "m", mode])) else {
+            return;
+        };
+        ann.wait("online", ONLINE);
+        terminal.wait("/help");
+        let lines: Vec<String> =
+            ["/quit".into(), "/ban ann".into()].into_iter().chain((0..40).map(|n| format!("/{n}"))).collect();
+        terminal.process.send_line(&format!("\u{1b}[200~{}\u{1b}[201~\r", lines.join("\r")));
+        ann.wait_from(0, "message", ONLINE, |event| event["payload"] == "/39");
+        assert!(ann.all("message").iter().map(|event| &event["payload"]).eq(&lines), "{mode}");
+        let seen = terminal.quit();
+        assert!(seen.contains("\u{1b}[?2004h") && seen.contains("\u{1b}[?2004l"), "{seen:?}");
+    }
+}
+
+#[test]
+fn two_members_with_one_name_are_told_apart() {
+    let place = Place::open();
+    let mut first = place.node("ann", &[]);
+    let mut chat = Proc::start_unread("bob", at(&place, &first.addr(), &["chat", "m", "--name", "bob"]));
+    let mut shown = BufReader::new(chat.take_stdout()).lines().map(Result::unwrap);
+    let mut say = |node: &mut Proc| {
+        node.wait_from(0, "member_up", ONLINE, |event| event["name"] == "bob");
+        node.send(&json!({ "cmd": "publish", "channel": "chat", "payload": "hi" }));
+        shown.next().unwrap()
+    };
+    assert_eq!(say(&mut first), "ann: hi");
+    let mut second = place.node("ann", &[&first.addr()]);
+    // So that the chat has its name before its message.
+    second.wait_neighbors(2, ONLINE);
+    for node in [&mut second, &mut first] {
+        let label = format!("ann#{}", &node.id()[..10]);
+        assert_eq!(say(node), format!("{label}: hi"));
+    }
+    chat.send_line(&format!("/msg ann#{} psst", &second.id()[..10]));
+    assert_eq!(second.wait("direct", ONLINE).event["payload"], "psst");
 }

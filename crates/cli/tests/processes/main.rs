@@ -20,6 +20,8 @@ mod finding;
 #[cfg(target_os = "linux")]
 mod floods;
 mod healing;
+#[cfg(unix)]
+mod hints;
 mod history;
 #[cfg(target_os = "linux")]
 mod lan;

@@ -98,12 +98,12 @@ fn a_config_file_is_read_however_it_is_saved_and_its_paths_are_found() {
     for content in saved("password-file = 'beside'\nticket-file = 'both'\nidentity = '~/node.key'\n") {
         write(&place, "etc/node.toml", &content);
         let mut show = command(&place, "config show --config etc/node.toml");
-        show.env("HOME", "/home/ann").env("USERPROFILE", "/home/ann");
+        show.env("HOME", "/ann").env("USERPROFILE", "/ann");
         let ran = run(show, "", ONLINE);
         ran.expect(0, &[]);
         let shown: toml::Table = ran.stdout.parse().unwrap();
         for (key, path) in
-            [("password-file", "etc/beside"), ("ticket-file", "both"), ("identity", "/home/ann/node.key")]
+            [("password-file", "etc/beside"), ("ticket-file", "both"), ("identity", "/ann/node.key")]
         {
             assert_eq!(std::path::Path::new(shown[key].as_str().unwrap()), std::path::Path::new(path));
         }

@@ -2,6 +2,8 @@
 
 use tui_input::{Input, InputRequest};
 
+use super::paste::{as_text, is_command};
+
 /// Longest line that can be typed, in bytes: a page of text.
 const BYTES_MAX: usize = 4096;
 
@@ -30,6 +32,30 @@ impl Editor {
         if !character.is_control() && self.0.value().len() + character.len_utf8() <= BYTES_MAX {
             self.0.handle(InputRequest::InsertChar(character));
         }
+    }
+
+    /// Takes pasted text, and returns the lines that it completes, as they are typed to send them as
+    /// messages. Within a command that was typed it is one argument, and completes nothing.
+    pub(super) fn paste(&mut self, text: &str) -> Vec<String> {
+        let (line, cursor) = self.parts();
+        let (before, after) = (line[..cursor].to_owned(), line[cursor..].to_owned());
+        let text = text.replace("\r\n", "\n").replace('\r', "\n");
+        let mut lines: Vec<String> = if is_command(&before) && before.contains(' ') {
+            vec![before + &text.trim_end_matches('\n').replace('\n', " ")]
+        } else {
+            let before = before.strip_prefix('/').filter(|rest| rest.starts_with('/')).unwrap_or(&before);
+            [before, &text].concat().split('\n').map(as_text).collect()
+        };
+        // What does not fit into the line is not cut off.
+        let last = lines
+            .pop_if(|last| last.len() + after.len() <= BYTES_MAX || is_command(last))
+            .unwrap_or_default();
+        self.take();
+        last.replace('\t', " ").chars().for_each(|character| self.insert(character));
+        let cursor = self.0.cursor();
+        after.chars().for_each(|character| self.insert(character));
+        self.0.handle(InputRequest::SetCursor(cursor));
+        lines
     }
 
     /// Moves the cursor or deletes text. Only [`insert`](Self::insert) may add text.
@@ -91,6 +117,22 @@ mod tests {
         editor.insert('\u{1b}');
         assert_eq!(editor.take(), "€");
         assert_eq!(editor.parts(), ("", 0));
+    }
+
+    #[test]
+    fn a_paste_is_text_unless_it_is_the_argument_of_a_typed_command() {
+        let check = |typed: &str, pasted: &str, sent: &[&str], left: &str| {
+            let mut editor = Editor::default();
+            typed.chars().for_each(|character| editor.insert(character));
+            assert_eq!(editor.paste(pasted), sent, "{pasted}");
+            assert_eq!(editor.parts(), (left, left.len()));
+        };
+        check("", "/quit\r\n/usr/bin\r/who", &["//quit", "//usr/bin"], "//who");
+        check("/", "quit", &[], "//quit");
+        check("//a", "b", &[], "//ab");
+        check("/msg bob ", "one\ntwo\n", &[], "/msg bob one two");
+        let long = "x".repeat(BYTES_MAX + 1);
+        check("", &long, &[&long], "");
     }
 
     #[test]

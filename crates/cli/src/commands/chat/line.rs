@@ -4,11 +4,13 @@ use std::io::IsTerminal as _;
 use std::pin::pin;
 use std::time::Duration;
 
-use peerchannel::{Channel, Mesh, Published};
+use peerchannel::{Channel, Mesh, MeshEvent, Published};
 use tokio::time::{Instant, timeout_at};
 
 use super::inbox::{EARLIER_ENDED, Heard, Inbox};
+use super::names::Names;
 use super::offers::Offers;
+use super::paste::{PasteMode, PastedLines};
 use super::talk::{self, Outcome};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
@@ -76,7 +78,8 @@ async fn talk(
         if std::io::stdout().is_terminal() { Inbox::with_earlier(mesh, channel).await.ok() } else { None };
     let mut inbox = begun.unwrap_or_else(|| Inbox::new(mesh, channel));
     let (offers, mut files) = Offers::new(mesh.clone(), channel.clone());
-    let mut notes = Notes::default();
+    let (mut notes, mut names) = (Notes::default(), None);
+    let (paste_mode, mut pasted) = (PasteMode::enable(), PastedLines::default());
     tell(&format!(
         "note: {} in {:?}, channel {:?}, at {}; /help helps",
         if mesh.name().as_str().is_empty() { mesh.node_id().short() } else { mesh.name().to_string() },
@@ -105,6 +108,9 @@ async fn talk(
         tokio::select! {
             biased;
             Some(event) = events.next() => {
+                if changes_names(&event) {
+                    names = None;
+                }
                 // Told once it is certain: another may take this node.
                 if !kept_out.note(&event)
                     && let Some(note) = notes.in_chat(&event)
@@ -124,10 +130,14 @@ async fn talk(
                 told_alone = true;
                 tell(&format!("note: {}; still looking", nobody_text(mesh, ALONE_TIME).await));
             }
-            Some(direct) = directs.next() => lines.line(direct.to_string()).await?,
+            Some(direct) = directs.next() => {
+                lines.line(current(&mut names, mesh).await.direct_line(&direct)).await?;
+            }
             Some(file) = files.recv() => tell(&format!("note: {}", file.text)),
             Some(heard) = inbox.next() => match heard {
-                Heard::Incoming(incoming) => lines.line(incoming.to_string()).await?,
+                Heard::Incoming(incoming) => {
+                    lines.line(current(&mut names, mesh).await.line(&incoming)).await?;
+                }
                 Heard::EarlierEnded => {
                     lines.flushed().await?;
                     tell(&format!("note: {EARLIER_ENDED}"));
@@ -152,7 +162,16 @@ async fn talk(
                     ending = Some(Instant::now());
                 }
                 Some(InputLine::Bytes(bytes)) => {
-                    match talk::act(mesh, channel, &offers, &String::from_utf8_lossy(&bytes)).await {
+                    let mut line = String::from_utf8_lossy(&bytes).into_owned();
+                    if paste_mode.is_some() {
+                        line = pasted.clean(&line, Instant::now().into_std()).unwrap_or_else(|| {
+                            tell("note: not sent: a command cannot take several pasted lines");
+                            String::new()
+                        });
+                    }
+                    let outcome = talk::act(mesh, channel, &offers, &line).await;
+                    pasted.handled(Instant::now().into_std());
+                    match outcome {
                         Outcome::Nothing => {}
                         Outcome::Show(text) | Outcome::Invite(text) => lines.line(text).await?,
                         Outcome::Said(published) => *last = Some(Last { published, committed: false }),
@@ -161,5 +180,23 @@ async fn talk(
                 }
             },
         }
+    }
+}
+
+const fn changes_names(event: &MeshEvent) -> bool {
+    matches!(
+        event,
+        MeshEvent::MemberUp { .. }
+            | MeshEvent::MemberDown { .. }
+            | MeshEvent::MemberChanged { .. }
+            | MeshEvent::Lagged(_)
+    )
+}
+
+/// The names, looked up if they are not known.
+async fn current<'a>(names: &'a mut Option<Names>, mesh: &Mesh) -> &'a Names {
+    match names {
+        Some(names) => names,
+        None => names.insert(Names::present(mesh).await),
     }
 }

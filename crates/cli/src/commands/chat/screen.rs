@@ -15,7 +15,9 @@ use super::conversation::Entry;
 use super::editor::Removed;
 use super::inbox::{EARLIER_ENDED, Heard, Inbox};
 use super::line::{COMMIT_TIME, LOST};
+use super::names::Names;
 use super::offers::{FileNews, Offers};
+use super::paste::{self, PasteMode};
 use super::rate::Rate;
 use super::talk::{self, Outcome};
 use super::view::{Listed, Standing, View};
@@ -23,13 +25,16 @@ use crate::failure::Failure;
 use crate::notes::Notes;
 use crate::output::tell;
 use crate::printable::printable;
-use crate::session;
+use crate::session::{self, hint};
 use crate::signals::Stop;
 
 /// Keys that may wait: a pasted page is slowed down, not lost.
 const KEYS_MAX: usize = 256;
 
-/// Lines typed that may wait for the mesh.
+/// Key events that are examined together: a pasted megabyte.
+const BURST_EVENTS_MAX: usize = 2 << 20;
+
+/// Lines or pastes that may wait for the mesh.
 const TYPED_MAX: usize = 16;
 
 /// How often members and counters are asked for.
@@ -44,21 +49,19 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// What a newcomer needs to know: one row beside the list of members.
 pub(super) const HINT: &str = "type to talk; /help for the rest; PgUp, PgDn scroll";
 
-/// How to get a ticket in one line.
-const INVITE_HINT: &str =
-    "(the list of members is back with Enter; `peerchannel invite MESH` prints a ticket in one line)";
-
 /// Chats until `/quit`, Ctrl-C or a signal. The terminal is as it was when this returns.
 pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Result<(), Failure> {
     let mut terminal = ratatui::try_init().map_err(|error| {
         Failure::runtime(format!("cannot use the terminal: {error} (--plain needs none)"))
     })?;
+    let paste_mode = PasteMode::enable();
     // The last own message that is not known to be safe.
     let mut unsafe_yet = None;
     let result = tokio::select! {
         result = chat(mesh, channel, &mut terminal, &mut unsafe_yet) => result,
         () = stop.requested() => Ok(()),
     };
+    drop(paste_mode);
     ratatui::restore();
     let lost = match unsafe_yet {
         Some(published) => !is_safe_soon(&published, &mut stop).await,
@@ -128,11 +131,11 @@ async fn chat(
                     Pressed::Nothing => {}
                     Pressed::Redraw => wipe(terminal)?,
                     Pressed::Quit => return Ok(()),
-                    Pressed::Line(line) => {
+                    Pressed::Lines(lines) => {
                         view.without_list = false;
                         // What comes of it is seen there.
                         view.conversation.jump_to_end();
-                        if typed.try_send(line).is_err() {
+                        if typed.try_send(lines).is_err() {
                             view.conversation.add(Entry::Note("not sent: the mesh is busy, try again".into()));
                         }
                     }
@@ -144,12 +147,16 @@ async fn chat(
                 Outcome::Show(text) => view.conversation.add(Entry::Note(text)),
                 Outcome::Invite(text) => {
                     view.conversation.add(Entry::Note(text));
-                    view.conversation.add(Entry::Note(INVITE_HINT.into()));
+                    let invite = hint::command("invite", mesh.mesh_name());
+                    view.conversation.add(Entry::Note(format!(
+                        "(the list of members is back with Enter; `{invite}` prints a ticket in one line)"
+                    )));
                     view.without_list = true;
                 }
                 Outcome::Said(published) => {
                     let text = printable(line.strip_prefix('/').unwrap_or(&line).trim_end());
-                    view.conversation.add(Entry::Message { name: own_name(mesh), text, own: true });
+                    let name = view.names.label(mesh.name(), mesh.node_id());
+                    view.conversation.add(Entry::Message { name, text, own: true });
                     rate.count();
                     *unsafe_yet = Some(published);
                 }
@@ -166,7 +173,7 @@ async fn chat(
             Some(FileNews { number, text }) = files.recv() => {
                 view.conversation.add(Entry::File { number, text });
             }
-            Some(direct) = directs.next() => view.conversation.add(Entry::Note(direct.to_string())),
+            Some(direct) = directs.next() => view.conversation.add(Entry::Note(view.names.direct_line(&direct))),
             Some(heard) = inbox.next() => {
                 show(&mut view, &mut rate, heard);
                 for _ in 1..BURST_MAX {
@@ -191,15 +198,25 @@ fn wipe(terminal: &mut DefaultTerminal) -> io::Result<()> {
 fn keys() -> mpsc::Receiver<io::Result<Event>> {
     let (sender, receiver) = mpsc::channel(KEYS_MAX);
     std::thread::spawn(move || {
-        loop {
-            let event = event::read();
-            let failed = event.is_err();
-            if sender.blocking_send(event).is_err() || failed {
-                return;
+        let failure = loop {
+            match read_events() {
+                Ok(events) if events.iter().all(|event| sender.blocking_send(Ok(event.clone())).is_ok()) => {}
+                Ok(_) => return,
+                Err(error) => break error,
             }
-        }
+        };
+        let _ = sender.blocking_send(Err(failure));
     });
     receiver
+}
+
+/// The next event, or on Windows all that have arrived.
+fn read_events() -> io::Result<Vec<Event>> {
+    let mut events = vec![event::read()?];
+    while cfg!(windows) && events.len() < BURST_EVENTS_MAX && event::poll(Duration::from_millis(2))? {
+        events.push(event::read()?);
+    }
+    Ok(paste::of_burst(&events).map_or(events, |text| vec![Event::Paste(text)]))
 }
 
 /// Does what was typed, line by line. Ends with the sender.
@@ -207,14 +224,16 @@ fn typist(
     mesh: Mesh,
     channel: Channel,
     offers: Offers,
-) -> (mpsc::Sender<String>, mpsc::Receiver<(String, Outcome)>) {
-    let (typed, mut lines) = mpsc::channel::<String>(TYPED_MAX);
+) -> (mpsc::Sender<Vec<String>>, mpsc::Receiver<(String, Outcome)>) {
+    let (typed, mut waiting) = mpsc::channel::<Vec<String>>(TYPED_MAX);
     let (done, outcomes) = mpsc::channel(TYPED_MAX);
     tokio::spawn(async move {
-        while let Some(line) = lines.recv().await {
-            let outcome = talk::act(&mesh, &channel, &offers, &line).await;
-            if done.send((line, outcome)).await.is_err() {
-                return;
+        while let Some(lines) = waiting.recv().await {
+            for line in lines {
+                let outcome = talk::act(&mesh, &channel, &offers, &line).await;
+                if done.send((line, outcome)).await.is_err() {
+                    return;
+                }
             }
         }
     });
@@ -225,7 +244,7 @@ enum Pressed {
     Nothing,
     // What was taken away may have left traces.
     Redraw,
-    Line(String),
+    Lines(Vec<String>),
     Quit,
 }
 
@@ -239,6 +258,9 @@ impl From<Removed> for Pressed {
 }
 
 fn press(view: &mut View, event: &Event) -> Pressed {
+    if let Event::Paste(text) = event {
+        return Pressed::Lines(view.editor.paste(text));
+    }
     // The terminal tells its size with every drawing; releases are not presses.
     let Event::Key(KeyEvent { code, modifiers, kind: KeyEventKind::Press | KeyEventKind::Repeat, .. }) =
         event
@@ -262,7 +284,7 @@ fn press(view: &mut View, event: &Event) -> Pressed {
         KeyCode::PageDown => view.conversation.scroll(-10),
         KeyCode::Up => view.conversation.scroll(1),
         KeyCode::Down => view.conversation.scroll(-1),
-        KeyCode::Enter => return Pressed::Line(view.editor.take()),
+        KeyCode::Enter => return Pressed::Lines(vec![view.editor.take()]),
         _ => {}
     }
     Pressed::Nothing
@@ -271,8 +293,9 @@ fn press(view: &mut View, event: &Event) -> Pressed {
 /// Asks for members and counters; what cannot be had stays as it was.
 async fn refresh(mesh: &Mesh, view: &mut View, rate: &mut Rate, waiting: bool) {
     if let Ok(members) = mesh.members().await {
-        view.members =
-            members.iter().filter(|member| member.status == MemberStatus::Alive).map(listed).collect();
+        view.names = Names::of(&members);
+        let present = members.iter().filter(|member| member.status == MemberStatus::Alive);
+        view.members = present.map(|member| listed(member, &view.names)).collect();
         // Who looks for somebody knows where.
         view.members.sort_by_cached_key(|member| (!member.own, member.name.to_lowercase()));
     }
@@ -291,8 +314,8 @@ async fn refresh(mesh: &Mesh, view: &mut View, rate: &mut Rate, waiting: bool) {
     };
 }
 
-fn listed(member: &MemberInfo) -> Listed {
-    let name = display_name(member.name.as_str(), &member.node.short());
+fn listed(member: &MemberInfo, names: &Names) -> Listed {
+    let name = names.label(&member.name, member.node);
     let presence = match std::str::from_utf8(&member.metadata) {
         _ if member.suspended => "takes a break".to_owned(),
         Ok(text) => printable(text),
@@ -300,14 +323,6 @@ fn listed(member: &MemberInfo) -> Listed {
         Err(_) => String::new(),
     };
     Listed { name, presence, own: member.own }
-}
-
-fn own_name(mesh: &Mesh) -> String {
-    display_name(mesh.name().as_str(), &mesh.node_id().short())
-}
-
-fn display_name(name: &str, short: &str) -> String {
-    if name.is_empty() { short.to_owned() } else { printable(name) }
 }
 
 fn show(view: &mut View, rate: &mut Rate, heard: Heard) {
@@ -320,7 +335,7 @@ fn show(view: &mut View, rate: &mut Rate, heard: Heard) {
                 rate.count();
             }
             Entry::Message {
-                name: display_name(message.name.as_str(), &message.from.short()),
+                name: view.names.label(&message.name, message.from),
                 text: printable(&message.text()),
                 own: message.own,
             }

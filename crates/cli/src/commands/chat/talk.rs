@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use peerchannel::{Ban, Channel, Left, Mesh, NodeId, Published};
 
+use super::names;
 use super::offers::Offers;
 use crate::args::{duration_text, parse_duration};
 use crate::commands::BAN_TIME;
@@ -186,20 +187,8 @@ async fn presence(mesh: &Mesh, text: &str) -> Outcome {
     }
 }
 
-/// The member of a name, or of a node id or the beginning of one.
 async fn member(mesh: &Mesh, to: &str) -> Result<NodeId, String> {
-    /// Short enough to type, long enough not to be a name by accident.
-    const ID_DIGITS_MIN: usize = 6;
-    let members = mesh.members().await.map_err(|error| error.to_string())?;
-    let fits = |member: &&peerchannel::MemberInfo| {
-        member.name.as_str() == to || (to.len() >= ID_DIGITS_MIN && member.node.to_string().starts_with(to))
-    };
-    let mut found = members.iter().filter(|member| !member.own).filter(fits);
-    match (found.next(), found.next()) {
-        (Some(one), None) => Ok(one.node),
-        (None, _) => Err(format!("nobody is called {to:?}: /members shows who is here")),
-        (Some(_), Some(_)) => Err(format!("several are called {to:?}: use the node of /members")),
-    }
+    names::find(&mesh.members().await.map_err(|error| error.to_string())?, to)
 }
 
 /// The banned node of a name: it may be no member any more, so that only its id is left.

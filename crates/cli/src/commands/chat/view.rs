@@ -9,6 +9,7 @@ use unicode_segmentation::UnicodeSegmentation as _;
 
 use super::conversation::{Conversation, color_of};
 use super::editor::Editor;
+use super::names::Names;
 
 /// Width of the list of members, where there is room for one.
 const MEMBERS_WIDTH: u16 = 24;
@@ -45,6 +46,7 @@ pub(super) struct View {
     pub(super) title: String,
     pub(super) standing: Standing,
     pub(super) members: Vec<Listed>,
+    pub(super) names: Names,
     pub(super) conversation: Conversation,
     pub(super) editor: Editor,
     // No list beside the conversation, so that a long line can be copied.

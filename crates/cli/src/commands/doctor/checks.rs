@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use peerchannel::exposed_mode;
 use peerchannel::resolver::{ResolverUri, parse_resolver_uri};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::task::JoinSet;
@@ -13,6 +14,7 @@ use tokio::time::timeout;
 
 use super::Finding;
 use crate::loopback::{self, ECHO_TIME};
+use crate::printable::shell_word;
 
 /// What the transport asks the system for (its `socket_buffer`).
 const BUFFER_WANTED: usize = 2 << 20;
@@ -65,7 +67,7 @@ pub(super) fn buffers() -> Finding {
         }
         Ok(granted) => {
             let advice = if cfg!(target_os = "linux") {
-                "sysctl -w net.core.rmem_max=2097152 net.core.wmem_max=2097152"
+                "as root, run sysctl -w net.core.rmem_max=2097152 net.core.wmem_max=2097152"
             } else {
                 "raise the system's limit for UDP socket buffers"
             };
@@ -147,35 +149,23 @@ pub(super) fn clock() -> Finding {
 
 /// Whether a file with a secret can be read by its owner, and by nobody else.
 pub(super) fn secret(path: &Path) -> Finding {
-    let facts = match std::fs::metadata(path) {
-        Ok(facts) => facts,
+    let shown = path.display();
+    match std::fs::File::open(path).as_ref().map(exposed_mode) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Finding::Warn(format!("{} does not exist yet", path.display()));
+            Finding::Warn(format!("{shown} does not exist yet"))
         }
-        Err(error) => return Finding::Fail(format!("{}: {error}", path.display())),
-    };
-    if let Err(error) = std::fs::File::open(path) {
-        return Finding::Fail(format!("{} cannot be read: {error}", path.display()));
+        Err(error) => Finding::Fail(format!("{shown} cannot be read: {error}")),
+        Ok(Some(mode)) => Finding::Fail(format!(
+            "other users can read {shown} (mode {mode:03o}): chmod 600 {}",
+            shell_word(path)
+        )),
+        Ok(None) if cfg!(unix) => {
+            Finding::Ok(format!("{shown} is readable by its owner only, or a mounted secret"))
+        }
+        Ok(None) => {
+            Finding::Ok(format!("{shown} can be read; who else may read it is not checked on this system"))
+        }
     }
-    permissions(path, &facts)
-}
-
-#[cfg(unix)]
-fn permissions(path: &Path, facts: &std::fs::Metadata) -> Finding {
-    use std::os::unix::fs::PermissionsExt as _;
-    let mode = facts.permissions().mode() & 0o777;
-    if mode & 0o077 == 0 {
-        return Finding::Ok(format!("{} is readable by its owner only", path.display()));
-    }
-    Finding::Fail(format!(
-        "other users can read {path} (mode {mode:03o}): chmod 600 {path}",
-        path = path.display()
-    ))
-}
-
-#[cfg(not(unix))]
-fn permissions(path: &Path, _facts: &std::fs::Metadata) -> Finding {
-    Finding::Ok(format!("{} can be read; who else may read it is not checked on this system", path.display()))
 }
 
 /// How long a host name may take.

@@ -1,0 +1,102 @@
+//! How the chat calls members: by name, and as `name#node` while somebody else has that name too.
+
+use std::collections::HashMap;
+
+use peerchannel::{Incoming, IncomingDirect, MemberInfo, MemberName, MemberStatus, Mesh, NodeId, Printable};
+
+use crate::printable::printable;
+
+/// Fewest digits of a node id that name a member: enough not to be a name by accident.
+const ID_DIGITS_MIN: usize = 6;
+
+/// The names of the members that are present.
+#[derive(Debug, Default)]
+pub(super) struct Names(HashMap<MemberName, Vec<NodeId>>);
+
+impl Names {
+    pub(super) fn of(members: &[MemberInfo]) -> Self {
+        let mut names = Self::default();
+        for member in members.iter().filter(|member| member.status == MemberStatus::Alive) {
+            names.0.entry(member.name.normalized()).or_default().push(member.node);
+        }
+        names
+    }
+
+    /// Those of the mesh now.
+    pub(super) async fn present(mesh: &Mesh) -> Self {
+        Self::of(&mesh.members().await.unwrap_or_default())
+    }
+
+    /// What to show for a member.
+    pub(super) fn label(&self, name: &MemberName, node: NodeId) -> String {
+        let is_shared =
+            self.0.get(&name.normalized()).is_some_and(|nodes| nodes.iter().any(|other| *other != node));
+        match name.as_str() {
+            "" => node.short(),
+            // A name that imitates a label gets one too.
+            name if is_shared || split_label(name).is_some() => {
+                format!("{}#{}", printable(name), node.short())
+            }
+            name => printable(name),
+        }
+    }
+
+    /// An item of the channel as a line.
+    pub(super) fn line(&self, incoming: &Incoming) -> String {
+        let Incoming::Message(message) = incoming else { return incoming.to_string() };
+        format!("{}: {}", self.label(&message.name, message.from), Printable(&message.text()))
+    }
+
+    /// A direct message as a line.
+    pub(super) fn direct_line(&self, incoming: &IncomingDirect) -> String {
+        let IncomingDirect::Direct(direct) = incoming else { return incoming.to_string() };
+        let text = String::from_utf8_lossy(&direct.payload);
+        format!("{} (to you): {}", self.label(&direct.name, direct.from), Printable(&text))
+    }
+}
+
+/// The other member that a name, a label, or the beginning of a node id means. Those that are present go
+/// before those that are gone.
+pub(super) fn find(members: &[MemberInfo], text: &str) -> Result<NodeId, String> {
+    let has_id =
+        |member: &MemberInfo, id: &str| id.len() >= ID_DIGITS_MIN && member.node.to_string().starts_with(id);
+    let fits = |member: &&MemberInfo| match split_label(text) {
+        Some((name, id)) => member.name.matches(name) && has_id(member, id),
+        None => member.name.matches(text) || has_id(member, text),
+    };
+    let mut found: Vec<_> = members.iter().filter(|member| !member.own).filter(fits).collect();
+    if found.iter().any(|member| member.status == MemberStatus::Alive) {
+        found.retain(|member| member.status == MemberStatus::Alive);
+    }
+    match found[..] {
+        [one] => Ok(one.node),
+        [] => Err(format!("nobody is called {text:?}: /members shows who is here")),
+        _ => {
+            let label =
+                |member: &&MemberInfo| format!("{}#{}", printable(member.name.as_str()), member.node.short());
+            let labels: Vec<_> = found.iter().map(label).collect();
+            Err(format!("several are called {text:?}: use {}", labels.join(" or ")))
+        }
+    }
+}
+
+fn split_label(text: &str) -> Option<(&str, &str)> {
+    text.rsplit_once('#')
+        .filter(|(_, id)| id.len() >= ID_DIGITS_MIN && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_gets_the_node_id_if_another_member_has_it_or_it_imitates_a_label() {
+        let [first, second] = [0x11, 0x22].map(|byte| NodeId::from_bytes([byte; 32]));
+        let name = |text| MemberName::new(text).unwrap();
+        let names = Names([(name("Zo\u{eb}"), vec![first])].into());
+        assert_eq!(names.label(&name("Zo\u{eb}"), first), "Zo\u{eb}");
+        assert_eq!(names.label(&name("Zoe\u{308}"), second), "Zoe\u{308}#2222222222");
+        assert_eq!(names.label(&name("ann#1111111111"), second), "ann#1111111111#2222222222");
+        assert_eq!(names.label(&name("room #2"), second), "room #2");
+    }
+}

@@ -1,0 +1,128 @@
+//! Pasted text is sent as text: it never runs a command.
+//!
+//! In bracketed paste mode a terminal marks where a paste begins and ends. The full-screen chat gets that as
+//! an event, and the plain one finds the marks in its lines.
+
+use std::io::{IsTerminal as _, stderr, stdin, stdout};
+use std::time::{Duration, Instant};
+
+use ratatui::crossterm::event::{DisableBracketedPaste, EnableBracketedPaste, Event, KeyCode, KeyEventKind};
+use ratatui::crossterm::execute;
+
+const BEGIN: &str = "\u{1b}[200~";
+const END: &str = "\u{1b}[201~";
+
+/// A paste is over after this pause, in case its end mark was erased before Enter.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Keeps the terminal in bracketed paste mode until it is dropped.
+pub(super) struct PasteMode(());
+
+impl PasteMode {
+    /// `None` if the input is not typed at a terminal that has the mode.
+    pub(super) fn enable() -> Option<Self> {
+        let is_capable = stdin().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
+        (is_capable && switch(EnableBracketedPaste)).then(|| Self(()))
+    }
+}
+
+impl Drop for PasteMode {
+    fn drop(&mut self) {
+        switch(DisableBracketedPaste);
+    }
+}
+
+fn switch(command: impl ratatui::crossterm::Command) -> bool {
+    if stderr().is_terminal() {
+        execute!(stderr(), command).is_ok()
+    } else {
+        stdout().is_terminal() && execute!(stdout(), command).is_ok()
+    }
+}
+
+/// The line as it is typed to send it as a message.
+pub(super) fn as_text(line: &str) -> String {
+    if line.starts_with('/') { format!("/{line}") } else { line.to_owned() }
+}
+
+/// Whether a line that begins like this is a command.
+pub(super) fn is_command(line: &str) -> bool {
+    line.starts_with('/') && !line.starts_with("//")
+}
+
+/// The text of keys that arrived together, if they are a paste of several lines. The Windows console has no
+/// bracketed paste.
+pub(super) fn of_burst(events: &[Event]) -> Option<String> {
+    let pressed = events.iter().filter_map(Event::as_key_event).filter(|key| key.kind == KeyEventKind::Press);
+    let text: String = pressed
+        .filter_map(|key| if key.code == KeyCode::Enter { Some('\n') } else { key.code.as_char() })
+        .collect();
+    (text.len() > 2 && text.contains('\n')).then_some(text)
+}
+
+/// Finds pastes in the lines of the plain chat.
+#[derive(Debug, Default)]
+pub(super) struct PastedLines {
+    // When the last line of an open paste was handled, and whether the paste began within a command.
+    open: Option<(Instant, bool)>,
+}
+
+impl PastedLines {
+    /// The line without marks, escaped if it was pasted. `None` for the lines of a paste within a command:
+    /// they may be private, and a pasted line end must not run it.
+    pub(super) fn clean(&mut self, line: &str, now: Instant) -> Option<String> {
+        let open = self.open.take().filter(|(since, _)| now < *since + PAUSE || line.contains(END));
+        let text = line.replace(BEGIN, "").replace(END, "");
+        let typed = line.split(BEGIN).next().unwrap_or_default();
+        let stays_open = line.rfind(BEGIN) > line.rfind(END) || (open.is_some() && !line.contains(END));
+        let in_command = open.map_or(is_command(typed) && typed.contains(' '), |(_, in_command)| in_command);
+        self.open = stays_open.then_some((now, in_command));
+        match (open.is_some() || stays_open, in_command) {
+            (true, true) => None,
+            (false, _) if in_command || typed == line || typed.starts_with("//") => Some(text),
+            _ => Some(as_text(&text)),
+        }
+    }
+
+    /// Notes that the last line is handled, which may have waited for the mesh.
+    pub(super) fn handled(&mut self, now: Instant) {
+        self.open = self.open.map(|(_, in_command)| (now, in_command));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pasted_lines_are_text_and_typed_ones_are_commands() {
+        let check = |input: &str, expected: &str| {
+            let (mut lines, now) = (PastedLines::default(), Instant::now());
+            let input = input.replace('<', BEGIN).replace('>', END);
+            let cleaned: Vec<_> =
+                input.split('|').map(|line| lines.clean(line, now).unwrap_or("-".into())).collect();
+            assert_eq!(cleaned.join("|"), expected);
+        };
+        check("</quit|/ban ann|/who>|/who", "//quit|//ban ann|//who|/who");
+        check("</quit>|/<quit>|//<x>|a <b>", "//quit|//quit|//x|a b");
+        check("/send <a b>|/msg bob <one|two|>|/who", "/send a b|-|-|-|/who");
+    }
+
+    #[test]
+    fn a_paste_whose_end_mark_was_erased_ends_with_a_pause() {
+        let (mut lines, now) = (PastedLines::default(), Instant::now());
+        lines.clean(&format!("{BEGIN}text"), now);
+        assert_eq!(lines.clean("/quit", now + PAUSE).unwrap(), "/quit");
+    }
+
+    #[test]
+    fn a_burst_of_keys_with_a_line_end_is_a_paste() {
+        let keys = |text: &str| -> Vec<_> {
+            text.chars()
+                .map(|c| Event::Key(if c == '\n' { KeyCode::Enter } else { KeyCode::Char(c) }.into()))
+                .collect()
+        };
+        assert_eq!(of_burst(&keys("/quit\n")).unwrap(), "/quit\n");
+        assert_eq!([of_burst(&keys("t\n")), of_burst(&keys("fast"))], [None, None]);
+    }
+}
