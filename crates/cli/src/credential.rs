@@ -98,6 +98,9 @@ pub(crate) fn open_ticket(path: &Path) -> Result<(Ticket, std::fs::File), Failur
     let file = std::fs::File::open(path).map_err(|error| fault(format!("cannot read it: {error}")))?;
     let text =
         Text::read(&file, FILE_BYTES_MAX).map_err(|error| fault(format!("cannot read it: {error}")))?;
+    if text.as_str().trim().is_empty() {
+        return Err(fault("it is empty".into()));
+    }
     let ticket: Ticket = text.as_str().parse().map_err(|error: ParseTicketError| fault(error.to_string()))?;
     Ok((ticket, file))
 }
@@ -216,13 +219,16 @@ pub(crate) fn read(option: &str, path: &Path) -> Result<Zeroizing<String>, Failu
     warn_if_readable_by_others(path, &file);
     let text =
         Text::read(&file, FILE_BYTES_MAX).map_err(|error| fault(format!("cannot read it: {error}")))?;
-    let line = text.as_str().trim_start_matches('\n').trim_end_matches(['\n', '\r']);
+    let mut lines = text.as_str().lines().filter(|line| !line.trim().is_empty());
+    // One line of spaces is a weak password, not an empty file.
+    let line = lines.next().or_else(|| text.as_str().lines().next()).unwrap_or_default();
+    let line = line.strip_suffix('\r').unwrap_or(line);
     if line.is_empty() {
         return Err(fault(
             "it is empty: put the password there, `peerchannel key passphrase` makes one".into(),
         ));
     }
-    if line.contains('\n') {
+    if lines.next().is_some() {
         return Err(fault("it has more than one line: it must hold the password alone".into()));
     }
     // To release 0.1.0 this mark is part of the password. The library accepts it with and without.
@@ -257,7 +263,7 @@ mod tests {
         };
         assert_eq!(with(b"six words\n").as_deref(), Ok("six words"));
         assert_eq!(with(b" six words \r\n").as_deref(), Ok(" six words "));
-        assert_eq!(with(b"\nsix words\n\n").as_deref(), Ok("six words"));
+        assert_eq!(with(b"\nsix words\n \n").as_deref(), Ok("six words"));
         assert!(with(b"").unwrap_err().contains("is empty"));
         assert!(with(b"\n").unwrap_err().contains("is empty"));
         assert!(with(b"a\nb\n").unwrap_err().contains("more than one line"));

@@ -152,12 +152,14 @@ fn parse_file(text: &str) -> Result<Layer, String> {
     parse(&all)
 }
 
-/// The parser's message, with the remedy for two mistakes that it does not explain.
+/// The parser's message, with the remedy for mistakes that it does not explain.
 fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or(text);
     let line = text.lines().nth(before.matches('\n').count()).unwrap_or_default();
     if line.contains(['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}']) {
         format!("{error}replace the typographic quotes with straight ones")
+    } else if line.contains('\u{a0}') {
+        format!("{error}replace the no-break spaces in this line with ordinary ones")
     } else if line.contains('\\') {
         format!("{error}write a Windows path in single quotes, as 'C:\\Users\\ann'")
     } else {
@@ -281,6 +283,7 @@ mod tests {
             ("echo = 1", "echo must be true or false"),
             ("name = 1.5", "name must be a text or a number, found float"),
             ("name = ", "line 1"),
+            ("name =\u{a0}'ann'", "no-break spaces"),
             ("name = \u{201c}ann\u{201d}", "typographic quotes"),
             ("identity = \"C:\\Users\"", "single quotes"),
             ("open = true\nask_password = true", "cannot be used with"),
