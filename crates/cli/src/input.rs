@@ -40,8 +40,17 @@ pub(crate) fn lines(max: usize) -> mpsc::Receiver<InputLine> {
 
 /// Passes on lines until the source ends or `take` says no. Never holds more than `max` bytes.
 fn read_lines(source: impl BufRead, max: usize, mut take: impl FnMut(InputLine) -> bool) -> io::Result<()> {
-    let mut source = decoded(source)?;
-    let (mut line, mut too_long, mut cr_ends_lines, mut after_cr) = (Vec::new(), false, None, false);
+    // Beside an LF, a CR within a line is content. So CR ends lines only if the first one would have no end.
+    let (mut source, mut start) = (decoded(source)?, Vec::new());
+    let room = max.saturating_add(2);
+    source.by_ref().take(room as u64).read_until(b'\n', &mut start)?;
+    let cr_ends_lines = !start.ends_with(b"\n") && start.contains(&b'\r');
+    if !start.ends_with(b"\n") && start.len() < room {
+        // A terminal would wait for a second end of input.
+        source = Box::new(io::empty());
+    }
+    let mut source = start.as_slice().chain(source);
+    let (mut line, mut too_long, mut after_cr) = (Vec::new(), false, false);
     loop {
         let chunk = match source.fill_buf() {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -55,13 +64,7 @@ fn read_lines(source: impl BufRead, max: usize, mut take: impl FnMut(InputLine) 
         if at_end && line.is_empty() && !too_long {
             return Ok(());
         }
-        // The first chunk with a line end decides. Beside an LF, a CR within a line is content.
-        if cr_ends_lines.is_none() {
-            cr_ends_lines =
-                if chunk.contains(&b'\n') { Some(false) } else { chunk.contains(&b'\r').then_some(true) };
-        }
-        let end =
-            chunk.iter().position(|byte| *byte == b'\n' || (*byte == b'\r' && cr_ends_lines == Some(true)));
+        let end = chunk.iter().position(|byte| *byte == b'\n' || (*byte == b'\r' && cr_ends_lines));
         let part = &chunk[..end.unwrap_or(chunk.len())];
         // One more for the CR of a CRLF.
         too_long |= line.len() + part.len() > max.saturating_add(1);
@@ -136,6 +139,7 @@ mod tests {
     #[test]
     fn other_bytes_pass_unchanged_and_damaged_utf16_is_an_error() {
         assert_eq!(read(b"\xef\xbba\rb\n\xff\n", 64).unwrap(), [line(b"\xef\xbba\rb"), line(b"\xff")]);
+        assert_eq!(read(b"a\rb\nc\rd\n", 2).unwrap(), [line(b"a\rb"), line(b"c\rd")]);
         assert_eq!(read(b"\xff", 64).unwrap(), [line(b"\xff")]);
         for damaged in [&b"\xff\xfea"[..], b"\xff\xfe\0\xd8a\0"] {
             assert!(read(damaged, 64).unwrap_err().to_string().contains("UTF-16"));

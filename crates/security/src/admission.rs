@@ -181,9 +181,9 @@ impl Admission {
             .collect()
     }
 
-    /// Notes that one of the [`fallbacks`](Self::fallbacks) admitted this node. If it was the other spelling,
-    /// the mesh uses that one: it is tried first from now on, and tickets are made of it.
-    pub fn note_admitted_by(&self, fallback: &Self) {
+    /// If one of the [`fallbacks`](Self::fallbacks) is the password's other spelling, tries that first from
+    /// now on, and makes tickets of it.
+    pub fn prefer(&self, fallback: &Self) {
         let proven = fallback.password.as_ref().and_then(|passwords| passwords.accepted().newest);
         if let Some((passwords, proven)) = self.password.as_ref().zip(proven) {
             passwords.prefer(&proven);

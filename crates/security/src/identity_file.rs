@@ -65,7 +65,7 @@ impl IdentityFile {
         let (mut locks, mut state) = match lock(key, key) {
             Ok(lock) => (vec![lock], Some(key.to_owned())),
             Err(IdentityError::Unwritable { source, .. }) if is_read_only(&source) && exists()? => {
-                (Vec::new(), None)
+                (lock_read_only(key)?, None)
             }
             Err(error) => return Err(error),
         };
@@ -84,16 +84,6 @@ impl IdentityFile {
             locks.push(lock(state, key)?);
             for (mesh, epoch) in load_epochs(&durable::beside(state, "epochs"))?.iter() {
                 epochs.raise(*mesh, epoch);
-            }
-        } else if state.is_none() {
-            // A lock needs no write access. Whoever can write here locks the first of these.
-            for file in [&durable::beside(key, "lock"), key].into_iter().flat_map(File::open) {
-                match file.try_lock() {
-                    Err(TryLockError::WouldBlock) => {
-                        return Err(IdentityError::InUse { path: key.to_owned() });
-                    }
-                    _ => locks.push(file),
-                }
             }
         }
         Ok(Self { identity, key: key.to_owned(), state, epochs, _locks: locks })
@@ -233,6 +223,17 @@ fn unreadable(path: &Path, source: io::Error) -> IdentityError {
 
 fn is_read_only(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
+}
+
+/// A lock needs no write access. Whoever can write beside the key locks the first of these two.
+fn lock_read_only(key: &Path) -> Result<Vec<File>, IdentityError> {
+    // On Windows a locked key could not be read.
+    let files = [Some(durable::beside(key, "lock")), cfg!(unix).then(|| key.to_owned())];
+    let lock = |file: File| match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(IdentityError::InUse { path: key.to_owned() }),
+        _ => Ok(file),
+    };
+    files.into_iter().flatten().flat_map(File::open).map(lock).collect()
 }
 
 fn lock(state: &Path, key: &Path) -> Result<File, IdentityError> {

@@ -124,7 +124,8 @@ impl Password {
     /// keyboards and dates of English, not the user's dog.
     #[must_use]
     pub fn strength_bits(&self) -> f64 {
-        let cut: Zeroizing<String> = Zeroizing::new(self.0.chars().take(ESTIMATED_CHARS_MAX).collect());
+        let cut: Zeroizing<String> =
+            Zeroizing::new(self.normalized().chars().take(ESTIMATED_CHARS_MAX).collect());
         #[allow(clippy::cast_precision_loss)] // An estimate of an exponent.
         let guesses = zxcvbn::zxcvbn(&cut, &[]).guesses().max(1) as f64;
         guesses.log2()
@@ -228,8 +229,8 @@ impl StretchedPassword {
                 .map_err(|_| StretchError)
         };
         let normalized = password.normalized();
-        let other_key = (normalized != password.0).then(|| stretch(&password.0)).transpose()?;
-        Ok(Self { mesh, key: stretch(&normalized)?, other_key, strong: password.check_strength().is_ok() })
+        let other_key = (normalized != password.0).then(|| stretch(&normalized)).transpose()?;
+        Ok(Self { mesh, key: stretch(&password.0)?, other_key, strong: password.check_strength().is_ok() })
     }
 
     /// What a member told: it does so only if the password is strong.
@@ -237,7 +238,7 @@ impl StretchedPassword {
         Self { mesh, key: Zeroizing::new(key.0), other_key: None, strong: true }
     }
 
-    /// The same password as release 0.1.0 stretches it, if that differs; and of that, this one again.
+    /// The key of the normalized password, if normalization changes it; and of that, this one again.
     #[must_use]
     pub fn other_spelling(&self) -> Option<Self> {
         Some(Self { key: self.other_key.clone()?, other_key: Some(self.key.clone()), ..*self })
@@ -369,8 +370,8 @@ mod tests {
         for text in
             ["\u{feff}caf\u{e9} noir", "cafe\u{301} noir", "caf\u{e9}\u{a0}noir", "caf\u{e9}\u{3000}noir"]
         {
-            assert_eq!(stretch(text).key(), clean.key(), "{text:?}");
-            assert_ne!(stretch(text).other_spelling().unwrap().key(), clean.key(), "{text:?}");
+            assert_ne!(stretch(text).key(), clean.key(), "{text:?}");
+            assert_eq!(stretch(text).other_spelling().unwrap().key(), clean.key(), "{text:?}");
         }
         assert_ne!(stretch("caf\u{e9}\tnoir").key(), clean.key());
         assert_eq!(Password::new("\u{feff}").unwrap_err(), PasswordError::Empty);

@@ -55,10 +55,16 @@ impl ChannelPattern {
         Ok(Self(text))
     }
 
+    /// A pattern as it travels, which may also be a name with `+` or `#` within a level.
+    pub(crate) fn decode(text: &str) -> Result<Self, PatternError> {
+        let name = Self(ChannelName::new(text)?);
+        if name.has_wildcards() { Self::new(text) } else { Ok(name) }
+    }
+
     /// Whether a channel matches.
     #[must_use]
     pub fn matches(&self, channel: &ChannelName) -> bool {
-        if channel.as_str().starts_with('$') && self.as_str().starts_with(['+', '#']) {
+        if channel.as_str().starts_with('$') && matches!(self.as_str().split('/').next(), Some("+" | "#")) {
             return false;
         }
         let mut levels = channel.as_str().split('/');
@@ -73,10 +79,10 @@ impl ChannelPattern {
         levels.next().is_none()
     }
 
-    /// Whether it contains `+` or `#`.
+    /// Whether a level is `+` or `#`.
     #[must_use]
     pub fn has_wildcards(&self) -> bool {
-        self.as_str().contains(['+', '#'])
+        self.as_str().split('/').any(|level| matches!(level, "+" | "#"))
     }
 
     /// The pattern as it was written.
@@ -119,6 +125,7 @@ pub enum Channels {
 
 impl Channels {
     /// A channel under every spelling that looks alike, such as its Unicode NFC and NFD forms.
+    /// A name with a level that is `+` or `#` is taken as it is written.
     #[must_use]
     pub fn named(name: ChannelName) -> Self {
         let pattern = ChannelPattern(name);

@@ -270,7 +270,7 @@ impl ReplayQuery {
                 None => Channels::All,
                 Some(replay_query::Channels::Channel(name)) => Channels::One(channel(&name)?),
                 Some(replay_query::Channels::Pattern(text)) => {
-                    Channels::Matching(ChannelPattern::new(&text).map_err(invalid)?)
+                    Channels::Matching(ChannelPattern::decode(&text).map_err(invalid)?)
                 }
             },
             publisher: publisher.transpose()?,

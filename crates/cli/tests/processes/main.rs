@@ -40,8 +40,8 @@ mod pauses;
 mod port;
 mod refusal;
 mod resolvers;
-#[cfg(unix)]
 mod saved_files;
+#[cfg(unix)]
 mod shared_store;
 mod tickets;
 mod upgrade;

@@ -113,13 +113,16 @@ fn a_config_file_is_read_however_it_is_saved_and_its_paths_are_found() {
 #[test]
 fn a_wcf_address_and_a_decomposed_channel_name_reach_the_plain_ones() {
     let place = Place::open();
-    let ann = place.node("ann", &[]);
+    let mut ann = place.node("ann", &[]);
+    ann.send(&serde_json::json!({ "cmd": "subscribe", "channel": "k\u{fc}che" }));
     let at = format!("--open --resolver static:{}", ann.addr());
     let args = format!("subscribe m --json --history 1 --channel k\u{fc}che {at}");
     let subscriber = Proc::start("subscriber", command(&place, &args));
     run(command(&place, &format!("publish net.p2p://M/ --channel ku\u{308}che {at}")), "hi\n", ONLINE)
         .expect(0, &[]);
-    assert_eq!(subscriber.wait("message", ONLINE).event["payload"], "hi");
+    for reader in [&subscriber, &ann] {
+        assert_eq!(reader.wait("message", ONLINE).event["payload"], "hi");
+    }
 }
 
 /// As Kubernetes mounts a Secret: read-only, behind a symbolic link, and readable by the group or by all.

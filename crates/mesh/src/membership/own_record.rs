@@ -81,7 +81,7 @@ impl Membership {
         }
         if self.metadata != metadata {
             self.metadata = metadata;
-            self.amend_own_record(cx, now);
+            self.change_own_record(cx, now, Duration::ZERO);
         }
         Ok(())
     }

@@ -92,8 +92,8 @@ impl Join {
     }
 
     /// Uses the mesh's name as it is written, as release 0.1.0 does. Default: a name that is not
-    /// [normalized](MeshName::normalized) is, unless a ticket or a lookup of 4 s (14 s with the DHT) shows that
-    /// members use it as written.
+    /// [normalized](MeshName::normalized) is, unless a ticket, the node's stored state or a lookup of 4 s
+    /// (14 s with the DHT) shows that it is in use as written.
     pub fn literal_name(mut self) -> Self {
         self.literal_name = true;
         self
@@ -332,6 +332,11 @@ impl Join {
         let resolvers: Result<Vec<CheckedChoice>, _> =
             std::mem::take(&mut self.resolvers).into_iter().map(|choice| choice.check(&mesh)).collect();
         let mut resolvers = resolvers?;
+        let other_spelling =
+            resolvers.iter().filter_map(CheckedChoice::mesh_name).find(|name| **name != mesh);
+        if let Some(ticket) = other_spelling.filter(|_| self.literal_name) {
+            return Err(JoinError::TicketOfOtherMesh { ticket: ticket.to_string(), mesh: mesh.to_string() });
+        }
         CheckedChoice::add_directories_of_tickets(&mut resolvers, self.certificate.is_some());
         let password = self.credential(&mesh, resolvers.iter().find_map(CheckedChoice::grant))?;
         let public = resolvers.iter().any(CheckedChoice::is_public);
@@ -363,7 +368,7 @@ impl Join {
             private,
             role: self.role,
             store: self.store,
-            metadata: bytes::Bytes::new(),
+            dials_only: false,
         };
         if !self.literal_name {
             spelling::choose(&node, &mut plan).await?;

@@ -1,23 +1,24 @@
 //! Chooses between a mesh name as it was written and its [normalized](crate::MeshName::normalized) form.
 //!
 //! Release 0.1.0 derives the mesh id from the name as written. Signatures cover that id, so no node can link
-//! the two meshes. A node whose name is not normalized therefore first looks for members under the written
-//! name, and joins them if there are any (docs/protocol.md section 2.10).
+//! the two meshes. A node whose name is not normalized therefore keeps the written name if there is a sign
+//! that it is in use (docs/protocol.md section 2.10).
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use peerchannel_mesh::Role;
-use peerchannel_wire::MemberStatus;
-use tokio::time::{sleep, timeout};
+use peerchannel_resolver::ResolverUri;
+use peerchannel_security::{AdmissionRule, mesh_id};
+use peerchannel_store::StoreError;
+use peerchannel_wire::MeshId;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::mesh::Mesh;
 use crate::driver::{self, CheckedChoice, Plan};
 use crate::net::LocalNode;
-use crate::types::JoinError;
-
-/// The metadata of a node that only looks, so that two of them do not take each other for the mesh.
-const LOOKING: Bytes = Bytes::from_static(b"$peerchannel/name-lookup");
+use crate::platform::blocking;
+use crate::types::{JoinError, StoreOptions};
 
 /// How long to look: three queries of the LAN resolver, or a DNS answer and a dial (a guess).
 const LOOKUP: Duration = Duration::from_secs(4);
@@ -25,58 +26,72 @@ const LOOKUP: Duration = Duration::from_secs(4);
 /// The same with the DHT, whose lookup may take 10 s.
 const DHT_LOOKUP: Duration = Duration::from_secs(14);
 
-const POLL: Duration = Duration::from_millis(100);
-
 /// Sets the name under which to carry out a plan. Takes no time if it is normalized or a ticket names it.
 pub(super) async fn choose(node: &LocalNode, plan: &mut Plan) -> Result<(), JoinError> {
-    let (written, normalized) = (plan.mesh.clone(), plan.mesh.normalized());
     if let Some(of_ticket) = plan.resolvers.iter().find_map(CheckedChoice::mesh_name) {
         plan.mesh = of_ticket.clone();
         return Ok(());
     }
+    let (written, normalized) = (plan.mesh.clone(), plan.mesh.normalized());
     if normalized == written {
         return Ok(());
     }
-    let lookup = Plan {
-        mesh: written.clone(),
+    let kind = plan.credential_kind();
+    let is_in_use = !node.anchors(mesh_id(&written, kind)).await.is_empty()
+        || has_member(node, lookup_of(plan)).await?
+        || is_of_other_mesh(plan.store.clone(), mesh_id(&normalized, kind)).await;
+    if is_in_use {
+        tracing::warn!(
+            "the mesh name {written:?} is in use as written; its members do not meet those of {normalized:?}"
+        );
+    } else {
+        tracing::warn!(
+            "joining {normalized:?}, the normalized form of {written:?}: write that to join at once, or set \
+             literal-name if nodes of release 0.1.0 use the name as written"
+        );
+        plan.mesh = normalized;
+    }
+    Ok(())
+}
+
+fn lookup_of(plan: &Plan) -> Plan {
+    Plan {
+        mesh: plan.mesh.clone(),
         name: plan.name.clone(),
         password: plan.password.clone(),
         weak_password: plan.weak_password,
         certificate: plan.certificate.clone(),
-        rule: plan.rule.clone(),
+        rule: None,
         resolvers: plan.resolvers.clone(),
         filter: None,
         config: plan.config.clone(),
         role: Role::Transient,
         store: None,
-        metadata: LOOKING,
+        // Two lookups must not take each other for the mesh.
+        dials_only: true,
         private: false,
-    };
-    let mesh = Mesh::new(driver::start(node.clone(), lookup).await?);
-    let limit = if plan.resolvers.iter().any(CheckedChoice::is_public) { DHT_LOOKUP } else { LOOKUP };
-    let is_in_use = timeout(limit, has_member(&mesh)).await.unwrap_or(false);
-    mesh.leave().await;
-    if is_in_use {
-        tracing::warn!(
-            "joining members that use the mesh name {written:?} as written; they do not meet those that use {normalized:?}"
-        );
-        return Ok(());
     }
-    tracing::warn!(
-        "joining {normalized:?}, the normalized form of {written:?}: write that to join at once, or set literal-name \
-         if nodes of release 0.1.0 use the name as written"
-    );
-    plan.mesh = normalized;
-    Ok(())
 }
 
-/// Waits for a member that does not only look.
-async fn has_member(mesh: &Mesh) -> bool {
-    while let Ok(members) = mesh.members().await {
-        if members.iter().any(|member| member.status == MemberStatus::Alive && member.metadata != LOOKING) {
-            return true;
-        }
-        sleep(POLL).await;
+/// Dials until a node proves the mesh's credential. It declines that node: over a link it would acknowledge
+/// messages that no subscriber reads.
+async fn has_member(node: &LocalNode, mut lookup: Plan) -> Result<bool, JoinError> {
+    if lookup.resolvers.iter().all(|choice| matches!(choice, CheckedChoice::Uri(ResolverUri::None))) {
+        return Ok(false);
     }
-    false
+    let limit = if lookup.resolvers.iter().any(CheckedChoice::is_public) { DHT_LOOKUP } else { LOOKUP };
+    let (found, mut is_found) = watch::channel(());
+    lookup.rule = Some(AdmissionRule::new(move |_| {
+        found.send_replace(());
+        false
+    }));
+    let mesh = Mesh::new(driver::start(node.clone(), lookup).await?);
+    let has_member = matches!(timeout(limit, is_found.changed()).await, Ok(Ok(())));
+    mesh.leave().await;
+    Ok(has_member)
+}
+
+async fn is_of_other_mesh(store: Option<StoreOptions>, mesh: MeshId) -> bool {
+    let Some(store) = store else { return false };
+    matches!(blocking(move || store.open(mesh).map(drop)).await, Ok(Err(StoreError::OtherMesh { .. })))
 }

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use peerchannel_mesh::{History, IncompleteReason, Past, PastItem, Reader};
+use peerchannel_wire::Channels;
 use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
-use peerchannel_wire::{Channels, Position};
 use tokio::sync::oneshot;
 
 use super::Driver;
@@ -99,20 +99,24 @@ impl Driver {
         self.spawn_background(replay.run());
     }
 
-    /// Whether somebody publishes under another spelling of the name, which the core does not gather.
+    /// Whether somebody is known to publish under another spelling of the name.
     fn is_spelled_otherwise(&self, Began { channels, name, .. }: &Began) -> bool {
-        let is_other = |position: Position| position.stream.channel != *name;
-        !matches!(channels, Channels::One(_))
-            && self.core.with(|core, _| core.positions(channels).any(is_other))
+        self.core.with(|core, _| core.positions(channels).any(|position| position.stream.channel != *name))
     }
 
     pub(super) fn tell_history(&mut self, token: u64, past: Past) {
         if self.durable.host().knows_archive() {
             self.replay_waiting_histories();
         }
-        let Some(waiting) = self.beginnings.0.remove(&token) else { return };
-        if self.is_spelled_otherwise(&waiting.began) {
-            return self.replay(waiting);
+        let Some(mut waiting) = self.beginnings.0.remove(&token) else { return };
+        // The core has gathered one spelling of the name. Only a replay has the others.
+        if matches!(waiting.began.channels, Channels::Matching(_)) {
+            if !self.core.with(|core, _| core.has_legacy_neighbor()) {
+                return self.replay(waiting);
+            }
+            if self.is_spelled_otherwise(&waiting.began) && waiting.began.history != History::Last(0) {
+                waiting.reports.push(report(&waiting.began.channels, IncompleteReason::HistoryUnanswered));
+            }
         }
         let Waiting { beginning, start, reports, .. } = waiting;
         let items: Vec<Incoming> = past

@@ -4,7 +4,6 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use bytes::Bytes;
 use peerchannel_mesh::{Filter, Me, Role};
 use peerchannel_security::{Admission, AdmissionRule, Password, StretchError, StretchedPassword, mesh_id};
 use peerchannel_wire::{CredentialKind, GrantTerms, MemberName, MeshName};
@@ -53,10 +52,21 @@ pub(crate) struct Plan {
     pub(crate) config: Config,
     pub(crate) role: Role,
     pub(crate) store: Option<StoreOptions>,
-    /// What the first member record says.
-    pub(crate) metadata: Bytes,
+    /// It registers with no resolver, and admits nobody who dials it.
+    pub(crate) dials_only: bool,
     /// The node closes with the mesh.
     pub(crate) private: bool,
+}
+
+impl Plan {
+    pub(crate) const fn credential_kind(&self) -> CredentialKind {
+        match (&self.password, &self.certificate) {
+            (None, None) => CredentialKind::Open,
+            (Some(_), None) => CredentialKind::Password,
+            (None, Some(_)) => CredentialKind::Certificate,
+            (Some(_), Some(_)) => CredentialKind::PasswordAndCertificate,
+        }
+    }
 }
 
 /// What lets a node into a mesh with a password.
@@ -71,12 +81,7 @@ pub(crate) enum Secret {
 ///
 /// Dropping the future joins nothing; an epoch may be used up.
 pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinError> {
-    let kind = match (&plan.password, &plan.certificate) {
-        (None, None) => CredentialKind::Open,
-        (Some(_), None) => CredentialKind::Password,
-        (None, Some(_)) => CredentialKind::Certificate,
-        (Some(_), Some(_)) => CredentialKind::PasswordAndCertificate,
-    };
+    let kind = plan.credential_kind();
     let mesh = mesh_id(&plan.mesh, kind);
     let reservation = Reservation::new(node.state().clone(), mesh, &plan.mesh)?;
     let registry = Arc::new(Registry::new(QueueLimits::new(&plan.config)));
@@ -156,10 +161,6 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let leave_timeout = plan.config.mesh.leave_timeout;
     let mut core = peerchannel_mesh::Node::new(plan.config.mesh.clone(), me, rand::random(), now)?;
     core.set_role(now, plan.role);
-    if !plan.metadata.is_empty() {
-        // It fails only for more than the few bytes that this crate passes.
-        let _ = core.set_metadata(now, plan.metadata);
-    }
     let certificates = reloader.map(Certificates::new);
     if let Some(certificates) = &certificates {
         core.set_certificate(now, certificates.own());
@@ -186,7 +187,6 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
 
     // At the gravest level, so that whatever is logged says of which mesh it is.
     let span = tracing::error_span!("mesh", mesh = %plan.mesh, node = %state.id.short());
-    discovery.register(state.id, &addresses, &span);
 
     let info = Arc::new(MeshInfo {
         mesh_name: plan.mesh,
@@ -210,7 +210,10 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         relays,
     });
     let sessions = listeners.accept_replay();
-    reservation.open(entry.clone());
+    if !plan.dials_only {
+        discovery.register(state.id, &addresses, &span);
+        reservation.open(entry.clone());
+    }
     let reachability = Reachability::start((&state, &entry), rendezvous, suggested, &span);
     let core = Arc::new(SharedCore::new(core, clock, store.as_ref().map(|store| store.outbox().clone())));
     let peers = watch::Sender::new(());

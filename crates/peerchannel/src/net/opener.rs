@@ -97,8 +97,9 @@ pub(super) async fn be_admitted(
             break;
         }
         ended = try_admission(node, &fallback, connection, want).await;
-        if ended.is_ok() {
-            admission.note_admitted_by(&fallback);
+        // A responder that delays this network after the first failure would do so in every dial.
+        if matches!(ended, Ok(_) | Err(Ended::Refused(Refused { reason: AdmissionRefusal::Busy, .. }))) {
+            admission.prefer(&fallback);
         }
     }
     ended

@@ -70,19 +70,38 @@ async fn spellings_of_a_channel_name_share_messages_history_cursors_and_requests
     let cursor = live.cursor().unwrap();
     ann.channel(NFD).publish("2").await.unwrap();
     sleep(Duration::from_secs(1)).await;
+    // Newcomers are not told of a stream that ended so long ago.
+    ann.leave().await;
+    sleep(Duration::from_secs(200)).await;
 
     for (name, history, expected) in
         [(NFC, History::Last(5), "12"), (NFD, History::Last(5), "12"), (NFC, History::From(cursor), "2")]
     {
-        let late = world.behind(Some(&ann), "late").await.unwrap();
+        let late = world.behind(Some(&bob), "late").await.unwrap();
         let mut past = late.channel(name).subscribe().history(history).await.unwrap();
         for text in expected.chars() {
             assert_eq!(next_message(&mut past).await.text(), text.to_string(), "{name:?}");
         }
     }
+    let ann = world.behind(Some(&bob), "ann").await.unwrap();
+    within(ann.wait_members()).await.unwrap();
     let mut requests = bob.channel(NFC).requests();
     let answer = async { requests.next().await.unwrap().reply("pong").await.unwrap() };
     let (reply, ()) =
         within(async { tokio::join!(ann.channel(NFD).request(bob.node_id(), "ping"), answer) }).await;
     assert_eq!(reply.unwrap(), "pong");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lookup_takes_no_message_and_a_store_keeps_the_written_name() {
+    let (mut world, folder) = (World::new(), tempfile::tempdir().unwrap());
+    let old = world.join_mesh(NFD, "old").open().literal_name().await.unwrap();
+    old.channel("#k\u{fc}che").publish("held").await.unwrap();
+    let new = world.join_mesh(NFD, "new").open().resolver(at(&old)).await.unwrap();
+    assert_eq!(next_message(&mut new.channel("#ku\u{308}che").subscribe()).await.text(), "held");
+
+    let first = world.join_mesh(NFD, "").open().literal_name().store(folder.path()).await.unwrap();
+    first.leave().await;
+    let again = world.join_mesh(NFD, "").open().store(folder.path()).await.unwrap();
+    assert_eq!(again.mesh_id(), first.mesh_id());
 }

@@ -142,6 +142,9 @@ impl Responder {
                 let admitted = exchange.admitted;
                 let proof = exchange.proofs.iter().find(|proof| proof.is_confirmed(confirmation));
                 if let Some(password) = proof.map(|proof| proof.password.clone()) {
+                    let passwords =
+                        admission(&admitted.mesh, reception).and_then(|own| own.password.as_ref());
+                    passwords.inspect(|passwords| passwords.prefer(&password));
                     self.proven = Some(password);
                     if !self.ask_for_certificate(admitted, reception) {
                         self.admit(now, admitted, Ending::Proven(admitted.mesh), None, reception);

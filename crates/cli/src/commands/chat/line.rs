@@ -164,14 +164,12 @@ async fn talk(
                 Some(InputLine::Bytes(bytes)) => {
                     let mut line = String::from_utf8_lossy(&bytes).into_owned();
                     if paste_mode.is_some() {
-                        line = pasted.clean(&line, Instant::now().into_std()).unwrap_or_else(|| {
+                        line = pasted.clean(&line).unwrap_or_else(|| {
                             tell("note: not sent: a command cannot take several pasted lines");
                             String::new()
                         });
                     }
-                    let outcome = talk::act(mesh, channel, &offers, &line).await;
-                    pasted.handled(Instant::now().into_std());
-                    match outcome {
+                    match talk::act(mesh, channel, &offers, &line).await {
                         Outcome::Nothing => {}
                         Outcome::Show(text) | Outcome::Invite(text) => lines.line(text).await?,
                         Outcome::Said(published) => *last = Some(Last { published, committed: false }),
@@ -179,6 +177,8 @@ async fn talk(
                     }
                 }
             },
+            // After the input, so that lines which only waited here are no pause.
+            () = pasted.pause() => {}
         }
     }
 }

@@ -4,7 +4,7 @@
 //! an event, and the plain one finds the marks in its lines.
 
 use std::io::{IsTerminal as _, stderr, stdin, stdout};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ratatui::crossterm::event::{DisableBracketedPaste, EnableBracketedPaste, Event, KeyCode, KeyEventKind};
 use ratatui::crossterm::execute;
@@ -12,7 +12,7 @@ use ratatui::crossterm::execute;
 const BEGIN: &str = "\u{1b}[200~";
 const END: &str = "\u{1b}[201~";
 
-/// A paste is over after this pause, in case its end mark was erased before Enter.
+/// Lines that are this far apart are not of one paste.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Keeps the terminal in bracketed paste mode until it is dropped.
@@ -63,20 +63,26 @@ pub(super) fn of_burst(events: &[Event]) -> Option<String> {
 /// Finds pastes in the lines of the plain chat.
 #[derive(Debug, Default)]
 pub(super) struct PastedLines {
-    // When the last line of an open paste was handled, and whether the paste began within a command.
-    open: Option<(Instant, bool)>,
+    // While a paste has not ended: whether it began within a command.
+    open: Option<bool>,
+    // No further line came for a while.
+    paused: bool,
 }
 
 impl PastedLines {
     /// The line without marks, escaped if it was pasted. `None` for the lines of a paste within a command:
     /// they may be private, and a pasted line end must not run it.
-    pub(super) fn clean(&mut self, line: &str, now: Instant) -> Option<String> {
-        let open = self.open.take().filter(|(since, _)| now < *since + PAUSE || line.contains(END));
+    pub(super) fn clean(&mut self, line: &str) -> Option<String> {
+        // The end mark of a paste that ends with a line end comes before whatever is typed next.
+        let rest = line.strip_prefix(END);
+        let line = rest.unwrap_or(line);
+        let paused = std::mem::take(&mut self.paused);
+        let open = self.open.take().filter(|_| rest.is_none() && (!paused || line.contains(END)));
         let text = line.replace(BEGIN, "").replace(END, "");
         let typed = line.split(BEGIN).next().unwrap_or_default();
         let stays_open = line.rfind(BEGIN) > line.rfind(END) || (open.is_some() && !line.contains(END));
-        let in_command = open.map_or(is_command(typed) && typed.contains(' '), |(_, in_command)| in_command);
-        self.open = stays_open.then_some((now, in_command));
+        let in_command = open.unwrap_or(is_command(typed) && typed.contains(' '));
+        self.open = stays_open.then_some(in_command);
         match (open.is_some() || stays_open, in_command) {
             (true, true) => None,
             (false, _) if in_command || typed == line || typed.starts_with("//") => Some(text),
@@ -84,9 +90,14 @@ impl PastedLines {
         }
     }
 
-    /// Notes that the last line is handled, which may have waited for the mesh.
-    pub(super) fn handled(&mut self, now: Instant) {
-        self.open = self.open.map(|(_, in_command)| (now, in_command));
+    /// Notes a pause in an open paste, in case its end mark is erased before Enter. Poll it only while no
+    /// line waits. Cancel safe.
+    pub(super) async fn pause(&mut self) {
+        if self.open.is_none() || self.paused {
+            std::future::pending::<()>().await;
+        }
+        tokio::time::sleep(PAUSE).await;
+        self.paused = true;
     }
 }
 
@@ -97,22 +108,24 @@ mod tests {
     #[test]
     fn pasted_lines_are_text_and_typed_ones_are_commands() {
         let check = |input: &str, expected: &str| {
-            let (mut lines, now) = (PastedLines::default(), Instant::now());
+            let mut lines = PastedLines::default();
             let input = input.replace('<', BEGIN).replace('>', END);
             let cleaned: Vec<_> =
-                input.split('|').map(|line| lines.clean(line, now).unwrap_or("-".into())).collect();
+                input.split('|').map(|line| lines.clean(line).unwrap_or("-".into())).collect();
             assert_eq!(cleaned.join("|"), expected);
         };
         check("</quit|/ban ann|/who>|/who", "//quit|//ban ann|//who|/who");
+        check("<text|>/msg bob secret", "text|/msg bob secret");
         check("</quit>|/<quit>|//<x>|a <b>", "//quit|//quit|//x|a b");
-        check("/send <a b>|/msg bob <one|two|>|/who", "/send a b|-|-|-|/who");
+        check("/send <a b>|/msg bob <one|two|>|/who", "/send a b|-|-||/who");
     }
 
-    #[test]
-    fn a_paste_whose_end_mark_was_erased_ends_with_a_pause() {
-        let (mut lines, now) = (PastedLines::default(), Instant::now());
-        lines.clean(&format!("{BEGIN}text"), now);
-        assert_eq!(lines.clean("/quit", now + PAUSE).unwrap(), "/quit");
+    #[tokio::test]
+    async fn a_paste_whose_end_mark_was_erased_ends_with_a_pause() {
+        let mut lines = PastedLines::default();
+        lines.clean(&format!("{BEGIN}text"));
+        lines.pause().await;
+        assert_eq!(lines.clean("/quit").unwrap(), "/quit");
     }
 
     #[test]

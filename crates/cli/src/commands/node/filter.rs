@@ -2,7 +2,7 @@
 
 use peerchannel::{Filter, FilterView, Verdict};
 
-use super::inbox::ALL;
+use super::inbox::{ALL, normalized};
 
 /// Most rules: every message is held against each of them (a guess).
 const RULES_MAX: usize = 256;
@@ -25,7 +25,8 @@ pub(super) struct Rules(Vec<Rule>);
 impl Rules {
     /// Sets the rule of a channel and text. Rules that say what happens without them, local
     /// and remote with nothing after them, are not kept.
-    pub(super) fn set(&mut self, rule: Rule) -> Result<(), String> {
+    pub(super) fn set(&mut self, mut rule: Rule) -> Result<(), String> {
+        rule.channel = normalized(&rule.channel);
         self.0.retain(|other| other.channel != rule.channel || other.contains != rule.contains);
         if self.0.len() >= RULES_MAX {
             return Err(format!(
@@ -48,8 +49,9 @@ impl Rules {
 
 impl Filter for Rules {
     fn judge(&mut self, message: &FilterView<'_>) -> Verdict {
+        let channel = message.channel.normalized();
         let fits = |rule: &&Rule| {
-            (rule.channel == ALL || rule.channel == message.channel.as_str())
+            (rule.channel == ALL || rule.channel == channel.as_str())
                 && contains(message.payload, rule.contains.as_bytes())
         };
         self.0.iter().find(fits).map_or(Verdict::LocalAndRemote, |rule| rule.verdict)

@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 
-use peerchannel::{History, Incoming, Mesh, Subscription};
+use peerchannel::{ChannelName, History, Incoming, Mesh, Subscription};
 
 /// The name that stands for all channels.
 pub(super) const ALL: &str = "*";
@@ -49,7 +49,7 @@ impl Inbox {
             let has = |channel: &str| {
                 self.chosen.has(channel) && !self.begun.iter().any(|(other, _)| other == channel)
             };
-            if begun || channel_of(&incoming).is_none_or(has) {
+            if begun || channel_of(&incoming).is_none_or(|channel| has(channel.as_str())) {
                 return Some(incoming);
             }
         }
@@ -79,7 +79,7 @@ impl Inbox {
     }
 
     pub(super) fn subscribe(&mut self, channel: &str) -> Result<(), String> {
-        self.chosen.subscribe(channel)
+        self.chosen.subscribe(&normalized(channel))
     }
 
     /// Takes no new messages.
@@ -92,6 +92,7 @@ impl Inbox {
     pub(super) async fn begin(&mut self, mesh: &Mesh, channel: &str, history: History) -> Result<(), String> {
         let subscription = in_mode(mesh.channel(channel).subscribe(), self.lossless).history(history);
         let subscription = subscription.await.map_err(|error| error.to_string())?;
+        let channel = &*normalized(channel);
         self.chosen.subscribe(channel)?;
         self.begun.retain(|(other, _)| other != channel);
         self.begun.push((channel.to_owned(), subscription));
@@ -99,6 +100,7 @@ impl Inbox {
     }
 
     pub(super) fn unsubscribe(&mut self, channel: &str) -> Result<(), String> {
+        let channel = &*normalized(channel);
         self.chosen.unsubscribe(channel)?;
         self.begun.retain(|(other, _)| channel != ALL && other != channel);
         Ok(())
@@ -160,15 +162,20 @@ fn add(channels: &mut BTreeSet<String>, channel: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// The one spelling under which a channel is remembered.
+pub(super) fn normalized(channel: &str) -> String {
+    ChannelName::new(channel).map_or_else(|_| channel.to_owned(), |name| name.normalized().to_string())
+}
+
 fn in_mode(subscription: Subscription, lossless: bool) -> Subscription {
     if lossless { subscription.lossless() } else { subscription }
 }
 
-fn channel_of(incoming: &Incoming) -> Option<&str> {
+fn channel_of(incoming: &Incoming) -> Option<ChannelName> {
     match incoming {
-        Incoming::Message(message) => Some(message.channel.as_str()),
-        Incoming::Gap(gap) => Some(gap.channel.as_str()),
-        Incoming::Incomplete(report) => report.channel.as_ref().map(|channel| channel.as_str()),
+        Incoming::Message(message) => Some(message.channel.normalized()),
+        Incoming::Gap(gap) => Some(gap.channel.normalized()),
+        Incoming::Incomplete(report) => report.channel.as_ref().map(ChannelName::normalized),
         _ => None,
     }
 }

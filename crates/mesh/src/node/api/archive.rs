@@ -51,6 +51,12 @@ impl Node {
         self.links.flooding().any(|link| link.peer == node && link.status.is_custodian())
     }
 
+    /// Whether a neighbor is of release 0.1.0, which serves no replay.
+    #[must_use]
+    pub fn has_legacy_neighbor(&self) -> bool {
+        self.links.flooding().any(|link| !link.features.contains(peerchannel_wire::Features::CUSTODY))
+    }
+
     /// Whether a filter or a ban applies to a stream.
     #[must_use]
     pub fn is_filtered(&self, stream: &StreamId) -> bool {
