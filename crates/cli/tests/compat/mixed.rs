@@ -69,7 +69,7 @@ fn nodes_exchange_messages(first: Build, second: Build) {
 fn one_shot_publishers_reach_a_subscriber(publisher: Build, subscriber: Build) {
     // `subscribe` does not print its address, so the two meet through a directory.
     let (directory, resolver) = subscriber.directory("");
-    let mut reader = Proc::start("reader", subscriber.open("subscribe m --channel c --json", &resolver));
+    let reader = Proc::start("reader", subscriber.open("subscribe m --channel c --json", &resolver));
     wait_for_registrations(&directory, 1);
     for (name, option) in [("ann", ""), ("bob", "--delivered"), ("cy", "")] {
         let publish = publisher.open(&format!("publish m --channel c --name {name} {option}"), &resolver);
@@ -78,6 +78,7 @@ fn one_shot_publishers_reach_a_subscriber(publisher: Build, subscriber: Build) {
     }
     #[cfg(unix)]
     {
+        let mut reader = reader;
         reader.terminate();
         assert_exits_cleanly(&mut reader);
     }

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::common::{self, ONLINE, Place, Proc, complete, timing};
+#[cfg(unix)]
+use crate::common;
+use crate::common::{ONLINE, Place, Proc, complete, timing};
 
 /// A dead neighbor is noticed within this time.
 const NOTICED: Duration = Duration::from_secs(10);

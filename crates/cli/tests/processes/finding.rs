@@ -15,7 +15,9 @@ use dns_server::{DnsServer, a, srv};
 use mainline::Testnet;
 use serde_json::json;
 
-use crate::common::{self, ONLINE, Place, Proc, peerchannel, run, timing};
+#[cfg(unix)]
+use crate::common;
+use crate::common::{ONLINE, Place, Proc, peerchannel, run, timing};
 
 /// How long six nodes may take from their start until each heard each of the others.
 const HEARD: Duration = Duration::from_secs(10);

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::common::relay::Relay;
-use crate::common::{ONLINE, Place, Proc, complete, timing};
-use serde_json::{Value, json};
+use crate::common::{ONLINE, Place, Proc, timing};
+use serde_json::json;
 
 /// Two halves are one mesh again this soon after the network is.
 const MERGED: Duration = Duration::from_secs(30);
@@ -17,6 +17,7 @@ const MERGED: Duration = Duration::from_secs(30);
 const KNOWN_FAILED: Duration = Duration::from_secs(15);
 
 /// A node that was stopped is back this soon.
+#[cfg(unix)]
 const BACK: Duration = Duration::from_secs(5);
 
 /// Messages for which nobody has room any more, or that nobody will ever send again, are
@@ -187,7 +188,7 @@ fn a_process_that_was_stopped_until_it_was_reported_failed_catches_up() {
         addresses.push(node.addr());
         nodes.push(node);
     }
-    complete(&mut nodes);
+    crate::common::complete(&mut nodes);
     let ids: Vec<String> = nodes.iter().map(Proc::id).collect();
     let everybody: BTreeSet<String> = ids.iter().cloned().collect();
     wait_alive(&mut nodes, &everybody, ONLINE, "five processes know each other");
@@ -242,7 +243,7 @@ fn a_process_that_was_stopped_until_it_was_reported_failed_catches_up() {
     wait_alive(&mut nodes, &everybody, BACK, "all know that it is back");
     for node in &nodes {
         streams(node);
-        let texts: Vec<Value> = node.all("gap");
+        let texts: Vec<serde_json::Value> = node.all("gap");
         assert!(texts.is_empty(), "nothing was dropped meanwhile: {texts:?}");
     }
 }

@@ -112,6 +112,8 @@ fn resolvers_that_are_down_slow_lying_or_empty_stop_no_mesh_and_never_spin() {
     }
     #[cfg(unix)]
     stopped.signal("STOP");
+    #[cfg(not(unix))]
+    drop(stopped);
     let marks: Vec<usize> = nodes.iter().map(Proc::mark).collect();
     let before: Vec<Option<Duration>> = nodes.iter().map(Proc::cpu).collect();
     let (dials, started) = (dead.attempts(), Instant::now());

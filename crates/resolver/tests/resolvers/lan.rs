@@ -1,4 +1,5 @@
 //! Nodes find each other by mDNS, on loopback and across two network namespaces.
+#![cfg(target_os = "linux")]
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -40,7 +41,6 @@ async fn resolve_until(
 }
 
 /// Says that a test cannot run here, also to `cargo xtask test`.
-#[cfg(target_os = "linux")]
 fn skip(test: &str, reason: &str) {
     println!("SKIPPED {test}: {reason}");
     let Some(file) = std::env::var_os("PEERCHANNEL_SKIPS") else { return };
@@ -49,7 +49,6 @@ fn skip(test: &str, reason: &str) {
 }
 
 /// Sends a datagram to a group on loopback and receives it.
-#[cfg(target_os = "linux")]
 fn multicast_on_loopback() -> std::io::Result<()> {
     use std::net::Ipv4Addr;
     let group = Ipv4Addr::new(239, 255, 77, 1);
@@ -63,7 +62,6 @@ fn multicast_on_loopback() -> std::io::Result<()> {
     receiver.recv(&mut [0; 16]).map(drop)
 }
 
-#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_on_loopback_find_each_other_and_a_goodbye_is_heard() {
     let (ann, bob) = (on("lo"), on("lo"));
@@ -92,7 +90,6 @@ async fn nodes_on_loopback_find_each_other_and_a_goodbye_is_heard() {
 }
 
 /// Two hosts with a cable between them: network namespaces with a veth pair.
-#[cfg(target_os = "linux")]
 mod two_hosts {
     use std::io::{BufRead as _, BufReader};
     use std::process::{Child, Command, Output};
