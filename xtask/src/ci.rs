@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::process::{self, cargo, is_there};
-use crate::{codegen, test, tidy};
+use crate::{codegen, cross, test, tidy};
 
 /// A step and how it is done.
 type Step = (&'static str, fn() -> Result<(), String>);
@@ -38,6 +38,7 @@ const STEPS: &[Step] = &[
         process::run(command.env("RUSTDOCFLAGS", "--deny warnings"))
     }),
     ("deny", deny),
+    ("cross", cross::run_if_installed),
     ("test", || test::run(&[])),
 ];
 

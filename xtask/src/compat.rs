@@ -7,9 +7,9 @@ mod api;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, fs, io};
+use std::{env, fs};
 
-use crate::process::{self, cargo_here};
+use crate::process::{self, at, cargo_here};
 use crate::root;
 
 /// The released commit that the working tree must stay compatible with.
@@ -113,11 +113,6 @@ impl Release {
         fs::remove_dir_all(&build).map_err(at(&build))?;
         Ok(binary)
     }
-}
-
-/// Prefixes an I/O error with the path it concerns.
-fn at(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("{}: {error}", path.display())
 }
 
 #[cfg(test)]

@@ -5,9 +5,12 @@
 
 mod baseline;
 mod bench;
+#[cfg(test)]
+mod checkout;
 mod ci;
 mod codegen;
 mod compat;
+mod cross;
 mod fuzz;
 mod netlab;
 mod nextest;
@@ -29,7 +32,8 @@ usage: cargo xtask COMMAND
                                  ends with what was skipped and why. --timings adds a table of
                                  stated against measured times and fails where one is exceeded
   ci                             everything .ci/run does: fmt, tidy, codegen --check, clippy, test,
-                                 docs, and deny where cargo-deny is installed
+                                 docs, and deny and cross where their tools are installed
+  cross [--target-dir DIR]       clippy for Windows and macOS, tests included; compiles no C
   tidy                           the rules no compiler checks: crate edges, file heads and sizes,
                                  forbidden words, links between the docs
   codegen [--check]              compile proto/ into crates/wire/src/generated (or only compare)
@@ -56,12 +60,16 @@ usage: cargo xtask COMMAND
                                  NATs, firewalls and lossy links in network namespaces; prints a table.
                                  Needs Linux, root, iproute2 and nftables
   package [--verify]             pack every crate that is published (and build it from the package)
+  package --install [--target-dir DIR]
+                                 pack, install the command from the packages and from git into a
+                                 temporary folder, and run `peerchannel demo` with each
 ";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let outcome = match words.as_slice() {
+        _ if std::env::var_os(cross::STAND_IN).is_some() => cross::stand_in(&words),
         ["codegen"] => codegen::run(codegen::Mode::Write),
         ["codegen", "--accept-breaking"] => codegen::run(codegen::Mode::WriteWithBaseline),
         ["codegen", "--check"] => codegen::run(codegen::Mode::Check),
@@ -71,6 +79,7 @@ fn main() -> ExitCode {
         ["netlab", rest @ ..] => netlab::run(rest),
         ["ci"] => ci::run(),
         ["compat", rest @ ..] => compat::run(rest),
+        ["cross", rest @ ..] => cross::run(rest),
         ["fuzz", rest @ ..] => fuzz::run(rest),
         ["sim", rest @ ..] => {
             return sim::run(rest).unwrap_or_else(|message| {
@@ -78,8 +87,7 @@ fn main() -> ExitCode {
                 ExitCode::FAILURE
             });
         }
-        ["package"] => package::run(package::Depth::Pack),
-        ["package", "--verify"] => package::run(package::Depth::Build),
+        ["package", rest @ ..] => package::run(rest),
         [] | ["help" | "--help" | "-h"] => {
             print!("{USAGE}");
             return ExitCode::SUCCESS;

@@ -3,20 +3,40 @@
 //! The crates depend on each other and none is published yet, so cargo packs them in one go:
 //! it resolves the siblings from the packages it has just made.
 
+mod install;
+
+use std::path::{self, Path};
+
 use serde_json::Value;
 
-use crate::process::{self, cargo};
+use self::install::Packed;
+use crate::process::{self, at, cargo};
 
 /// How far to go.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Depth {
+enum Depth {
     /// Make the packages and resolve them.
     Pack,
     /// Also build each from its package alone.
     Build,
+    /// Also install the command and run its demo.
+    Install,
 }
 
-pub(crate) fn run(depth: Depth) -> Result<(), String> {
+pub(crate) fn run(args: &[&str]) -> Result<(), String> {
+    let (depth, target_dir) = match args {
+        [] => (Depth::Pack, process::target_dir()?),
+        ["--verify"] => (Depth::Build, process::target_dir()?),
+        ["--install"] => (Depth::Install, process::target_dir()?),
+        ["--install", "--target-dir", dir] => {
+            (Depth::Install, path::absolute(dir).map_err(at(Path::new(dir)))?)
+        }
+        _ => {
+            return Err(format!(
+                "package: unknown arguments {args:?}: use --verify or --install [--target-dir DIR]"
+            ));
+        }
+    };
     let metadata = process::metadata()?;
     let empty = Vec::new();
     let packages = metadata["packages"].as_array().unwrap_or(&empty);
@@ -31,7 +51,16 @@ pub(crate) fn run(depth: Depth) -> Result<(), String> {
         .collect();
     let args = arguments(&unpublished, depth);
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    process::run(&mut cargo(&args))
+    process::run(cargo(&args).arg("--target-dir").arg(&target_dir))?;
+    if depth != Depth::Install {
+        return Ok(());
+    }
+    let packed: Vec<Packed<'_>> = packages
+        .iter()
+        .filter(|p| is_published(p))
+        .filter_map(|p| Some(Packed { name: p["name"].as_str()?, version: p["version"].as_str()? }))
+        .collect();
+    install::check(&packed, &target_dir)
 }
 
 /// `publish = false` is an empty list of registries.
@@ -54,7 +83,7 @@ fn arguments(unpublished: &[String], depth: Depth) -> Vec<String> {
     for name in unpublished {
         args.extend(["--exclude".to_owned(), name.clone()]);
     }
-    if depth == Depth::Pack {
+    if depth != Depth::Build {
         args.push("--no-verify".to_owned());
     }
     args

@@ -1,6 +1,7 @@
 //! Starting other tools, cargo above all.
 
 use std::ffi::OsString;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -18,6 +19,16 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
 /// The cargo that started us, in the folder it was started in.
 pub(crate) fn cargo_here(args: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo")));
+    command.args(args);
+    command
+}
+
+/// Git for a scratch repository. A hook that started us exports the location of the real one.
+pub(crate) fn git(args: &[&str]) -> Command {
+    let mut command = Command::new("git");
+    for variable in ["GIT_DIR", "GIT_COMMON_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"] {
+        command.env_remove(variable);
+    }
     command.args(args);
     command
 }
@@ -68,6 +79,11 @@ pub(crate) fn target_dir() -> Result<PathBuf, String> {
 pub(crate) fn is_there(program: &str, argument: &str) -> bool {
     let quiet = Command::new(program).arg(argument).stdout(Stdio::null()).stderr(Stdio::null()).status();
     quiet.is_ok_and(|status| status.success())
+}
+
+/// Prefixes an I/O error with the path it concerns.
+pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
 }
 
 #[cfg(test)]

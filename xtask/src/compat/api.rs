@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::{Release, at};
+use super::Release;
 use crate::package::is_published;
-use crate::process::{self, cargo, cargo_here};
+use crate::process::{self, at, cargo, cargo_here};
 use crate::root;
 
 /// The flags that `cargo-semver-checks` passes when it runs rustdoc itself.

@@ -1,0 +1,141 @@
+//! Lints the workspace, tests included, for Windows and macOS from any host.
+//!
+//! Clippy links nothing, so it needs only each target's standard library. Build scripts still run,
+//! and some compile C. They get this program as their compiler and archiver ([`stand_in`]), so
+//! their C code is not checked. Nothing is run for the other platforms.
+
+use std::path::{self, Path, PathBuf};
+use std::process::Command;
+use std::{env, fs, iter};
+
+use crate::process::{self, at};
+use crate::root;
+
+const TARGETS: [&str; 2] = ["x86_64-pc-windows-msvc", "aarch64-apple-darwin"];
+
+/// Names the folder of a toolchain to use instead of the active one.
+const TOOLCHAIN: &str = "PEERCHANNEL_CROSS_TOOLCHAIN";
+
+/// Set for build scripts, which then start this program in place of a C tool.
+pub(crate) const STAND_IN: &str = "PEERCHANNEL_CROSS_STAND_IN";
+
+pub(crate) fn run(args: &[&str]) -> Result<(), String> {
+    let target_dir = match args {
+        [] => process::target_dir()?,
+        ["--target-dir", dir] => path::absolute(dir).map_err(at(Path::new(dir)))?,
+        _ => return Err(format!("cross: unknown arguments {args:?}: the only option is --target-dir DIR")),
+    };
+    let toolchain = Toolchain::from_env()?;
+    let missing = toolchain.missing_targets()?;
+    if !missing.is_empty() {
+        return Err(advice(&missing));
+    }
+    let this = env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
+    let mut clippy = toolchain.clippy()?;
+    clippy.args(["--workspace", "--all-targets", "--locked", "--keep-going", "--target-dir"]).arg(target_dir);
+    // One run for all targets builds the macros and build scripts once.
+    for target in TARGETS {
+        clippy.args(["--target", target]);
+        for tool in ["CC", "CC_MASM_ASM", "AR"] {
+            clippy.env(format!("{tool}_{target}"), &this);
+        }
+    }
+    process::run(clippy.env(STAND_IN, "1").args(["--", "--deny", "warnings"]))
+}
+
+/// Like [`run`], but a missing standard library is only reported.
+pub(crate) fn run_if_installed() -> Result<(), String> {
+    let missing = Toolchain::from_env()?.missing_targets()?;
+    if missing.is_empty() {
+        return run(&[]);
+    }
+    eprintln!("Windows and macOS are not checked: {}", advice(&missing));
+    Ok(())
+}
+
+/// Acts as a C compiler, assembler or archiver that does no work.
+///
+/// For MSVC the `cc` crate copies the library named by `-out:`, so that file must exist.
+pub(crate) fn stand_in(args: &[&str]) -> Result<(), String> {
+    match args.iter().find_map(|arg| arg.strip_prefix("-out:")) {
+        Some(library) => fs::write(library, "!<arch>\n").map_err(at(Path::new(library))),
+        None => Ok(()),
+    }
+}
+
+fn advice(missing: &[&str]) -> String {
+    let packages: Vec<String> = TARGETS.iter().map(|target| format!("rust-std-{target}")).collect();
+    format!(
+        "no standard library for {}. Run\n  rustup target add {}\nor, without rustup,\n  \
+         micromamba create -p DIR -c conda-forge rust {}\nand set {TOOLCHAIN}=DIR",
+        missing.join(" and "),
+        missing.join(" "),
+        packages.join(" "),
+    )
+}
+
+enum Toolchain {
+    /// The one that started this program.
+    Active,
+    /// The one whose programs are in this folder.
+    In(PathBuf),
+}
+
+impl Toolchain {
+    fn from_env() -> Result<Self, String> {
+        let Some(dir) = env::var_os(TOOLCHAIN).filter(|dir| !dir.is_empty()) else { return Ok(Self::Active) };
+        let bin = Path::new(&dir).join("bin");
+        bin.canonicalize().map(Self::In).map_err(|e| format!("{TOOLCHAIN}: {}: {e}", bin.display()))
+    }
+
+    fn missing_targets(&self) -> Result<Vec<&'static str>, String> {
+        let rustc = match self {
+            Self::Active => env::var_os("RUSTC").map_or_else(|| "rustc".into(), PathBuf::from),
+            Self::In(bin) => bin.join("rustc"),
+        };
+        let output = Command::new(&rustc).args(["--print", "sysroot"]).output().map_err(at(&rustc))?;
+        if !output.status.success() {
+            return Err(format!("`{} --print sysroot` ended with {}", rustc.display(), output.status));
+        }
+        let libraries = Path::new(String::from_utf8_lossy(&output.stdout).trim_end()).join("lib/rustlib");
+        Ok(TARGETS.into_iter().filter(|target| !libraries.join(target).join("lib").is_dir()).collect())
+    }
+
+    fn clippy(&self) -> Result<Command, String> {
+        let Self::In(bin) = self else { return Ok(process::cargo(&["clippy"])) };
+        // The toolchain may bring its own linker for build scripts.
+        let inherited = env::var_os("PATH").unwrap_or_default();
+        let path = env::join_paths(iter::once(bin.clone()).chain(env::split_paths(&inherited)))
+            .map_err(|e| format!("{TOOLCHAIN}: {e}"))?;
+        // `cargo clippy` could find rustup's proxy first.
+        let mut command = Command::new(bin.join("cargo-clippy"));
+        command.arg("clippy").current_dir(root());
+        command.env("PATH", path).env("CARGO", bin.join("cargo")).env("RUSTC", bin.join("rustc"));
+        Ok(command)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stand_in_creates_only_the_msvc_library() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name| dir.path().join(name).display().to_string();
+        stand_in(&["-o", &path("a.o"), "-c", "a.c"]).unwrap();
+        stand_in(&[&format!("-out:{}", path("liba.a")), "-nologo", &path("a.o")]).unwrap();
+        let names: Vec<_> = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(names, ["liba.a"]);
+    }
+
+    #[test]
+    fn the_advice_adds_only_missing_targets() {
+        assert!(advice(&TARGETS[1..]).contains("\n  rustup target add aarch64-apple-darwin\n"));
+    }
+
+    #[test]
+    fn unknown_arguments_are_rejected() {
+        assert!(run(&["--release"]).unwrap_err().contains("--release"));
+    }
+}

@@ -1,0 +1,132 @@
+//! Installs the command outside the checkout, as users do, and runs its demo.
+//!
+//! It is installed twice: from the output of `cargo package`, and with `cargo install --git`.
+//! Both are debug builds in one target folder, so they share the compiled dependencies.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+use crate::process::{self, at, cargo_here};
+use crate::root;
+
+const CLI: &str = "peerchannel-cli";
+
+/// A package that `cargo package` wrote.
+pub(super) struct Packed<'a> {
+    pub(super) name: &'a str,
+    pub(super) version: &'a str,
+}
+
+impl Packed<'_> {
+    fn folder(&self) -> String {
+        format!("{}-{}", self.name, self.version)
+    }
+}
+
+pub(super) fn check(packages: &[Packed<'_>], target_dir: &Path) -> Result<(), String> {
+    // Packed files have a fixed modification time. Under a reused path, cargo would miss changes.
+    let scratch = tempfile::tempdir().map_err(|e| format!("cannot create a temporary folder: {e}"))?;
+    let scratch = scratch.path();
+
+    let mut install = cargo_here(&["install", "--path"]);
+    install.arg(unpack(packages, target_dir, scratch)?);
+    install_and_run_demo(install, &scratch.join("from-package"), target_dir)?;
+
+    let url = commit_working_tree(&scratch.join("repository"))?;
+    install_and_run_demo(
+        cargo_here(&["install", "--git", &url, CLI]),
+        &scratch.join("from-git"),
+        target_dir,
+    )?;
+
+    println!("package: the demo passed, installed from the packages and from git");
+    Ok(())
+}
+
+fn install_and_run_demo(mut install: Command, prefix: &Path, target_dir: &Path) -> Result<(), String> {
+    fs::create_dir(prefix).map_err(at(prefix))?;
+    install.args(["--debug", "--locked", "--root"]).arg(prefix).arg("--target-dir").arg(target_dir);
+    process::run(install.current_dir(prefix).env("CARGO_INCREMENTAL", "0"))?;
+    let program = prefix.join("bin").join(format!("peerchannel{}", env::consts::EXE_SUFFIX));
+    process::run(Command::new(program).arg("demo").current_dir(prefix))
+}
+
+/// Unpacks the packages side by side and returns the command's folder.
+fn unpack(packages: &[Packed<'_>], target_dir: &Path, into: &Path) -> Result<PathBuf, String> {
+    for package in packages {
+        let archive = target_dir.join("package").join(format!("{}.crate", package.folder()));
+        process::run(Command::new("tar").arg("-xzf").arg(archive).current_dir(into))?;
+    }
+    let cli = packages.iter().find(|package| package.name == CLI).ok_or(format!("{CLI} is not packed"))?;
+    let cli = into.join(cli.folder());
+    let read = |path: &Path| fs::read_to_string(path).map_err(at(path));
+    let path = cli.join("Cargo.toml");
+    let manifest = read(&path)?
+        + &patches(packages, &read(&cli.join("Cargo.lock"))?)
+        + &dev_profile(&read(&root().join("Cargo.toml"))?);
+    fs::write(&path, manifest).map_err(at(&path))?;
+    // Records the patches in the lock file and keeps all other versions.
+    process::run(cargo_here(&["update", "--workspace"]).current_dir(&cli))?;
+    Ok(cli)
+}
+
+/// The table that takes the command's sibling crates from their packages instead of the registry.
+fn patches(packages: &[Packed<'_>], lock: &str) -> String {
+    let mut table = String::from("\n[patch.crates-io]\n");
+    for package in packages {
+        if package.name != CLI && lock.contains(&format!("name = \"{}\"", package.name)) {
+            table += &format!("{} = {{ path = \"../{}\" }}\n", package.name, package.folder());
+        }
+    }
+    table
+}
+
+/// The workspace's `profile.dev` tables, which packages lack. Without them the two builds would
+/// share nothing, and the demo would wait for unoptimized cryptography.
+fn dev_profile(manifest: &str) -> String {
+    let mut tables = String::new();
+    let mut inside = false;
+    for line in manifest.lines() {
+        if line.starts_with('[') {
+            inside = line.starts_with("[profile.dev");
+        }
+        if inside {
+            tables.extend([line, "\n"]);
+        }
+    }
+    tables
+}
+
+/// Commits the working tree to a new repository, so that uncommitted changes are checked too.
+/// Returns its URL.
+fn commit_working_tree(repository: &Path) -> Result<String, String> {
+    process::run(process::git(&["init", "--quiet", "--bare"]).arg(repository))?;
+    let identity = ["-c", "user.name=xtask", "-c", "user.email=xtask@localhost"];
+    let commit = ["commit", "--quiet", "--no-verify", "--no-gpg-sign", "--message", "Working tree"];
+    for args in [&["add", "--all"][..], &commit] {
+        let mut git = process::git(&identity);
+        git.arg("--git-dir").arg(repository).args(["--work-tree", "."]).args(args);
+        process::run(git.current_dir(root()))?;
+    }
+    let path = repository.to_string_lossy().replace('\\', "/");
+    Ok(format!("file:///{}", path.trim_start_matches('/')))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_dependencies_of_the_command_are_patched() {
+        let packages = [CLI, "a", "a-b"].map(|name| Packed { name, version: "0.1.0" });
+        let lock = "name = \"peerchannel-cli\"\nname = \"a-b\"\n";
+        assert_eq!(patches(&packages, lock), "\n[patch.crates-io]\na-b = { path = \"../a-b-0.1.0\" }\n");
+    }
+
+    #[test]
+    fn only_the_dev_profile_is_copied() {
+        let manifest = "[profile.dev]\na = 1\n[profile.release]\nb = 2\n[profile.dev.package.c]\nd = 3";
+        assert_eq!(dev_profile(manifest), "[profile.dev]\na = 1\n[profile.dev.package.c]\nd = 3\n");
+    }
+}
