@@ -6,7 +6,9 @@
 //! that somebody copied is worth nothing to another node. docs/protocol.md section 2.6.
 
 mod authorities;
+mod chain;
 mod crl;
+mod encrypted;
 mod file;
 mod hierarchy;
 mod holder;
@@ -23,6 +25,7 @@ use thiserror::Error;
 pub use authorities::Authorities;
 pub use crl::Revocations;
 pub use file::X509File;
+pub(crate) use file::is_der;
 pub use holder::CertificateHolder;
 pub use shared::Certification;
 pub use store::{TrustStore, TrustUpdate};
@@ -142,12 +145,17 @@ impl From<webpki::Error> for CertificateFault {
     }
 }
 
+/// The two halves of a command that issues a certificate for an existing key, with the extension between them.
+const REQUEST: &str = "openssl req -new -key KEY -subj /CN=NAME -addext";
+const SIGN: &str =
+    "openssl x509 -req -copy_extensions copy -CA CA_CERT -CAkey CA_KEY -days 365 -out NEW_CERT";
+
 /// Why files with certificates, keys or revocation lists cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CertificateError {
     /// A file that should hold certificates holds none.
-    #[error("there is no certificate in it: it must hold one or more in PEM (`-----BEGIN CERTIFICATE-----`)")]
+    #[error("there is no certificate in it: it must hold one or more in PEM, DER or PKCS#12")]
     NoCertificate,
     /// A certificate that was given as that of an authority is of somebody else, who is named.
     #[error("the certificate of {0} is not that of an authority: give the one that issued it")]
@@ -156,9 +164,7 @@ pub enum CertificateError {
     #[error("it is damaged: {0}")]
     Damaged(String),
     /// There is no private key, or of a kind that is not known.
-    #[error(
-        "there is no private key in it that can be used: it must hold one in PEM, without a password ({0})"
-    )]
+    #[error("there is no private key in it that can be used: it must hold one in PEM, DER or PKCS#12 ({0})")]
     Key(String),
     /// Certificate and key do not belong together.
     #[error("the private key is not that of the certificate: check that the two files belong together")]
@@ -201,4 +207,52 @@ pub enum CertificateError {
     /// A CRL is in a certificate or key file, where it would have no effect.
     #[error("it contains a CRL, which has no effect here: move that to a CRL file")]
     CrlMisplaced,
+    /// A key or PKCS#12 file is encrypted, and no passphrase was given.
+    #[error("it is encrypted and needs a passphrase: name a file that holds it with --key-password-file")]
+    PassphraseMissing,
+    /// The passphrase does not decrypt a key or PKCS#12 file.
+    #[error("the passphrase in --key-password-file is wrong for it")]
+    PassphraseWrong,
+    /// A key is encrypted with anything but PBES2 (RFC 8018), such as OpenSSL's traditional PEM encryption.
+    #[error(
+        "the key's encryption is outdated or unknown: convert it with \
+         `openssl pkcs8 -topk8 -v2 aes256 -in KEY -out NEW_KEY`"
+    )]
+    KeyEncryption,
+    /// A PKCS#12 file is damaged, or uses an unsupported encoding or algorithm.
+    #[error(
+        "the PKCS#12 file is damaged or unsupported ({0}): export it again, or convert it with \
+         `openssl pkcs12 -legacy -in FILE -out NEW_FILE`"
+    )]
+    Pkcs12(String),
+    /// The key's certificate is X.509 version 1, which `openssl x509 -req` writes if given no extensions.
+    #[error(
+        "the certificate is X.509 version 1, and version 3 is required: have its authority issue it again with \
+         an extension, as in `{REQUEST} extendedKeyUsage=clientAuth,serverAuth | {SIGN}`"
+    )]
+    Version1,
+    /// The key's certificate restricts its usages, and omits one that members require.
+    #[error(
+        "the certificate lacks the usage {usage}, so members would refuse it: have its authority issue it again, \
+         as in `{REQUEST} {extension}={usage} | {SIGN}`"
+    )]
+    MissingUsage {
+        /// The extension, as OpenSSL names it.
+        extension: &'static str,
+        /// The usage that it omits.
+        usage: &'static str,
+    },
+    /// The key's certificate is that of a CA.
+    #[error(
+        "the certificate is that of an authority (CA:TRUE), so members would refuse it: use one that the \
+         authority issued"
+    )]
+    AuthorityAsMember,
+    /// A CRL is version 1, which `openssl ca -gencrl` writes if it has no CRL number.
+    #[error(
+        "the CRL is version 1, and version 2 is required: add `crlnumber = crlnumber` to the CA's section of its \
+         OpenSSL configuration, then run \
+         `echo 01 > crlnumber && openssl ca -config CONFIG -gencrl -crldays 30 -out NEW_CRL`"
+    )]
+    CrlVersion1,
 }

@@ -7,11 +7,15 @@
 //! secret 9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60
 //! ```
 //!
+//! Ed25519 keys in PKCS#8 and OpenSSH format are read too, but never written.
 //! What changes while a node lives (its epochs) is in a file of its own; see
 //! [`IdentityFile`](crate::IdentityFile).
 
+mod import;
+
 use std::fmt;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use ed25519_dalek::pkcs8::EncodePrivateKey as _;
@@ -22,12 +26,13 @@ use zeroize::Zeroizing;
 
 use crate::durable;
 use crate::exposure::exposed_mode;
+use crate::text::{Text, TextError};
 
 const KIND: &str = "peerchannel identity";
 const VERSION: &str = "1";
 
-/// Longest key file that is read: ten times what is written.
-const KEY_FILE_MAX: usize = 1024;
+/// Longest key file that is read: enough to recognize an RSA key or a certificate chain given by mistake.
+const KEY_FILE_MAX: usize = 32 << 10;
 
 /// Why an identity file could not be used. The files are as they were before.
 #[derive(Debug, Error)]
@@ -57,8 +62,9 @@ pub enum IdentityError {
     },
     /// Other users of the machine can read the secret.
     #[error(
-        "other users of this machine can read the secret in {path} (mode {mode:03o}): run `chmod 600 {path}`",
-        path = path.display()
+        "other users of this machine can read the secret in {} (mode {mode:03o}): run `chmod 600 {}`",
+        path.display(),
+        shell_word(path)
     )]
     ReadableByOthers {
         /// The file.
@@ -113,6 +119,14 @@ pub enum IdentityError {
         /// What the clock shows.
         wall_clock_ms: u64,
     },
+    /// A PKCS#8 or OpenSSH key that is encrypted, public, damaged or not Ed25519.
+    #[error("{} cannot be used as an identity: {why}", path.display())]
+    UnusableKey {
+        /// The file.
+        path: PathBuf,
+        /// The cause and the remedy.
+        why: String,
+    },
 }
 
 /// A node's Ed25519 key pair. The public half is its [`NodeId`].
@@ -136,23 +150,39 @@ impl Identity {
         Self { key: SigningKey::from_bytes(seed) }
     }
 
-    /// The identity in a key file. Does not lock it: a node that runs under the identity
+    /// The identity in a key file, or in an unencrypted Ed25519 key: PKCS#8 (PEM or DER) or, with the
+    /// `key-formats` feature, OpenSSH. Does not lock it: a node that runs under the identity
     /// uses [`IdentityFile::open`](crate::IdentityFile::open).
     ///
     /// # Errors
     /// [`IdentityError::Unreadable`], [`Empty`](IdentityError::Empty),
     /// [`UnknownVersion`](IdentityError::UnknownVersion),
-    /// [`Malformed`](IdentityError::Malformed), and on Unix
+    /// [`Malformed`](IdentityError::Malformed), [`UnusableKey`](IdentityError::UnusableKey), and on Unix
     /// [`ReadableByOthers`](IdentityError::ReadableByOthers) where the permission bits of
     /// group or others allow more than nothing.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, IdentityError> {
         let path = path.as_ref();
-        let text = durable::read(path, KEY_FILE_MAX)
-            .map(Zeroizing::new)
-            .map_err(|source| IdentityError::Unreadable { path: path.to_owned(), source })?;
-        check_permissions(path)?;
-        let seed = parse(&text).map_err(|fault| fault.of(path))?;
-        Ok(Self::from_seed(&seed))
+        let unreadable = |source| IdentityError::Unreadable { path: path.to_owned(), source };
+        let file = File::open(path).map_err(unreadable)?;
+        // Growing would leave copies of the secret behind.
+        let mut bytes = Zeroizing::new(Vec::with_capacity(KEY_FILE_MAX + 64));
+        (&file).take(KEY_FILE_MAX as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+        if bytes.len() > KEY_FILE_MAX {
+            return Err(unreadable(TextError::TooLong { limit: KEY_FILE_MAX }.into()));
+        }
+        let text = Text::decode(&bytes);
+        let is_native = text.as_ref().is_ok_and(|text| lines(text.as_str(), KIND).is_ok());
+        let key = if !is_native && let Some(key) = import::key(&bytes) {
+            key.map_err(|unusable| unusable.of(path))?
+        } else {
+            let text = text.map_err(|error| unreadable(error.into()))?;
+            SigningKey::from_bytes(&*parse(text.as_str()).map_err(|fault| fault.of(path))?)
+        };
+        // Last: `chmod` is no remedy for a file that holds no secret.
+        match exposed_mode(&file) {
+            Some(mode) => Err(IdentityError::ReadableByOthers { path: path.to_owned(), mode }),
+            None => Ok(Self { key }),
+        }
     }
 
     /// Writes the identity into a new key file, readable by its owner only, in one step:
@@ -273,11 +303,11 @@ fn parse(text: &str) -> Result<Zeroizing<[u8; 32]>, Fault> {
     }
 }
 
-fn check_permissions(path: &Path) -> Result<(), IdentityError> {
-    match std::fs::File::open(path).ok().as_ref().and_then(exposed_mode) {
-        Some(mode) => Err(IdentityError::ReadableByOthers { path: path.to_owned(), mode }),
-        None => Ok(()),
-    }
+/// A path as one operand of a shell command.
+fn shell_word(path: &Path) -> String {
+    let path = path.to_string_lossy();
+    let path = if path.starts_with('-') { format!("./{path}") } else { path.into_owned() };
+    shlex::try_quote(&path).map_or_else(|_| path.clone(), Into::into)
 }
 
 #[cfg(test)]
@@ -355,7 +385,7 @@ mod tests {
         check(&format!("peerchannel identity 1\nsecret {secret}ff\n"), "line 2");
         check(&format!("peerchannel identity 1\nsecret {}\n", "é".repeat(32)), "line 2");
         check(&format!("peerchannel identity 1\nsecret {secret}\nmore\n"), "line 3");
-        check(&"x".repeat(5000), "cannot read");
+        check(&"x".repeat(KEY_FILE_MAX + 1), "cannot read");
     }
 
     #[cfg(unix)]

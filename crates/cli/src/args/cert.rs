@@ -30,8 +30,11 @@ pub(crate) enum CertCommand {
     Revoke(RevokeArgs),
     /// Print what is in a file with certificates or revocation lists
     Show {
-        /// The file, in PEM
+        /// The file, in PEM, DER or PKCS#12
         file: PathBuf,
+        /// The passphrase of a PKCS#12 file is the first line of this file
+        #[arg(long, value_name = "FILE")]
+        key_password_file: Option<PathBuf>,
     },
 }
 
@@ -67,6 +70,9 @@ pub(crate) struct IssueArgs {
     /// For how many days it is valid
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
     pub(crate) days: u32,
+    /// The passphrase of an encrypted ca.key is the first line of this file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_password_file: Option<PathBuf>,
     /// Replace the certificate and the key of that name that are there
     #[arg(long)]
     pub(crate) force: bool,
@@ -79,4 +85,7 @@ pub(crate) struct RevokeArgs {
     pub(crate) dir: PathBuf,
     /// The name that was given to `cert issue`
     pub(crate) name: String,
+    /// The passphrase of an encrypted ca.key is the first line of this file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_password_file: Option<PathBuf>,
 }

@@ -11,16 +11,17 @@
 
 mod authority;
 mod crl;
+mod reader;
 mod register;
 mod show;
-
-use std::path::Path;
 
 use crate::args::{CaArgs, CertCommand, IssueArgs, RevokeArgs};
 use crate::failure::Failure;
 use crate::output::{say, tell};
+use crate::printable::shell_word;
 
 use self::authority::Authority;
+use self::reader::Reader;
 
 /// Runs one of the commands.
 pub(super) fn run(command: &CertCommand) -> Result<(), Failure> {
@@ -28,7 +29,9 @@ pub(super) fn run(command: &CertCommand) -> Result<(), Failure> {
         CertCommand::Ca(args) => ca(args),
         CertCommand::Issue(args) => issue(args),
         CertCommand::Revoke(args) => revoke(args),
-        CertCommand::Show { file } => show::run(file),
+        CertCommand::Show { file, key_password_file } => {
+            show::run(file, &Reader::new(key_password_file.as_deref())?)
+        }
     }
 }
 
@@ -45,23 +48,23 @@ fn ca(args: &CaArgs) -> Result<(), Failure> {
 }
 
 fn issue(args: &IssueArgs) -> Result<(), Failure> {
-    let authority = Authority::open(&args.dir)?;
+    let authority = Authority::open(&args.dir, &Reader::new(args.key_password_file.as_deref())?)?;
     let issued = authority.issue(&args.name, &args.dns, args.starts, args.days, args.force)?;
     say(&issued.certificate.display().to_string())?;
-    let (paths, text) = (authority.paths(), |path: &Path| path.display().to_string());
+    let paths = authority.paths();
     tell(&format!(
         "give {} the two files, and: --ca {} --cert {} --key {} --crl {}",
         args.name,
-        text(&paths.certificate),
-        text(&issued.certificate),
-        text(&issued.key),
-        text(&paths.revocations),
+        shell_word(&paths.certificate),
+        shell_word(&issued.certificate),
+        shell_word(&issued.key),
+        shell_word(&paths.revocations),
     ));
     Ok(())
 }
 
 fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
-    let authority = Authority::open(&args.dir)?;
+    let authority = Authority::open(&args.dir, &Reader::new(args.key_password_file.as_deref())?)?;
     let count = authority.revoke(&args.name)?;
     let list = &authority.paths().revocations;
     say(&list.display().to_string())?;

@@ -1,6 +1,8 @@
 //! The certificate that the options name.
 
-use peerchannel::CertificateFiles;
+use std::path::Path;
+
+use peerchannel::{CertificateError, CertificateFiles};
 
 use super::warn_if_readable_by_others;
 use crate::args::MeshOptions;
@@ -11,8 +13,9 @@ pub(super) fn files(options: &MeshOptions) -> Result<Option<CertificateFiles>, F
     if !options.has_certificate() {
         return Ok(None);
     }
-    let (Some(ca), Some(cert), Some(key)) = (&options.ca, &options.cert, &options.key) else {
-        let given = [options.ca.is_some(), options.cert.is_some(), options.key.is_some()];
+    let key = options.key.as_ref().or_else(|| options.cert.as_ref().filter(|cert| !lacks_key(cert)));
+    let (Some(ca), Some(cert), Some(key)) = (&options.ca, &options.cert, key) else {
+        let given = [options.ca.is_some(), options.cert.is_some(), key.is_some()];
         let missing = ["--ca FILE", "--cert FILE", "--key FILE"].into_iter().zip(given);
         let missing: Vec<_> = missing.filter(|(_, given)| !given).map(|(option, _)| option).collect();
         return Err(Failure::usage(format!(
@@ -20,9 +23,19 @@ pub(super) fn files(options: &MeshOptions) -> Result<Option<CertificateFiles>, F
             missing.join(" and ")
         )));
     };
-    if let Ok(file) = std::fs::File::open(key) {
-        warn_if_readable_by_others(key, &file);
+    for path in options.key_password_file.iter().chain([key]).filter(|path| path.is_file()) {
+        if let Ok(file) = std::fs::File::open(path) {
+            warn_if_readable_by_others(path, &file);
+        }
     }
     let files = CertificateFiles::new(ca, cert, key);
+    let files = options.key_password_file.iter().fold(files, CertificateFiles::key_password_file);
     Ok(Some(options.crl.iter().fold(files, CertificateFiles::revocations)))
+}
+
+/// Whether a certificate file is known to hold no key. A pipe can be read only once, so it is left alone.
+fn lacks_key(path: &Path) -> bool {
+    path.is_file()
+        && CertificateFiles::read(path)
+            .is_ok_and(|file| matches!(file.require_private_key(), Err(CertificateError::Key(_))))
 }

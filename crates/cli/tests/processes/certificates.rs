@@ -1,6 +1,15 @@
 //! A mesh with certificates that were made by `peerchannel cert`, from the first command to the
 //! expulsion of a member.
 
+#[cfg(unix)]
+mod formats;
+#[cfg(unix)]
+mod identities;
+#[cfg(unix)]
+mod issuing;
+#[cfg(unix)]
+mod workbench;
+
 use std::path::Path;
 use std::time::Duration;
 

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use peerchannel_security::{NetworkRates, NetworkShares};
+use peerchannel_security::{NetworkRates, NetworkShares, X509File};
 use peerchannel_transport::Endpoint;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -38,21 +36,32 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub struct TlsIdentity(Arc<ServerConfig>);
 
 impl TlsIdentity {
-    /// Parses a certificate chain and its unencrypted private key.
+    /// Parses a certificate chain in any order, and its unencrypted private key, as [`X509File::parse`] does.
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] with the cause.
     pub fn from_pem(certificates: &[u8], key: &[u8]) -> io::Result<Self> {
-        let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificates).collect();
-        let chain = chain.map_err(|error| invalid(format!("the certificate is not valid PEM: {error}")))?;
-        let key = PrivateKeyDer::from_pem_slice(key)
-            .map_err(|error| invalid(format!("no private key in PEM: {error}")))?;
+        let parse = |bytes| X509File::parse(bytes).map_err(invalid);
+        Self::new(parse(certificates)?.with_key(parse(key)?).map_err(invalid)?)
+    }
+
+    /// Takes a parsed file that has both the certificates and the private key.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::InvalidData`] with the cause.
+    pub fn new(file: X509File) -> io::Result<Self> {
+        let file = file.into_chain().map_err(invalid)?;
+        let chain = file.certificates().map(|der| der.to_vec().into()).collect();
+        let key = file.require_private_key().map_err(invalid)?.clone_key();
         let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
-        config.map(|config| Self(Arc::new(config))).map_err(|error| invalid(error.to_string()))
+        config.map(|config| Self(Arc::new(config))).map_err(invalid)
     }
+}
+
+fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
 impl fmt::Debug for TlsIdentity {

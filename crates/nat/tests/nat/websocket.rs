@@ -27,7 +27,7 @@ fn a_certificate_and_a_key_that_cannot_work_are_rejected_with_the_cause() {
     };
     assert!(error(&certificate, &certificate).contains("no private key"));
     assert!(error(&key, &key).contains("no certificate"));
-    assert!(error(&certificate, &other_key).contains("KeyMismatch"));
+    assert!(error(&certificate, &other_key).contains("not that of the certificate"));
 }
 
 #[tokio::test]

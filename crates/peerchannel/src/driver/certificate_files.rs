@@ -12,6 +12,7 @@ use peerchannel_security::{
 use peerchannel_wire::{Epoch, MemberName, MeshId, NodeId};
 use tokio::sync::watch;
 use tokio::time::sleep;
+use zeroize::Zeroizing;
 
 use crate::dispatch::Registry;
 use crate::platform::blocking;
@@ -31,6 +32,7 @@ pub struct CertificateFiles {
     authorities: PathBuf,
     certificate: PathBuf,
     key: PathBuf,
+    key_password_file: Option<PathBuf>,
     revocations: Vec<PathBuf>,
 }
 
@@ -54,15 +56,24 @@ struct Contents {
 }
 
 impl CertificateFiles {
-    /// The certificates of the mesh's authorities (one or more), this member's certificate (those
-    /// of its issuers may follow), and its private key without a password: all in PEM or DER.
+    /// The certificates of the mesh's authorities (one or more), this member's certificate with any of its
+    /// issuers in any order, and its private key: all in PEM, DER or, with the `key-formats` feature,
+    /// PKCS#12. If one file holds both certificate and key, name it twice.
     pub fn new(
         authorities: impl Into<PathBuf>,
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
     ) -> Self {
         let (authorities, certificate, key) = (authorities.into(), certificate.into(), key.into());
-        Self { authorities, certificate, key, revocations: Vec::new() }
+        Self { authorities, certificate, key, key_password_file: None, revocations: Vec::new() }
+    }
+
+    /// A file whose first line is the passphrase of an encrypted PKCS#8 key and of PKCS#12 files. It is
+    /// reloaded with the others. Decryption needs the `key-formats` feature. Default: none.
+    #[must_use]
+    pub fn key_password_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.key_password_file = Some(path.into());
+        self
     }
 
     /// Revocation lists of the authorities, in PEM or DER. May be given repeatedly. Default: none.
@@ -80,7 +91,20 @@ impl CertificateFiles {
     /// # Errors
     /// [`CertificateFileError`] if the file is unreadable, or any part of it is damaged.
     pub fn read(path: &Path) -> Result<X509File, CertificateFileError> {
-        X509File::parse(&bytes_of(path)?).map_err(unusable(path))
+        decrypt(path, None)
+    }
+
+    /// Reads a certificate chain and its private key as joining does, and
+    /// [orders the chain](X509File::into_chain). Blocks.
+    ///
+    /// # Errors
+    /// [`CertificateFileError`] names the file at fault.
+    pub fn read_chain(
+        certificate: &Path,
+        key: &Path,
+        key_password_file: Option<&Path>,
+    ) -> Result<X509File, CertificateFileError> {
+        read_chain(certificate, key, key_password_file.map(bytes_of).transpose()?.as_ref())
     }
 
     /// Reads them all, to join. Any problem is an error.
@@ -89,8 +113,11 @@ impl CertificateFiles {
         blocking(move || {
             // Before they are read: what is written meanwhile is read again.
             let stamps = files.stamps();
-            let mut store = TrustStore::new(files.authorities.clone(), files.read_authorities()?);
-            let Contents { authorities, errors, foreign, holder } = files.contents(&mut store);
+            let passphrase = files.read_passphrase()?;
+            let configured = files.read_authorities(passphrase.as_ref())?;
+            let mut store = TrustStore::new(files.authorities.clone(), configured);
+            let Contents { authorities, errors, foreign, holder } =
+                files.contents(&mut store, Ok(passphrase));
             let holder = holder?;
             errors.into_iter().next().map_or(Ok(()), Err)?;
             Ok(Loaded { holder, authorities, foreign, stamps, store })
@@ -100,8 +127,13 @@ impl CertificateFiles {
     }
 
     /// Reads the certificate, the key and the CRLs into a store that has the CAs. Blocks.
-    fn contents(&self, store: &mut TrustStore) -> Contents {
-        let holder = self.read_holder().inspect(|holder| store.set_holder(holder));
+    fn contents(
+        &self,
+        store: &mut TrustStore,
+        passphrase: Result<Option<Secret>, CertificateFileError>,
+    ) -> Contents {
+        let holder = passphrase.and_then(|passphrase| self.read_holder(passphrase.as_ref()));
+        let holder = holder.inspect(|holder| store.set_holder(holder));
         let (mut crls, mut errors) = (Vec::new(), Vec::new());
         for path in &self.revocations {
             match bytes_of(path).and_then(|bytes| Revocations::read(&bytes).map_err(unusable(path))) {
@@ -114,16 +146,17 @@ impl CertificateFiles {
         Contents { authorities: update.authorities, errors, foreign: update.deferred, holder }
     }
 
-    fn read_authorities(&self) -> Result<Authorities, CertificateFileError> {
-        Authorities::from_pem(&bytes_of(&self.authorities)?).map_err(unusable(&self.authorities))
+    fn read_passphrase(&self) -> Result<Option<Secret>, CertificateFileError> {
+        self.key_password_file.as_deref().map(bytes_of).transpose()
     }
 
-    fn read_holder(&self) -> Result<CertificateHolder, CertificateFileError> {
-        let (certificate, key) = (bytes_of(&self.certificate)?, bytes_of(&self.key)?);
-        CertificateHolder::from_pem(&certificate, &key).map_err(|error| {
-            let of_key = matches!(error, CertificateError::Key(_) | CertificateError::OtherKey);
-            unusable(if of_key { &self.key } else { &self.certificate })(error)
-        })
+    fn read_authorities(&self, passphrase: Option<&Secret>) -> Result<Authorities, CertificateFileError> {
+        Authorities::new(&decrypt(&self.authorities, passphrase)?).map_err(unusable(&self.authorities))
+    }
+
+    fn read_holder(&self, passphrase: Option<&Secret>) -> Result<CertificateHolder, CertificateFileError> {
+        let chain = read_chain(&self.certificate, &self.key, passphrase)?;
+        chain.check_usage().and_then(|()| CertificateHolder::new(chain)).map_err(unusable(&self.certificate))
     }
 
     /// What tells that a file was written, or can be read only now: times and length of each.
@@ -133,9 +166,12 @@ impl CertificateFiles {
             let metadata = std::fs::metadata(path).ok()?;
             Some((metadata.modified().ok()?, changed(&metadata), metadata.len()))
         };
-        paths.into_iter().chain(&self.revocations).map(stamp).collect()
+        paths.into_iter().chain(&self.key_password_file).chain(&self.revocations).map(stamp).collect()
     }
 }
+
+/// The content of a file that may hold a key or a passphrase.
+type Secret = Zeroizing<Vec<u8>>;
 
 type Stamps = Vec<Option<(SystemTime, (i64, i64), u64)>>;
 
@@ -151,14 +187,36 @@ const fn changed(_metadata: &Metadata) -> (i64, i64) {
     (0, 0)
 }
 
+fn read_chain(
+    certificate: &Path,
+    key: &Path,
+    passphrase: Option<&Secret>,
+) -> Result<X509File, CertificateFileError> {
+    let mut file = decrypt(certificate, passphrase)?;
+    if key != certificate {
+        file = file.with_key(decrypt(key, passphrase)?).map_err(unusable(key))?;
+    }
+    if file.certificates().next().is_some() {
+        file.require_private_key().map_err(unusable(key))?;
+    }
+    file.into_chain().map_err(|error| {
+        let of_key = matches!(error, CertificateError::Key(_) | CertificateError::OtherKey);
+        unusable(if of_key { key } else { certificate })(error)
+    })
+}
+
+fn decrypt(path: &Path, passphrase: Option<&Secret>) -> Result<X509File, CertificateFileError> {
+    X509File::decrypt(&bytes_of(path)?, passphrase.map(|bytes| bytes.as_slice())).map_err(unusable(path))
+}
+
 fn unusable(path: &Path) -> impl FnOnce(CertificateError) -> CertificateFileError {
     let path = path.to_owned();
     |error| CertificateFileError::Unusable { path, error }
 }
 
-fn bytes_of(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, CertificateFileError> {
+fn bytes_of(path: &Path) -> Result<Secret, CertificateFileError> {
     std::fs::read(path)
-        .map(zeroize::Zeroizing::new)
+        .map(Zeroizing::new)
         .map_err(|error| CertificateFileError::Unreadable { path: path.to_owned(), error })
 }
 
@@ -267,8 +325,10 @@ impl Reloader {
     fn reload_blocking(&self) -> Vec<CertificateFileError> {
         let mut store = self.store.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = self.files.stamps();
-        let trusted = self.files.read_authorities().map(|authorities| store.set_authorities(authorities));
-        let Contents { authorities, errors, foreign, holder } = self.files.contents(&mut store);
+        let passphrase = self.files.read_passphrase();
+        let trusted = self.files.read_authorities(passphrase.as_ref().ok().and_then(Option::as_ref));
+        let trusted = trusted.map(|authorities| store.set_authorities(authorities));
+        let Contents { authorities, errors, foreign, holder } = self.files.contents(&mut store, passphrase);
         self.certification.replace_authorities(authorities);
         let shown = holder.and_then(|holder| self.show(holder));
         self.changes.send_modify(|count| *count += 1);

@@ -44,8 +44,15 @@ impl Authorities {
     /// # Errors
     /// [`CertificateError`] if there is none, or one that cannot be an authority.
     pub fn from_pem(certificates: &[u8]) -> Result<Self, CertificateError> {
-        let file = X509File::parse(certificates)?;
-        let revocations = Revocations::from_file(&file)?;
+        Self::new(&X509File::parse(certificates)?)
+    }
+
+    /// Takes a parsed file.
+    ///
+    /// # Errors
+    /// As [`from_pem`](Self::from_pem).
+    pub fn new(file: &X509File) -> Result<Self, CertificateError> {
+        let revocations = Revocations::from_file(file)?;
         let mut roots = Vec::new();
         for (der, certificate) in file.certificates.iter().zip(&revocations.certificates) {
             if !certificate.is_ca {

@@ -9,7 +9,7 @@ use webpki::{BorrowedCertRevocationList, RevocationReason};
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::num_bigint::BigUint;
 use x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
-use x509_parser::prelude::{ASN1Time, CertificateRevocationList, FromDer as _};
+use x509_parser::prelude::{ASN1Time, CertificateRevocationList, FromDer as _, X509Version};
 
 use super::hierarchy::{Certificate, Signed, point_names, serial};
 use super::{CertificateError, X509File};
@@ -79,6 +79,13 @@ struct Scope {
 
 impl Crl {
     fn parse(der: &[u8]) -> Result<Self, CertificateError> {
+        let parsed = CertificateRevocationList::from_der(der);
+        if parsed
+            .as_ref()
+            .is_ok_and(|(_, crl)| crl.version().is_none_or(|version| version == X509Version::V1))
+        {
+            return Err(CertificateError::CrlVersion1);
+        }
         // webpki rejects what cannot be processed, but does not expose number, date and scope.
         let mut entries = BTreeMap::new();
         for entry in &BorrowedCertRevocationList::from_der(der).map_err(|error| rejected(&error))? {
@@ -86,8 +93,8 @@ impl Crl {
             let on_hold = entry.reason_code == Some(RevocationReason::CertificateHold);
             entries.insert(serial(entry.serial_number), if on_hold { Entry::OnHold } else { Entry::Revoked });
         }
-        let (_, crl) = CertificateRevocationList::from_der(der)
-            .map_err(|error| CertificateError::Damaged(format!("malformed CRL ({error})")))?;
+        let (_, crl) =
+            parsed.map_err(|error| CertificateError::Damaged(format!("malformed CRL ({error})")))?;
         let (mut scope, mut authority_key_id) = (None, None);
         for extension in crl.extensions() {
             match extension.parsed_extension() {

@@ -1,4 +1,4 @@
-//! The reader for files with certificates, CRLs and private keys, in PEM (RFC 7468) or DER.
+//! The reader for files with certificates, CRLs and private keys, in PEM (RFC 7468), DER or PKCS#12.
 //!
 //! PEM libraries skip whatever they do not recognize as a block, and a skipped CRL admits revoked
 //! members. This module therefore accounts for every line, and leaves only the decoding of single
@@ -12,7 +12,7 @@ use x509_parser::asn1_rs::Any;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 use zeroize::Zeroizing;
 
-use super::CertificateError;
+use super::{CertificateError, encrypted};
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
@@ -31,21 +31,38 @@ const HOLE: [u8; 8] = [0; 8];
 pub struct X509File {
     pub(super) certificates: Vec<CertificateDer<'static>>,
     pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
-    pub(super) key: Option<Zeroizing<PrivateKeyDer<'static>>>,
+    /// An error if it cannot be decrypted, which matters only to those who need it.
+    pub(super) key: Option<Result<Zeroizing<PrivateKeyDer<'static>>, CertificateError>>,
 }
 
 impl X509File {
     /// Parses concatenated DER objects, or concatenated PEM files in any mix of UTF-8 and UTF-16.
     /// Byte order marks, indentation and explanatory text between blocks are allowed.
+    /// With the `key-formats` feature, so is a PKCS#12 file without a passphrase.
     ///
     /// # Errors
-    /// [`CertificateError::Damaged`] for a truncated, malformed or unknown block, and
-    /// [`CertificateError::Key`] for a file that holds only an encrypted key.
+    /// As [`decrypt`](Self::decrypt).
     pub fn parse(bytes: &[u8]) -> Result<Self, CertificateError> {
-        match bytes {
-            // A SEQUENCE with a long-form length, or a short one that starts with an INTEGER.
-            [0x30, 0x81..=0x84, ..] | [0x30, _, 0x02, ..] => Self::parse_der(bytes),
-            _ => Self::parse_pem(&ascii_text(bytes)?),
+        Self::decrypt(bytes, None)
+    }
+
+    /// Like [`parse`](Self::parse), and decrypts PKCS#12 and PKCS#8 with the `key-formats` feature.
+    /// `passphrase` may be the content of a text file, whose first line is used.
+    ///
+    /// # Errors
+    /// [`CertificateError::Damaged`] for a truncated, malformed or unknown block. A key that cannot be
+    /// decrypted is an error here only if there is no readable certificate beside it.
+    pub fn decrypt(bytes: &[u8], passphrase: Option<&[u8]>) -> Result<Self, CertificateError> {
+        let file = if is_pkcs12(bytes) {
+            encrypted::pkcs12(bytes, passphrase)?
+        } else if is_der(bytes) {
+            Self::parse_der(bytes, passphrase)?
+        } else {
+            Self::parse_pem(&ascii_text(bytes)?, passphrase)?
+        };
+        match file.key {
+            Some(Err(error)) if file.certificates.is_empty() => Err(error),
+            _ => Ok(file),
         }
     }
 
@@ -62,10 +79,26 @@ impl X509File {
     /// The first private key, in DER.
     #[must_use]
     pub fn private_key(&self) -> Option<&[u8]> {
-        self.key.as_ref().map(|key| key.secret_der())
+        self.require_private_key().ok().map(PrivateKeyDer::secret_der)
     }
 
-    fn parse_der(bytes: &[u8]) -> Result<Self, CertificateError> {
+    /// The first private key.
+    ///
+    /// # Errors
+    /// [`CertificateError::Key`] if there is none; otherwise why it cannot be decrypted.
+    pub fn require_private_key(&self) -> Result<&PrivateKeyDer<'static>, CertificateError> {
+        let key = self.key.as_ref().ok_or_else(|| CertificateError::Key("none was found".to_owned()))?;
+        key.as_deref().map_err(Clone::clone)
+    }
+
+    /// Keeps the first usable key.
+    fn add_key(&mut self, key: Result<Zeroizing<PrivateKeyDer<'static>>, CertificateError>) {
+        if !matches!(self.key, Some(Ok(_))) {
+            self.key = Some(key);
+        }
+    }
+
+    fn parse_der(bytes: &[u8], passphrase: Option<&[u8]>) -> Result<Self, CertificateError> {
         let (mut file, mut rest) = (Self::default(), bytes);
         while !rest.trim_ascii().is_empty() {
             let offset = bytes.len() - rest.len();
@@ -80,22 +113,24 @@ impl X509File {
                 file.certificates.push(der.to_vec().into());
             } else if CertificateRevocationList::from_der(der).is_ok() {
                 file.crls.push(der.to_vec().into());
+            } else if is_encrypted_key(der) {
+                file.add_key(encrypted::pkcs8(der, passphrase));
             } else {
                 let key = PrivateKeyDer::try_from(der).map_err(|_| damaged())?;
-                file.key.get_or_insert_with(|| Zeroizing::new(key.clone_key()));
+                file.add_key(Ok(Zeroizing::new(key.clone_key())));
             }
             rest = after;
         }
         Ok(file)
     }
 
-    fn parse_pem(text: &str) -> Result<Self, CertificateError> {
+    fn parse_pem(text: &str, passphrase: Option<&[u8]>) -> Result<Self, CertificateError> {
         let (mut file, mut rest) = (Self::default(), text.trim_start());
-        let mut encrypted = false;
         while !rest.is_empty() {
             let before = &text[..text.len() - rest.len()];
             let damaged = |why: &str| {
-                CertificateError::Damaged(format!("line {}: {why}", before.matches('\n').count() + 1))
+                let line = before.matches('\n').count().max(before.matches('\r').count()) + 1;
+                CertificateError::Damaged(format!("line {line}: {why}"))
             };
             let (line, after) = rest.split_once(['\n', '\r']).unwrap_or((rest, ""));
             let Some((label, _)) = line.strip_prefix(BEGIN).and_then(|line| line.split_once(DASHES)) else {
@@ -111,21 +146,16 @@ impl X509File {
             let after = after.strip_prefix(&end);
             let after =
                 after.ok_or_else(|| damaged(&format!("the line {end} is missing: was it cut off?")))?;
-            if label == "ENCRYPTED PRIVATE KEY" || label.ends_with("KEY") && body.contains(",ENCRYPTED") {
-                encrypted = true;
-            } else {
-                file.add_block(label, body).map_err(|why| damaged(&why))?;
-            }
+            file.add_block(label, body, passphrase).map_err(|why| damaged(&why))?;
             rest = after.trim_start();
-        }
-        if encrypted && file.key.is_none() && file.certificates.is_empty() {
-            return Err(CertificateError::Key("the key is encrypted".to_owned()));
         }
         Ok(file)
     }
 
-    fn add_block(&mut self, label: &str, body: &str) -> Result<(), String> {
-        let block = Zeroizing::new([BEGIN, label, "-----\n", body, "\n-----END ", label, DASHES].concat());
+    fn add_block(&mut self, label: &str, body: &str, passphrase: Option<&[u8]>) -> Result<(), String> {
+        // The decoder does not know the label of encrypted keys.
+        let known = label.strip_prefix("ENCRYPTED ").unwrap_or(label);
+        let block = Zeroizing::new([BEGIN, known, "-----\n", body, "\n-----END ", known, DASHES].concat());
         let block = block.as_bytes();
         let invalid = |_| format!("the {label} block is not valid base64");
         match label {
@@ -133,9 +163,16 @@ impl X509File {
             "X509 CRL" => {
                 self.crls.push(CertificateRevocationListDer::from_pem_slice(block).map_err(invalid)?);
             }
+            // The header of OpenSSL's traditional encryption, which derives its key with one round of MD5.
+            _ if label.ends_with("KEY") && body.contains(",ENCRYPTED") => {
+                self.add_key(Err(CertificateError::KeyEncryption));
+            }
+            "ENCRYPTED PRIVATE KEY" => {
+                let der = PrivateKeyDer::from_pem_slice(block).map_err(invalid)?;
+                self.add_key(encrypted::pkcs8(der.secret_der(), passphrase));
+            }
             "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => {
-                self.key
-                    .get_or_insert(Zeroizing::new(PrivateKeyDer::from_pem_slice(block).map_err(invalid)?));
+                self.add_key(Ok(Zeroizing::new(PrivateKeyDer::from_pem_slice(block).map_err(invalid)?)));
             }
             // Tools write these next to keys. They neither grant nor revoke trust.
             "EC PARAMETERS"
@@ -161,6 +198,25 @@ impl fmt::Debug for X509File {
             .field("crls", &self.crls.len())
             .finish_non_exhaustive()
     }
+}
+
+/// Whether a file starts with a SEQUENCE that text does not resemble: one with a long-form length, or a
+/// short one that starts with an INTEGER or an algorithm identifier.
+pub(crate) const fn is_der(bytes: &[u8]) -> bool {
+    matches!(bytes, [0x30, 0x80..=0x84, ..] | [0x30, _, 0x02, ..] | [0x30, _, 0x30, _, 0x06, ..])
+}
+
+/// Whether a file starts with a SEQUENCE of version 3 and a SEQUENCE (RFC 7292 section 4).
+fn is_pkcs12(bytes: &[u8]) -> bool {
+    let [0x30, length @ 0x80..=0x84, rest @ ..] = bytes else { return false };
+    rest.get(usize::from(length - 0x80)..).is_some_and(|content| content.starts_with(&[0x02, 1, 3, 0x30]))
+}
+
+/// Whether an object holds an algorithm identifier and an OCTET STRING (RFC 5958 section 3).
+fn is_encrypted_key(der: &[u8]) -> bool {
+    Any::from_der(der).is_ok_and(|(_, outer)| {
+        outer.data.starts_with(&[0x30]) && matches!(Any::from_der(outer.data), Ok(([0x04, ..], _)))
+    })
 }
 
 /// Reduces text to ASCII, which is all that PEM uses. Unlike a decoder, this also works where the

@@ -5,14 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use peerchannel_wire::{Delegation, Epoch, MemberCertificate, MemberName, MeshId, NodeId};
-use rustls::sign::{CertifiedKey, SigningKey};
-use rustls::{Error, InconsistentKeys};
+use rustls::sign::SigningKey;
 
 use super::authorities::SCHEMES;
 use super::hierarchy::Certificate;
 use super::subject::Subject;
 use super::{CertificateError, DIRECTORY, X509File};
-use crate::tls::provider;
 
 /// A certificate with its private key: what its holder keeps, to let a node speak for it.
 ///
@@ -25,36 +23,35 @@ pub struct CertificateHolder {
 }
 
 impl CertificateHolder {
-    /// Reads a certificate, perhaps followed by those of its issuers, and its private key: both in
-    /// PEM or DER ([`X509File::parse`]), the key without a password (PKCS#8, PKCS#1 or SEC1).
+    /// Reads a certificate with any of its issuers, in any order, and its unencrypted private key (PKCS#8,
+    /// PKCS#1 or SEC1), each in a form that [`X509File::parse`] accepts.
     ///
     /// # Errors
     /// [`CertificateError`]. Whether the certificate is valid now, and for whom, is for others to
     /// judge.
     pub fn from_pem(certificates: &[u8], key: &[u8]) -> Result<Self, CertificateError> {
-        let X509File { certificates: chain, crls, .. } = X509File::parse(certificates)?;
-        if !crls.is_empty() {
-            return Err(CertificateError::CrlMisplaced);
-        }
-        let certificates = chain.iter().map(|der| Certificate::parse(der)).collect::<Result<_, _>>()?;
-        let subject = Subject::read(chain.first().ok_or(CertificateError::NoCertificate)?)?;
-        let unusable = |error: &dyn fmt::Display| CertificateError::Key(error.to_string());
-        let file = X509File::parse(key).map_err(|error| match error {
+        let certificates = X509File::parse(certificates)?;
+        let key = X509File::parse(key).map_err(|error| match error {
             CertificateError::Damaged(why) => CertificateError::Key(why),
             other => other,
         })?;
-        if !file.crls.is_empty() {
-            return Err(unusable(&CertificateError::CrlMisplaced));
-        }
-        let key = file.key.ok_or_else(|| unusable(&"none was found"))?.clone_key();
-        let key = provider().key_provider.load_private_key(key).map_err(|error| unusable(&error))?;
-        match CertifiedKey::new(chain.clone(), key.clone()).keys_match() {
-            // A provider that cannot compare them: members would refuse the first signature.
-            Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => {}
-            Err(_) => return Err(CertificateError::OtherKey),
-        }
-        let chain = chain.iter().map(|der| Bytes::copy_from_slice(der)).collect();
-        Ok(Self { chain, certificates, key, subject })
+        Self::new(certificates.with_key(key)?)
+    }
+
+    /// Takes a parsed file that has both the certificates and the private key.
+    ///
+    /// # Errors
+    /// As [`from_pem`](Self::from_pem).
+    pub fn new(file: X509File) -> Result<Self, CertificateError> {
+        let file = file.into_chain()?;
+        let certificates: Vec<_> = file.certificates().map(Certificate::parse).collect::<Result<_, _>>()?;
+        let subject = Subject::read(file.certificates.first().ok_or(CertificateError::NoCertificate)?)?;
+        // A root proves nothing to a peer, and a member record has little room.
+        let chain = (file.certificates().zip(&certificates).enumerate())
+            .filter(|(at, (_, certificate))| *at == 0 || !certificate.issued(&certificate.signed))
+            .map(|(_, (der, _))| Bytes::copy_from_slice(der))
+            .collect();
+        Ok(Self { chain, certificates, key: file.signing_key()?, subject })
     }
 
     /// The name that the certificate gives its holder.

@@ -5,15 +5,17 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use peerchannel::{CertificateFileError, CertificateFiles, MemberName};
+use peerchannel::{MemberName, Text};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair,
     KeyUsagePurpose, SanType, SerialNumber,
 };
+use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use zeroize::Zeroizing;
 
 use super::crl::PreviousCrl;
+use super::reader::Reader;
 use super::register::{self, Entry};
 use crate::failure::Failure;
 use crate::new_file::{self, Readers};
@@ -44,8 +46,10 @@ pub(super) struct Authority {
     dir: PathBuf,
     paths: Paths,
     issuer: Issuer<'static, KeyPair>,
+    // Verifiers match a CRL to its CA by this.
+    key_id: KeyIdMethod,
     // One command at a time: of two that write the register at once, one would be forgotten, and
-    // its certificate could not be revoked.
+    // its certificate could not be revoked. Release 0.1.0 takes the same lock, on `ca.pem`.
     _locked: Option<File>,
 }
 
@@ -76,29 +80,30 @@ impl Authority {
         new_file::write(&paths.key, Zeroizing::new(key.serialize_pem()).as_bytes(), Readers::Owner, force)?;
         new_file::write(&paths.certificate, certificate.pem().as_bytes(), Readers::Anybody, force)?;
         new_file::write(&paths.register, b"", Readers::Anybody, force)?;
+        let key_id = params.key_identifier_method.clone();
         let issuer = Issuer::new(params, key);
-        let authority = Self { dir: dir.to_owned(), paths, issuer, _locked: None };
+        let authority = Self { dir: dir.to_owned(), paths, issuer, key_id, _locked: None };
         authority.write_list(PreviousCrl::default(), &[])?;
         Ok(authority.paths)
     }
 
     /// The authority that is in a folder.
-    pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
+    pub(super) fn open(dir: &Path, reader: &Reader) -> Result<Self, Failure> {
         let paths = Paths::of(dir);
         let unusable = |path: &Path| {
             let path = path.display().to_string();
             move |error: rcgen::Error| Failure::runtime(format!("{path}: it cannot be used: {error}"))
         };
+        let open = |path| File::open(path).map_err(|error| unreadable(path, &error));
+        let locked = open(&paths.certificate)?;
         // Some file systems have no locks: there one has to take care oneself.
-        let locked = File::open(&paths.certificate).ok().filter(|file| file.lock().is_ok());
-        let parse = |path| {
-            CertificateFiles::read(path).map_err(|error| match error {
-                CertificateFileError::Unreadable { path, error } => unreadable(&path, &error),
-                other => Failure::runtime(other.to_string()),
-            })
-        };
-        let (certificates, key) = (parse(&paths.certificate)?, parse(&paths.key)?);
-        let key = KeyPair::try_from(key.private_key().unwrap_or_default()).map_err(unusable(&paths.key))?;
+        let _ = locked.lock();
+        let certificates = reader.read(&locked, &paths.certificate)?;
+        let key = reader.read(&open(&paths.key)?, &paths.key)?;
+        let key = key
+            .require_private_key()
+            .map_err(|error| Failure::runtime(format!("{}: {error}", paths.key.display())))?;
+        let key = KeyPair::try_from(key).map_err(unusable(&paths.key))?;
         // Members could not verify what another key signs.
         let has_key = |der: &&[u8]| {
             X509Certificate::from_der(der)
@@ -110,7 +115,7 @@ impl Authority {
         })?;
         let issuer =
             Issuer::from_ca_cert_der(&certificate.into(), key).map_err(unusable(&paths.certificate))?;
-        Ok(Self { dir: dir.to_owned(), paths, issuer, _locked: locked })
+        Ok(Self { dir: dir.to_owned(), paths, issuer, key_id: key_id(certificate), _locked: Some(locked) })
     }
 
     pub(super) const fn paths(&self) -> &Paths {
@@ -135,6 +140,9 @@ impl Authority {
                 .map_err(|error| Failure::usage(format!("--dns {host:?} is no host name: {error}")))?;
             params.subject_alt_names.push(SanType::DnsName(host));
         }
+        // RFC 5280 section 4.2.1 asks for both key identifiers; rcgen writes the subject's only with this.
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
@@ -189,7 +197,8 @@ impl Authority {
 
     fn register(&self) -> Result<Vec<Entry>, Failure> {
         let path = &self.paths.register;
-        register::parse(&std::fs::read_to_string(path).map_err(|error| unreadable(path, &error))?)
+        let text = File::open(path).and_then(|file| Text::read(file, usize::MAX));
+        register::parse(text.map_err(|error| unreadable(path, &error))?.as_str())
             .map_err(|why| Failure::runtime(format!("{} is damaged: {why}", path.display())))
     }
 
@@ -198,11 +207,22 @@ impl Authority {
     }
 
     fn write_list(&self, previous: PreviousCrl, entries: &[Entry]) -> Result<(), Failure> {
-        let list = previous.successor(entries, SystemTime::now());
+        let list = previous.successor(entries, SystemTime::now(), self.key_id.clone());
         let list =
             list.signed_by(&self.issuer).and_then(|list| list.pem()).map_err(|error| unexpected(&error))?;
         new_file::replace(&self.paths.revocations, list.as_bytes(), Readers::Anybody)
     }
+}
+
+/// The subject key identifier of a CA, which other tools derive in other ways than rcgen.
+fn key_id(der: &[u8]) -> KeyIdMethod {
+    let stated = X509Certificate::from_der(der).ok().and_then(|(_, ca)| {
+        ca.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+            _ => None,
+        })
+    });
+    stated.map_or(KeyIdMethod::Sha256, KeyIdMethod::PreSpecified)
 }
 
 /// A certificate of a name, for some days.

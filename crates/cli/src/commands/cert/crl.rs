@@ -45,7 +45,12 @@ impl PreviousCrl {
     }
 
     /// Its successor, with the revoked entries of the register added.
-    pub(super) fn successor(mut self, entries: &[Entry], now: SystemTime) -> CertificateRevocationListParams {
+    pub(super) fn successor(
+        mut self,
+        entries: &[Entry],
+        now: SystemTime,
+        key_id: KeyIdMethod,
+    ) -> CertificateRevocationListParams {
         self.revoked.extend(entries.iter().filter_map(|entry| Some((entry.serial.into(), entry.revoked?))));
         let revoked = self.revoked.into_iter().map(|(serial, at)| RevokedCertParams {
             serial_number: SerialNumber::from(serial.to_bytes_be()),
@@ -61,7 +66,7 @@ impl PreviousCrl {
             crl_number: SerialNumber::from((self.number + 1u8).max(seconds.into()).to_bytes_be()),
             issuing_distribution_point: None,
             revoked_certs: revoked.collect(),
-            key_identifier_method: KeyIdMethod::Sha256,
+            key_identifier_method: key_id,
         }
     }
 }

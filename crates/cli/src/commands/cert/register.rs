@@ -32,12 +32,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Entry>, String> {
         };
         Ok(Entry { serial, revoked, name: name.to_owned() })
     };
-    text.trim_start_matches('\u{feff}')
-        .lines()
-        .enumerate()
-        .filter(|(_, line)| !line.is_empty())
-        .map(line)
-        .collect()
+    text.lines().enumerate().filter(|(_, line)| !line.is_empty()).map(line).collect()
 }
 
 /// The register as it is written.

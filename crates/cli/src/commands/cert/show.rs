@@ -1,20 +1,21 @@
 //! What is in a file with certificates or revocation lists.
 
+use std::fs::File;
 use std::path::Path;
 
-use peerchannel::CertificateFiles;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::revocation_list::CertificateRevocationList;
 
+use super::reader::{Reader, unreadable};
 use crate::failure::Failure;
 use crate::output::say;
 use crate::printable::printable;
 
 /// Prints it in lines for people.
-pub(super) fn run(file: &Path) -> Result<(), Failure> {
+pub(super) fn run(file: &Path, reader: &Reader) -> Result<(), Failure> {
     let fault = |why: String| Failure::runtime(format!("{}: {why}", file.display()));
-    let content = CertificateFiles::read(file).map_err(|error| Failure::runtime(error.to_string()))?;
+    let content = reader.read(&File::open(file).map_err(|error| unreadable(file, &error))?, file)?;
     for der in content.certificates() {
         let (_, certificate) = X509Certificate::from_der(der)
             .map_err(|error| fault(format!("a damaged certificate: {error}")))?;

@@ -2,13 +2,12 @@
 //! as members' are, so that a renewed certificate needs no restart.
 
 use std::future::pending;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use peerchannel::MemberName;
+use peerchannel::{CertificateFiles, MemberName};
 use peerchannel_resolver_service::Server;
 use tokio::time::sleep;
-use zeroize::Zeroizing;
 
 use crate::args::ServeArgs;
 use crate::credential::warn_if_readable_by_others;
@@ -21,27 +20,36 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Certificate {
     certificate: PathBuf,
     key: PathBuf,
+    key_password_file: Option<PathBuf>,
 }
 
-type Stamps = [Option<(SystemTime, u64)>; 2];
+type Stamps = Vec<Option<(SystemTime, u64)>>;
 
 impl Certificate {
     /// The one that was named, if any.
     pub(super) fn named(args: &ServeArgs) -> Option<Self> {
-        let (certificate, key) = args.cert.clone().zip(args.key.clone())?;
-        Some(Self { certificate, key })
+        let certificate = args.cert.clone()?;
+        let key = args.key.clone().unwrap_or_else(|| certificate.clone());
+        Some(Self { certificate, key, key_password_file: None })
     }
 
     /// Has the directory show it. Returns the name by which it is known then.
     pub(super) fn show(&self, server: &Server) -> Result<MemberName, Failure> {
-        let (certificate, key) = (read(&self.certificate)?, read(&self.key)?);
-        if let Ok(file) = std::fs::File::open(&self.key) {
-            warn_if_readable_by_others(&self.key, &file);
+        let chain =
+            CertificateFiles::read_chain(&self.certificate, &self.key, self.key_password_file.as_deref())
+                .map_err(|error| Failure::runtime(error.to_string()))?;
+        for path in self.key_password_file.iter().chain([&self.key]).filter(|path| path.is_file()) {
+            if let Ok(file) = std::fs::File::open(path) {
+                warn_if_readable_by_others(path, &file);
+            }
         }
-        server.certify(&certificate, &key).map_err(|error| {
-            let (certificate, key) = (self.certificate.display(), self.key.display());
-            Failure::runtime(format!("--cert {certificate} with --key {key}: {}", with_causes(&error)))
-        })
+        let certificates = chain.certificates().collect::<Vec<_>>().concat();
+        chain
+            .check_usage()
+            .and_then(|()| server.certify(&certificates, chain.require_private_key()?.secret_der()))
+            .map_err(|error| {
+                Failure::runtime(format!("--cert {}: {}", self.certificate.display(), with_causes(&error)))
+            })
     }
 
     /// Shows what is in the files from now on, when it changes; never ends.
@@ -51,7 +59,7 @@ impl Certificate {
         loop {
             sleep(LOOK_INTERVAL).await;
             let stamps = files.stamps();
-            if std::mem::replace(&mut seen, stamps) != stamps {
+            if std::mem::replace(&mut seen, stamps.clone()) != stamps {
                 match files.show(server) {
                     Ok(name) => tracing::info!(name = name.as_str(), "the certificate was replaced"),
                     Err(error) => tracing::warn!("{error}; the one of before is still shown"),
@@ -61,15 +69,10 @@ impl Certificate {
     }
 
     fn stamps(&self) -> Stamps {
-        [&self.certificate, &self.key].map(|path| {
+        let stamp = |path: &PathBuf| {
             let facts = std::fs::metadata(path).ok()?;
             Some((facts.modified().ok()?, facts.len()))
-        })
+        };
+        [&self.certificate, &self.key].into_iter().chain(&self.key_password_file).map(stamp).collect()
     }
-}
-
-fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    std::fs::read(path)
-        .map(Zeroizing::new)
-        .map_err(|error| Failure::runtime(format!("{}: cannot read it: {error}", path.display())))
 }

@@ -1,7 +1,6 @@
 //! `--relay-listen`: the service over TLS and WebSocket.
 
-use std::path::Path;
-
+use peerchannel::CertificateFiles;
 use peerchannel_resolver_service::{Server, TlsIdentity};
 
 use crate::args::ServeArgs;
@@ -31,17 +30,16 @@ pub(super) async fn listen(server: &mut Server, args: &ServeArgs) -> Result<(), 
 }
 
 fn identity(args: &ServeArgs) -> Result<TlsIdentity, Failure> {
-    let read = |option: &str, path: &Path| {
-        std::fs::read(path).map_err(|error| Failure::runtime(format!("{option} {}: {error}", path.display())))
+    let Some(certificate) = &args.relay_cert else {
+        let unexpected = |why: String| Failure::runtime(format!("cannot make a TLS certificate: {why}"));
+        let made = rcgen::generate_simple_self_signed(["peerchannel.invalid".to_owned()])
+            .map_err(|error| unexpected(error.to_string()))?;
+        return TlsIdentity::from_pem(made.cert.der(), made.signing_key.serialized_der())
+            .map_err(|error| unexpected(error.to_string()));
     };
-    let (certificate, key) =
-        if let Some((certificate, key)) = args.relay_cert.as_ref().zip(args.relay_key.as_ref()) {
-            (read("--relay-cert", certificate)?, read("--relay-key", key)?)
-        } else {
-            let made = rcgen::generate_simple_self_signed(["peerchannel.invalid".to_owned()])
-                .map_err(|error| Failure::runtime(format!("cannot make a TLS certificate: {error}")))?;
-            (made.cert.pem().into_bytes(), made.signing_key.serialize_pem().into_bytes())
-        };
-    TlsIdentity::from_pem(&certificate, &key)
-        .map_err(|error| Failure::runtime(format!("--relay-cert and --relay-key: {error}")))
+    let unusable = |why: String| Failure::runtime(format!("--relay-cert and --relay-key: {why}"));
+    let key = args.relay_key.as_ref().unwrap_or(certificate);
+    let chain =
+        CertificateFiles::read_chain(certificate, key, None).map_err(|error| unusable(error.to_string()))?;
+    TlsIdentity::new(chain).map_err(|error| unusable(error.to_string()))
 }

@@ -1,0 +1,41 @@
+//! Reading files that `--key-password-file` may have to decrypt.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use peerchannel::X509File;
+use zeroize::Zeroizing;
+
+use crate::credential::warn_if_readable_by_others;
+use crate::failure::Failure;
+
+/// Reads certificates and keys with the passphrase, if one was given.
+pub(super) struct Reader {
+    passphrase: Option<Zeroizing<Vec<u8>>>,
+}
+
+impl Reader {
+    pub(super) fn new(key_password_file: Option<&Path>) -> Result<Self, Failure> {
+        let Some(path) = key_password_file else { return Ok(Self { passphrase: None }) };
+        let file = File::open(path).map_err(|error| unreadable(path, &error))?;
+        warn_if_readable_by_others(path, &file);
+        Ok(Self { passphrase: Some(bytes_of(&file, path)?) })
+    }
+
+    /// Reads through the given handle only: on Windows, its lock bars every other one.
+    pub(super) fn read(&self, file: &File, path: &Path) -> Result<X509File, Failure> {
+        X509File::decrypt(&bytes_of(file, path)?, self.passphrase.as_ref().map(|bytes| bytes.as_slice()))
+            .map_err(|error| Failure::runtime(format!("{}: {error}", path.display())))
+    }
+}
+
+pub(super) fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
+    Failure::runtime(format!("{}: cannot read it: {error}", path.display()))
+}
+
+fn bytes_of(mut file: &File, path: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    file.read_to_end(&mut bytes).map_err(|error| unreadable(path, &error))?;
+    Ok(bytes)
+}

@@ -1,0 +1,84 @@
+//! Pairing a private key with its certificate, and ordering that certificate's issuers.
+
+use std::sync::Arc;
+
+use rustls::sign::SigningKey;
+use x509_parser::prelude::X509Version;
+
+use super::hierarchy::Certificate;
+use super::{CertificateError, X509File, subject};
+use crate::tls::provider;
+
+impl X509File {
+    /// Replaces the private key by that of another file.
+    ///
+    /// # Errors
+    /// [`CertificateError::Key`] if that file has a CRL, which would have no effect.
+    pub fn with_key(self, file: Self) -> Result<Self, CertificateError> {
+        if !file.crls.is_empty() {
+            return Err(CertificateError::Key(CertificateError::CrlMisplaced.to_string()));
+        }
+        Ok(Self { key: file.key, ..self })
+    }
+
+    /// Orders the certificates as TLS does: the private key's own, then its issuers from the bottom up, then
+    /// any others. Duplicates are dropped.
+    ///
+    /// # Errors
+    /// [`CertificateError`] if there is no usable key, no version 3 certificate for it, or a CRL.
+    pub fn into_chain(mut self) -> Result<Self, CertificateError> {
+        if !self.crls.is_empty() {
+            return Err(CertificateError::CrlMisplaced);
+        }
+        if self.certificates.is_empty() {
+            return Err(CertificateError::NoCertificate);
+        }
+        let key = self.signing_key()?;
+        let (mut rest, mut own) = (Vec::new(), Err(CertificateError::OtherKey));
+        for der in std::mem::take(&mut self.certificates) {
+            if rest.iter().any(|(other, _)| *other == der) {
+                continue;
+            }
+            let (parsed, certificate) = (subject::parse(&der)?, Certificate::parse(&der)?);
+            // If the provider cannot tell its public key, a mismatch shows at the first signature.
+            if own.is_err() && key.public_key().is_none_or(|key| key.as_ref() == parsed.public_key().raw) {
+                own = (parsed.version() == X509Version::V3)
+                    .then_some(rest.len())
+                    .ok_or(CertificateError::Version1);
+            }
+            rest.push((der, certificate));
+        }
+        let mut next = Some(own?);
+        while let Some(at) = next {
+            let (der, child) = rest.remove(at);
+            self.certificates.push(der);
+            next = rest.iter().position(|(_, issuer)| issuer.issued(&child.signed));
+        }
+        self.certificates.extend(rest.into_iter().map(|(der, _)| der));
+        Ok(self)
+    }
+
+    /// Checks that the first certificate has the usages that members require of each other and of a
+    /// directory. They would refuse it without saying which one is missing.
+    ///
+    /// # Errors
+    /// [`CertificateError::MissingUsage`], or [`CertificateError::AuthorityAsMember`].
+    pub fn check_usage(&self) -> Result<(), CertificateError> {
+        let own = subject::parse(self.certificates.first().ok_or(CertificateError::NoCertificate)?)?;
+        let missing = |extension, usage| Err(CertificateError::MissingUsage { extension, usage });
+        if own.is_ca() {
+            Err(CertificateError::AuthorityAsMember)
+        } else if matches!(own.extended_key_usage(), Ok(Some(usage)) if !usage.value.client_auth) {
+            missing("extendedKeyUsage", "clientAuth")
+        } else if matches!(own.key_usage(), Ok(Some(usage)) if !usage.value.digital_signature()) {
+            missing("keyUsage", "digitalSignature")
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn signing_key(&self) -> Result<Arc<dyn SigningKey>, CertificateError> {
+        let key = provider().key_provider.load_private_key(self.require_private_key()?.clone_key());
+        key.map_err(|error| CertificateError::Key(error.to_string()))
+    }
+}

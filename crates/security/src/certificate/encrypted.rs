@@ -1,0 +1,70 @@
+//! Encrypted keys (PKCS#8, RFC 5958) and bundles (PKCS#12, RFC 7292).
+
+use p12_keystore::Pkcs12Archive;
+use p12_keystore::error::Error as Pkcs12Error;
+use pkcs8::{EncryptedPrivateKeyInfoRef, PrivateKeyInfoRef, pkcs5};
+use rustls::pki_types::PrivateKeyDer;
+use zeroize::Zeroizing;
+
+use super::{CertificateError, X509File};
+use crate::text::Text;
+
+/// Reads the certificates and the first key of a PKCS#12 file.
+pub(super) fn pkcs12(der: &[u8], passphrase: Option<&[u8]>) -> Result<X509File, CertificateError> {
+    for candidate in candidates(passphrase) {
+        let Ok(candidate) = std::str::from_utf8(&candidate) else { continue };
+        match Pkcs12Archive::from_pkcs12(der, candidate) {
+            Ok(Pkcs12Archive { certs, keys, .. }) => {
+                return Ok(X509File {
+                    certificates: certs.iter().map(|bag| bag.cert.as_der().to_vec().into()).collect(),
+                    key: keys.first().map(|bag| Ok(private_key(bag.key.as_der()))),
+                    crls: Vec::new(),
+                });
+            }
+            // Without a MAC, only decryption notices a wrong passphrase.
+            Err(Pkcs12Error::MacError(_) | Pkcs12Error::UnpadError | Pkcs12Error::Pkcs5Error(_)) => {}
+            Err(error) => return Err(CertificateError::Pkcs12(error.to_string())),
+        }
+    }
+    Err(rejected(passphrase))
+}
+
+/// Decrypts an `EncryptedPrivateKeyInfo`.
+pub(super) fn pkcs8(
+    der: &[u8],
+    passphrase: Option<&[u8]>,
+) -> Result<Zeroizing<PrivateKeyDer<'static>>, CertificateError> {
+    let encrypted = EncryptedPrivateKeyInfoRef::try_from(der).map_err(|_| CertificateError::KeyEncryption)?;
+    for candidate in candidates(passphrase) {
+        match encrypted.decrypt(&*candidate) {
+            Ok(key) if PrivateKeyInfoRef::try_from(key.as_bytes()).is_ok() => {
+                return Ok(private_key(key.as_bytes()));
+            }
+            Err(pkcs8::Error::EncryptedPrivateKey(
+                pkcs5::Error::NoPbes1CryptSupport | pkcs5::Error::UnsupportedAlgorithm { .. },
+            )) => return Err(CertificateError::KeyEncryption),
+            _ => {}
+        }
+    }
+    Err(rejected(passphrase))
+}
+
+/// What a passphrase file may mean: its first line as text; that line as `openssl -passout file:` reads it,
+/// with any byte order mark and CR; and no passphrase, since one file serves several inputs.
+fn candidates(file: Option<&[u8]>) -> Vec<Zeroizing<Vec<u8>>> {
+    let text = file.and_then(|file| Text::decode(file).ok());
+    let line = text.as_ref().and_then(|text| text.as_str().lines().find(|line| !line.is_empty()));
+    let raw = file.and_then(|file| file.split(|byte| *byte == b'\n').next());
+    let all = [line.map(str::as_bytes), raw, Some(&[])].into_iter().flatten();
+    let mut all: Vec<_> = all.map(|bytes| Zeroizing::new(bytes.to_vec())).collect();
+    all.dedup();
+    all
+}
+
+const fn rejected(passphrase: Option<&[u8]>) -> CertificateError {
+    if passphrase.is_some() { CertificateError::PassphraseWrong } else { CertificateError::PassphraseMissing }
+}
+
+fn private_key(pkcs8: &[u8]) -> Zeroizing<PrivateKeyDer<'static>> {
+    Zeroizing::new(PrivateKeyDer::Pkcs8(pkcs8.to_vec().into()))
+}
