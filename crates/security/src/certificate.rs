@@ -8,6 +8,7 @@
 mod authorities;
 mod chain;
 mod crl;
+#[cfg_attr(not(feature = "key-formats"), path = "certificate/encrypted_off.rs")]
 mod encrypted;
 mod file;
 mod hierarchy;
@@ -255,4 +256,7 @@ pub enum CertificateError {
          `echo 01 > crlnumber && openssl ca -config CONFIG -gencrl -crldays 30 -out NEW_CRL`"
     )]
     CrlVersion1,
+    /// The named format is not compiled in.
+    #[error("reading {0} needs the cargo feature `key-formats`")]
+    FeatureDisabled(&'static str),
 }

@@ -22,6 +22,7 @@ pub(super) enum Unusable {
     Public,
     NotEd25519,
     EncryptedPkcs8,
+    #[cfg_attr(not(feature = "key-formats"), expect(dead_code, reason = "OpenSSH keys are not parsed"))]
     EncryptedOpenSsh,
     Unreadable(String),
 }
@@ -60,6 +61,12 @@ fn pkcs8(bytes: &[u8], has_public_key: bool) -> Result<SigningKey, Unusable> {
     key.try_into().map_err(damaged)
 }
 
+#[cfg(not(feature = "key-formats"))]
+fn openssh(_: &str) -> Result<SigningKey, Unusable> {
+    Err(Unusable::Unreadable(CertificateError::FeatureDisabled("an OpenSSH key").to_string()))
+}
+
+#[cfg(feature = "key-formats")]
 fn openssh(text: &str) -> Result<SigningKey, Unusable> {
     use ssh_key::{Algorithm, Error, PrivateKey};
 
