@@ -121,7 +121,7 @@ pub(crate) struct MeshOptions {
     /// This member's certificate; its name is the one that others see
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) cert: Option<PathBuf>,
-    /// The private key of the certificate
+    /// The private key of --cert, unless that file holds it
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) key: Option<PathBuf>,
     /// The passphrase of an encrypted --key, or of a PKCS#12 --cert, is the content of this file
