@@ -26,6 +26,8 @@ mod history;
 #[cfg(target_os = "linux")]
 mod lan;
 mod load;
+#[cfg(target_os = "linux")]
+mod manual;
 mod messages;
 #[cfg(target_os = "linux")]
 mod moving;

@@ -1,0 +1,101 @@
+//! The shell examples of the README and the getting-started guide work as written.
+//!
+//! A page runs in one shell, in an empty folder and a network namespace, with the built binary as
+//! `peerchannel`. [`page`] describes how examples are read.
+
+mod page;
+mod shell;
+
+use std::time::Duration;
+
+use self::page::Example;
+use self::shell::{Machines, Shell};
+use crate::common::{ONLINE, PASSWORD, skip};
+
+/// What one block may take. The demo is the longest.
+const BLOCK: Duration = Duration::from_secs(30);
+
+#[test]
+fn the_examples_of_the_readme_work() {
+    check("the_examples_of_the_readme_work", include_str!("../../../../README.md"));
+}
+
+#[test]
+fn the_examples_of_getting_started_work() {
+    check("the_examples_of_getting_started_work", include_str!("../../../../docs/getting-started.md"));
+}
+
+#[test]
+fn a_broken_example_is_noticed() {
+    let machines = match Machines::new() {
+        Ok(machines) => machines,
+        Err(why) => return skip("a_broken_example_is_noticed", &why),
+    };
+    let failure = |page: &str| run(&machines, page, Duration::ZERO).unwrap_err();
+    for block in [
+        "peerchannel no-such-command\necho done",
+        "peerchannel no-such-command | cat",
+        "peerchannel no-such-command &\njob=$!\nwait $job",
+    ] {
+        let failure = failure(&format!("```sh\n{block}\n```"));
+        assert!(failure.starts_with("this block failed"), "{failure}");
+    }
+    let earlier_output = "```sh\necho tea\n```\nThis prints `tea`:\n\n```sh\necho coffee\n```";
+    assert!(failure(earlier_output).contains("did not print \"tea\""));
+}
+
+fn check(test: &str, page: &str) {
+    // A page that cannot be read fails on machines without namespaces too.
+    assert!(!page::examples(page).unwrap().is_empty(), "the page has no shell examples");
+    match Machines::new() {
+        Ok(machines) => run(&machines, page, ONLINE).unwrap_or_else(|failure| panic!("{failure}")),
+        Err(why) => skip(test, &why),
+    }
+}
+
+fn run(machines: &Machines, page: &str, output_delay: Duration) -> Result<(), String> {
+    let mut shell = machines.shell();
+    for Example { commands, output, terminals } in page::examples(page)? {
+        let start = shell.output().len();
+        let chats = if terminals {
+            chat(machines, &commands)?
+        } else {
+            shell.run(&commands.join("\n"), BLOCK)?;
+            Vec::new()
+        };
+        for text in output {
+            // A background job may print after its block has ended.
+            let printed = || shell.output()[start..].contains(&text) || chats.iter().any(|c| c.shows(&text));
+            if !shell::wait(output_delay, printed) {
+                return Err(format!("{commands:?} did not print {text:?}\n{}", shell.transcript()));
+            }
+        }
+        chats.into_iter().try_for_each(|chat| chat.finish("/quit"))?;
+    }
+    shell.finish("exit")
+}
+
+/// Starts each chat on a terminal of its own, and checks that all hear each other.
+fn chat(machines: &Machines, commands: &[String]) -> Result<Vec<Shell>, String> {
+    let mut chats = Vec::new();
+    for (index, command) in commands.iter().enumerate() {
+        let mut chat = machines.terminal(index, command);
+        if command.contains("--ask-password") {
+            chat.expect("Password of", ONLINE)?;
+            chat.enter(PASSWORD);
+        }
+        chats.push(chat);
+    }
+    // A chat redraws only the cells that changed, so each message is one letter, repeated.
+    let message = |index: usize| char::from(b'A' + u8::try_from(index).unwrap()).to_string().repeat(24);
+    for (index, chat) in chats.iter_mut().enumerate() {
+        chat.expect("/help", ONLINE)?;
+        chat.enter(&message(index));
+    }
+    for (listener, chat) in chats.iter().enumerate() {
+        for speaker in (0..chats.len()).filter(|speaker| *speaker != listener) {
+            chat.expect(&message(speaker)[..8], ONLINE)?;
+        }
+    }
+    Ok(chats)
+}
