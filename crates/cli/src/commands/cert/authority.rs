@@ -175,11 +175,13 @@ impl Authority {
         let mut entries = self.register()?;
         let now = SystemTime::now();
         let mut count = 0;
-        for entry in entries.iter_mut().filter(|entry| entry.name == name) {
+        let is_named =
+            |issued: &str| issued == name || MemberName::new(issued).is_ok_and(|issued| issued.matches(name));
+        for entry in entries.iter_mut().filter(|entry| is_named(&entry.name)) {
             count += usize::from(entry.revoked.is_none());
             entry.revoked.get_or_insert(now);
         }
-        if !entries.iter().any(|entry| entry.name == name) {
+        if !entries.iter().any(|entry| is_named(&entry.name)) {
             let mut names: Vec<_> = entries.iter().map(|entry| entry.name.as_str()).collect();
             names.dedup();
             names.truncate(10);
