@@ -9,23 +9,23 @@ mod network;
 mod observe;
 mod slot;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mainline::MutableItem;
 use peerchannel_security::ResolverSecret;
 use peerchannel_transport::Endpoint;
-use peerchannel_wire::{DhtEntry, MeshKey, NodeAddress, NodeId};
+use peerchannel_wire::{DhtEntry, DhtSlot, MeshKey, NodeAddress, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use zeroize::Zeroizing;
 
 use crate::dht::network::{Caller, Network, WriteError};
-use crate::dht::slot::{FRESH_MIN, Slot, Step};
+use crate::dht::slot::{FRESH_MIN, Presence, Slot};
 use crate::ended::without_result;
 use crate::host::HostPort;
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
@@ -63,14 +63,17 @@ const YOUNG_LEASE: Duration = Duration::from_secs(60);
 /// The lease of an entry that is where it should be.
 const SETTLED_LEASE: Duration = Duration::from_secs(40 * 60);
 
+/// Slots that a leaving node clears: the current one, and the one before midnight or a new password.
+const PLACEMENTS_MAX: usize = 2;
+
 /// Finds nodes through the BitTorrent DHT and announces ours.
 ///
 /// Nodes of a mesh with a password need its [secret](Self::with_secret); those of one without are
 /// found, and can be replaced, by whoever guesses the name. Nothing happens on the network
 /// before the first call, and a minute after the last one this machine has left the DHT.
 ///
-/// A registration is forgotten two hours after it was written last: at once on leaving only
-/// where the DHT answers quickly.
+/// A node removes its entry when it leaves. Otherwise the entry is forgotten after two hours, or
+/// earlier if newer ones need its room.
 ///
 /// # Limits
 /// Some thirty nodes of a mesh can be found at a time; the others are not needed for it, since
@@ -93,9 +96,33 @@ pub struct DhtResolver {
     network: Network,
     secret: Option<watch::Receiver<ResolverSecret>>,
     /// Whom this process registered: not found by itself.
-    registered: Mutex<BTreeSet<(MeshKey, NodeId)>>,
+    registered: Mutex<BTreeMap<(MeshKey, NodeId), Registered>>,
     /// The nodes that answered [`observe`](Self::observe) last.
     observers: Mutex<Vec<SocketAddr>>,
+}
+
+#[derive(Default)]
+struct Registered {
+    /// Where its entry may be, the latest first.
+    placements: Vec<Placement>,
+    /// How many registrations in a row found its entry missing.
+    missing: u32,
+}
+
+struct Placement {
+    slot: Arc<Slot>,
+    replicas: Vec<SocketAddrV4>,
+}
+
+/// What one lookup found of a slot.
+struct Reading {
+    entries: Vec<DhtEntry>,
+    /// The highest sequence number.
+    latest: Option<i64>,
+    /// All replicas that have the item have the same version.
+    is_unanimous: bool,
+    /// Empty if the lookup did not finish in time.
+    replicas: Vec<SocketAddrV4>,
 }
 
 impl DhtResolver {
@@ -155,14 +182,15 @@ impl DhtResolver {
         let slots = slot::slots_at(&self.root(mesh), now_s);
         let (tell, mut told) = mpsc::channel(slots.len());
         let mut searches = JoinSet::new();
-        for slot in slots {
+        let mut versions = vec![Vec::new(); slots.len()];
+        for (index, slot) in slots.into_iter().enumerate() {
             let (caller, tell) = (caller.clone(), tell.clone());
             searches.spawn(async move {
                 let mut versions = caller.read(&slot.key());
                 for _ in 0..VERSIONS_MAX {
                     let Some(item) = versions.next().await else { return };
                     if let Some(content) = slot.open(&item)
-                        && tell.send(content).await.is_err()
+                        && tell.send((index, item.seq(), content)).await.is_err()
                     {
                         return;
                     }
@@ -170,14 +198,14 @@ impl DhtResolver {
             });
         }
         drop(tell);
-        let (mut contents, mut deadline, mut answered) = (Vec::new(), started + SEARCH_TIME, false);
-        while let Ok(Some(mut content)) = timeout_at(deadline, told.recv()).await {
+        let is_other = |entry: &DhtEntry| !self.registered().contains_key(&(mesh, entry.node.node()));
+        let (mut deadline, mut answered) = (started + SEARCH_TIME, false);
+        while let Ok(Some((index, sequence, content))) = timeout_at(deadline, told.recv()).await {
             answered = true;
-            content.entries.retain(|entry| !self.registered().contains(&(mesh, entry.node.node())));
-            if !content.entries.is_empty() {
-                contents.push(content);
+            if content.entries.iter().any(is_other) {
                 deadline = deadline.min(Instant::now() + MORE_TIME);
             }
+            versions[index].push((sequence, content));
         }
         while let Some(ended) = searches.try_join_next() {
             if let Err(error) = ended {
@@ -190,7 +218,8 @@ impl DhtResolver {
             return Err(self.silence());
         }
         let now_min = minutes(now_s);
-        let mut entries = slot::merged(contents, now_min);
+        let mut entries = slot::merged(versions.into_iter().flat_map(slot::current), now_min);
+        entries.retain(is_other);
         // Who is probably gone is worth a try if there is nobody else: a clock may be wrong.
         let fresh = entries.iter().take_while(|entry| slot::age(entry, now_min) < FRESH_MIN).count();
         if fresh > 0 {
@@ -201,95 +230,119 @@ impl DhtResolver {
             // Others may have written more, in the place of what other resolvers say of the node.
             addresses: entry.node.addresses().iter().take(ADDRESSES_MAX).copied().collect(),
         };
-        Ok(sample(entries.into_iter().map(found).collect(), max))
+        // The latest writers are the most likely to be alive; the random half spreads the load.
+        let mut youngest: Vec<Found> = entries.into_iter().map(found).collect();
+        let others = youngest.split_off(youngest.len().min(max / 2));
+        youngest.extend(sample(others, max - max / 2));
+        Ok(youngest)
     }
 
-    /// Sees to it that the node is in a slot.
+    /// Sees to it that the node is in a slot, and that the slot's replicas agree.
     async fn announce(&self, registration: &Registration) -> Result<Lease, ResolverError> {
-        self.registered().insert((registration.mesh, registration.node));
+        let key = (registration.mesh, registration.node);
+        self.registered().entry(key).or_default();
         let caller = self.network.call().await?;
         let root = self.root(registration.mesh);
         let mut lost = 0;
         for _ in 0..ATTEMPTS_MAX {
             let now_s = now_s();
             let me = entry(registration, &caller, minutes(now_s))?;
-            let slot = slot::slot_of(&root, &registration.node, now_s, lost);
-            let (entries, latest) = self.read(&caller, &slot, minutes(now_s)).await?;
-            let content = match slot::step(entries, &me) {
-                Step::Write(content) => content,
-                Step::Stay | Step::Full => return Ok(Lease::of(SETTLED_LEASE)),
-            };
-            let Some(item) = slot::next_sequence(latest).and_then(|next| slot.seal(&content, next)) else {
+            let slot = Arc::new(slot::slot_of(&root, &registration.node, now_s, lost));
+            let reading = self.read(&caller, &slot).await?;
+            let presence = slot::presence(&reading.entries, &me);
+            let Some(item) = reading.successor(&slot, &slot::with_entry(reading.entries.clone(), me)) else {
                 lost = lost.saturating_add(1);
                 continue;
             };
-            match self.write(&caller, item, latest).await? {
-                Ok(()) => return Ok(Lease::of(YOUNG_LEASE)),
-                Err(WriteError::Overtaken(error)) => {
-                    tracing::debug!(%error, "a slot of the DHT is written by others");
-                }
-                Err(WriteError::Failed(reason)) => {
-                    return Err(ResolverError::Unreachable { what: self.network.describe(), reason });
-                }
+            // Before the write, which may land although this call is dropped.
+            self.registered().entry(key).or_default().place(slot, &reading.replicas);
+            let is_settled = presence == Presence::Current && reading.is_unanimous;
+            if is_settled || self.write(&caller, item, &reading).await? {
+                return Ok(self.registered().entry(key).or_default().lease_after(presence));
             }
             sleep(Duration::from_millis(rand::random_range(ATTEMPT_PAUSE_MS))).await;
         }
-        let reason = "others write the same entries all the time".to_owned();
-        Err(ResolverError::Unavailable { what: self.network.describe(), reason })
+        Err(self.contention())
     }
 
-    /// Removes the node from its slot.
+    /// Removes the node from the slots that it wrote to.
     async fn withdraw(&self, registration: &Registration) -> Result<(), ResolverError> {
-        self.registered().remove(&(registration.mesh, registration.node));
-        let caller = self.network.call().await?;
-        let root = self.root(registration.mesh);
-        let now_s = now_s();
-        let slot = slot::slot_of(&root, &registration.node, now_s, 0);
-        let (mut entries, latest) = self.read(&caller, &slot, minutes(now_s)).await?;
-        let before = entries.len();
-        entries.retain(|entry| entry.node.node() != registration.node);
-        let content = peerchannel_wire::DhtSlot { entries };
-        let item = slot::next_sequence(latest).and_then(|next| slot.seal(&content, next));
-        if let Some(item) = item.filter(|_| content.entries.len() < before) {
-            // Who wrote meanwhile kept the entry, which then ends by itself.
-            let _ = self.write(&caller, item, latest).await?;
+        let registered = self.registered().remove(&(registration.mesh, registration.node));
+        let mut placements = registered.unwrap_or_default().placements;
+        if placements.is_empty() {
+            let slot = slot::slot_of(&self.root(registration.mesh), &registration.node, now_s(), 0);
+            placements.push(Placement { slot: Arc::new(slot), replicas: Vec::new() });
         }
-        Ok(())
+        let mut outcome = Ok(());
+        for Placement { slot, replicas } in placements {
+            // A write waits for the end of a lookup, and so for every silent node on its way.
+            if !replicas.is_empty()
+                && let Ok(caller) = Caller::hasty(replicas).await
+                && self.remove(&caller, &slot, registration.node).await == Ok(true)
+            {
+                continue;
+            }
+            let caller = self.network.call().await?;
+            outcome = outcome.and(self.remove(&caller, &slot, registration.node).await.map(drop));
+        }
+        outcome
     }
 
-    /// What a slot has, and the number of its latest version.
-    async fn read(
-        &self,
-        caller: &Caller,
-        slot: &Slot,
-        now_min: u32,
-    ) -> Result<(Vec<DhtEntry>, Option<i64>), ResolverError> {
+    /// Removes a node from a slot. `false` if no replica returned the slot.
+    async fn remove(&self, caller: &Caller, slot: &Slot, node: NodeId) -> Result<bool, ResolverError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let reading = self.read(caller, slot).await?;
+            let mut content = DhtSlot { entries: reading.entries.clone() };
+            content.entries.retain(|entry| entry.node.node() != node);
+            let is_gone = content.entries.len() == reading.entries.len() && reading.is_unanimous;
+            let Some(item) = reading.successor(slot, &content).filter(|_| !is_gone) else {
+                return Ok(reading.latest.is_some());
+            };
+            if self.write(caller, item, &reading).await? {
+                return Ok(true);
+            }
+        }
+        Err(self.contention())
+    }
+
+    async fn read(&self, caller: &Caller, slot: &Slot) -> Result<Reading, ResolverError> {
         let (caller, key) = (caller.clone(), slot.key());
         let found = self.apart(async move {
             let mut versions = caller.read(&key);
-            let (mut found, deadline) = (Vec::new(), Instant::now() + READ_TIME);
-            while let Ok(Some(item)) = timeout_at(deadline, versions.next()).await {
-                found.push(item);
-                if found.len() == VERSIONS_MAX {
-                    break;
+            let (mut items, deadline) = (Vec::new(), Instant::now() + READ_TIME);
+            let (replicas, ()) = tokio::join!(timeout_at(deadline, caller.replicas(&key)), async {
+                while items.len() < VERSIONS_MAX
+                    && let Ok(Some(item)) = timeout_at(deadline, versions.next()).await
+                {
+                    items.push(item);
                 }
-            }
-            found
+            });
+            (items, replicas.unwrap_or_default())
         });
-        let found = found.await?;
-        let latest = found.iter().map(MutableItem::seq).max();
-        Ok((slot::merged(found.iter().filter_map(|item| slot.open(item)), now_min), latest))
+        let (items, replicas) = found.await?;
+        let versions = items.iter().filter_map(|item| Some((item.seq(), slot.open(item)?))).collect();
+        Ok(Reading {
+            entries: slot::merged(slot::current(versions), minutes(now_s())),
+            latest: items.iter().map(MutableItem::seq).max(),
+            is_unanimous: items.windows(2).all(|pair| pair[0].signature() == pair[1].signature()),
+            replicas,
+        })
     }
 
-    /// Writes the version after the latest.
-    async fn write(
-        &self,
-        caller: &Caller,
-        item: MutableItem,
-        latest: Option<i64>,
-    ) -> Result<Result<(), WriteError>, ResolverError> {
-        let caller = caller.clone();
-        self.apart(async move { caller.write(item, latest.unwrap_or(0)).await }).await
+    /// Writes the successor of what was read. `false` if somebody else wrote meanwhile.
+    async fn write(&self, caller: &Caller, item: MutableItem, read: &Reading) -> Result<bool, ResolverError> {
+        // A replica that missed a write would refuse every `cas` from then on (BEP 44).
+        let (caller, cas) = (caller.clone(), read.is_unanimous.then(|| read.latest.unwrap_or(0)));
+        match self.apart(async move { caller.write(item, cas).await }).await? {
+            Ok(()) => Ok(true),
+            Err(WriteError::Overtaken(error)) => {
+                tracing::debug!(%error, "a slot of the DHT is written by others");
+                Ok(false)
+            }
+            Err(WriteError::Failed(reason)) => {
+                Err(ResolverError::Unreachable { what: self.network.describe(), reason })
+            }
+        }
     }
 
     /// Runs a call in a task of its own, which ends with this future: a panic in the DHT's crate is
@@ -310,8 +363,13 @@ impl DhtResolver {
         }
     }
 
-    fn registered(&self) -> MutexGuard<'_, BTreeSet<(MeshKey, NodeId)>> {
+    fn registered(&self) -> MutexGuard<'_, BTreeMap<(MeshKey, NodeId), Registered>> {
         self.registered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn contention(&self) -> ResolverError {
+        let reason = "others write the same entries all the time".to_owned();
+        ResolverError::Unavailable { what: self.network.describe(), reason }
     }
 
     fn silence(&self) -> ResolverError {
@@ -346,6 +404,37 @@ impl Resolver for DhtResolver {
 impl fmt::Debug for DhtResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("DhtResolver").field("network", &self.network).finish_non_exhaustive()
+    }
+}
+
+impl Registered {
+    fn place(&mut self, slot: Arc<Slot>, replicas: &[SocketAddrV4]) {
+        let known = self.placements.extract_if(.., |placement| placement.slot.key() == slot.key()).next();
+        let replicas =
+            known.filter(|_| replicas.is_empty()).map_or_else(|| replicas.to_vec(), |known| known.replicas);
+        self.placements.insert(0, Placement { slot, replicas });
+        self.placements.truncate(PLACEMENTS_MAX);
+    }
+
+    /// The lease after a registration that found the entry in this state. It doubles while the entry
+    /// keeps going missing: in a mesh that is larger than its slots, nodes displace each other.
+    fn lease_after(&mut self, presence: Presence) -> Lease {
+        let missing = std::mem::take(&mut self.missing);
+        Lease::of(match presence {
+            Presence::Current => SETTLED_LEASE,
+            Presence::Outdated => YOUNG_LEASE,
+            Presence::Missing => {
+                self.missing = missing.saturating_add(1);
+                YOUNG_LEASE.saturating_mul(2_u32.saturating_pow(missing)).min(SETTLED_LEASE)
+            }
+        })
+    }
+}
+
+impl Reading {
+    /// The next version of the slot; `None` if strangers have used up its sequence numbers.
+    fn successor(&self, slot: &Slot, content: &DhtSlot) -> Option<MutableItem> {
+        slot.seal(content, slot::next_sequence(self.latest)?)
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_core::Stream as _;
 use mainline::async_dht::{AsyncDht, GetStream};
 use mainline::errors::{ConcurrencyError, PutMutableError};
-use mainline::{Config, Dht, MutableItem, ServerSettings};
+use mainline::{Config, Dht, MutableItem, Node, ServerSettings};
 use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
@@ -38,6 +38,10 @@ const IDLE: Duration = Duration::from_secs(60);
 /// How long a node of the DHT is waited for. Many of those it knows are gone, and each search
 /// ends with some of them; of the twenty that keep an item a few slow ones may be missed.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The same while leaving, when the write must be sent within 1.5 s although its lookup waits for
+/// silent nodes.
+const HASTY_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What this node keeps for the DHT, should it be in use for so long that others come to rely on
 /// it (a quarter of an hour): some hundred KiB instead of the usual tens of MiB.
@@ -104,7 +108,7 @@ impl Network {
         if entrances.is_empty() {
             entrances = self.entrances().await?;
         }
-        let caller = start(entrances).await?;
+        let caller = start(entrances, NODE_TIMEOUT).await?;
         // One task for each node, aborted with it.
         let watching = tokio::spawn(end_when_idle(self.state.clone())).abort_handle();
         state.node = Some(Running { caller: caller.clone(), used: Instant::now(), watching });
@@ -162,14 +166,26 @@ impl Drop for Network {
 }
 
 impl Caller {
+    /// A separate node that begins at these replicas of an item and soon gives up on silent nodes. It
+    /// ends with its last clone.
+    pub(super) async fn hasty(replicas: Vec<SocketAddrV4>) -> Result<Self, ResolverError> {
+        start(replicas, HASTY_NODE_TIMEOUT).await
+    }
+
     /// The versions of an item that the DHT has, as they come.
     pub(super) fn read(&self, key: &[u8; 32]) -> Versions {
         Versions(self.dht.get_mutable(key, None, None))
     }
 
-    /// Writes an item, if its latest version is still `after`.
-    pub(super) async fn write(&self, item: MutableItem, after: i64) -> Result<(), WriteError> {
-        match self.dht.put_mutable(item, Some(after)).await {
+    /// The nodes that store an item. Shares the lookup of a running [`read`](Self::read).
+    pub(super) async fn replicas(&self, key: &[u8; 32]) -> Vec<SocketAddrV4> {
+        let closest = self.dht.get_closest_nodes(MutableItem::target_from_key(key, None)).await;
+        closest.iter().take(REMEMBERED_MAX).map(Node::address).collect()
+    }
+
+    /// Writes an item. With `cas`, only to replicas that have this sequence number or no item.
+    pub(super) async fn write(&self, item: MutableItem, cas: Option<i64>) -> Result<(), WriteError> {
+        match self.dht.put_mutable(item, cas).await {
             Ok(_) => Ok(()),
             Err(PutMutableError::Concurrency(error)) => Err(WriteError::Overtaken(error)),
             Err(PutMutableError::Query(error)) => Err(WriteError::Failed(error.to_string())),
@@ -207,14 +223,14 @@ impl Versions {
 }
 
 /// Takes some milliseconds, in which its thread starts.
-async fn start(entrances: Vec<SocketAddrV4>) -> Result<Caller, ResolverError> {
+async fn start(entrances: Vec<SocketAddrV4>, request_timeout: Duration) -> Result<Caller, ResolverError> {
     let entrance = entrances.iter().min_by_key(|address| address.ip().is_loopback()).copied();
     let entrance = entrance.unwrap_or(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
     let config = Config {
         bootstrap: Some(entrances),
         port: Some(0),
         bind_address: entrance.ip().is_loopback().then_some(Ipv4Addr::LOCALHOST),
-        request_timeout: NODE_TIMEOUT,
+        request_timeout,
         server_settings: ServerSettings {
             max_info_hashes: SERVED_MAX,
             max_peers_per_info_hash: SERVED_MAX,

@@ -6,6 +6,9 @@
 //! them change, so that nobody follows a mesh for longer, or keeps its slots by having written
 //! a number that nobody can exceed.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
 use blake3::Hasher;
 use chacha20poly1305::aead::{Aead as _, KeyInit as _};
 use chacha20poly1305::{Key, XChaCha20Poly1305, XNonce};
@@ -101,15 +104,14 @@ pub(super) fn slots_at(root: &[u8; 32], now_s: u64) -> Vec<Slot> {
     slots.map(|(day, index)| Slot::new(root, day, index)).collect()
 }
 
-/// What a node that wants to be found does about its slot.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    /// It is in the slot as it should be.
-    Stay,
-    /// There is no room, and need not be: others can be found.
-    Full,
-    /// Write this.
-    Write(DhtSlot),
+/// How a slot lists a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Presence {
+    Current,
+    /// With other addresses, or due to be written anew.
+    Outdated,
+    /// Never written, lost to a concurrent write, or displaced.
+    Missing,
 }
 
 /// After how many minutes a node writes its entry anew. Nodes of the DHT forget what nobody
@@ -124,33 +126,43 @@ pub(super) const FRESH_MIN: u32 = 120;
 /// is wrong does not remove all others.
 const DROPPED_MIN: u32 = 24 * 60;
 
-/// Decides from what is in the slot.
-pub(super) fn step(found: Vec<DhtEntry>, me: &DhtEntry) -> Step {
-    let now_min = me.written_min;
-    let mut others = found;
-    let mine = others.iter().position(|entry| entry.node.node() == me.node.node());
-    if let Some(mine) = mine.map(|index| others.remove(index)) {
-        if mine.node == me.node && age(&mine, now_min) < REWRITE_MIN {
-            return Step::Stay;
-        }
-    } else {
-        let fresh = others.iter().filter(|entry| age(entry, now_min) < FRESH_MIN).cloned();
-        let all = DhtSlot { entries: fresh.chain([me.clone()]).collect() };
-        if all.fitting(CONTENT_LENGTH) < all.entries.len() {
-            return Step::Full;
-        }
+pub(super) fn presence(entries: &[DhtEntry], me: &DhtEntry) -> Presence {
+    match entries.iter().find(|entry| entry.node.node() == me.node.node()) {
+        Some(mine) if mine.node == me.node && age(mine, me.written_min) < REWRITE_MIN => Presence::Current,
+        Some(_) => Presence::Outdated,
+        None => Presence::Missing,
     }
-    others.retain(|entry| age(entry, now_min) < DROPPED_MIN);
-    Step::Write(DhtSlot { entries: std::iter::once(me.clone()).chain(others).collect() })
 }
 
-/// The entries of several versions of a slot: the latest of each node, the youngest first.
+/// The slot with `me` first. Sealing drops the oldest entries if it is full: a writer is known to be
+/// alive, and the others are not.
+pub(super) fn with_entry(mut others: Vec<DhtEntry>, me: DhtEntry) -> DhtSlot {
+    others.retain(|entry| entry.node.node() != me.node.node() && age(entry, me.written_min) < DROPPED_MIN);
+    DhtSlot { entries: std::iter::once(me).chain(others).collect() }
+}
+
+/// The versions that count, newest first, of what the replicas returned with their sequence numbers.
+///
+/// Versions older than the most common one come from replicas that missed a write, and would bring
+/// withdrawn entries back. The highest number alone must not decide: one replica may have kept a
+/// version from before the others expired theirs and the count began again.
+pub(super) fn current(mut versions: Vec<(i64, DhtSlot)>) -> impl Iterator<Item = DhtSlot> {
+    versions.sort_by_key(|(sequence, _)| Reverse(*sequence));
+    let groups = versions.chunk_by(|one, other| one.0 == other.0);
+    let common = groups.map(|group| (group.len(), group[0].0)).max().map_or(0, |(_, sequence)| sequence);
+    versions.into_iter().filter(move |(sequence, _)| *sequence >= common).map(|(_, content)| content)
+}
+
+/// The entries of several versions or slots: the latest of each node, the youngest first.
 pub(super) fn merged(versions: impl IntoIterator<Item = DhtSlot>, now_min: u32) -> Vec<DhtEntry> {
-    let mut entries: Vec<DhtEntry> = versions.into_iter().flat_map(|version| version.entries).collect();
-    entries.sort_by_key(|entry| (age(entry, now_min), entry.node.node()));
-    let mut known = std::collections::BTreeSet::new();
-    entries.retain(|entry| known.insert(entry.node.node()));
-    entries
+    let entries = versions.into_iter().flat_map(|version| version.entries.into_iter().enumerate());
+    let mut entries: Vec<(usize, DhtEntry)> = entries.collect();
+    entries.sort_by_key(|(_, entry)| age(entry, now_min));
+    let mut known = BTreeSet::new();
+    entries.retain(|(_, entry)| known.insert(entry.node.node()));
+    // Writers put themselves first, so the position orders the entries of one minute.
+    entries.sort_by_key(|(position, entry)| (age(entry, now_min), *position));
+    entries.into_iter().map(|(_, entry)| entry).collect()
 }
 
 /// How far an entry's time is from now: a clock that runs ahead makes nobody younger.
@@ -237,31 +249,39 @@ mod tests {
     #[test]
     fn an_entry_is_written_when_it_is_missing_old_or_wrong() {
         let me = entry(1, 0);
-        let write = |entries: &[DhtEntry]| Step::Write(DhtSlot { entries: entries.to_vec() });
-        assert_eq!(step(vec![], &me), write(std::slice::from_ref(&me)));
-        assert_eq!(step(vec![entry(2, 5), entry(1, REWRITE_MIN - 1)], &me), Step::Stay);
-        assert_eq!(step(vec![entry(2, 5), entry(1, REWRITE_MIN)], &me), write(&[me.clone(), entry(2, 5)]));
-        // It moved.
+        assert_eq!(presence(&[entry(2, 5)], &me), Presence::Missing);
+        assert_eq!(presence(&[entry(2, 5), entry(1, REWRITE_MIN - 1)], &me), Presence::Current);
+        assert_eq!(presence(&[entry(2, 5), entry(1, REWRITE_MIN)], &me), Presence::Outdated);
         let mut moved = entry(1, 1);
         moved.node = NodeAddress::new(me.node.node(), [([192, 0, 2, 99], 1).into()]).unwrap();
-        assert_eq!(step(vec![moved], &me), write(std::slice::from_ref(&me)));
+        assert_eq!(presence(std::slice::from_ref(&moved), &me), Presence::Outdated);
         // Who is long gone is not passed on; who may be there with a wrong clock is.
-        let old = vec![entry(2, FRESH_MIN + 60), entry(3, DROPPED_MIN)];
-        assert_eq!(step(old, &me), write(&[me.clone(), entry(2, FRESH_MIN + 60)]));
+        let old = vec![moved, entry(2, FRESH_MIN + 60), entry(3, DROPPED_MIN)];
+        assert_eq!(with_entry(old, me.clone()).entries, [me, entry(2, FRESH_MIN + 60)]);
     }
 
     #[test]
-    fn a_full_slot_is_left_to_those_who_are_in_it() {
-        let me = entry(200, 0);
-        let full: Vec<DhtEntry> = (1..=30).map(|node| entry(node, 10)).collect();
-        assert_eq!(step(full.clone(), &me), Step::Full);
-        // Of those who are gone one makes room.
-        let gone: Vec<DhtEntry> = (1..=30).map(|node| entry(node, FRESH_MIN)).collect();
-        assert!(matches!(step(gone, &me), Step::Write(slot) if slot.entries[0] == me));
-        // Who is in it stays in it.
-        let mut with_me = full;
-        with_me.insert(3, entry(200, REWRITE_MIN));
-        assert!(matches!(step(with_me, &me), Step::Write(slot) if slot.entries[0] == me));
+    fn full_slot_drops_its_oldest_entries_even_within_a_minute() {
+        let slot = Slot::new(&open_root(), 1, 0);
+        let mut content = DhtSlot::default();
+        for node in 1..=30 {
+            let next = with_entry(merged([content], NOW_MIN), entry(node, 0));
+            content = slot.open(&slot.seal(&next, 1).unwrap()).unwrap();
+        }
+        assert_eq!(content.entries, (14..=30).rev().map(|node| entry(node, 0)).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn versions_older_than_the_most_common_are_ignored() {
+        let check = |held: &[u8], expected: &[u8]| {
+            let content = |sequence: &u8| DhtSlot { entries: vec![entry(*sequence, 0)] };
+            let versions = held.iter().map(|sequence| (i64::from(*sequence), content(sequence))).collect();
+            assert_eq!(Vec::from_iter(current(versions)), Vec::from_iter(expected.iter().map(content)));
+        };
+        check(&[], &[]);
+        check(&[1, 2, 2], &[2, 2]);
+        check(&[1, 2], &[2]);
+        check(&[1, 50, 1], &[50, 1, 1]);
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! The DHT resolver on a DHT of twenty nodes, all on loopback.
 
+#[cfg(target_os = "linux")]
+mod libtorrent;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
