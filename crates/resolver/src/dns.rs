@@ -9,41 +9,31 @@
 //! The servers are those the system is set up with at the time of the question, so that a
 //! machine that changed its network asks the new ones.
 
-use std::net::{IpAddr, SocketAddr};
+mod query;
+mod servers;
+
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{LookupIpStrategy, NameServerConfig, ResolverConfig};
-use hickory_resolver::lookup::Lookup;
-use hickory_resolver::net::NetError;
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::proto::rr::RData;
-use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
-use peerchannel_wire::{MeshKey, is_dialable};
+use peerchannel_wire::MeshKey;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 
+use crate::dns::query::{Answer, Listed, Progress, Query};
 use crate::dns_name::DnsName;
-use crate::ended::without_result;
-use crate::host::HOST_ADDRESSES_MAX;
+use crate::host::system::LATE_KEPT;
 use crate::resolver::{BoxFuture, Found, Resolver, ResolverError};
 
-/// How long a question may take, the addresses of the hosts it names included: as long as a
-/// look-up of a host name.
+/// How long a caller waits: as long as for a host name. The query continues for the next caller.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long one server is waited for before the question is repeated, so that a lost packet
-/// does not cost the whole answer.
-const SERVER_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long a caller waits for more once a node is known, so that an unanswered record type or host
+/// does not hold up the others.
+const LINGER: Duration = Duration::from_secs(1);
 
-/// Most hosts whose addresses are looked up, and most TXT records read: twice what a node asks
-/// for at a time, since some may be down.
-const HOSTS_MAX: usize = 32;
-
-/// Longest time an answer is used, whatever its TTL: a slip in a zone should not keep a mesh
-/// from a host that moved for longer.
-const TTL_MAX: Duration = Duration::from_secs(3600);
+/// Most queries that may outlast their callers. A node's lookups overlap by fewer.
+const DETACHED_MAX: usize = 8;
 
 /// Finds the nodes that the DNS lists under a name; the same for every mesh. Announces nothing.
 ///
@@ -51,11 +41,13 @@ const TTL_MAX: Duration = Duration::from_secs(3600);
 /// remembered, nor an answer with a host whose address could not be had. Of more hosts than are asked for, those of the least priority number are
 /// taken. A name without records is an error: a slip is more likely than an empty mesh.
 ///
+/// The system's name servers are asked in order, and a name is missing only if none of them has it.
+///
 /// DNS answers are not authenticated. Who answers at an address must pass admission; a node
 /// that a TXT record names by its id must have that key, too.
 ///
 /// # Limits
-/// 32 hosts of 16 addresses each; 5 s for an answer.
+/// 32 hosts of 16 addresses each; 5 s for a call. A later answer serves the next call.
 ///
 /// ```no_run
 /// use peerchannel_resolver::{DnsResolver, MeshKey, Resolver};
@@ -72,100 +64,56 @@ const TTL_MAX: Duration = Duration::from_secs(3600);
 #[derive(Debug)]
 pub struct DnsResolver {
     name: DnsName,
-    answer: Mutex<Option<Answer>>,
+    /// Created by the first call, since `new` is `const`.
+    state: Mutex<Option<State>>,
 }
 
-#[derive(Debug, Clone)]
-struct Answer {
-    /// When its shortest TTL has passed.
-    until: Instant,
-    listed: Vec<Listed>,
-}
-
-/// A place with its priority: of small numbers first (RFC 2782).
-#[derive(Debug, Clone)]
-struct Listed {
-    priority: u16,
-    place: Found,
+#[derive(Debug, Default)]
+struct State {
+    latest: watch::Sender<Option<Answer>>,
+    queries: JoinSet<()>,
 }
 
 impl DnsResolver {
     /// Looks up this name. Nothing happens on the network before the first call.
     #[must_use]
     pub const fn new(name: DnsName) -> Self {
-        Self { name, answer: Mutex::new(None) }
+        Self { name, state: Mutex::new(None) }
     }
 
+    /// The remembered answer, or else the first of a new query's and an earlier one's.
     async fn nodes(&self, max: usize) -> Result<Vec<Found>, ResolverError> {
-        let remembered = self.answer.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(answer) = remembered.filter(|answer| Instant::now() < answer.until) {
-            return Ok(chosen(answer.listed, max));
-        }
-        let answer = self.ask().await?;
-        *self.answer.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer.clone());
-        Ok(chosen(answer.listed, max))
-    }
-
-    async fn ask(&self) -> Result<Answer, ResolverError> {
-        let dns = self.client()?;
-        let Some(port) = self.name.port() else {
-            let service = self.name.service();
-            let (hosts, nodes) = tokio::join!(
-                self.in_time(hosts(&dns, &service)), //
-                self.in_time(nodes(&dns, &service))
-            );
-            // One of the two is enough; the other may be missing or fail.
-            return match (hosts, nodes) {
-                (Ok(hosts), Ok(nodes)) => Ok(hosts.and(nodes)),
-                (Ok(one), Err(_)) | (Err(_), Ok(one)) if !one.listed.is_empty() => Ok(one),
-                (Err(error), _) | (_, Err(error)) => Err(error),
-            };
+        let latest = self.with_state(|state| state.latest.clone());
+        let listed = tokio::select! {
+            biased;
+            listed = remembered(&latest) => listed,
+            listed = self.ask(latest.clone()) => listed?,
         };
-        // Many nodes behind one name: each address is one.
-        let place = |ip| Listed { priority: 0, place: Found::at(SocketAddr::new(ip, port)) };
-        let (ips, until) = self.in_time(addresses(&dns, self.name.name())).await?;
-        Ok(Answer::new(until, ips.into_iter().map(place).filter(Listed::is_dialable).collect()))
+        Ok(chosen(listed, max))
     }
 
-    /// The answer, or who is to blame.
-    async fn in_time<T>(
-        &self,
-        answer: impl Future<Output = Result<T, NetError>>,
-    ) -> Result<T, ResolverError> {
-        let what = self.describe();
-        match timeout(ANSWER_TIMEOUT, answer).await {
-            Err(_) => Err(ResolverError::TimedOut { what, after: ANSWER_TIMEOUT }),
-            Ok(Err(error)) if error.is_no_records_found() || error.is_nx_domain() => {
-                let reason = match self.name.port() {
-                    Some(_) => format!("{} has no address", self.name.name()),
-                    None => format!("{} has no SRV and no TXT records", self.name.service()),
-                };
-                Err(ResolverError::Unreachable { what, reason })
+    async fn ask(&self, latest: watch::Sender<Option<Answer>>) -> Result<Vec<Listed>, ResolverError> {
+        let (report, mut progress) = watch::channel(Progress::None);
+        let query = Query::new(self.name.clone(), self.describe(), report, latest)?.run();
+        let mut attached = JoinSet::new();
+        self.with_state(|state| {
+            while state.queries.try_join_next().is_some() {}
+            let owner = if state.queries.len() < DETACHED_MAX { &mut state.queries } else { &mut attached };
+            owner.spawn(query);
+        });
+        let mut deadline = Instant::now() + ANSWER_TIMEOUT;
+        while let Ok(Ok(())) = timeout_at(deadline.into(), progress.changed()).await {
+            if matches!(*progress.borrow(), Some(Ok(_))) {
+                deadline = deadline.min(Instant::now() + LINGER);
             }
-            Ok(Err(error)) => Err(ResolverError::Unreachable { what, reason: error.to_string() }),
-            Ok(Ok(answer)) => Ok(answer),
         }
+        let outcome = progress.borrow().clone();
+        outcome
+            .unwrap_or_else(|| Err(ResolverError::TimedOut { what: self.describe(), after: ANSWER_TIMEOUT }))
     }
 
-    fn client(&self) -> Result<TokioResolver, ResolverError> {
-        let machine = |error: NetError| ResolverError::Machine {
-            reason: format!("the system's name servers are not known: {error}"),
-        };
-        let mut builder = match self.name.server() {
-            None => TokioResolver::builder_tokio().map_err(machine)?,
-            Some(server) => {
-                let mut asked = NameServerConfig::udp_and_tcp(server.ip());
-                for connection in &mut asked.connections {
-                    connection.port = server.port();
-                }
-                let config = ResolverConfig::from_name_servers(vec![asked]);
-                TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
-            }
-        };
-        let options = builder.options_mut();
-        options.timeout = options.timeout.min(SERVER_TIMEOUT);
-        options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-        builder.build().map_err(machine)
+    fn with_state<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
+        access(self.state.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default())
     }
 }
 
@@ -179,137 +127,28 @@ impl Resolver for DnsResolver {
     }
 }
 
-impl Answer {
-    fn new(until: Instant, listed: Vec<Listed>) -> Self {
-        Self { until: until.min(Instant::now() + TTL_MAX), listed }
-    }
-
-    fn and(mut self, other: Self) -> Self {
-        self.until = self.until.min(other.until);
-        self.listed.extend(other.listed);
-        self
-    }
-}
-
-impl Listed {
-    fn is_dialable(&self) -> bool {
-        !self.place.addresses.is_empty() && self.place.addresses.iter().all(is_dialable)
-    }
-}
-
-/// The hosts of SRV records, with their addresses.
-async fn hosts(dns: &TokioResolver, service: &str) -> Result<Answer, NetError> {
-    let records = dns.srv_lookup(service).await?;
-    let mut hosts: Vec<_> = data(&records)
-        .filter_map(|data| if let RData::SRV(host) = data { Some(host.clone()) } else { None })
-        // "Decidedly not available at this domain" (RFC 2782).
-        .filter(|host| !host.target.is_root() && host.port != 0)
-        .collect();
-    hosts.sort_by_cached_key(|host| (host.priority, rand::random::<u32>()));
-    hosts.truncate(HOSTS_MAX);
-    // Aborted with the set.
-    let mut lookups = JoinSet::new();
-    for host in hosts {
-        let dns = dns.clone();
-        lookups.spawn(async move { (addresses(&dns, &host.target.to_string()).await, host) });
-    }
-    let mut answer = Answer::new(records.valid_until(), Vec::new());
-    while let Some(lookup) = lookups.join_next().await {
-        match lookup {
-            Ok((Ok((ips, until)), host)) => {
-                let addresses = ips.into_iter().map(|ip| SocketAddr::new(ip, host.port));
-                let addresses = addresses.filter(is_dialable).collect();
-                let listed = Listed { priority: host.priority, place: Found { node: None, addresses } };
-                answer.until = answer.until.min(until);
-                answer.listed.extend(Some(listed).filter(Listed::is_dialable));
+/// Waits for an answer that is within its TTL, or that came too late for its caller and is unused.
+async fn remembered(latest: &watch::Sender<Option<Answer>>) -> Vec<Listed> {
+    let mut changes = latest.subscribe();
+    loop {
+        let mut usable = None;
+        latest.send_if_modified(|latest| {
+            if let Some(answer) = latest {
+                let is_unused = answer.late.take().is_some_and(|at| at.elapsed() < LATE_KEPT);
+                usable = (is_unused || Instant::now() < answer.until).then(|| answer.listed.clone());
             }
-            Ok((Err(error), host)) => {
-                tracing::debug!(host = %host.target, %error, "a host of an SRV record has no address");
-                // It may have one at the next question: the TTL of others says nothing of that.
-                answer.until = Instant::now();
-            }
-            Err(error) => drop(without_result("look-up", &error)),
+            false
+        });
+        if let Some(listed) = usable {
+            return listed;
         }
+        // The sender is borrowed, so this cannot fail.
+        let _ = changes.changed().await;
     }
-    Ok(answer)
-}
-
-/// The nodes of TXT records.
-async fn nodes(dns: &TokioResolver, service: &str) -> Result<Answer, NetError> {
-    let records = dns.txt_lookup(service).await?;
-    let texts = data(&records).filter_map(|data| match data {
-        RData::TXT(text) => node_of(text.txt_data.iter().filter_map(|part| std::str::from_utf8(part).ok())),
-        _ => None,
-    });
-    let listed = texts.take(HOSTS_MAX).map(|place| Listed { priority: 0, place });
-    Ok(Answer::new(records.valid_until(), listed.collect()))
-}
-
-fn data(lookup: &Lookup) -> impl Iterator<Item = &RData> {
-    lookup.answers().iter().map(|record| &record.data)
-}
-
-/// The node that the strings of a TXT record name, if they make sense.
-fn node_of<'a>(strings: impl Iterator<Item = &'a str>) -> Option<Found> {
-    let (mut is_ours, mut node, mut addresses) = (false, None, Vec::<SocketAddr>::new());
-    for (key, value) in strings.filter_map(|string| string.split_once('=')) {
-        match key {
-            "v" if value == "1" => is_ours = true,
-            // A record of somebody who must be known by a key that makes no sense is of no use.
-            "n" => node = Some(value.parse().ok()?),
-            "a" => {
-                addresses.extend(value.split(',').filter_map(|text| text.trim().parse::<SocketAddr>().ok()));
-            }
-            _ => {}
-        }
-    }
-    addresses.retain(is_dialable);
-    addresses.truncate(NODE_ADDRESSES_MAX);
-    (is_ours && !addresses.is_empty()).then_some(Found { node, addresses })
-}
-
-/// The addresses of a host, 16 at most, and until when they hold.
-async fn addresses(dns: &TokioResolver, host: &str) -> Result<(Vec<IpAddr>, Instant), NetError> {
-    let found = dns.lookup_ip(host).await?;
-    Ok((found.iter().take(HOST_ADDRESSES_MAX).collect(), found.valid_until()))
 }
 
 /// At most `max` of what is listed: by priority, and by chance where that is the same.
 fn chosen(mut listed: Vec<Listed>, max: usize) -> Vec<Found> {
     listed.sort_by_cached_key(|listed| (listed.priority, rand::random::<u32>()));
     listed.into_iter().take(max).map(|listed| listed.place).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use peerchannel_wire::NodeId;
-
-    use super::*;
-
-    #[test]
-    fn what_a_text_record_says_makes_sense_or_is_left_out() {
-        let key = "02".repeat(32);
-        let node = format!("n={key}");
-        let read = |strings: &[&str]| node_of(strings.iter().copied());
-        let found = read(&["v=1", &node, "a=192.0.2.7:4000,[2001:db8::7]:4000"]).unwrap();
-        assert_eq!(found.node, Some(NodeId::from_bytes([2; 32])));
-        assert_eq!(found.addresses.len(), 2);
-        assert_eq!(
-            read(&["v=1", "a=192.0.2.7:4000, x, 0.0.0.0:1"]),
-            Some(Found::at("192.0.2.7:4000".parse().unwrap()))
-        );
-        let many = format!("a={}", ["192.0.2.7:4000"; 40].join(","));
-        assert_eq!(read(&["v=1", &many]).unwrap().addresses.len(), NODE_ADDRESSES_MAX);
-        for strings in [
-            &["v=spf1 include:example.org -all"][..],
-            &["a=192.0.2.7:4000"],
-            &["v=2", "a=192.0.2.7:4000"],
-            &["v=1", "n=me", "a=192.0.2.7:4000"],
-            &["v=1", "a=224.0.0.1:5"],
-            &["v=1"],
-            &[],
-        ] {
-            assert_eq!(read(strings), None, "{strings:?}");
-        }
-    }
 }

@@ -1,6 +1,8 @@
 //! A host and a port as people write them: `192.0.2.7:4000`, `[2001:db8::7]:4000`,
 //! `mesh.example.org:4000`.
 
+pub(crate) mod system;
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -22,8 +24,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A place to send datagrams to, by address or by name.
 ///
-/// A name is looked up each time it is needed, never remembered: what it stands for may
-/// change while a program runs.
+/// A name is looked up each time it is needed, since its addresses may change. Only an answer that
+/// came too late for its caller is remembered, for a minute.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct HostPort(Host);
 
@@ -70,14 +72,14 @@ impl HostPort {
             Host::Address(address) => return Ok(vec![*address]),
             Host::Name(name, port) => (name.as_str(), *port),
         };
-        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((name, port)));
+        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, system::lookup(name, port));
         let addresses = match lookup.await {
             Ok(Ok(addresses)) => addresses,
             Ok(Err(error)) => return Err(format!("the name {name} does not resolve: {error}")),
             Err(_) => return Err(format!("the look-up of {name} took over {} s", LOOKUP_TIMEOUT.as_secs())),
         };
         let mut usable: Vec<SocketAddr> = Vec::new();
-        for address in addresses.filter(is_dialable) {
+        for address in addresses.into_iter().filter(is_dialable) {
             if usable.len() < HOST_ADDRESSES_MAX && !usable.contains(&address) {
                 usable.push(address);
             }

@@ -8,7 +8,7 @@ use peerchannel_nat::{WebSocketLink, prefer_udp};
 use peerchannel_transport::{ConnectError, Connection, Dial, Endpoint, EndpointConfig};
 use peerchannel_wire::{MemberName, NodeId, RESOLVER_ALPN};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::ended::without_result;
 use crate::host::HOST_ADDRESSES_MAX;
@@ -26,6 +26,10 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// which costs a second (RFC 9002 section 6.2.2); and of the 5 s of a call enough is left for
 /// this address, should it be the only one that works.
 const HEAD_START_OVER_BAD: Duration = Duration::from_secs(3);
+
+/// How long other host names are waited for once there is an address to dial. A later answer serves
+/// the next attempt.
+const LOOKUP_LINGER: Duration = Duration::from_secs(2);
 
 /// How often a directory that says it is busy is dialed in one attempt. One network may have
 /// half of its handshakes at a time, so a crowd that starts together is served in turns.
@@ -200,7 +204,13 @@ impl Connector {
             lookups.spawn(async move { (index, service.host.lookup().await, service) });
         }
         let (mut found, mut failure) = (Vec::new(), None);
-        while let Some(lookup) = lookups.join_next().await {
+        let mut deadline = None;
+        loop {
+            let next = match deadline {
+                None => lookups.join_next().await,
+                Some(deadline) => timeout_at(deadline, lookups.join_next()).await.unwrap_or(None),
+            };
+            let Some(lookup) = next else { break };
             let (index, looked_up, service) = match lookup {
                 Ok(lookup) => lookup,
                 Err(error) => {
@@ -217,6 +227,9 @@ impl Connector {
                     let what = format!("directory at {}", service.host);
                     failure = Some(ResolverError::Unreachable { what, reason });
                 }
+            }
+            if !found.is_empty() {
+                deadline.get_or_insert_with(|| Instant::now() + LOOKUP_LINGER);
             }
         }
         // As they were written, but what worked last first and what failed last at the end.

@@ -1,5 +1,8 @@
 //! The DNS resolver against a name server on loopback, as odd as those of the world.
 
+#[cfg(target_os = "linux")]
+mod dnsmasq;
+
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 

@@ -1,0 +1,117 @@
+//! Which name server is asked when, and whose answer counts.
+//!
+//! With split DNS only one of the system's servers knows a private name. hickory's own pool races
+//! its servers and believes the first NXDOMAIN, so each server gets a resolver of its own here.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use hickory_resolver::TokioResolver;
+use hickory_resolver::config::{LookupIpStrategy, NameServerConfig, ResolverConfig, ResolverOpts};
+use hickory_resolver::net::NetError;
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::system_conf::read_system_conf;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::ended::without_result;
+
+/// How long a server is asked alone. Its answer still counts afterwards, if it comes first.
+const HEAD_START: Duration = Duration::from_secs(2);
+
+/// The least time for one exchange, within which hickory sends the query three times: glibc's default.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long one server may take for a name, search list included: two exchanges and some slack.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The name servers in the order of their configuration.
+pub(super) struct Servers(Vec<Server>);
+
+struct Server {
+    resolver: TokioResolver,
+    /// It has used up a head start, and gets no other.
+    is_slow: AtomicBool,
+}
+
+impl Servers {
+    /// The given server, or those that the system has now.
+    pub(super) fn new(only: Option<SocketAddr>) -> Result<Self, NetError> {
+        let (mut config, mut options) = match only {
+            None => read_system_conf()?,
+            Some(address) => {
+                let mut server = NameServerConfig::udp_and_tcp(address.ip());
+                for connection in &mut server.connections {
+                    connection.port = address.port();
+                }
+                (ResolverConfig::from_name_servers(vec![server]), ResolverOpts::default())
+            }
+        };
+        options.timeout = options.timeout.max(EXCHANGE_TIMEOUT);
+        options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
+        let servers = std::mem::take(&mut config.name_servers).into_iter().map(|server| {
+            let mut config = config.clone();
+            config.name_servers.push(server);
+            let mut builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
+            *builder.options_mut() = options.clone();
+            Ok(Server { resolver: builder.build()?, is_slow: AtomicBool::new(false) })
+        });
+        servers.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// The first answer that has records. The next server is asked when the one before has none, fails
+    /// or has had its head start. `denied` is called when one has none and others may still answer.
+    /// Cancel safe.
+    pub(super) async fn ask<T, F>(
+        &self,
+        query: impl Fn(TokioResolver) -> F,
+        denied: impl Fn(),
+    ) -> Result<T, NetError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, NetError>> + Send + 'static,
+    {
+        let (mut running, mut failure) = (JoinSet::new(), None);
+        let (mut asked, mut due) = (0, Instant::now());
+        loop {
+            if let Some(server) = self.0.get(asked).filter(|_| Instant::now() >= due) {
+                let (index, answer) = (asked, timeout(SERVER_TIMEOUT, query(server.resolver.clone())));
+                running.spawn(async move { (index, answer.await.unwrap_or(Err(NetError::Timeout))) });
+                asked += 1;
+                if !server.is_slow.load(Ordering::Relaxed) {
+                    due = Instant::now() + HEAD_START;
+                }
+                continue;
+            }
+            let ended = tokio::select! {
+                biased;
+                ended = running.join_next() => ended,
+                () = sleep_until(due), if asked < self.0.len() => {
+                    self.0[asked - 1].is_slow.store(true, Ordering::Relaxed);
+                    continue;
+                }
+            };
+            match ended {
+                Some(Ok((_, Ok(answer)))) => return Ok(answer),
+                Some(Ok((index, Err(error)))) => {
+                    if index + 1 == asked {
+                        due = Instant::now();
+                    }
+                    if is_denial(&error) && (asked < self.0.len() || !running.is_empty()) {
+                        denied();
+                    }
+                    // A denial tells the user more than another server's failure.
+                    failure = failure.filter(is_denial).or(Some(error));
+                }
+                Some(Err(error)) => return Err(without_result("look-up", &error).to_string().into()),
+                None => return Err(failure.unwrap_or(NetError::NoConnections)),
+            }
+        }
+    }
+}
+
+/// Whether a server said that there are no such records.
+pub(super) fn is_denial(error: &NetError) -> bool {
+    error.is_no_records_found() || error.is_nx_domain()
+}

@@ -1,0 +1,65 @@
+//! Host name lookups by the operating system, whose answers may outlast their callers.
+//!
+//! glibc waits 5 s for a silent name server before it asks the next, which is as long as a caller
+//! waits. Every lookup would fail just before its answer, so a late answer serves the next callers.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{oneshot, watch};
+use tokio::task::spawn_blocking;
+
+/// A quicker answer is never kept: asking again is cheap, and the host may move.
+const SLOW: Duration = Duration::from_secs(1);
+
+/// How long a late answer is used: the longest pause between a node's attempts.
+pub(crate) const LATE_KEPT: Duration = Duration::from_secs(60);
+
+/// The time and addresses of late answers, by name and port. Only configured names get here.
+type Late = BTreeMap<(String, u16), (Instant, Vec<SocketAddr>)>;
+
+/// Global, like the resolver that it stands in for.
+static LATE: LazyLock<watch::Sender<Late>> = LazyLock::new(watch::Sender::default);
+
+/// The addresses of a host. If the future is dropped, the lookup continues for the next caller.
+pub(super) async fn lookup(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let host = (name.to_owned(), port);
+    let late = async {
+        let mut late = LATE.subscribe();
+        loop {
+            if let Some((at, addresses)) = late.borrow_and_update().get(&host)
+                && at.elapsed() < LATE_KEPT
+            {
+                return addresses.clone();
+            }
+            // The sender is static, so this cannot fail.
+            let _ = late.changed().await;
+        }
+    };
+    let own = async {
+        let (host, (reply, answer)) = (host.clone(), oneshot::channel());
+        spawn_blocking(move || ask(host, reply));
+        answer.await.unwrap_or_else(|_| Err(io::Error::other("the program is ending")))
+    };
+    tokio::select! {
+        biased;
+        addresses = late => Ok(addresses),
+        answer = own => answer,
+    }
+}
+
+fn ask(host: (String, u16), reply: oneshot::Sender<io::Result<Vec<SocketAddr>>>) {
+    let started = Instant::now();
+    let answer = host.to_socket_addrs().map(Vec::from_iter);
+    if let Err(Ok(addresses)) = reply.send(answer)
+        && started.elapsed() >= SLOW
+    {
+        LATE.send_modify(|late| {
+            late.retain(|_, (at, _)| at.elapsed() < LATE_KEPT);
+            late.insert(host, (Instant::now(), addresses));
+        });
+    }
+}

@@ -1,0 +1,229 @@
+//! Name lookups against dnsmasq, with slow, silent and disagreeing servers.
+//!
+//! Each test runs again in its own network and mount namespaces, where the system's name servers
+//! are 127.0.0.2 and 127.0.0.3.
+
+use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::process::{Child, Command};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hickory_proto::op::Message;
+use hickory_proto::rr::RecordType;
+use peerchannel_resolver::{
+    CompositeResolver, DnsResolver, Found, Resolver, ServiceAddress, ServiceResolver, StaticResolver,
+};
+use peerchannel_security::Identity;
+
+use super::{MESH, at};
+
+const DNSMASQ: &str = "/usr/sbin/dnsmasq";
+
+/// Set in the process that runs inside the namespaces.
+const INSIDE: &str = "PEERCHANNEL_DNS_TEST_INSIDE";
+
+/// Prepares the namespaces and runs its arguments.
+const SETUP: &str = r#"set -e
+replace() { file=$(mktemp); printf "$2" > "$file"; mount --bind "$file" "$1"; rm "$file"; }
+ip link set lo up
+replace /etc/resolv.conf 'nameserver 127.0.0.2\nnameserver 127.0.0.3\nsearch .\n'
+replace /etc/nsswitch.conf 'hosts: dns\n'
+exec "$@""#;
+
+const PRIVATE: &[&str] =
+    &["--srv-host=_peerchannel._udp.mesh.test,one.mesh.test,4000", "--host-record=one.mesh.test,127.0.0.11"];
+
+/// Says that the current test is skipped, also to `cargo xtask test`.
+fn skip(reason: &str) {
+    let line = format!("{}: {reason}\n", std::thread::current().name().unwrap());
+    print!("SKIPPED {line}");
+    let Some(file) = std::env::var_os("PEERCHANNEL_SKIPS") else { return };
+    let mut file = std::fs::OpenOptions::new().append(true).create(true).open(file).unwrap();
+    std::io::Write::write_all(&mut file, line.as_bytes()).unwrap();
+}
+
+/// Runs the calling test again inside the namespaces, and `test` there.
+fn isolate(test: impl Future<Output = ()>) {
+    if std::env::var_os(INSIDE).is_some() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(test);
+        // Does not wait for the system's lookups that are still unanswered.
+        return runtime.shutdown_background();
+    }
+    let isolated = || {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--net", "--mount", "sh", "-c", SETUP, "sh"]).env(INSIDE, "1");
+        command
+    };
+    if !isolated().args([DNSMASQ, "--version"]).output().is_ok_and(|probe| probe.status.success()) {
+        return skip("needs dnsmasq, and network and mount namespaces");
+    }
+    let test = std::thread::current().name().unwrap().to_owned();
+    let output = isolated().arg(std::env::current_exe().unwrap()).args(["--exact", &test]).output().unwrap();
+    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success() && out.contains("1 passed"), "{out}{err}");
+}
+
+/// A dnsmasq behind a proxy at port 53.
+struct Server(Child);
+
+impl Server {
+    /// The system's name server number `index`. `delay` tells by the type of a query how many
+    /// milliseconds it takes, or that it is dropped.
+    fn start(index: u8, records: &[&str], delay: fn(RecordType) -> Option<u64>) -> Self {
+        let upstream = at(1, 5300 + u16::from(index));
+        let server = Command::new(DNSMASQ)
+            .args(["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/#/"])
+            .args(["--bind-interfaces", "--listen-address=127.0.0.1", &format!("--port={}", upstream.port())])
+            .args(records)
+            .spawn()
+            .map(Self)
+            .unwrap();
+        let is_listening = (0..1000).any(|_| {
+            std::thread::sleep(Duration::from_millis(20));
+            TcpStream::connect(upstream).is_ok()
+        });
+        assert!(is_listening, "dnsmasq did not start");
+        let socket = UdpSocket::bind(at(2 + index, 53)).unwrap();
+        // Ends with the process, which runs one test.
+        std::thread::spawn(move || proxy(&Arc::new(socket), upstream, delay));
+        server
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn proxy(socket: &Arc<UdpSocket>, upstream: SocketAddr, delay: fn(RecordType) -> Option<u64>) {
+    let mut packet = [0; 2048];
+    while let Ok((length, client)) = socket.recv_from(&mut packet) {
+        let query = Message::from_vec(&packet[..length]).unwrap();
+        let Some(delay_ms) = delay(query.queries[0].query_type()) else { continue };
+        let socket = socket.clone();
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(delay_ms));
+            let forward = UdpSocket::bind(at(1, 0)).unwrap();
+            forward.send_to(&packet[..length], upstream).unwrap();
+            let length = forward.recv(&mut packet).unwrap();
+            socket.send_to(&packet[..length], client).unwrap();
+        });
+    }
+}
+
+/// A resolver under the time limit that a node gives it.
+fn limited(resolver: impl Resolver + 'static) -> CompositeResolver {
+    CompositeResolver::new([Arc::new(resolver) as Arc<dyn Resolver>])
+}
+
+fn dns(name: &str) -> CompositeResolver {
+    limited(DnsResolver::new(name.parse().unwrap()))
+}
+
+fn fixed(host: &str) -> CompositeResolver {
+    limited(StaticResolver::new([host.parse().unwrap()]))
+}
+
+/// The private host is found within this many lookups.
+async fn check(resolver: CompositeResolver, lookups: usize) {
+    let mut found = resolver.resolve(MESH, 16).await;
+    for _ in 1..lookups {
+        if found.is_err() {
+            found = resolver.resolve(MESH, 16).await;
+        }
+    }
+    assert_eq!(found, Ok(vec![Found::at(at(11, 4000))]), "{}", resolver.describe());
+}
+
+#[test]
+fn faster_nxdomain_does_not_hide_a_private_name() {
+    isolate(async {
+        let _servers = [Server::start(0, PRIVATE, |_| Some(200)), Server::start(1, &[], |_| Some(0))];
+        check(dns("mesh.test"), 1).await;
+        check(dns("one.mesh.test:4000"), 1).await;
+        check(fixed("one.mesh.test:4000"), 1).await;
+        let error = dns("other.test").resolve(MESH, 16).await.unwrap_err().to_string();
+        assert!(error.contains("has no SRV and no TXT records"), "{error}");
+    });
+}
+
+#[test]
+fn name_that_only_the_second_server_knows_is_found() {
+    isolate(async {
+        let _servers = [Server::start(0, &[], |_| Some(0)), Server::start(1, PRIVATE, |_| Some(200))];
+        check(dns("mesh.test"), 1).await;
+    });
+}
+
+#[test]
+fn first_server_decides_between_two_views() {
+    isolate(async {
+        let public = ["--host-record=one.mesh.test,127.0.0.99"];
+        let _servers = [Server::start(0, PRIVATE, |_| Some(200)), Server::start(1, &public, |_| Some(0))];
+        check(dns("one.mesh.test:4000"), 1).await;
+    });
+}
+
+#[test]
+fn slow_answers_arrive() {
+    isolate(async {
+        let _server = Server::start(0, PRIVATE, |_| Some(1800));
+        tokio::join!(
+            check(dns("mesh.test"), 2),
+            check(dns("one.mesh.test:4000@127.0.0.2"), 1),
+            check(fixed("one.mesh.test:4000"), 1),
+        );
+    });
+}
+
+#[test]
+fn answer_that_outlasts_a_lookup_serves_the_next() {
+    isolate(async {
+        let _server = Server::start(0, PRIVATE, |_| Some(3300));
+        check(dns("mesh.test"), 2).await;
+    });
+}
+
+#[test]
+fn silent_first_server_is_passed_over() {
+    isolate(async {
+        let _servers = [Server::start(0, &[], |_| None), Server::start(1, PRIVATE, |_| Some(0))];
+        check(dns("mesh.test"), 1).await;
+    });
+}
+
+#[test]
+fn static_name_resolves_after_the_system_gave_up_on_its_first_server() {
+    isolate(async {
+        let _servers = [Server::start(0, &[], |_| None), Server::start(1, PRIVATE, |_| Some(200))];
+        check(fixed("one.mesh.test:4000"), 2).await;
+    });
+}
+
+#[test]
+fn unanswered_queries_do_not_hide_answered_ones() {
+    isolate(async {
+        let delay = |kind| matches!(kind, RecordType::SRV | RecordType::A).then_some(0);
+        let _servers = [Server::start(0, PRIVATE, delay), Server::start(1, &[], |_| None)];
+        check(dns("mesh.test"), 1).await;
+    });
+}
+
+#[test]
+fn unanswered_directory_name_does_not_hide_another_address() {
+    isolate(async {
+        let _server = Server::start(0, &[], |_| None);
+        let directory = tokio::net::UdpSocket::bind(at(1, 4000)).await.unwrap();
+        let addresses = ["one.mesh.test:4000", "127.0.0.1:4000"]
+            .map(|host| ServiceAddress { host: host.parse().unwrap(), proof: None });
+        let resolver = ServiceResolver::new(Identity::generate(), addresses);
+        tokio::select! {
+            biased;
+            result = resolver.resolve(MESH, 16) => panic!("the address was not dialed: {result:?}"),
+            dialed = directory.peek_sender() => dialed.unwrap(),
+        };
+    });
+}
