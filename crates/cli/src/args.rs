@@ -1,4 +1,4 @@
-//! What can be said on the command line: commands, options, help.
+//! The command line: commands, options and help texts.
 //!
 //! Every mesh option can also come from a `PEERCHANNEL_*` variable or a `--config` file; how
 //! the three are laid over each other is in [`layers`].
@@ -11,7 +11,9 @@ mod general;
 mod layers;
 mod mesh;
 mod messages;
+mod operands;
 mod paths;
+mod requests;
 mod store;
 
 use std::num::NonZeroU32;
@@ -28,6 +30,8 @@ pub(crate) use general::{General, Global};
 pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
 pub(crate) use mesh::{MeshOptions, Preset};
 pub(crate) use messages::{PublishArgs, SubscribeArgs};
+pub(crate) use operands::{Operands, Payload};
+pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use store::ArchiveArgs;
 
 /// Most nodes of a demo: each has its own port, keys and 64 MiB for a moment while it joins.
@@ -39,17 +43,18 @@ password security, over QUIC";
 const EXAMPLES: &str = "\
 Try it:
   peerchannel demo                                   a whole mesh in this process
-  peerchannel key passphrase > kitchen.pass          a password worth having
+  peerchannel key passphrase > kitchen.pass          generate a strong password
   chmod 600 kitchen.pass
   peerchannel chat kitchen --name ann --password-file kitchen.pass
   peerchannel chat kitchen --name bob --password-file kitchen.pass     (another terminal or machine)
-  peerchannel cert --help                            a mesh for holders of certificates
+  peerchannel cert --help                            use certificates instead
 
-Exit status: 0 done; 1 it did not work, which is also a file, an address or a password that cannot
-be used; 2 the command line, a variable or the --config file is wrong.
-Every mesh option can also be a variable (PEERCHANNEL_NAME=ann) or a line in the --config file
-(name = \"ann\"); options win over variables, variables over the file. `peerchannel config default`
-prints a file that explains itself, `peerchannel config show` what counts.";
+Exit status: 0 success; 1 failure, including an unusable file, address or password; 2 an invalid command
+line, environment variable or --config file.
+
+Every mesh option can also be an environment variable (PEERCHANNEL_NAME=ann) or a key in the --config file
+(name = \"ann\"). Options override variables, which override the file. `peerchannel config default` prints
+a commented file, `peerchannel config show` the effective configuration.";
 
 /// The command line.
 #[derive(Debug, Parser)]
@@ -64,56 +69,80 @@ pub(crate) struct Cli {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show it: a whole mesh in this process, checked message by message
+    /// Run a whole mesh in this process and verify every delivery
     Demo(DemoArgs),
     /// Chat: full screen on a terminal, plain lines when piped
     Chat(ChatArgs),
-    /// Publish the lines of stdin, or a file, and wait until they are safe
+    /// Publish a message, a file or the lines of stdin, and wait for acknowledgement
+    #[command(visible_alias = "pub")]
     Publish(PublishArgs),
-    /// Print messages as they come
+    /// Print messages as they arrive
+    #[command(visible_alias = "sub")]
     Subscribe(SubscribeArgs),
-    /// Keep messages on disk, and serve history to all members
+    /// Send a request and print the reply
+    Request(RequestArgs),
+    /// Answer requests by running a command
+    Reply(ReplyArgs),
+    /// Store messages on disk and serve history to all members
     Archive(ArchiveArgs),
-    /// Give a file to all members, or to one
+    /// Send files to all members, or to one
     SendFile(SendFileArgs),
-    /// Take the files that members give
+    /// Receive the files that members send
     ReceiveFiles(ReceiveFilesArgs),
-    /// A node driven by JSON lines, for scripts and tests
+    /// Run a node controlled by JSON lines, for scripts and tests
     Node(NodeArgs),
-    /// Who is in the mesh
+    /// List the members of a mesh
     Members(MembersArgs),
-    /// How a node stands in the mesh: links, addresses, resolvers, counters
+    /// Show a node's links, addresses, resolvers and counters
     Status(StatusArgs),
-    /// Print a ticket that says where the mesh is, or one that also lets newcomers in; take one back
+    /// Create or revoke a ticket that locates the mesh or admits newcomers
     Invite(InviteArgs),
-    /// The directory service
+    /// Run the directory service
     #[command(subcommand)]
     Resolver(ResolverCommand),
-    /// Node identities and passphrases
+    /// Create node identities and passphrases
     #[command(subcommand)]
     Key(KeyCommand),
-    /// A small authority for the certificates of a mesh
+    /// Manage a certificate authority for a mesh
     #[command(subcommand)]
     Cert(CertCommand),
-    /// The configuration file: all there is to set, and what counts here
+    /// Print the default or the effective configuration
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Check this machine, and a mesh, and say what to do
+    /// Diagnose this machine and a mesh, and suggest fixes
     Doctor(DoctorArgs),
+    /// Print a shell completion script
+    #[command(after_help = COMPLETIONS_HELP)]
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+    /// Write man pages for all commands
+    #[command(after_help = "Example:\n  peerchannel man --dir ~/.local/share/man/man1")]
+    Man {
+        /// The folder to write them to; created if missing
+        #[arg(long, value_name = "DIR", value_parser = paths::path())]
+        dir: PathBuf,
+    },
 }
+
+const COMPLETIONS_HELP: &str = "\
+Add one of these lines to the shell's startup file:
+  eval \"$(peerchannel completions bash)\"    # ~/.bashrc
+  eval \"$(peerchannel completions zsh)\"     # ~/.zshrc, after compinit
+  peerchannel completions fish | source     # ~/.config/fish/config.fish";
 
 /// `demo`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Everything stays on this machine's loopback interface. Exits 0 only if every member \
-got every message of all others exactly once and in order."
+received every message of the others exactly once and in order."
 )]
 pub(crate) struct DemoArgs {
-    /// How many nodes, 2 to 32
+    /// Number of nodes, 2 to 32
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(2..=DEMO_NODES_MAX))]
     pub(crate) nodes: u16,
-    /// How many messages each of them publishes in the busy part; 250 in a mesh of eight,
-    /// fewer in larger ones, where each message takes more copies
+    /// Messages per node in the load phase; default: 250 with eight nodes, fewer with more
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) messages: Option<u32>,
 }
@@ -125,17 +154,17 @@ In the chat:
   /who  /msg NAME TEXT  /send FILE  /away [TEXT]  /back  /invite  /admit
   /ban NAME [TIME]  /unban NAME  /status  /help  /quit
 
-On the whole screen PgUp and PgDn scroll; it begins with the last 50 messages.
+In full-screen mode, PgUp and PgDn scroll, and the chat starts with the last 50 messages.
 
 Examples:
   peerchannel chat kitchen --name ann --ask-password
   peerchannel chat kitchen --name bot --password-file kitchen.pass < greetings.txt
   peerchannel chat lobby --open --resolver static:192.0.2.7:4000")]
 pub(crate) struct ChatArgs {
-    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    /// Mesh name or ticket; optional with --ticket-file
     #[arg(required_unless_present = "ticket_file")]
     pub(crate) mesh: Option<String>,
-    /// The channel to talk in
+    /// The channel to chat in
     #[arg(long, value_name = "C", default_value = "chat")]
     pub(crate) channel: String,
     /// Plain lines even on a terminal
@@ -152,27 +181,26 @@ One JSON object per line, events on stdout, commands on stdin:
   {\"cmd\":\"publish\",\"channel\":\"c\",\"payload\":\"text\",\"ref\":1}
       also hops, volatile, key
   {\"cmd\":\"subscribe\",\"channel\":\"c\"}      starts subscribed to all; the first one replaces that; * is all
-      also history: how many of the channel's last messages to begin with
+      also history: the number of past messages to start with
   {\"cmd\":\"unsubscribe\",\"channel\":\"c\"}
   {\"cmd\":\"direct\",\"to\":\"NODE\",\"payload\":\"text\"}
   {\"cmd\":\"members\"}  {\"cmd\":\"stats\"}  {\"cmd\":\"refresh\"}  {\"cmd\":\"leave\"}
   {\"cmd\":\"metadata\",\"payload\":\"out for lunch\"}  {\"cmd\":\"suspend\"}  {\"cmd\":\"resume\"}
   {\"cmd\":\"ban\",\"node\":\"NODE\",\"lasts_ms\":3600000}  {\"cmd\":\"unban\",\"node\":\"NODE\"}  {\"cmd\":\"bans\"}
   {\"cmd\":\"filter\",\"channel\":\"c\",\"verdict\":\"none|local|remote|local_and_remote\",\"contains\":\"text\"}
-Wherever there is a payload it may be payload_base64 instead. Every command takes a `ref` of any
-kind, which comes back in its answer; with one, every command is answered.
-A malformed command is answered by an `error` event. The end of stdin does not leave the mesh.
-docs/json.md explains every command and event, and each of their fields.
-Messages that nobody had acknowledged when it left are named by `uncommitted` events, and the
-exit status is 1. With --lossless it is also 1 after any loss of incoming messages.")]
+Any payload may be given as payload_base64 instead. A command with a `ref` of any type is always answered,
+and the answer repeats the `ref`. A malformed command is answered by an `error` event.
+The node stays in the mesh when stdin ends. docs/json.md describes every command, event and field.
+Messages that are unacknowledged when the node leaves are listed in `uncommitted` events, and the exit
+status is 1. With --lossless it is also 1 after any loss of incoming messages.")]
 pub(crate) struct NodeArgs {
-    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    /// Mesh name or ticket; optional with --ticket-file
     #[arg(required_unless_present = "ticket_file")]
     pub(crate) mesh: Option<String>,
-    /// JSON lines: the only form there is, so this may be left out
+    /// Print JSON lines (always on)
     #[arg(long)]
     pub(crate) json: bool,
-    /// If stdout is read slowly, slow publishers down and catch up from retention instead of `lagged`
+    /// If stdout is read slowly, apply backpressure and catch up from retention instead of `lagged`
     #[arg(long)]
     pub(crate) lossless: bool,
     /// This node is short-lived: its acknowledgements do not commit other members' messages
@@ -187,7 +215,7 @@ pub(crate) struct NodeArgs {
 pub(crate) struct MembersArgs {
     #[command(flatten)]
     pub(crate) look: LookArgs,
-    /// Also those that left (--json always tells of them)
+    /// Include members that left (--json always does)
     #[arg(long)]
     pub(crate) all: bool,
 }
@@ -197,29 +225,29 @@ pub(crate) struct MembersArgs {
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub(crate) look: LookArgs,
-    /// Stay in the mesh and print it again and again, every 2 s or as --watch=TIME says, until Ctrl-C
+    /// Print the status every 2 s, or every TIME, until Ctrl-C
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_parser = parse_duration)]
     pub(crate) watch: Option<Duration>,
 }
 
 /// `members` and `status`.
 #[derive(Debug, Args)]
-#[command(after_help = "It joins the mesh for a moment to find out, so the others see a member come and go.")]
+#[command(after_help = "Joins the mesh briefly, so the other members see a node join and leave.")]
 pub(crate) struct LookArgs {
-    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    /// Mesh name or ticket; optional with --ticket-file
     #[arg(required_unless_present = "ticket_file")]
     pub(crate) mesh: Option<String>,
-    /// How long to wait for a first link
+    /// How long to wait for the first neighbor
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
-    /// One JSON object instead of text
+    /// Print one JSON object instead of text
     #[arg(long)]
     pub(crate) json: bool,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
 }
 
-/// Parses for how many newcomers a ticket is.
+/// Parses how many newcomers a ticket admits.
 fn parse_uses(text: &str) -> Result<NonZeroU32, String> {
     text.trim().parse().map_err(|_| "expected how many may come: 1 or more".to_owned())
 }
@@ -227,11 +255,11 @@ fn parse_uses(text: &str) -> Result<NonZeroU32, String> {
 /// `invite`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A ticket names the mesh, some of its nodes, their relays and its directory service. It holds no secret:
-whoever gets it still needs the mesh's password. Give it in place of the mesh's name.
+A ticket names the mesh, some of its nodes, their relays and its directory service. Use it in place of the
+mesh name. It contains no secret: the holder still needs the mesh password.
 
-With --admit or --uses it is one: whoever has it gets into a mesh with a password that way, until it
-ends or is revoked. Use that as `--ticket-file FILE`.
+With --admit or --uses, the ticket is a secret: it admits its holder to a password mesh until it expires or
+is revoked. Pass it with `--ticket-file FILE`.
 
 Examples:
   peerchannel invite kitchen --password-file kitchen.pass
@@ -239,25 +267,25 @@ Examples:
   peerchannel invite kitchen --password-file kitchen.pass --uses 1 --out dan.ticket
   peerchannel invite kitchen --password-file kitchen.pass --revoke guests.ticket")]
 pub(crate) struct InviteArgs {
-    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    /// Mesh name or ticket; optional with --ticket-file
     #[arg(required_unless_present = "ticket_file")]
     pub(crate) mesh: Option<String>,
-    /// How long the ticket is good for; by default it does not end, or after a day if it admits
+    /// How long the ticket is valid; default: one day if it admits, otherwise unlimited
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) lifetime: Option<Duration>,
-    /// Let whoever has the ticket into the mesh without the password
+    /// Admit the ticket's holders without the password
     #[arg(long)]
     pub(crate) admit: bool,
-    /// The same for so many newcomers: this command lets them in itself, and ends when all have come
+    /// Admit only N newcomers; this command admits them itself, and exits when all have joined
     #[arg(long, value_name = "N", conflicts_with = "admit", value_parser = parse_uses)]
     pub(crate) uses: Option<NonZeroU32>,
     /// Write the ticket to this new file, which only its owner can read, instead of printing it
     #[arg(long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
-    /// Take back the ticket in this file: it lets nobody in any more
+    /// Revoke the ticket in this file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["admit", "uses", "lifetime", "out"])]
     pub(crate) revoke: Option<PathBuf>,
-    /// How long to wait for a first link
+    /// How long to wait for the first neighbor
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -267,14 +295,14 @@ pub(crate) struct InviteArgs {
 /// `key`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
-    /// Make a node identity and print its node id
+    /// Create a node identity and print its node id
     New {
         /// The file to write; it must not exist
         file: PathBuf,
     },
     /// Print the node id of an identity
     Show {
-        /// The identity's file
+        /// The identity file
         file: PathBuf,
     },
     /// Print a random passphrase of 96 bits that can be read aloud
@@ -284,10 +312,10 @@ pub(crate) enum KeyCommand {
 /// `config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Print a configuration file that explains every key and sets none
+    /// Print a configuration file with every key explained and commented out
     #[command(after_help = "Example:\n  peerchannel config default > peerchannel.toml")]
     Default,
-    /// Print what counts, as a configuration file, and where each value was said
+    /// Print the effective configuration and the source of each value
     #[command(after_help = "Example:\n  peerchannel config show --config peerchannel.toml --name ann")]
     Show {
         #[command(flatten)]
@@ -298,12 +326,12 @@ pub(crate) enum ConfigCommand {
 /// `doctor`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each line says ok, warn or FAIL, and what to do. With a mesh and its credential it joins for a
-moment and says who answers. Exits 1 if something fails.")]
+Each line says ok, warn or FAIL, and suggests a fix. With a mesh and its credential, it joins briefly and
+reports who answers. Exits 1 if a check fails.")]
 pub(crate) struct DoctorArgs {
     /// Also check this mesh
     pub(crate) mesh: Option<String>,
-    /// How long to wait for somebody of the mesh
+    /// How long to wait for a member of the mesh
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]

@@ -10,8 +10,11 @@ mod files;
 mod invite;
 mod key;
 mod look;
+mod manual;
 mod node;
 mod publish;
+mod reply;
+mod request;
 mod resolver;
 mod subscribe;
 
@@ -31,7 +34,7 @@ const BAN_TIME: Duration = Duration::from_secs(60 * 60);
 pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Failure> {
     let stop =
         Stop::listen().map_err(|error| Failure::runtime(format!("cannot listen for signals: {error}")))?;
-    if settings.flags.metrics.is_some() && !has_numbers(&command) {
+    if settings.flags.metrics.is_some() && !has_metrics(&command) {
         return Err(Failure::usage(
             "--metrics is for commands that stay: `node`, `subscribe`, `chat`, `resolver serve`",
         ));
@@ -41,6 +44,8 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Chat(args) => chat::run(args, settings, stop).await,
         Command::Publish(args) => publish::run(args, settings, stop).await,
         Command::Subscribe(args) => subscribe::run(args, settings, stop).await,
+        Command::Request(args) => request::run(args, settings, stop).await,
+        Command::Reply(args) => reply::run(args, settings, stop).await,
         Command::Archive(args) => archive::run(args, settings, stop).await,
         Command::SendFile(args) => files::send(args, settings, stop).await,
         Command::ReceiveFiles(args) => files::receive(args, settings, stop).await,
@@ -55,10 +60,20 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Cert(command) => cert::run(&command),
         Command::Config(command) => config::run(command, settings),
         Command::Doctor(args) => doctor::run(args, settings, stop).await,
+        Command::Completions { shell } => manual::completions(shell),
+        Command::Man { dir } => manual::man(&dir),
     }
 }
 
-/// Whether a command is a member of one mesh or a directory, whose numbers could be served.
-const fn has_numbers(command: &Command) -> bool {
-    !matches!(command, Command::Demo(_) | Command::Key(_) | Command::Cert(_) | Command::Config(_))
+/// Whether a command is a member of one mesh or a directory, whose metrics could be served.
+const fn has_metrics(command: &Command) -> bool {
+    !matches!(
+        command,
+        Command::Demo(_)
+            | Command::Key(_)
+            | Command::Cert(_)
+            | Command::Config(_)
+            | Command::Completions { .. }
+            | Command::Man { .. }
+    )
 }

@@ -19,9 +19,15 @@ pub(crate) struct Losses {
     incomplete: Option<IncompleteReason>,
     unprinted: bool,
     warned: Option<Instant>,
+    tells_all: bool,
 }
 
 impl Losses {
+    /// Warns of every loss without a pause: for a stdout that carries no reports.
+    pub(crate) fn telling_all() -> Self {
+        Self { tells_all: true, ..Self::default() }
+    }
+
     pub(crate) fn note(&mut self, incoming: &Incoming) {
         match incoming {
             Incoming::Gap(gap) => self.lost = self.lost.saturating_add(gap.count()),
@@ -29,7 +35,7 @@ impl Losses {
             Incoming::Incomplete(report) => self.incomplete = Some(report.reason),
             _ => return,
         }
-        if self.warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
+        if self.tells_all || self.warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
             self.warned = Some(Instant::now());
             tell(&format!("warning: {incoming}"));
         }

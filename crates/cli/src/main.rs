@@ -21,6 +21,7 @@ mod new_file;
 mod notes;
 mod output;
 mod password_file;
+mod payload;
 mod printable;
 mod session;
 mod signals;

@@ -30,7 +30,7 @@ pub(crate) struct Closed;
 /// Writes lines to stdout. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Lines {
-    queue: mpsc::Sender<(String, OwnedSemaphorePermit)>,
+    queue: mpsc::Sender<(Vec<u8>, OwnedSemaphorePermit)>,
     room: Arc<Semaphore>,
     // Whether a place stays open although nobody reads it: asked only of the real stdout.
     hung_up: fn() -> bool,
@@ -47,12 +47,12 @@ impl Lines {
     }
 
     fn to(mut place: impl io::Write + Send + 'static, hung_up: fn() -> bool) -> (Self, Written) {
-        let (queue, mut lines) = mpsc::channel::<(String, OwnedSemaphorePermit)>(LINES_MAX);
+        let (queue, mut lines) = mpsc::channel::<(Vec<u8>, OwnedSemaphorePermit)>(LINES_MAX);
         let (done, written) = oneshot::channel();
         std::thread::spawn(move || {
             let mut result = Ok(());
             while let Some((line, _room)) = lines.blocking_recv() {
-                result = place.write_all(line.as_bytes()).and_then(|()| place.flush());
+                result = place.write_all(&line).and_then(|()| place.flush());
                 if result.is_err() {
                     break;
                 }
@@ -67,9 +67,14 @@ impl Lines {
     /// not written.
     pub(crate) async fn line(&self, mut line: String) -> Result<(), Closed> {
         line.push('\n');
-        let size = u32::try_from(line.len()).unwrap_or(BYTES_MAX).min(BYTES_MAX);
+        self.bytes(line.into_bytes()).await
+    }
+
+    /// Like [`line`](Self::line), with exactly these bytes.
+    pub(crate) async fn bytes(&self, bytes: Vec<u8>) -> Result<(), Closed> {
+        let size = u32::try_from(bytes.len()).unwrap_or(BYTES_MAX).min(BYTES_MAX);
         let room = self.room.clone().acquire_many_owned(size).await.map_err(|_| Closed)?;
-        self.queue.send((line, room)).await.map_err(|_| Closed)
+        self.queue.send((bytes, room)).await.map_err(|_| Closed)
     }
 
     /// Waits until everything that was queued before is written.
@@ -131,9 +136,13 @@ const fn stdout_hung_up() -> bool {
 
 /// Prints a line to stdout at once. For commands that say little.
 pub(crate) fn say(text: &str) -> Result<(), Failure> {
+    write_all(format!("{text}\n").as_bytes())
+}
+
+/// Like [`say`], with exactly these bytes.
+pub(crate) fn write_all(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    let written = stdout.write_all(text.as_bytes()).and_then(|()| stdout.write_all(b"\n"));
-    written.and_then(|()| stdout.flush()).map_err(|error| unwritable(&error))
+    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| unwritable(&error))
 }
 
 /// Prints a line to stderr. Where it cannot be written nobody can be told, and nothing fails

@@ -6,55 +6,54 @@ use std::time::Duration;
 use clap::Args;
 use peerchannel::ChannelPattern;
 
-use super::{MeshOptions, parse_duration};
+use super::{MeshOptions, Operands, parse_duration};
 
 /// `publish`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each line of stdin is one message; --file F publishes the whole file as one.
-Exits 0 when a member that stays (such as `subscribe` or `node`, but no other `publish`) has
-acknowledged all of them, 1 with a list of those that were not.
-With --delivered it exits 0 when every member has them, else 1. Use it for messages above 16 MiB: a
-neighbor that takes none so large (hold_back_bytes) acknowledges them, and reports a gap.
-With --stored K it exits 0 when K archives have synced all of them to disk, else 1.
-With --store DIR, what no member takes in time stays in an outbox there, and the exit status is 0. The
-next run with that folder sends it first, even without input.
+Without MESSAGE or --file, each line of stdin is one message. With --ticket-file, a single operand is the
+message, unless it names the ticket's mesh.
+
+Exits 0 when a long-running member (such as `subscribe` or `node`, but not another `publish`) has
+acknowledged all messages, otherwise 1 with a list of the unacknowledged ones.
+With --delivered it exits 0 when every member has them. Use that for messages above 16 MiB: a neighbor
+whose hold_back_bytes is smaller acknowledges them and reports a gap.
+With --stored K it exits 0 when K archives have synced them to disk.
+With --store DIR, unacknowledged messages stay in an outbox there and the exit status is 0. The next run
+with that folder sends them first, even without input.
 
 Examples:
-  echo 'dinner is ready' | peerchannel publish kitchen --channel chat --password-file kitchen.pass
-  tail -f app.log | peerchannel publish ops --channel log --password-env OPS_PASSWORD
-  echo '2 teapots' | peerchannel publish shop --channel orders --stored 2 --password-file shop.pass")]
+  peerchannel pub kitchen 'dinner is ready' --channel chat --password-file kitchen.pass
+  tail -f app.log | peerchannel pub ops --channel log --password-env OPS_PASSWORD
+  gzip < report.csv | peerchannel pub ops --channel reports --file - --password-env OPS_PASSWORD
+  peerchannel pub shop '2 teapots' --channel orders --stored 2 --password-file shop.pass")]
 pub(crate) struct PublishArgs {
-    /// The mesh's name, or a ticket; may be left out with --ticket-file
-    #[arg(required_unless_present = "ticket_file")]
-    pub(crate) mesh: Option<String>,
+    #[command(flatten)]
+    pub(crate) operands: Operands,
     /// The channel to publish in
     #[arg(long, value_name = "C")]
     pub(crate) channel: String,
-    /// Publish this file as one message instead of the lines of stdin
-    #[arg(long, value_name = "F")]
-    pub(crate) file: Option<PathBuf>,
-    /// Only to nodes within N links (best effort), up to 64; 0 is this node alone
+    /// Best effort, to nodes within N hops (at most 64); 0 is this node alone
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=64), conflicts_with = "volatile")]
     pub(crate) hops: Option<u32>,
-    /// Best effort, only worth something now: at most 768 bytes, never queued
+    /// Best effort, never queued or retransmitted; at most 768 bytes
     #[arg(long)]
     pub(crate) volatile: bool,
-    /// The messages are values of this key: members remember the last one, for `subscribe --latest`;
-    /// an empty line deletes it. With --volatile, one that a later one overtook is dropped. For
-    /// many keys at once there is `node --json`
+    /// Publish values of this key: members retain the last one for `subscribe --latest`, and an empty
+    /// message deletes it. With --volatile, values that arrive out of order are dropped. For many keys, use
+    /// `node --json`
     #[arg(long, value_name = "K", conflicts_with = "hops")]
     pub(crate) keyed: Option<String>,
-    /// Behind everything else on every link: for what nobody waits for
+    /// Send at the lowest priority
     #[arg(long, conflicts_with_all = ["hops", "volatile"])]
     pub(crate) background: bool,
-    /// Wait until every member has them, not just a neighbor, and say how many do
+    /// Wait until every member has the messages, and print how many do
     #[arg(long, conflicts_with_all = ["hops", "volatile"])]
     pub(crate) delivered: bool,
-    /// Wait until K archives have synced them to disk
+    /// Wait until K archives have synced the messages to disk
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=16), conflicts_with_all = ["hops", "volatile"])]
     pub(crate) stored: Option<u8>,
-    /// How long to wait for a first link, and for each acknowledgement
+    /// How long to wait for the first neighbor, and for each acknowledgement
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -64,57 +63,86 @@ pub(crate) struct PublishArgs {
 /// `subscribe`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Prints `name: text`, after [the key] if the message has one; control characters are shown as
-escapes. --json prints the events `message`, `gap`, `lagged` and `incomplete` of `peerchannel node`.
-A slow reader catches up from this node's retention (64 MiB). Publishers wait for it while it takes
-64 KiB/s, and for 10 s if it stalls. Any loss, and a history request that nobody answered, is also
-reported on stderr and makes the exit status 1.
+Prints `name: text` with control characters escaped, after [the key] if there is one and [the channel] if
+several can match. --json prints the events `message`, `gap`, `lagged` and `incomplete` of `peerchannel node`.
+--raw prints only payloads, byte for byte, each followed by a newline; with --count 1, nothing is added.
+
+A slow reader catches up from this node's retention (64 MiB). Publishers wait for it while it reads
+64 KiB/s, and for 10 s if it stalls. Any loss, and an unanswered history request, is reported on stderr
+and makes the exit status 1.
 
 Examples:
-  peerchannel subscribe kitchen --channel chat --password-file kitchen.pass
-  peerchannel subscribe ops --channel '*' --json --password-env OPS_PASSWORD | jq .payload
-  peerchannel subscribe ops --channel done --count 1 --timeout 5m --open
-  peerchannel subscribe kitchen --channel chat --history 50 --password-file kitchen.pass
-  peerchannel subscribe ops --channel orders --cursor orders.cursor --json --open | ./handle-orders
-  peerchannel subscribe plant --match 'sensors/+/temperature' --latest --open
+  peerchannel sub kitchen --channel chat --channel news --history 50 --password-file kitchen.pass
+  peerchannel sub ops --channel log --raw --password-env OPS_PASSWORD | grep ERROR
+  peerchannel sub ops --channel reports --raw --count 1 --timeout 5m --open > report.csv.gz
+  peerchannel sub ops --channel '*' --json --password-env OPS_PASSWORD | jq .payload
+  peerchannel sub ops --channel orders --cursor orders.cursor --json --open | ./handle-orders
+  peerchannel sub plant --match 'sensors/+/temperature' --latest --open
 
-History comes from an archive (`peerchannel archive`) if the mesh has one. Otherwise it is what the
-neighbors hold in memory: the newest 64 MiB that they received or asked for. A publisher that all of them
-have forgotten cannot be reported as missing.
+History comes from an archive (`peerchannel archive`) if the mesh has one, otherwise from the newest 64 MiB
+in the neighbors' memory. Loss cannot be reported for a publisher that all of them have forgotten.
 
-With --cursor a second run prints what came since the first, though nobody listened meanwhile: as
-much of it as members still keep, and a line for what they do not. The file is written after the
-messages, so that none is lost if the process is killed; up to a tenth of a second of them may
-then come again. What was written into a pipe counts as read, also if its reader ends without it.")]
+With --cursor, a later run with the same channels and patterns prints what was published in between, and
+reports what is no longer retained. The file is updated after the messages are written, so a killed process
+loses none but may repeat the last 100 ms. Whatever was written to a pipe counts as read.")]
 pub(crate) struct SubscribeArgs {
-    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    /// Mesh name or ticket; optional with --ticket-file
     #[arg(required_unless_present = "ticket_file")]
     pub(crate) mesh: Option<String>,
-    /// The channel to listen to; * is all of them
-    #[arg(long, value_name = "C", required_unless_present = "pattern")]
-    pub(crate) channel: Option<String>,
-    /// The channels that match a pattern: + is one level of a name, # is the rest
-    #[arg(long = "match", value_name = "PATTERN", conflicts_with = "channel")]
-    pub(crate) pattern: Option<ChannelPattern>,
-    /// Begin with the last N messages of the channel, as far as members still keep them
+    /// A channel to subscribe to (repeatable); * is all channels
+    #[arg(long = "channel", value_name = "C", required_unless_present = "patterns")]
+    pub(crate) channels: Vec<String>,
+    /// The channels that match a pattern (repeatable): + is one level of a name, # is the rest. A message
+    /// that matches more than once is printed once
+    #[arg(long = "match", value_name = "PATTERN")]
+    pub(crate) patterns: Vec<ChannelPattern>,
+    /// Start with the last N retained messages of each --channel and --match
     #[arg(long, value_name = "N")]
     pub(crate) history: Option<u32>,
-    /// Begin with the latest value of each key (`publish --keyed`)
+    /// Start with the latest value of each key (`publish --keyed`)
     #[arg(long, conflicts_with = "history")]
     pub(crate) latest: bool,
-    /// Go on where the last run with this file ended, and keep the place in it; the first run
-    /// begins as --history or --latest says and creates it, with --latest once all values were printed
+    /// Resume from the position in this file, and keep it updated. The first run starts as --history or
+    /// --latest says and creates the file, with --latest once all values were printed
     #[arg(long, value_name = "FILE")]
     pub(crate) cursor: Option<PathBuf>,
-    /// Stop after N messages; interrupted before, it fails (1)
+    /// Exit after N messages in total; exit 1 if interrupted before
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,
-    /// Print only what arrives within this time: with --count unreached that is a failure (1)
+    /// Exit after this time; with status 1 if --count was not reached
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
-    /// JSON lines instead of text
+    /// Print JSON lines
     #[arg(long)]
     pub(crate) json: bool,
+    /// Print only the bytes of each payload; gaps and other notices go to stderr
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) raw: bool,
+    /// With --raw: what follows each payload; may be empty or contain \n, \r, \t, \0 and \\
+    #[arg(long, value_name = "TEXT", requires = "raw", conflicts_with = "json", allow_hyphen_values = true, value_parser = parse_delimiter)]
+    pub(crate) delimiter: Option<String>,
+    /// Always on; accepted as for `node`
+    #[arg(long = "lossless")]
+    _lossless: bool,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
+}
+
+/// Resolves backslash escapes, since no argument can contain NUL.
+fn parse_delimiter(text: &str) -> Result<String, &'static str> {
+    let (mut characters, mut delimiter) = (text.chars(), String::new());
+    while let Some(character) = characters.next() {
+        delimiter.push(match character {
+            '\\' => match characters.next() {
+                Some('n') => '\n',
+                Some('r') => '\r',
+                Some('t') => '\t',
+                Some('0') => '\0',
+                Some('\\') => '\\',
+                _ => return Err(r"unknown escape: use \n, \r, \t, \0 or \\"),
+            },
+            plain => plain,
+        });
+    }
+    Ok(delimiter)
 }

@@ -1,4 +1,4 @@
-//! `publish`: stdin's lines, or a file, into a channel, until a custodian has acknowledged
+//! `publish`: an argument, a file or the lines of stdin into a channel, until a custodian has acknowledged
 //! every one of them.
 
 mod outbox;
@@ -16,9 +16,9 @@ use crate::args::{PublishArgs, Settings};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
 use crate::output::say;
-use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
+use crate::{payload, session};
 
 /// Messages whose acknowledgement may be awaited at a time; further ones wait for those.
 const OUTSTANDING_MAX: usize = 4096;
@@ -39,23 +39,15 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     let channel = session::channel_name(&args.channel)?;
     session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
     let has_store = settings.complete(args.options.clone()).store.is_some();
-    let source = match &args.file {
-        Some(path) => Source::File(Some(std::fs::read(path).map_err(|error| {
-            Failure::runtime(format!("--file {}: cannot read it: {error}", path.display()))
-        })?)),
-        None => {
-            let limit = session::config(&settings.complete(args.options.clone())).mesh.max_message;
-            Source::Lines(input::lines(limit), limit)
-        }
+    let limit = session::config(&settings.complete(args.options.clone())).mesh.max_message;
+    let (name, payload) = args.operands.resolve(&args.options)?;
+    let source = match payload {
+        Some(payload) => Source::Single(Some(payload::read(payload, limit, LARGER, &mut stop).await?)),
+        None => Source::Lines(input::lines(limit), limit),
     };
-    let Some(mesh) = session::join_as(
-        peerchannel::Role::Transient,
-        args.mesh.as_deref(),
-        args.options,
-        settings,
-        &mut stop,
-    )
-    .await?
+    let Some(mesh) =
+        session::join_as(peerchannel::Role::Transient, name.as_deref(), args.options, settings, &mut stop)
+            .await?
     else {
         return Err(Failure::runtime("stopped before anything was published"));
     };
@@ -113,7 +105,7 @@ enum Lane {
 enum Source {
     /// And how long each may be.
     Lines(mpsc::Receiver<InputLine>, usize),
-    File(Option<Vec<u8>>),
+    Single(Option<Vec<u8>>),
 }
 
 impl Source {
@@ -121,14 +113,14 @@ impl Source {
     const fn limit(&self) -> usize {
         match self {
             Self::Lines(_, limit) => *limit,
-            Self::File(_) => usize::MAX,
+            Self::Single(_) => usize::MAX,
         }
     }
 
     async fn next(&mut self) -> Option<InputLine> {
         match self {
             Self::Lines(lines, _) => lines.recv().await,
-            Self::File(content) => content.take().map(InputLine::Bytes),
+            Self::Single(content) => content.take().map(InputLine::Bytes),
         }
     }
 }

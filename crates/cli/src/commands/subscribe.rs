@@ -1,18 +1,20 @@
 //! `subscribe`: messages on stdout as they come.
 
+mod format;
 mod place;
+mod selection;
 
 use std::time::Duration;
 
-use peerchannel::{Channels, History, Incoming, IncompleteReason, Mesh, Subscription};
+use peerchannel::{History, Incoming, IncompleteReason, Mesh};
 
+use self::format::Format;
 use self::place::Place;
+use self::selection::{Merged, Selection};
 use crate::args::{Settings, SubscribeArgs};
 use crate::failure::Failure;
-use crate::json::Line;
 use crate::losses::{LAST_LINES, Losses};
 use crate::output::{Closed, Lines, tell};
-use crate::printable::printable;
 use crate::session;
 use crate::signals::Stop;
 use crate::watch::{nobody_text, watch};
@@ -23,23 +25,22 @@ const WITH_HISTORY: [&str; 2] = ["subscription_bytes=268435456", "subscription_i
 
 /// Prints until the count, the time or a signal ends it.
 pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let channels = match (args.pattern, args.channel.as_deref()) {
-        (Some(pattern), _) => Channels::Matching(pattern),
-        (None, Some("*") | None) if args.history.is_some() || args.latest || args.cursor.is_some() => {
-            let text = "--history, --latest and --cursor are for one channel or a pattern: name it instead of \
-                        --channel '*', or use --match '#'";
-            return Err(Failure::usage(text));
-        }
-        (None, Some("*") | None) => Channels::All,
-        (None, Some(name)) => {
-            session::warn_of_pattern(name, "use --match for wildcards");
-            Channels::One(session::channel_name(name)?)
-        }
-    };
-    let read = |file| Place::read(file, &session::mesh_name(args.mesh.as_deref(), &args.options)?, &channels);
-    let place = args.cursor.map(read).transpose()?;
+    let selections = Selection::list(&args.channels, &args.patterns)?;
+    if selections == [Selection::All] && (args.history.is_some() || args.latest || args.cursor.is_some()) {
+        let text = "--history, --latest and --cursor are for one channel or a pattern: name it instead of \
+                    --channel '*', or use --match '#'";
+        return Err(Failure::usage(text));
+    }
+    let format = Format::new(&args, &selections);
+    let read =
+        |file| Place::read(file, &session::mesh_name(args.mesh.as_deref(), &args.options)?, &selections);
+    let mut place = args.cursor.map(read).transpose()?;
+    let history = args.history.map(History::Last).or(args.latest.then_some(History::Latest));
+    if let Some(place) = place.as_mut().filter(|_| history.is_none()) {
+        place.start_now(&selections);
+    }
     let mut options = args.options;
-    if args.history.is_some() || args.latest || place.is_some() {
+    if history.is_some() || place.is_some() {
         options = settings.complete(options);
         // What the user says comes later, and counts.
         options.tuning.splice(0..0, WITH_HISTORY.into_iter().flat_map(str::parse));
@@ -47,19 +48,17 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return args.count.map_or(Ok(()), |count| Err(interrupted(0, count)));
     };
-    let history = args.history.map(History::Last).or(args.latest.then_some(History::Latest));
-    let subscription = begin(&mesh, &channels, history, place.as_ref()).await?;
+    let subscription = begin(&mesh, &selections, history, place.as_ref()).await?;
     let (lines, written) = Lines::stdout();
     let mut printer = Printer {
         lines: lines.clone(),
-        json: args.json,
-        all: !matches!(channels, Channels::One(_)),
+        format,
         printed: 0,
         subscription,
         place,
         unwritten: None,
         count: args.count,
-        losses: Losses::default(),
+        losses: if args.raw { Losses::telling_all() } else { Losses::default() },
     };
     let (mut timed_out, mut stopped, mut refused) = (false, false, None);
     let work = async {
@@ -87,7 +86,8 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     drop((lines, printer));
     // The node also commits what arrives after --count or --timeout.
     let printed_all = mesh.stats().await.is_ok_and(|stats| stats.mesh.delivered <= printed);
-    session::leave_as_consumer(&mesh, |other| printed_all && channels.contains(other)).await;
+    let is_selected = |channel: &_| selections.iter().any(|selection| selection.channels().contains(channel));
+    session::leave_as_consumer(&mesh, |channel| printed_all && is_selected(channel)).await;
     let written = written.wait().await;
     if let Some(failure) = refused {
         return Err(failure);
@@ -113,26 +113,18 @@ fn interrupted(printed: u64, count: u64) -> Failure {
 /// Subscribes from where it was asked for.
 async fn begin(
     mesh: &Mesh,
-    channels: &Channels,
+    selections: &[Selection],
     history: Option<History>,
     place: Option<&Place>,
-) -> Result<Subscription, Failure> {
-    let subscription = match channels {
-        Channels::All => mesh.subscribe_all(),
-        Channels::Matching(pattern) => {
-            mesh.subscribe_matching(pattern.as_str()).map_err(|error| Failure::usage(error.to_string()))?
-        }
-        Channels::One(channel) => mesh.channel(channel.as_str()).subscribe(),
+) -> Result<Merged, Failure> {
+    // Only a subscription that begins with history has a cursor.
+    let history = history.or(place.map(|_| History::Last(0)));
+    let mut merged = Merged::default();
+    for (index, selection) in selections.iter().enumerate() {
+        let resumed = place.and_then(|place| place.cursor(index)).map(History::From);
+        merged.add(mesh, selection, resumed.or_else(|| history.clone())).await?;
     }
-    .lossless();
-    let history = match (place.and_then(Place::cursor), history) {
-        (Some(cursor), _) => History::From(cursor),
-        (None, Some(history)) => history,
-        // Only one that begins with history has a place to keep.
-        (None, None) if place.is_some() => History::Last(0),
-        (None, None) => return Ok(subscription),
-    };
-    subscription.history(history).await.map_err(|error| Failure::runtime(error.to_string()))
+    Ok(merged)
 }
 
 /// Resolves when the time is up. A mesh that was never found is not to be taken for a silent one.
@@ -160,13 +152,12 @@ impl From<Closed> for Ended {
 
 struct Printer {
     lines: Lines,
-    json: bool,
-    all: bool,
+    format: Format,
     printed: u64,
-    subscription: Subscription,
+    subscription: Merged,
     place: Option<Place>,
     // Taken from the subscription and not yet given to stdout.
-    unwritten: Option<String>,
+    unwritten: Option<Vec<u8>>,
     count: Option<u64>,
     losses: Losses,
 }
@@ -175,8 +166,8 @@ impl Printer {
     /// Prints until the count is reached or the subscription ends. Cancel safe.
     async fn print(&mut self) -> Result<(), Ended> {
         loop {
-            if let Some(text) = &self.unwritten {
-                self.lines.line(text.clone()).await?;
+            if let Some(bytes) = &self.unwritten {
+                self.lines.bytes(bytes.clone()).await?;
                 self.unwritten = None;
             }
             if self.count.is_some_and(|count| self.printed >= count) {
@@ -191,7 +182,7 @@ impl Printer {
             }
             self.printed += u64::from(matches!(incoming, Incoming::Message(_)));
             self.losses.note(&incoming);
-            self.unwritten = Some(self.text(incoming));
+            self.unwritten = self.format.bytes(incoming);
         }
     }
 
@@ -211,11 +202,10 @@ impl Printer {
 
     /// Keeps the place of what was written, not of what only waits to be.
     async fn keep_place(&mut self) -> Result<(), Ended> {
-        let (Some(place), Some(cursor)) = (&mut self.place, self.subscription.cursor()) else {
-            return Ok(());
-        };
+        let Some(place) = &mut self.place else { return Ok(()) };
+        let cursors = self.subscription.cursors();
         self.lines.flushed().await?;
-        place.keep(cursor).await.map_err(Ended::Place)
+        place.keep(cursors).await.map_err(Ended::Place)
     }
 
     /// Writes everything received so far, however long the reader takes, and keeps the place.
@@ -224,16 +214,5 @@ impl Printer {
         self.print().await?;
         self.lines.flushed().await?;
         self.keep_place().await
-    }
-
-    fn text(&self, incoming: Incoming) -> String {
-        if self.json {
-            return Line::from_incoming(incoming).text();
-        }
-        let Incoming::Message(message) = &incoming else { return incoming.to_string() };
-        let channel = self.all.then(|| printable(message.channel.as_str()));
-        let key = (!message.key.is_empty()).then(|| printable(&message.key_text()));
-        let about: Vec<String> = channel.into_iter().chain(key).collect();
-        if about.is_empty() { incoming.to_string() } else { format!("[{}] {message}", about.join(" ")) }
     }
 }

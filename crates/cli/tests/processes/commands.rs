@@ -1,5 +1,11 @@
 //! The commands for people, as real processes.
 
+#[cfg(unix)]
+mod manual;
+mod pipelines;
+#[cfg(unix)]
+mod requests;
+
 use std::process::Command;
 use std::time::Duration;
 

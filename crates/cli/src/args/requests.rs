@@ -1,0 +1,83 @@
+//! The options of `request` and `reply`.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use super::{MeshOptions, Operands, parse_duration};
+
+/// `request`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The payload is MESSAGE, --file, or all of stdin unless that is a terminal; at most 1 MiB.
+The reply is written to stdout byte for byte; on a terminal, control characters are escaped.
+Exits 1 if no reply arrives in time, and with --all also if any member fails.
+
+Members are asked in random order until one replies. The next one is also asked when a member fails or is
+silent for a quarter of --timeout, so several may handle the request. With --to, at most one does.
+
+Examples:
+  peerchannel request ops hello --channel shout --password-file ops.pass
+  peerchannel request ops --channel resize --to gpu1 --password-file ops.pass < in.png > out.png
+  peerchannel request ops --channel uptime --all --password-file ops.pass")]
+pub(crate) struct RequestArgs {
+    #[command(flatten)]
+    pub(crate) operands: Operands,
+    /// The channel of the request
+    #[arg(long, value_name = "C")]
+    pub(crate) channel: String,
+    /// Ask only this member, by name or node id
+    #[arg(long, value_name = "MEMBER", conflicts_with = "all")]
+    pub(crate) to: Option<String>,
+    /// Ask every member, and print each reply as `name: text`
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// With --all: wait for at least N replies, also from members that join meanwhile
+    #[arg(long, value_name = "N", requires = "all", conflicts_with = "to", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) count: Option<u32>,
+    /// Write exactly the bytes of each reply, also on a terminal and with --all
+    #[arg(long)]
+    pub(crate) raw: bool,
+    /// How long to wait for members and replies
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// `reply`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Each request runs COMMAND in the shell (sh, or cmd on Windows) with the payload on its stdin. The payload is
+never part of the command line. The reply is its stdout, at most 1 MiB; its stderr stays on this machine.
+If it fails, times out or writes too much, the requester gets an error.
+
+COMMAND is killed when the requester gives up or `reply` exits. On Unix, no process of its process group
+outlives the request. It inherits neither the mesh password nor any PEERCHANNEL_* variable;
+PEERCHANNEL_REQUEST_FROM is set to the requester's node id. Every member of the mesh can send requests.
+
+Examples:
+  peerchannel reply ops --channel shout --command 'tr a-z A-Z' --password-file ops.pass
+  peerchannel reply ops --channel uptime --command uptime --name web1 --password-file ops.pass")]
+pub(crate) struct ReplyArgs {
+    /// Mesh name or ticket; optional with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
+    /// The channel whose requests to answer
+    #[arg(long, value_name = "C")]
+    pub(crate) channel: String,
+    /// The shell command to run for each request
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) command: String,
+    /// How many commands may run at once, 1 to 64; further requests wait
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=64))]
+    pub(crate) concurrency: u8,
+    /// Kill a command that runs longer than this
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    pub(crate) timeout: Duration,
+    /// Exit after N requests; exit 1 if interrupted before
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) count: Option<u64>,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}

@@ -1,0 +1,111 @@
+//! Runs the command of `reply --command` for one request, bounded in time and output.
+//!
+//! Only the operator's own text reaches the shell. The payload is written to stdin.
+
+use std::ffi::OsString;
+use std::io;
+use std::process::Stdio;
+use std::time::Duration;
+
+use peerchannel::{NodeId, REQUEST_MAX};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::{Child, Command};
+
+use crate::args::duration_text;
+
+pub(super) struct ShellCommand {
+    text: String,
+    timeout: Duration,
+    // The variables that it does not inherit.
+    hidden: Vec<OsString>,
+}
+
+impl ShellCommand {
+    /// `password_variables` are those that `--password-env` names.
+    pub(super) fn new(
+        text: String,
+        timeout: Duration,
+        password_variables: impl Iterator<Item = String>,
+    ) -> Self {
+        let names = password_variables.chain(["PEERCHANNEL_PASSWORD".to_owned()]);
+        let passwords: Vec<OsString> =
+            names.filter_map(std::env::var_os).filter(|value| !value.is_empty()).collect();
+        // By value, because one variable is often a copy of another. Options can hold tickets.
+        let hidden = std::env::vars_os().filter(|(name, value)| {
+            passwords.contains(value)
+                || name.to_string_lossy().to_ascii_uppercase().starts_with("PEERCHANNEL_")
+        });
+        Self { text, timeout, hidden: hidden.map(|(name, _)| name).collect() }
+    }
+
+    /// Its stdout, or what to tell the requester instead. Dropping the future kills it.
+    pub(super) async fn run(&self, from: NodeId, payload: &[u8]) -> Result<Vec<u8>, String> {
+        let (mut child, _group) =
+            self.spawn(from).map_err(|error| format!("cannot start the command: {error}"))?;
+        tokio::time::timeout(self.timeout, output(&mut child, payload))
+            .await
+            .map_err(|_| format!("the command timed out after {}", duration_text(self.timeout)))?
+    }
+
+    fn spawn(&self, from: NodeId) -> io::Result<(Child, Option<Child>)> {
+        let (mut command, group) = shell(&self.text)?;
+        for name in &self.hidden {
+            command.env_remove(name);
+        }
+        command.env("PEERCHANNEL_REQUEST_FROM", from.to_string());
+        Ok((command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?, group))
+    }
+}
+
+async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, String> {
+    let mut stdin = child.stdin.take().expect("it was spawned with a pipe");
+    let stdout = child.stdout.take().expect("it was spawned with a pipe");
+    let write = async move {
+        // A command need not read its input.
+        let _ = stdin.write_all(payload).await;
+        drop(stdin);
+        std::future::pending().await
+    };
+    let read = async {
+        let failed = |error: io::Error| format!("cannot read from the command: {error}");
+        let mut output = Vec::new();
+        stdout.take(REQUEST_MAX as u64 + 1).read_to_end(&mut output).await.map_err(failed)?;
+        if output.len() > REQUEST_MAX {
+            return Err(format!("the command wrote more than {REQUEST_MAX} bytes"));
+        }
+        let status = child.wait().await.map_err(failed)?;
+        if status.success() { Ok(output) } else { Err(format!("the command failed ({status})")) }
+    };
+    tokio::select! {
+        result = read => result,
+        never = write => never,
+    }
+}
+
+/// A shell command in a new process group, and the group's leader.
+///
+/// The leader kills the group when its stdin closes: when it is dropped, and also when this process is
+/// killed and cannot clean up.
+#[cfg(unix)]
+fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
+    let leader = Command::new("/bin/sh")
+        .args(["-c", "trap '' HUP INT TERM; read -r line; kill -s KILL 0"])
+        .env_clear()
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
+    let group = leader.id().and_then(|id| i32::try_from(id).ok());
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", text]).process_group(group.ok_or_else(|| io::Error::other("no process group"))?);
+    Ok((command, Some(leader)))
+}
+
+/// A shell command. `cmd` has quoting rules of its own, so the text is passed as it is.
+#[cfg(windows)]
+fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
+    let mut command = Command::new("cmd");
+    command.args(["/D", "/S", "/C"]).raw_arg(format!("\"{text}\""));
+    Ok((command, None))
+}

@@ -1,0 +1,219 @@
+//! Decides which member is asked next, and when a request is finished.
+//!
+//! The library's `request_any` and `request_all` ask the members known at one moment, once. A process that
+//! has just joined must also wait for members to appear or to start listening. So a member is asked again
+//! if it certainly has not handled the request, and never otherwise.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerchannel::{NodeId, RequestError};
+use tokio::time::Instant;
+
+/// Members asked at a time: each may need a connection of its own (as `request_all`).
+const OPEN_MAX: usize = 32;
+
+/// The pause before a member is asked again, and the time for news that it left to arrive (a guess).
+const PAUSE: Duration = Duration::from_millis(300);
+
+/// After this fraction of the timeout, the next member is asked as well (as `request_any`).
+const PATIENCE: u32 = 4;
+
+/// Whose replies are wanted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// The first reply of any member.
+    Any,
+    /// That of one member; no second one handles the request.
+    One,
+    /// That of every member that listens.
+    All { replies_min: usize },
+}
+
+#[derive(Debug)]
+enum Attempt {
+    Open,
+    Replied,
+    Failed { error: RequestError, at: Instant },
+}
+
+/// The latest attempt at each member.
+#[derive(Debug)]
+pub(super) struct Attempts {
+    goal: Goal,
+    patience: Duration,
+    // Bounded by the members that appear before the timeout.
+    latest: BTreeMap<NodeId, Attempt>,
+    // When a member was last asked, unless an attempt has ended since.
+    waiting_since: Option<Instant>,
+}
+
+impl Attempts {
+    pub(super) fn new(goal: Goal, timeout: Duration) -> Self {
+        Self { goal, patience: timeout / PATIENCE, latest: BTreeMap::new(), waiting_since: None }
+    }
+
+    /// A member to ask now, if there is one.
+    pub(super) fn start(&mut self, candidates: &[NodeId], now: Instant) -> Option<NodeId> {
+        let may_start = match self.goal {
+            Goal::Any => self.waiting_since.is_none_or(|since| now - since >= self.patience),
+            Goal::One => !self.may_be_handled(),
+            Goal::All { .. } => true,
+        };
+        if !may_start || self.open() >= OPEN_MAX {
+            return None;
+        }
+        // Asking again only those that do not listen would keep a finished request open.
+        let is_short = self.answers() < self.replies_min();
+        let due = candidates.iter().filter_map(|member| match self.latest.get(member) {
+            None => Some((None, *member)),
+            Some(Attempt::Failed { error, at }) if is_unhandled(error) && now - *at >= PAUSE => {
+                (is_short || !is_not_listening(error)).then_some((Some(*at), *member))
+            }
+            Some(_) => None,
+        });
+        let (_, member) = due.min_by_key(|(asked, _)| *asked)?;
+        self.latest.insert(member, Attempt::Open);
+        self.waiting_since = Some(now);
+        Some(member)
+    }
+
+    /// Notes a reply, or why there is none.
+    pub(super) fn ended(&mut self, member: NodeId, error: Option<RequestError>, now: Instant) {
+        self.latest
+            .insert(member, error.map_or(Attempt::Replied, |error| Attempt::Failed { error, at: now }));
+        self.waiting_since = None;
+    }
+
+    /// Whether waiting longer is of no use.
+    pub(super) fn is_finished(&self, candidates: &[NodeId], now: Instant) -> bool {
+        let is_settled = |member| match self.latest.get(member) {
+            None | Some(Attempt::Open) => false,
+            Some(Attempt::Replied | Attempt::Failed { error: RequestError::Failed(_), .. }) => true,
+            Some(Attempt::Failed { error, .. }) if is_unhandled(error) => is_not_listening(error),
+            // It may have been just another short-lived process, whose leaving is not known here yet.
+            Some(Attempt::Failed { at, .. }) => now - *at >= PAUSE,
+        };
+        match self.goal {
+            Goal::Any if self.replies() > 0 => true,
+            Goal::One => self.open() == 0 && self.may_be_handled(),
+            Goal::Any | Goal::All { .. } => {
+                self.open() == 0 && self.answers() >= self.replies_min() && candidates.iter().all(is_settled)
+            }
+        }
+    }
+
+    /// The members whose reply is missing, and why; no error if it is still awaited.
+    pub(super) fn failures(&self, has_left: impl Fn(NodeId) -> bool) -> Vec<(NodeId, Option<&RequestError>)> {
+        let is_all = matches!(self.goal, Goal::All { .. });
+        if !is_all && self.replies() > 0 {
+            return Vec::new();
+        }
+        let failures = self.latest.iter().filter_map(|(member, attempt)| match attempt {
+            Attempt::Replied => None,
+            Attempt::Failed { error: error @ RequestError::Failed(_), .. } => Some((*member, Some(error))),
+            _ if is_all && has_left(*member) => None,
+            Attempt::Failed { error, .. } => (!is_not_listening(error)).then_some((*member, Some(error))),
+            Attempt::Open => Some((*member, None)),
+        });
+        failures.collect()
+    }
+
+    /// Whether any member has or may have the request.
+    pub(super) fn may_be_handled(&self) -> bool {
+        self.count(|attempt| !matches!(attempt, Attempt::Failed { error, .. } if is_unhandled(error))) > 0
+    }
+
+    /// Whether nobody was asked.
+    pub(super) fn is_empty(&self) -> bool {
+        self.latest.is_empty()
+    }
+
+    pub(super) fn replies(&self) -> usize {
+        self.count(|attempt| matches!(attempt, Attempt::Replied))
+    }
+
+    pub(super) const fn replies_min(&self) -> usize {
+        if let Goal::All { replies_min } = self.goal { replies_min } else { 1 }
+    }
+
+    /// Replies, and errors that an application sent instead.
+    fn answers(&self) -> usize {
+        self.count(|attempt| {
+            matches!(attempt, Attempt::Replied | Attempt::Failed { error: RequestError::Failed(_), .. })
+        })
+    }
+
+    fn open(&self) -> usize {
+        self.count(|attempt| matches!(attempt, Attempt::Open))
+    }
+
+    fn count(&self, holds: impl Fn(&Attempt) -> bool) -> usize {
+        self.latest.values().filter(|attempt| holds(attempt)).count()
+    }
+}
+
+/// The member answers no requests in this channel.
+const fn is_not_listening(error: &RequestError) -> bool {
+    matches!(error, RequestError::NotTaken | RequestError::Unsupported)
+}
+
+/// The member's application certainly did not get the request.
+const fn is_unhandled(error: &RequestError) -> bool {
+    is_not_listening(error)
+        || matches!(error, RequestError::Busy | RequestError::Unreachable(_) | RequestError::Absent(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(8);
+    const ANN: NodeId = NodeId::from_bytes([1; 32]);
+    const BOB: NodeId = NodeId::from_bytes([2; 32]);
+
+    #[test]
+    fn a_member_is_asked_again_only_if_it_did_not_get_the_request() {
+        let (mut attempts, now) = (Attempts::new(Goal::Any, TIMEOUT), Instant::now());
+        assert_eq!(attempts.start(&[ANN], now), Some(ANN));
+        attempts.ended(ANN, Some(RequestError::NotTaken), now);
+        assert!(!attempts.is_finished(&[ANN], now) && attempts.start(&[ANN], now).is_none());
+        assert_eq!(attempts.start(&[ANN], now + PAUSE), Some(ANN));
+        attempts.ended(ANN, Some(RequestError::Gone(String::new())), now + PAUSE);
+        assert_eq!(attempts.start(&[ANN], now + TIMEOUT), None);
+    }
+
+    #[test]
+    fn an_error_is_not_hidden_by_members_that_do_not_listen() {
+        let (mut attempts, now) = (Attempts::new(Goal::Any, TIMEOUT), Instant::now());
+        let failed = RequestError::Failed("no".into());
+        for (member, error) in [(ANN, failed.clone()), (BOB, RequestError::NotTaken)] {
+            assert!(!attempts.is_finished(&[ANN, BOB], now));
+            assert_eq!(attempts.start(&[ANN, BOB], now), Some(member));
+            attempts.ended(member, Some(error), now);
+        }
+        assert!(attempts.is_finished(&[ANN, BOB], now));
+        assert_eq!(attempts.failures(|_| false), [(ANN, Some(&failed))]);
+    }
+
+    #[test]
+    fn a_silent_member_is_joined_by_another_unless_one_was_named() {
+        for (goal, second) in [(Goal::Any, Some(BOB)), (Goal::One, None)] {
+            let (mut attempts, now) = (Attempts::new(goal, TIMEOUT), Instant::now());
+            assert_eq!(attempts.start(&[ANN, BOB], now), Some(ANN));
+            assert_eq!(attempts.start(&[ANN, BOB], now), None);
+            assert_eq!(attempts.start(&[ANN, BOB], now + TIMEOUT / PATIENCE), second);
+        }
+    }
+
+    #[test]
+    fn all_waits_for_a_busy_member_and_ignores_one_that_left() {
+        let (mut attempts, now) = (Attempts::new(Goal::All { replies_min: 1 }, TIMEOUT), Instant::now());
+        assert_eq!([(); 3].map(|()| attempts.start(&[ANN, BOB], now)), [Some(ANN), Some(BOB), None]);
+        attempts.ended(ANN, None, now);
+        attempts.ended(BOB, Some(RequestError::Busy), now);
+        assert!(!attempts.is_finished(&[ANN, BOB], now + PAUSE));
+        assert_eq!(attempts.failures(|_| false), [(BOB, Some(&RequestError::Busy))]);
+        assert!(attempts.is_finished(&[ANN], now) && attempts.failures(|member| member == BOB).is_empty());
+    }
+}

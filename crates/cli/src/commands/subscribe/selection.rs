@@ -1,0 +1,157 @@
+//! What `--channel` and `--match` select, and the merged subscriptions to it.
+//!
+//! Each selection has a subscription of its own, with its own history and cursor. A channel that several
+//! select belongs to the first of them, and the others drop its messages. That prints each message once
+//! without remembering any, also across runs with a cursor.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Context, Poll};
+use std::time::UNIX_EPOCH;
+
+use peerchannel::{
+    ChannelName, ChannelPattern, Channels, Cursor, Gap, History, Incoming, Mesh, Message, Subscription,
+};
+
+use crate::failure::Failure;
+use crate::session;
+
+/// One `--channel` or `--match`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Selection {
+    Channel(ChannelName),
+    Pattern(ChannelPattern),
+    All,
+}
+
+impl Selection {
+    /// The distinct selections, in an order that does not depend on the command line.
+    ///
+    /// One that another covers comes before it, because its last N messages reach further back.
+    pub(super) fn list(channels: &[String], patterns: &[ChannelPattern]) -> Result<Vec<Self>, Failure> {
+        let mut selections: Vec<Self> = patterns.iter().cloned().map(Self::Pattern).collect();
+        for name in channels.iter().filter(|name| *name != "*") {
+            session::warn_of_pattern(name, "use --match for wildcards");
+            selections.push(Self::Channel(session::channel_name(name)?));
+        }
+        if channels.iter().any(|name| name == "*") {
+            return Ok(vec![Self::All]);
+        }
+        selections.sort();
+        selections.dedup();
+        let all: Vec<Channels> = selections.iter().map(Self::channels).collect();
+        selections.sort_by_cached_key(|selection| {
+            let channels = selection.channels();
+            all.iter().filter(|other| channels.covers(other)).count()
+        });
+        Ok(selections)
+    }
+
+    /// A cursor at the present time, for a selection whose subscription has none yet.
+    pub(super) fn cursor_at_now(&self) -> Option<Cursor> {
+        let channel = match self {
+            Self::Channel(name) => name.clone(),
+            Self::Pattern(pattern) => pattern.as_name().clone(),
+            Self::All => return None,
+        };
+        let since_ms = u64::try_from(UNIX_EPOCH.elapsed().ok()?.as_millis()).ok()?;
+        Some(Cursor { channel, since_ms, positions: BTreeMap::new() })
+    }
+
+    /// The channels whose messages its subscription yields.
+    pub(super) fn channels(&self) -> Channels {
+        match self {
+            Self::Channel(name) => Channels::named(name.clone()),
+            Self::Pattern(pattern) => Channels::Matching(pattern.clone()),
+            Self::All => Channels::All,
+        }
+    }
+
+    async fn subscribe(&self, mesh: &Mesh, history: Option<History>) -> Result<Subscription, Failure> {
+        let subscription = match self {
+            Self::Channel(name) => mesh.channel(name.as_str()).subscribe(),
+            Self::Pattern(pattern) => mesh
+                .subscribe_matching(pattern.as_str())
+                .map_err(|error| Failure::usage(error.to_string()))?,
+            Self::All => mesh.subscribe_all(),
+        }
+        .lossless();
+        let Some(history) = history else { return Ok(subscription) };
+        subscription.history(history).await.map_err(|error| Failure::runtime(error.to_string()))
+    }
+}
+
+/// Part of the format of cursor files.
+impl fmt::Display for Selection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Channel(name) => write!(f, "channel {:?}", name.as_str()),
+            Self::Pattern(pattern) => write!(f, "pattern {:?}", pattern.as_str()),
+            Self::All => f.write_str("all channels"),
+        }
+    }
+}
+
+/// The subscriptions of all selections, read in turn.
+#[derive(Default)]
+pub(super) struct Merged {
+    subscriptions: Vec<(Channels, Subscription)>,
+    // Polled first, so that a busy channel starves no other.
+    turn: usize,
+}
+
+impl Merged {
+    /// Subscribes to one more selection.
+    pub(super) async fn add(
+        &mut self,
+        mesh: &Mesh,
+        selection: &Selection,
+        history: Option<History>,
+    ) -> Result<(), Failure> {
+        self.subscriptions.push((selection.channels(), selection.subscribe(mesh, history).await?));
+        Ok(())
+    }
+
+    /// The next item; `None` when all subscriptions have ended. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Incoming> {
+        loop {
+            let (index, incoming) = poll_fn(|context| self.poll(context)).await?;
+            let (Incoming::Message(Message { channel, .. }) | Incoming::Gap(Gap { channel, .. })) = &incoming
+            else {
+                return Some(incoming);
+            };
+            if !self.subscriptions[..index].iter().any(|(earlier, _)| earlier.contains(channel)) {
+                return Some(incoming);
+            }
+            // A long run of duplicates must not keep timers and signals waiting.
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<(usize, Incoming)>> {
+        let mut result = Poll::Ready(None);
+        for index in (self.turn..self.subscriptions.len()).chain(0..self.turn) {
+            match pin!(self.subscriptions[index].1.next()).poll(context) {
+                Poll::Ready(Some(incoming)) => {
+                    self.turn = index + 1;
+                    return Poll::Ready(Some((index, incoming)));
+                }
+                Poll::Ready(None) => {}
+                Poll::Pending => result = Poll::Pending,
+            }
+        }
+        result
+    }
+
+    /// Takes no new messages; those received so far are still yielded.
+    pub(super) fn close(&mut self) {
+        self.subscriptions.iter_mut().for_each(|(_, subscription)| subscription.close());
+    }
+
+    /// The cursor of each selection, if it has one yet.
+    pub(super) fn cursors(&self) -> Vec<Option<Cursor>> {
+        self.subscriptions.iter().map(|(_, subscription)| subscription.cursor()).collect()
+    }
+}
