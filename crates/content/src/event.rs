@@ -28,7 +28,7 @@ pub enum ContentEvent {
     Received {
         /// The object.
         info: Info,
-        /// Its file.
+        /// Its file or folder.
         path: PathBuf,
     },
     /// It will not be fetched; or, of what this node offered: it is offered no longer.
@@ -44,6 +44,13 @@ pub enum ContentEvent {
         id: ObjectId,
         /// The member.
         member: NodeId,
+    },
+    /// More of what this node offers has been sent. Told twice a second at most.
+    Uploaded {
+        /// The object.
+        info: Info,
+        /// Bytes sent to all members together, which may exceed its size.
+        bytes: u64,
     },
     /// A member has all of what this node offers. [`Delivered`](Self::Delivered) follows.
     Has {

@@ -6,7 +6,6 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,14 +18,15 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use crate::ContentOptions;
 use crate::event::ContentEvent;
 use crate::fetch::{Dialer, Sources, confirm, fetch};
-use crate::frames::{self, InfoFrame, News, Notice, Say};
+use crate::frames::{self, News, Notice, Say};
+use crate::give::{Queues, give};
 use crate::inbox::{Action, Inbox, Request, Route};
-use crate::info::{Info, Key, PIECE};
+use crate::info::{Info, Key, Kind, PIECE};
 use crate::object::Object;
-use crate::offer::{Author, Offer, Receipt};
+use crate::offer::{Author, Offer, OfferId, Receipt};
 use crate::serve::serve;
 use crate::shares::{Role, Shares};
-use crate::stall::{Expected, STALLED_AFTER, no_answer};
+use crate::stall::Expected;
 
 /// Members that one object is given to at a time. They pass it on: more would divide this node's
 /// bandwidth, not multiply the mesh's (a guess).
@@ -39,7 +39,8 @@ const GREETED_OF_ONE_MAX: usize = 8;
 /// How long that may take, and any other word of a stream's beginning.
 const GREETED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How often progress is told; every tenth time notes are made for a later run, and offers repeated.
+/// How often progress is told and due offers are repeated. Every tenth time notes are made for a later
+/// run, and the offers of others are relayed.
 const TICK: Duration = Duration::from_millis(500);
 const OFFERED_EVERY: u64 = 10;
 
@@ -52,13 +53,6 @@ const SAYING_MAX: usize = 64;
 /// Events that wait for the application. Beyond, new offers wait for their next repeat, and the
 /// application is not told who fetches and who has an object.
 const UNREAD_MAX: usize = 1024;
-
-/// Pause before one that did not take an object is offered it again; doubles up to the second.
-const OFFER_PAUSE: Duration = Duration::from_millis(250);
-const OFFER_PAUSE_MAX: Duration = Duration::from_secs(15);
-
-/// How long failures to offer an object go unreported: its receiver may just be starting.
-const OFFER_GRACE: Duration = Duration::from_secs(3);
 
 /// An order of the handle.
 pub(crate) enum Order {
@@ -95,6 +89,7 @@ pub(crate) struct Exchange {
     // At most `SERVED_MAX` members per key.
     serving: BTreeSet<(Key, NodeId)>,
     expected: Expected,
+    queues: Queues,
     greeting: Vec<NodeId>,
     saying: usize,
     tasks: JoinSet<Done>,
@@ -111,6 +106,7 @@ impl Exchange {
             inbox: Inbox::default(),
             serving: BTreeSet::new(),
             expected: Expected::default(),
+            queues: Queues::default(),
             greeting: Vec::new(),
             saying: 0,
             tasks: JoinSet::new(),
@@ -174,14 +170,15 @@ impl Exchange {
     // ---- what this node has ------------------------------------------------
 
     fn share(&mut self, object: Arc<Object>, with: Option<NodeId>) {
-        let offer = Offer::new(object.info.clone());
+        let offer = Offer::new(object.info.clone(), object.attributes);
         let (id, key) = (offer.id, offer.info.key());
         let role = if let Some(member) = with {
             let (channel, object, events) = (self.channel.clone(), object.clone(), self.events.clone());
             let (delivering, withdrawn) = oneshot::channel();
+            let recipient = self.queues.recipient(member, key);
             self.tasks.spawn(async move {
                 tokio::select! {
-                    receipt = give(&channel, member, (&offer, &object), &events) => Done::Given { key, member, receipt },
+                    receipt = give(&channel, recipient, (&offer, &object), &events) => Done::Given { key, member, receipt },
                     _ = withdrawn => Done::Nothing,
                 }
             });
@@ -189,7 +186,7 @@ impl Exchange {
         } else {
             // Relays will bring it back.
             self.inbox.mark_stored(&offer);
-            self.say(News::Offer(InfoFrame::from(&offer)), Receipt::default());
+            self.say(News::offer(&offer), Receipt::default());
             Role::Published
         };
         self.shares.insert(id, object, role, Instant::now());
@@ -223,12 +220,10 @@ impl Exchange {
     fn heard(&mut self, author: Author, Notice { news, offers }: Notice) {
         let (member, receipt) = (author.0, Receipt(offers));
         match &news {
-            Some(News::Offer(frame)) => {
-                let Some(info) = frame.check() else { return };
-                let offer = match frame.offer {
-                    Some(id) => Offer { id, info },
-                    None => self.inbox.legacy_published(info, author),
-                };
+            Some(News::Offer(frame) | News::OfferFolder(frame)) => {
+                let kind = if matches!(news, Some(News::Offer(_))) { Kind::File } else { Kind::Folder };
+                let legacy = |info| self.inbox.legacy_published(info, author);
+                let Some(offer) = frame.check(kind, legacy) else { return };
                 self.offered(Request { offer, by: member, route: Route::Channel });
             }
             Some(News::Fetching(key) | News::Has(key)) => {
@@ -261,25 +256,28 @@ impl Exchange {
 
     fn act(&mut self, action: Action) {
         match action {
-            Action::Start(info) => {
+            Action::Start(offer) => {
                 let Some(folder) = self.options.folder.clone() else { return };
-                let (key, size_max) = (info.key(), self.options.size_max);
+                let ContentOptions { size_max, accept_folders, .. } = self.options;
+                let (key, Info { size, kind, .. }) = (offer.info.key(), &offer.info);
+                let refusal = if *kind == Kind::Folder && !accept_folders {
+                    Some("it is a folder, and this member takes only files".to_owned())
+                } else {
+                    (*size > size_max).then(|| format!("it has {size} bytes, the limit is {size_max}"))
+                };
                 let prepare = move || {
-                    if info.size > size_max {
-                        return Err(io::Error::other(format!(
-                            "it has {} bytes, the limit is {size_max}",
-                            info.size
-                        )));
+                    if let Some(why) = refusal {
+                        return Err(io::Error::other(why));
                     }
-                    Object::find(&info, &folder)
-                        .map_or_else(|| Object::receive(info, &folder), Ok)
+                    Object::find(&offer, &folder)
+                        .map_or_else(|| Object::receive(offer, &folder), Ok)
                         .map(Arc::new)
                 };
                 self.tasks.spawn(async move { Done::Prepared { key, object: blocking(prepare).await } });
             }
             Action::Announce(key) => self.announce(key),
             Action::Confirm(Request {
-                offer: Offer { id, info },
+                offer: Offer { id, info, .. },
                 route: Route::Direct(Some(stream)),
                 ..
             }) => {
@@ -288,7 +286,7 @@ impl Exchange {
                     Done::Nothing
                 });
             }
-            Action::Confirm(Request { offer: Offer { id, info }, by, .. }) => {
+            Action::Confirm(Request { offer: Offer { id, info, .. }, by, .. }) => {
                 if self.shares.repeated_by(by, &info, Instant::now()) {
                     self.say(News::Has(info.key().to_vec().into()), Receipt(vec![id]));
                 }
@@ -305,15 +303,13 @@ impl Exchange {
         }
     }
 
-    fn greet(&mut self, stream: Box<MemberStream>, said: Option<Say>) {
+    fn greet(&mut self, stream: Box<MemberStream>, said: Option<&Say>) {
         let member = stream.member();
         match said {
-            Some(Say::Offer(frame)) => {
-                let Some(info) = frame.check() else { return };
-                let offer = match frame.offer {
-                    Some(id) => Offer { id, info },
-                    None => self.inbox.legacy_direct(info, member),
-                };
+            Some(Say::Offer(frame) | Say::OfferFolder(frame)) => {
+                let kind = if matches!(said, Some(Say::Offer(_))) { Kind::File } else { Kind::Folder };
+                let legacy = |info| self.inbox.legacy_direct(info, member);
+                let Some(offer) = frame.check(kind, legacy) else { return };
                 self.offered(Request { offer, by: member, route: Route::Direct(Some(stream)) });
             }
             Some(Say::Fetch(key)) => {
@@ -339,7 +335,7 @@ impl Exchange {
                 if let Some(place) = self.greeting.iter().position(|member| *member == stream.member()) {
                     self.greeting.swap_remove(place);
                 }
-                self.greet(stream, said);
+                self.greet(stream, said.as_ref());
             }
             Done::Prepared { key, object: Ok(object) } => self.begin(key, object),
             Done::Fetched { key, stored: Ok((path, sources)) } => {
@@ -384,9 +380,10 @@ impl Exchange {
         download.stall.note_progress(Instant::now());
         let dialer = Dialer { channel: self.channel.clone(), cause: download.stall.cause() };
         let fetched = fetch(object.clone(), dialer, download.holders.subscribe(), first);
+        let size_max = self.options.size_max;
         let stored = async move {
             let sources = fetched.await?;
-            Ok((blocking(move || object.finish()).await?, sources))
+            Ok((blocking(move || object.finish(size_max)).await?, sources))
         };
         self.announce(key);
         self.tasks.spawn(async move { Done::Fetched { key, stored: stored.await } });
@@ -429,8 +426,8 @@ impl Exchange {
         let Some(download) = self.inbox.remove(key) else { return };
         match download.object {
             // The next repeat of the offer resumes it.
-            Some(object) => object.discard(),
-            None => download.requests.iter().for_each(|request| self.inbox.mark_refused(request.offer.id)),
+            Some(object) if error.kind() != io::ErrorKind::InvalidData => object.discard(),
+            _ => download.requests.iter().for_each(|request| self.inbox.mark_refused(request.offer.id)),
         }
         self.unread.push_back(ContentEvent::Failed { info: download.info, why: error.to_string() });
     }
@@ -443,7 +440,7 @@ impl Exchange {
 
     fn tick(&mut self, ticks: u64) {
         for info in self.shares.remove_spoilt() {
-            let why = "its file has changed since it was offered, or cannot be read".to_owned();
+            let why = "it has changed since it was offered, or cannot be read".to_owned();
             self.unread.push_back(ContentEvent::Failed { info, why });
         }
         let now = Instant::now();
@@ -452,6 +449,9 @@ impl Exchange {
         {
             let why = format!("{} wants it but has no connection to this node", member.short());
             self.tell_of(ContentEvent::Stalled { info, why });
+        }
+        for (info, bytes) in self.shares.take_uploads() {
+            let _ = self.events.try_send(ContentEvent::Uploaded { info, bytes });
         }
         let often = ticks.is_multiple_of(OFFERED_EVERY);
         for download in self.inbox.downloads() {
@@ -473,20 +473,26 @@ impl Exchange {
                 });
             }
         }
-        if often && self.saying < SAYING_MAX {
-            self.repeat_offers();
+        if self.saying < SAYING_MAX {
+            let mut due = self.shares.take_due(REPEATED_MAX, now);
+            if often {
+                due.extend(self.shares.take_due_relayed(REPEATED_MAX, now));
+            }
+            if !due.is_empty() {
+                self.repeat_offers(due);
+            }
         }
     }
 
     /// Repeats offers for members that joined since, unless the file is gone.
-    fn repeat_offers(&mut self) {
-        let (channel, due) = (self.channel.clone(), self.shares.take_due(REPEATED_MAX, Instant::now()));
+    fn repeat_offers(&mut self, due: Vec<(OfferId, Arc<Object>)>) {
+        let channel = self.channel.clone();
         self.saying += 1;
         self.tasks.spawn(async move {
             for (id, object) in due {
-                let offer = InfoFrame::from(&Offer { id, info: object.info.clone() });
-                if blocking(move || object.file().map(drop)).await.is_ok() {
-                    publish(&channel, News::Offer(offer), Receipt::default()).await;
+                let offer = Offer { id, info: object.info.clone(), attributes: object.attributes };
+                if blocking(move || object.check_present()).await.is_ok() {
+                    publish(&channel, News::offer(&offer), Receipt::default()).await;
                 }
             }
             Done::Said(None)
@@ -520,45 +526,4 @@ async fn busy(mut stream: Box<MemberStream>) -> Done {
     };
     let _ = timeout(GREETED_WITHIN, told).await;
     Done::Nothing
-}
-
-/// Offers a file to one member until that member confirms it.
-async fn give(
-    channel: &Channel,
-    member: NodeId,
-    (offer, object): (&Offer, &Arc<Object>),
-    events: &mpsc::Sender<ContentEvent>,
-) -> Receipt {
-    let (mut pause, mut is_reported, started) = (OFFER_PAUSE, false, Instant::now());
-    loop {
-        let mut report = |why: String| {
-            let stalled = ContentEvent::Stalled { info: offer.info.clone(), why };
-            is_reported = is_reported || events.try_send(stalled).is_ok();
-        };
-        let mut opening = pin!(channel.open_stream(member));
-        // A dial with introductions may take longer than the user should wait for a word.
-        let opened = match timeout(STALLED_AFTER, &mut opening).await {
-            Ok(opened) => opened,
-            Err(_) => {
-                report(no_answer(member));
-                opening.await
-            }
-        };
-        match opened {
-            Ok(mut stream) => {
-                is_reported = false;
-                let sent = frames::write(&mut stream, Say::Offer(InfoFrame::from(offer)));
-                if matches!(timeout(GREETED_WITHIN, sent).await, Ok(Ok(())))
-                    && let Ok(Some(receipt)) = serve(object.clone(), stream).await
-                    && receipt.covers(offer.id)
-                {
-                    return receipt;
-                }
-            }
-            Err(error) if started.elapsed() >= OFFER_GRACE => report(format!("{}: {error}", member.short())),
-            Err(error) => tracing::debug!(member = %member.short(), %error, "not taken yet"),
-        }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(OFFER_PAUSE_MAX);
-    }
 }

@@ -6,7 +6,8 @@ use bytes::{Bytes, BytesMut};
 use prost::{Message, Oneof};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use crate::info::{Info, ObjectId, PIECE, PIECES_MAX};
+use crate::disk::Attributes;
+use crate::info::{Info, Kind, ObjectId, PIECE, PIECES_MAX};
 use crate::offer::{Offer, OfferId, Receipt};
 
 /// Longest frame of a stream: a piece and its proof, or one bit for each piece.
@@ -29,12 +30,37 @@ pub(crate) struct InfoFrame {
     /// Absent in version 0.1.0.
     #[prost(fixed64, optional, tag = "4")]
     pub(crate) offer: Option<OfferId>,
+    /// Nanoseconds since the Unix epoch.
+    #[prost(sint64, optional, tag = "5")]
+    pub(crate) modified: Option<i64>,
+    #[prost(bool, tag = "6")]
+    pub(crate) executable: bool,
+}
+
+/// A file or folder in the index of a folder object.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct EntryFrame {
+    /// 0 for the offered folder, otherwise the position of an earlier entry, counted from 1.
+    #[prost(uint32, tag = "1")]
+    pub(crate) parent: u32,
+    /// One path component.
+    #[prost(string, tag = "2")]
+    pub(crate) name: String,
+    /// A [`Kind`].
+    #[prost(uint32, tag = "3")]
+    pub(crate) kind: u32,
+    #[prost(uint64, tag = "4")]
+    pub(crate) size: u64,
+    #[prost(sint64, optional, tag = "5")]
+    pub(crate) modified: Option<i64>,
+    #[prost(bool, tag = "6")]
+    pub(crate) executable: bool,
 }
 
 /// A message of the channel.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Notice {
-    #[prost(oneof = "News", tags = "1, 2, 3")]
+    #[prost(oneof = "News", tags = "1, 2, 3, 5")]
     pub(crate) news: Option<News>,
     /// With `Fetching` and `Has`: the offers that it answers.
     #[prost(fixed64, repeated, tag = "4")]
@@ -52,11 +78,14 @@ pub(crate) enum News {
     /// Its author has all of it.
     #[prost(bytes = "bytes", tag = "3")]
     Has(Bytes),
+    /// An offer of a folder. Version 0.1.0 ignores this tag, and would store an `Offer` as a file.
+    #[prost(message, tag = "5")]
+    OfferFolder(InfoFrame),
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct Frame {
-    #[prost(oneof = "Say", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "Say", tags = "1, 2, 3, 4, 5, 6, 7, 9")]
     say: Option<Say>,
     /// With the final `Pieces` of a receiver: the offers that it has stored.
     #[prost(fixed64, repeated, tag = "8")]
@@ -87,6 +116,9 @@ pub(crate) enum Say {
     /// Ask somebody else, or later.
     #[prost(message, tag = "7")]
     Busy(()),
+    /// First: this folder is for you. Version 0.1.0 ends the stream.
+    #[prost(message, tag = "9")]
+    OfferFolder(InfoFrame),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -98,16 +130,41 @@ pub(crate) struct PieceFrame {
     pub(crate) encoded: Bytes,
 }
 
+impl News {
+    pub(crate) fn offer(offer: &Offer) -> Self {
+        match offer.info.kind {
+            Kind::File => Self::Offer(offer.into()),
+            Kind::Folder => Self::OfferFolder(offer.into()),
+        }
+    }
+}
+
+impl Say {
+    pub(crate) fn offer(offer: &Offer) -> Self {
+        match offer.info.kind {
+            Kind::File => Self::Offer(offer.into()),
+            Kind::Folder => Self::OfferFolder(offer.into()),
+        }
+    }
+}
+
 impl From<&Offer> for InfoFrame {
-    fn from(Offer { id, info }: &Offer) -> Self {
-        Self { id: info.id.to_bytes(), size: info.size, name: info.name.clone(), offer: Some(*id) }
+    fn from(Offer { id, info, attributes }: &Offer) -> Self {
+        let Attributes { modified, executable } = *attributes;
+        let name = info.name.clone();
+        Self { id: info.id.to_bytes(), size: info.size, name, offer: Some(*id), modified, executable }
     }
 }
 
 impl InfoFrame {
-    /// `None` if it cannot be an object.
-    pub(crate) fn check(&self) -> Option<Info> {
-        Info::new(ObjectId::from_slice(&self.id)?, self.size, &self.name)
+    /// `None` if it cannot be an object. `legacy` identifies an offer that has no id.
+    pub(crate) fn check(&self, kind: Kind, legacy: impl FnOnce(Info) -> Offer) -> Option<Offer> {
+        let info = Info::new(ObjectId::from_slice(&self.id)?, self.size, &self.name, kind)?;
+        let attributes = Attributes { modified: self.modified, executable: self.executable };
+        Some(match self.offer {
+            Some(id) => Offer { id, info, attributes },
+            None => legacy(info),
+        })
     }
 }
 
@@ -157,4 +214,26 @@ pub(crate) async fn read_with_receipt(
         .say
         .map(|say| Some((say, Receipt(frame.offers))))
         .ok_or_else(|| invalid("a frame of a kind that is not known"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The only field of a notice in which version 0.1.0 finds an offer.
+    #[derive(Clone, PartialEq, Message)]
+    struct LegacyNotice {
+        #[prost(message, optional, tag = "1")]
+        offer: Option<InfoFrame>,
+    }
+
+    #[test]
+    fn version_0_1_0_sees_offers_of_files_but_not_of_folders() {
+        for kind in [Kind::File, Kind::Folder] {
+            let info = Info::new(bao_tree::blake3::hash(b"x").into(), 1, "x", kind).unwrap();
+            let offer = Offer::new(info, Attributes { modified: Some(1), executable: true });
+            let notice = Notice { news: Some(News::offer(&offer)), offers: Vec::new() }.encode_to_vec();
+            assert_eq!(LegacyNotice::decode(&notice[..]).unwrap().offer.is_some(), kind == Kind::File);
+        }
+    }
 }

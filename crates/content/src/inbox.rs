@@ -61,7 +61,7 @@ pub(crate) enum Route {
 /// What to do about a request.
 pub(crate) enum Action {
     /// Look for the file in the folder, and fetch it if it is not there.
-    Start(Info),
+    Start(Offer),
     /// It joined a download in progress.
     Announce(Key),
     /// It was stored before.
@@ -82,7 +82,7 @@ pub(crate) struct Download {
 
 impl Inbox {
     pub(crate) fn accept(&mut self, request: Request, received: Instant) -> Action {
-        let Offer { id, info } = request.offer.clone();
+        let Offer { id, info, attributes } = request.offer.clone();
         if self.stored.touch(&id) {
             return Action::Confirm(request);
         }
@@ -105,7 +105,7 @@ impl Inbox {
                         stall: Stall::new(received),
                     },
                 );
-                return Action::Start(info);
+                return Action::Start(Offer { id, info, attributes });
             }
             Some(download) if download.info == info => {
                 if let Some(known) = download.requests.iter_mut().find(|known| known.offer.id == id) {
@@ -151,7 +151,7 @@ impl Inbox {
     /// Identifies a direct offer without an id. Its sender stops after a receipt, so the next one is new.
     pub(crate) fn legacy_direct(&mut self, info: Info, member: NodeId) -> Offer {
         let offer = Offer::legacy(info, (member, 0));
-        if self.stored.touch(&offer.id) { Offer::new(offer.info) } else { offer }
+        if self.stored.touch(&offer.id) { Offer::new(offer.info, offer.attributes) } else { offer }
     }
 
     pub(crate) fn add_legacy_relay(&mut self, author: Author, key: Key) {

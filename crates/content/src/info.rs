@@ -5,6 +5,8 @@ use std::fmt;
 use bao_tree::blake3::Hash;
 use bytes::Bytes;
 
+use crate::names::offer_name;
+
 /// Bytes of a piece: what is verified and passed on at once. At 100 Mbit/s it takes 21 ms; proofs
 /// add 0.3 % to a gigabyte.
 pub(crate) const PIECE: u64 = 256 * 1024;
@@ -15,10 +17,7 @@ pub(crate) const PIECES_MAX: u64 = 1 << 21;
 /// Largest object, in bytes: 512 GiB.
 pub const SIZE_MAX: u64 = PIECE * PIECES_MAX;
 
-/// Longest name, in bytes: what every file system takes, with room for a number.
-const NAME_MAX: usize = 200;
-
-/// The BLAKE3 hash of an object's bytes, as `b3sum` prints it.
+/// The BLAKE3 hash of an object's bytes, as `b3sum` prints it for a file.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ObjectId([u8; 32]);
 
@@ -63,23 +62,35 @@ impl fmt::Debug for ObjectId {
 /// An id and a size.
 pub(crate) type Key = [u8; 40];
 
+/// What an object is stored as.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Kind {
+    /// A regular file.
+    File = 0,
+    /// A folder with everything in it.
+    Folder = 1,
+}
+
 /// An object: bytes with a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Info {
     /// Its hash.
     pub id: ObjectId,
-    /// Its size in bytes.
+    /// Its size in bytes. For a folder, that of all its files and of their index.
     pub size: u64,
-    /// The name of the file, without folders; safe to create.
+    /// Its name, without parent folders; safe to create.
     pub name: String,
+    /// Whether it is a file or a folder.
+    pub kind: Kind,
 }
 
 impl Info {
     /// `None` if there can be no such object. The name is made safe: others choose it.
-    pub(crate) fn new(id: ObjectId, size: u64, name: &str) -> Option<Self> {
+    pub(crate) fn new(id: ObjectId, size: u64, name: &str, kind: Kind) -> Option<Self> {
         let is_one = size <= SIZE_MAX && (size > 0 || id == bao_tree::blake3::hash(b"").into());
-        is_one.then(|| Self { id, size, name: safe_name(name) })
+        is_one.then(|| Self { id, size, name: offer_name(name), kind })
     }
 
     /// What tells it from all others. A wrong size makes another object, which nobody has: whoever
@@ -93,54 +104,5 @@ impl Info {
 
     pub(crate) const fn pieces(&self) -> u64 {
         self.size.div_ceil(PIECE)
-    }
-}
-
-/// The last part of a path, without what a file system or a terminal would take amiss.
-fn safe_name(name: &str) -> String {
-    let last = name.rsplit(['/', '\\']).next().unwrap_or_default();
-    let odd = |c: char| {
-        let turns_text =
-            matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        c.is_control() || turns_text || matches!(c, '<' | '>' | ':' | '"' | '|' | '?' | '*')
-    };
-    let plain: String = last.chars().map(|c| if odd(c) { '_' } else { c }).collect();
-    let mut name = plain.trim_start_matches(|c: char| matches!(c, '.' | '-') || c.is_whitespace()).to_owned();
-    while name.len() > NAME_MAX || name.ends_with(|c: char| c == '.' || c.is_whitespace()) {
-        name.pop();
-    }
-    let stem = name.split('.').next().unwrap_or_default().to_ascii_uppercase();
-    let numbered = |device: &str| stem.strip_prefix(device).is_some_and(|n| n.len() == 1 && n != "0");
-    let device = ["CON", "PRN", "AUX", "NUL"].contains(&stem.as_str()) || numbered("COM") || numbered("LPT");
-    match name.as_str() {
-        "" => "unnamed".to_owned(),
-        _ if device => format!("_{name}"),
-        _ => name,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_of_others_leads_nowhere_else() {
-        for (name, safe) in [
-            ("a.txt", "a.txt"),
-            ("../../etc/passwd", "passwd"),
-            ("C:\\windows\\x.exe", "x.exe"),
-            ("..", "unnamed"),
-            (".bashrc", "bashrc"),
-            ("", "unnamed"),
-            ("a\u{1b}[2J\nb", "a_[2J_b"),
-            ("what? *", "what_ _"),
-            ("-rf", "rf"),
-            ("nul.txt", "_nul.txt"),
-            ("COM1", "_COM1"),
-            ("a\u{202e}gpj.exe", "a_gpj.exe"),
-        ] {
-            assert_eq!(safe_name(name), safe);
-        }
-        assert_eq!(safe_name(&"ä".repeat(500)).len(), 200);
     }
 }

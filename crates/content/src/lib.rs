@@ -1,4 +1,4 @@
-//! Files for every member of a mesh: verified, resumable, fetched from many members at once.
+//! Files and folders for every member of a mesh: verified, resumable, fetched from many members at once.
 //!
 //! # The idea
 //! A file is offered in a channel of a [`Mesh`](peerchannel::Mesh) by its BLAKE3 hash, the one that
@@ -17,6 +17,9 @@
 //! - A received file is open only while a piece of it is read for another member.
 //! - What is here after a crash is not fetched again: the same offer goes on with it.
 //! - No file of this machine is ever overwritten, and no name of others leads out of the folder.
+//! - Modification times and the executable bit are kept. Owners and other mode bits are not sent.
+//! - A folder is one object. It appears complete, as a new folder, and is never merged into an existing one.
+//!   Unpacking it briefly takes twice its size on disk. See [`ContentOptions::accept_folders`] and [`Source`].
 //! - Memory does not grow with the file, but for 64 bytes a piece: 256 KiB for a gigabyte.
 //! - A member that sends what does not belong to the hash is not asked again.
 //!
@@ -58,32 +61,36 @@
 //! ```
 
 mod bits;
+mod disk;
 mod event;
 mod exchange;
 mod fetch;
+mod folder;
 mod frames;
+mod give;
 mod inbox;
 mod info;
+mod names;
 mod object;
 mod offer;
 mod recent;
 mod serve;
 mod shares;
+mod source;
 mod stall;
+mod unpack;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use peerchannel::{Channel, Left, NodeId};
 use thiserror::Error;
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 
 pub use crate::event::ContentEvent;
-pub use crate::info::{Info, ObjectId, SIZE_MAX};
+pub use crate::info::{Info, Kind, ObjectId, SIZE_MAX};
+pub use crate::source::Source;
 
 use crate::exchange::{Exchange, Order};
-use crate::object::Object;
 
 /// Events that wait for the application; progress beyond is not told.
 const EVENTS_MAX: usize = 256;
@@ -94,18 +101,21 @@ const EVENTS_MAX: usize = 256;
 pub struct ContentOptions {
     /// Where files of others go. Default nowhere: nothing is fetched.
     pub folder: Option<PathBuf>,
-    /// Larger files are not fetched, in bytes. Default 16 GiB: whoever may offer fills the disk.
+    /// Larger files and folders are not fetched, in bytes. Default 16 GiB: whoever may offer fills the disk.
+    /// Beyond 1024 entries, a folder may have one for each 4 KiB of this limit.
     pub size_max: u64,
+    /// Whether folders are fetched too, so that a received path may be a folder. Default `false`.
+    pub accept_folders: bool,
 }
 
 impl Default for ContentOptions {
     fn default() -> Self {
-        Self { folder: None, size_max: 16 << 30 }
+        Self { folder: None, size_max: 16 << 30, accept_folders: false }
     }
 }
 
 impl ContentOptions {
-    /// Fetches all that is offered into a folder, which must be there.
+    /// Fetches all offered files into a folder, which must be there.
     pub fn receive_into(folder: impl Into<PathBuf>) -> Self {
         Self { folder: Some(folder.into()), ..Self::default() }
     }
@@ -152,17 +162,17 @@ impl Contents {
         Self { orders, events }
     }
 
-    /// Offers a file to every member, those that come later included. Reads all of it first.
+    /// Offers a file or folder to every member, those that come later included. Reads all of it first.
     ///
     /// Dropping the future offers nothing, or all.
     ///
     /// # Errors
     /// [`OfferError`].
     pub async fn offer(&self, path: impl Into<PathBuf> + Send) -> Result<Info, OfferError> {
-        self.share(path.into(), None).await
+        Ok(self.offer_source(Source::read(path).await?, None).await?)
     }
 
-    /// Brings a file to one member alone, as soon as it takes files.
+    /// Brings a file or folder to one member alone, as soon as it takes files.
     ///
     /// Dropping the future offers nothing, or all.
     ///
@@ -173,23 +183,25 @@ impl Contents {
         member: NodeId,
         path: impl Into<PathBuf> + Send,
     ) -> Result<Info, OfferError> {
-        self.share(path.into(), Some(member)).await
+        Ok(self.offer_source(Source::read(path).await?, Some(member)).await?)
+    }
+
+    /// Offers what has been read already: to one member, or with `None` to all.
+    ///
+    /// Dropping the future offers nothing, or all.
+    ///
+    /// # Errors
+    /// [`Left`] if the mesh was left.
+    pub async fn offer_source(&self, source: Source, to: Option<NodeId>) -> Result<Info, Left> {
+        let info = source.info().clone();
+        self.orders.send(Order::Share { object: source.object, with: to }).await.map_err(|_| Left)?;
+        Ok(info)
     }
 
     /// The next event; `None` when the mesh was left. Read them: transfers of others go on without,
     /// but new ones wait. Cancel safe.
     pub async fn next(&mut self) -> Option<ContentEvent> {
         self.events.recv().await
-    }
-
-    async fn share(&self, path: PathBuf, with: Option<NodeId>) -> Result<Info, OfferError> {
-        let file = path.clone();
-        let opened = spawn_blocking(move || Object::open(&file)).await;
-        let opened = opened.map_err(std::io::Error::other).flatten();
-        let object = Arc::new(opened.map_err(|source| OfferError::File { path, source })?);
-        let info = object.info.clone();
-        self.orders.send(Order::Share { object, with }).await.map_err(|_| Left)?;
-        Ok(info)
     }
 }
 

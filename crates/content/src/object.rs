@@ -1,22 +1,26 @@
-//! One object on this machine: its file, the tree of its hashes, and which pieces are there.
+//! One object on this machine: its storage, the tree of its hashes, and which pieces are there.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::SystemTime;
 
 use bao_tree::io::outboard::PreOrderMemOutboard;
 use bao_tree::io::sync::{decode_ranges, encode_ranges_validated, outboard};
 use bao_tree::io::{DecodeError, EncodeError};
 use bao_tree::{BaoTree, BlockSize, ChunkNum, ChunkRanges};
-use positioned_io::RandomAccessFile;
+use positioned_io::{Cursor, RandomAccessFile, ReadAt};
 use rand::seq::IteratorRandom as _;
 use tokio::sync::watch;
 
 use crate::bits::Bits;
-use crate::info::{Info, ObjectId, PIECE, SIZE_MAX};
+use crate::disk::{self, Attributes};
+use crate::folder::{Folder, Listing};
+use crate::info::{Info, Kind, ObjectId, PIECE, SIZE_MAX};
+use crate::offer::Offer;
+use crate::unpack::unpack;
 
 /// A piece in BLAKE3's chunks of 1 KiB.
 const PIECE_CHUNKS: u64 = PIECE / 1024;
@@ -29,14 +33,14 @@ const WINDOW: usize = 32;
 /// After so many faults in a row a file is taken for unreadable (a guess).
 const FAULTS_MAX: u8 = 8;
 
-/// Numbered variants of a name that are tried before a file is refused (a guess).
-const NAMES_MAX: u32 = 10_000;
-
 /// An object, whole or in part. Its methods block: files are read and written.
 #[derive(Debug)]
 pub(crate) struct Object {
     pub(crate) info: Info,
-    storage: Mutex<Storage>,
+    pub(crate) attributes: Attributes,
+    // Held while a handle is in use, so that whoever renames or removes the file knows that it is closed.
+    // Taken before `tree`.
+    storage: RwLock<Storage>,
     tree: Mutex<PreOrderMemOutboard>,
     /// The pieces that are here.
     pub(crate) here: watch::Sender<Bits>,
@@ -48,14 +52,20 @@ pub(crate) struct Object {
     partial: Option<Partial>,
     // Pieces in a row that could not be read; `FAULTS_MAX` if its file is not any more what it was.
     faults: AtomicU8,
+    uploaded: AtomicU64,
+    index_memory: AtomicUsize,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 enum Storage {
     /// A download in progress, or a file that the application offers and may then rename or unlink.
-    Open(Arc<RandomAccessFile>),
-    /// A received file, opened for each piece: peers decide how many of these there are.
+    Open(RandomAccessFile),
+    /// A file that is opened for each piece: peers decide how many received ones there are.
     Closed { path: PathBuf, modified: Option<SystemTime> },
+    /// An offered or unpacked folder.
+    Folder(Folder),
+    /// A download that failed.
+    Gone,
 }
 
 #[derive(Debug)]
@@ -76,48 +86,67 @@ pub(crate) enum Rejected {
 }
 
 impl Object {
-    /// A file of this machine: reads all of it for its hash.
-    pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        let file = File::open(path)?;
-        let facts = file.metadata()?;
-        if !facts.is_file() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a file"));
-        }
-        if facts.len() > SIZE_MAX {
-            let why = format!("{} bytes, the limit is {SIZE_MAX}", facts.len());
+    /// A file or folder of this machine: reads all of it for its hash.
+    pub(crate) fn open(path: &Path) -> io::Result<(Self, Listing)> {
+        let (storage, size, listing) = Storage::open(path)?;
+        Ok((Self::hash(path, storage, size)?, listing))
+    }
+
+    fn hash(path: &Path, storage: Storage, size: u64) -> io::Result<Self> {
+        if size > SIZE_MAX {
+            let why = format!("{size} bytes, the limit is {SIZE_MAX}");
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
         }
-        let mut tree = empty_tree(facts.len(), ObjectId::from(bao_tree::blake3::Hash::from_bytes([0; 32])));
-        tree.root = outboard(BufReader::with_capacity(1 << 20, &file), tree.tree, &mut tree)?;
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let info = Info::new(tree.root.into(), facts.len(), &name);
+        let attributes = Attributes::of(&fs::metadata(path)?);
+        let mut tree = empty_tree(size, ObjectId::from(bao_tree::blake3::Hash::from_bytes([0; 32])));
+        let reader = BufReader::with_capacity(size.min(1 << 20) as usize, Cursor::new(&storage));
+        tree.root = outboard(reader, tree.tree, &mut tree)?;
+        // `.` and `..` have no name of their own.
+        let named = if path.file_name().is_some() { path.to_owned() } else { path.canonicalize()? };
+        let name = named.file_name().unwrap_or_default().to_string_lossy();
+        let (kind, index_memory) = match &storage {
+            Storage::Folder(folder) => (Kind::Folder, folder.memory()),
+            _ => (Kind::File, 0),
+        };
+        let info = Info::new(tree.root.into(), size, &name, kind);
         let info = info.ok_or_else(|| io::Error::from(io::ErrorKind::FileTooLarge))?;
-        let here = watch::Sender::new(Bits::all(info.pieces()));
-        let storage = Mutex::new(Storage::Open(Arc::new(RandomAccessFile::try_new(file)?)));
-        let path = path.to_owned();
         Ok(Self {
+            here: watch::Sender::new(Bits::all(info.pieces())),
             info,
-            storage,
+            attributes,
+            storage: RwLock::new(storage),
             tree: Mutex::new(tree),
-            here,
             asked: Mutex::default(),
-            path,
+            path: path.to_owned(),
             partial: None,
             faults: AtomicU8::new(0),
+            uploaded: AtomicU64::new(0),
+            index_memory: AtomicUsize::new(index_memory),
         })
     }
 
     /// An intact copy in the folder, under the offered name or a numbered variant before the first free one.
-    pub(crate) fn find(info: &Info, folder: &Path) -> Option<Self> {
-        let taken = paths(folder, &info.name).map_while(|path| Some((fs::metadata(&path).ok()?, path)));
-        let fitting = taken.filter(|(facts, _)| facts.is_file() && facts.len() == info.size);
-        let found =
-            fitting.filter_map(|(_, path)| Self::open(&path).ok()).find(|copy| copy.info.id == info.id)?;
-        Some(Self { info: info.clone(), ..found })
+    /// A symbolic link is never a copy.
+    pub(crate) fn find(Offer { info, attributes, .. }: &Offer, folder: &Path) -> Option<Self> {
+        let fits = |metadata: &fs::Metadata| match info.kind {
+            Kind::File => {
+                let lacks_mode = cfg!(unix) && attributes.executable && !Attributes::of(metadata).executable;
+                metadata.is_file() && metadata.len() == info.size && !lacks_mode
+            }
+            Kind::Folder => metadata.is_dir(),
+        };
+        let copy = |path: PathBuf| {
+            let (storage, size, _) = Storage::open(&path).ok().filter(|(_, size, _)| *size == info.size)?;
+            Self::hash(&path, storage, size).ok().filter(|copy| copy.info.id == info.id)
+        };
+        let taken =
+            disk::paths(folder, &info.name).map_while(|path| Some((path.symlink_metadata().ok()?, path)));
+        let found = taken.filter(|(metadata, _)| fits(metadata)).find_map(|(_, path)| copy(path))?;
+        Some(Self { info: info.clone(), attributes: *attributes, ..found })
     }
 
     /// An object to be fetched into a folder. Pieces of an earlier run are used if they are right.
-    pub(crate) fn receive(info: Info, folder: &Path) -> io::Result<Self> {
+    pub(crate) fn receive(Offer { info, attributes, .. }: Offer, folder: &Path) -> io::Result<Self> {
         // All that tells it from others: whoever offers something like it gets files of its own.
         let name = format!(".{}-{}", info.id, info.size);
         let partial = Partial {
@@ -125,18 +154,21 @@ impl Object {
             file: folder.join(format!("{name}.part")),
             notes: folder.join(format!("{name}.notes")),
         };
-        let file = File::options().read(true).write(true).create(true).truncate(false).open(&partial.file)?;
+        let file = disk::open_regular(&partial.file)?;
         file.set_len(info.size)?;
         let pieces = info.pieces();
         let mut object = Self {
-            storage: Mutex::new(Storage::Open(Arc::new(RandomAccessFile::try_new(file)?))),
+            storage: RwLock::new(Storage::Open(RandomAccessFile::try_new(file)?)),
             tree: Mutex::new(empty_tree(info.size, info.id)),
             here: watch::Sender::new(Bits::none(pieces)),
             asked: Mutex::new(Bits::none(pieces)),
             path: PathBuf::new(),
             partial: Some(partial),
             faults: AtomicU8::new(0),
+            uploaded: AtomicU64::new(0),
+            index_memory: AtomicUsize::new(0),
             info,
+            attributes,
         };
         object.resume();
         Ok(object)
@@ -164,17 +196,19 @@ impl Object {
     pub(crate) fn note(&self) -> io::Result<()> {
         let Some(partial) = &self.partial else { return Ok(()) };
         // Held to the end, so that no notes appear after `finish` has removed them.
-        let storage = self.lock_storage();
-        if matches!(*storage, Storage::Closed { .. }) {
-            return Ok(());
-        }
+        let storage = self.storage_mut();
+        if matches!(*storage, Storage::Open(_)) { self.write_notes(partial) } else { Ok(()) }
+    }
+
+    fn write_notes(&self, partial: &Partial) -> io::Result<()> {
         // Before the hashes: these may know more than the bits say, never less.
         let bits = self.here.borrow().to_bytes();
         let mut notes = self.lock_tree().data.clone();
         notes.extend_from_slice(&bits);
         let new = partial.notes.with_extension("new");
-        fs::write(&new, notes)?;
-        fs::rename(new, &partial.notes)
+        disk::remove(&new);
+        File::create_new(&new)?.write_all(&notes)?;
+        disk::rename(&new, &partial.notes)
     }
 
     /// Whether it was in the folder before it was offered.
@@ -193,7 +227,10 @@ impl Object {
         }
         let proven = self.prove(index);
         let faults = match &proven {
-            Ok(_) => 0,
+            Ok(_) => {
+                self.uploaded.fetch_add(PIECE.min(self.info.size - index * PIECE), Ordering::Relaxed);
+                0
+            }
             // A network disk may be back in a moment.
             Err(EncodeError::Io(error)) if error.kind() != io::ErrorKind::UnexpectedEof => {
                 self.faults.load(Ordering::Relaxed).saturating_add(1)
@@ -209,33 +246,47 @@ impl Object {
         self.faults.load(Ordering::Relaxed) >= FAULTS_MAX
     }
 
-    /// The file to read or write. Marks a received file as spoilt if it was moved or modified.
-    pub(crate) fn file(&self) -> io::Result<Arc<RandomAccessFile>> {
-        let storage = self.lock_storage().clone();
-        let (path, modified) = match storage {
-            Storage::Open(file) => return Ok(file),
-            Storage::Closed { path, modified } => (path, modified),
+    /// Bytes that were read for other members.
+    pub(crate) fn uploaded(&self) -> u64 {
+        self.uploaded.load(Ordering::Relaxed)
+    }
+
+    /// Bytes of memory that the index of a complete folder takes.
+    pub(crate) fn index_memory(&self) -> usize {
+        self.index_memory.load(Ordering::Relaxed)
+    }
+
+    /// Marks it as spoilt if it was moved, or if a closed file was modified.
+    pub(crate) fn check_present(&self) -> io::Result<()> {
+        let is_present = match &*self.storage() {
+            Storage::Open(_) => true,
+            Storage::Closed { path, modified } => fs::metadata(path).is_ok_and(|metadata| {
+                metadata.is_file()
+                    && metadata.len() == self.info.size
+                    && metadata.modified().ok() == *modified
+            }),
+            Storage::Folder(folder) => folder.path(0).is_dir(),
+            Storage::Gone => false,
         };
-        let unchanged = |facts: fs::Metadata| {
-            facts.is_file() && facts.len() == self.info.size && facts.modified().ok() == modified
-        };
-        if !fs::metadata(&path).is_ok_and(unchanged) {
+        if !is_present {
             self.faults.store(FAULTS_MAX, Ordering::Relaxed);
             return Err(io::ErrorKind::NotFound.into());
         }
-        RandomAccessFile::open(path).map(Arc::new)
+        Ok(())
     }
 
     fn prove(&self, index: u64) -> Result<Vec<u8>, EncodeError> {
+        self.check_present()?;
         let mut encoded = Vec::with_capacity(PIECE as usize + 4096);
-        encode_ranges_validated(&*self.file()?, &*self.lock_tree(), &piece(index), &mut encoded)?;
+        encode_ranges_validated(&*self.storage(), &*self.lock_tree(), &piece(index), &mut encoded)?;
         Ok(encoded)
     }
 
     /// Checks a piece and writes it.
     pub(crate) fn write(&self, index: u64, encoded: &[u8]) -> Result<(), Rejected> {
-        let file = self.file().map_err(Rejected::Io)?;
-        let written = decode_ranges(encoded, &piece(index), &*file, &mut *self.lock_tree());
+        let storage = self.storage();
+        let Storage::Open(file) = &*storage else { return Err(Rejected::Io(io::ErrorKind::NotFound.into())) };
+        let written = decode_ranges(encoded, &piece(index), file, &mut *self.lock_tree());
         written.map_err(|error| match error {
             DecodeError::Io(error) => Rejected::Io(error),
             _ => Rejected::Forged,
@@ -263,51 +314,79 @@ impl Object {
 
     /// Leaves nothing of an object of which nothing came.
     pub(crate) fn discard(&self) {
-        if let Some(Partial { file, notes, .. }) = &self.partial
-            && self.here.borrow().count() == 0
-        {
-            let _ = fs::remove_file(file);
-            let _ = fs::remove_file(notes);
+        let is_empty = self.here.borrow().count() == 0;
+        if let Some(partial) = self.partial.as_ref().filter(|_| is_empty) {
+            self.remove_partial(partial, Storage::Gone);
         }
     }
 
-    /// Gives a complete file its name, or one like it that is free, and closes it.
-    pub(crate) fn finish(&self) -> io::Result<PathBuf> {
-        let (path, facts) = match &self.partial {
-            None => (self.path.clone(), fs::metadata(&self.path)?),
-            Some(partial) => {
-                let file = File::options().write(true).open(&partial.file)?;
-                file.sync_all()?;
-                let facts = file.metadata()?;
-                (self.rename(partial)?, facts)
-            }
-        };
-        *self.lock_storage() = Storage::Closed { path: path.clone(), modified: facts.modified().ok() };
-        if let Some(Partial { folder, notes, .. }) = &self.partial {
-            let _ = fs::remove_file(notes);
-            // Makes the rename durable, on systems that can sync a directory.
-            let _ = File::open(folder).and_then(|folder| folder.sync_all());
+    /// Closes a file that was there already.
+    pub(crate) fn close(&self) {
+        let mut storage = self.storage_mut();
+        if matches!(*storage, Storage::Open(_)) {
+            *storage = Storage::closed(self.path.clone());
         }
+    }
+
+    /// Gives a complete object its name, or one like it that is free, and closes it.
+    ///
+    /// # Errors
+    /// After `InvalidData` the download is removed, since it can never be stored. Otherwise it can be resumed.
+    pub(crate) fn finish(&self, size_max: u64) -> io::Result<PathBuf> {
+        let Some(partial) = &self.partial else {
+            self.close();
+            return self.check_present().map(|()| self.path.clone());
+        };
+        match self.info.kind {
+            Kind::File => self.finish_file(partial),
+            Kind::Folder => self.finish_folder(partial, size_max),
+        }
+    }
+
+    fn finish_file(&self, partial: &Partial) -> io::Result<PathBuf> {
+        let mut storage = self.storage_mut();
+        *storage = Storage::Gone;
+        let sealed = self.attributes.seal(&partial.file, Kind::File);
+        let moved = sealed.and_then(|()| disk::move_into(&partial.folder, &partial.file, &self.info));
+        let path = moved.inspect_err(|_| _ = self.write_notes(partial))?;
+        *storage = Storage::closed(path.clone());
+        disk::remove(&partial.notes);
         Ok(path)
     }
 
-    fn rename(&self, Partial { folder, file, .. }: &Partial) -> io::Result<PathBuf> {
-        for path in paths(folder, &self.info.name) {
-            // Made, not looked for: another program may have the same idea.
-            match File::options().write(true).create_new(true).open(&path) {
-                Ok(_) => {
-                    fs::rename(file, &path).inspect_err(|_| _ = fs::remove_file(&path))?;
-                    return Ok(path);
-                }
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(error),
+    /// Unpacks under a temporary name. Other members are served from the download meanwhile.
+    fn finish_folder(&self, partial: &Partial, size_max: u64) -> io::Result<PathBuf> {
+        let staging = partial.file.with_extension("tree");
+        // A run that is interrupted from here on only unpacks again.
+        let _ = self.note();
+        let _ = fs::remove_dir_all(&staging);
+        let stored = unpack(&partial.file, &staging, size_max).and_then(|folder| {
+            self.attributes.seal(&staging, Kind::Folder)?;
+            Ok((folder, disk::move_into(&partial.folder, &staging, &self.info)?))
+        });
+        let (folder, path) = stored.inspect_err(|error| {
+            let _ = fs::remove_dir_all(&staging);
+            if error.kind() == io::ErrorKind::InvalidData {
+                self.remove_partial(partial, Storage::Gone);
             }
-        }
-        Err(io::Error::new(io::ErrorKind::AlreadyExists, "too many files of this name"))
+        })?;
+        self.index_memory.store(folder.memory(), Ordering::Relaxed);
+        self.remove_partial(partial, Storage::Folder(folder.moved_to(path.clone())));
+        Ok(path)
     }
 
-    fn lock_storage(&self) -> MutexGuard<'_, Storage> {
-        self.storage.lock().unwrap_or_else(PoisonError::into_inner)
+    fn remove_partial(&self, partial: &Partial, successor: Storage) {
+        *self.storage_mut() = successor;
+        disk::remove(&partial.file);
+        disk::remove(&partial.notes);
+    }
+
+    fn storage(&self) -> RwLockReadGuard<'_, Storage> {
+        self.storage.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn storage_mut(&self) -> RwLockWriteGuard<'_, Storage> {
+        self.storage.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock_tree(&self) -> MutexGuard<'_, PreOrderMemOutboard> {
@@ -319,11 +398,38 @@ impl Object {
     }
 }
 
-/// Where a file may be stored: `a.txt`, `a (2).txt`, and so on.
-fn paths(folder: &Path, name: &str) -> impl Iterator<Item = PathBuf> {
-    let (stem, extension) = name.split_at(name.rfind('.').unwrap_or(name.len()));
-    let numbered = (2..=NAMES_MAX).map(move |number| folder.join(format!("{stem} ({number}){extension}")));
-    std::iter::once(folder.join(name)).chain(numbered)
+impl Storage {
+    /// Also returns the size of the object.
+    fn open(path: &Path) -> io::Result<(Self, u64, Listing)> {
+        // Before opening: a pipe would block.
+        let metadata = fs::metadata(path)?;
+        if metadata.is_dir() {
+            let (folder, listing) = Folder::scan(path)?;
+            let size = folder.size();
+            return Ok((Self::Folder(folder), size, listing));
+        }
+        if !metadata.is_file() {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a file or folder"));
+        }
+        let file = File::open(path)?;
+        let size = file.metadata()?.len();
+        Ok((Self::Open(RandomAccessFile::try_new(file)?), size, Listing { files: 1, skipped: Vec::new() }))
+    }
+
+    fn closed(path: PathBuf) -> Self {
+        Self::Closed { modified: fs::metadata(&path).and_then(|metadata| metadata.modified()).ok(), path }
+    }
+}
+
+impl ReadAt for Storage {
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Open(file) => file.read_at(position, buffer),
+            Self::Closed { path, .. } => File::open(path)?.read_at(position, buffer),
+            Self::Folder(folder) => folder.read_at(position, buffer),
+            Self::Gone => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
 }
 
 /// 64 bytes for each piece: 256 KiB for a gigabyte.
@@ -348,19 +454,88 @@ mod tests {
         path
     }
 
+    fn offer(object: &Object) -> Offer {
+        Offer::new(object.info.clone(), object.attributes)
+    }
+
+    fn fetch_rest(copy: &Object, whole: &Object) -> usize {
+        let missing = std::iter::from_fn(|| copy.ask(&whole.here.borrow()));
+        missing.map(|index| copy.write(index, &whole.read(index).unwrap()).unwrap()).count()
+    }
+
+    #[test]
+    fn an_interrupted_folder_resumes_and_is_then_served_from_its_files() {
+        let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let root = outbox.path().join("tree");
+        fs::create_dir_all(root.join("sub")).unwrap();
+        file(&root, PIECE as usize + 3);
+        let inner = file(&root.join("sub"), 2 * PIECE as usize);
+        let whole = Object::open(&root).unwrap().0;
+        let copy = Object::receive(offer(&whole), inbox.path()).unwrap();
+        copy.write(1, &whole.read(1).unwrap()).unwrap();
+        copy.note().unwrap();
+        // As a crash during unpacking leaves it.
+        fs::create_dir_all(copy.partial.as_ref().unwrap().file.with_extension("tree").join("stale")).unwrap();
+        drop(copy);
+
+        let copy = Object::receive(offer(&whole), inbox.path()).unwrap();
+        assert_eq!(fetch_rest(&copy, &whole), 3, "of four pieces");
+        let stored = copy.finish(u64::MAX).unwrap();
+        assert_eq!(fs::read(stored.join("sub/some file.bin")).unwrap(), fs::read(&inner).unwrap());
+        assert_eq!(fs::read_dir(&stored).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(inbox.path()).unwrap().count(), 1, "nothing else is left");
+        assert!((0..4).all(|index| copy.read(index).unwrap() == whole.read(index).unwrap()));
+        assert!(Object::find(&offer(&whole), inbox.path()).is_some());
+
+        fs::remove_file(inner).unwrap();
+        assert!(whole.read(3).is_err() && whole.is_spoilt());
+    }
+
+    #[test]
+    fn a_download_without_pieces_is_closed_and_removed() {
+        let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let whole = Object::open(&file(outbox.path(), 10)).unwrap().0;
+        let copy = Object::receive(offer(&whole), inbox.path()).unwrap();
+        copy.discard();
+        copy.note().unwrap();
+        assert_eq!(fs::read_dir(inbox.path()).unwrap().count(), 0);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn temporary_files_are_not_written_through_symbolic_links() {
+        for extension in ["part", "notes", "new"] {
+            let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            let whole = Object::open(&file(outbox.path(), 10)).unwrap().0;
+            let outside = outbox.path().join("outside");
+            fs::write(&outside, "mine").unwrap();
+            let link = inbox.path().join(format!(".{}-10.{extension}", whole.info.id));
+            std::os::unix::fs::symlink(&outside, link).unwrap();
+            match Object::receive(offer(&whole), inbox.path()) {
+                Ok(copy) => {
+                    fetch_rest(&copy, &whole);
+                    copy.note().unwrap();
+                    copy.finish(u64::MAX).unwrap();
+                }
+                Err(error) => assert!(error.to_string().ends_with("part exists and is not a regular file")),
+            }
+            assert_eq!(fs::read(outside).unwrap(), b"mine", "{extension}");
+        }
+    }
+
     #[test]
     fn an_object_is_rebuilt_from_pieces_in_any_order_and_keeps_its_hash() {
         for size in [0, 1, 1000, PIECE as usize, 3 * PIECE as usize + 5] {
             let folder = tempfile::tempdir().unwrap();
             let path = file(folder.path(), size);
-            let whole = Object::open(&path).unwrap();
+            let whole = Object::open(&path).unwrap().0;
             assert_eq!(whole.info.id.hash(), bao_tree::blake3::hash(&fs::read(&path).unwrap()));
-            let copy = Object::receive(whole.info.clone(), folder.path()).unwrap();
+            let copy = Object::receive(offer(&whole), folder.path()).unwrap();
             while let Some(index) = copy.ask(&whole.here.borrow()) {
                 copy.write(index, &whole.read(index).unwrap()).unwrap();
             }
             assert!(copy.is_complete(), "{size}");
-            let written = copy.finish().unwrap();
+            let written = copy.finish(u64::MAX).unwrap();
             assert_eq!(written.file_name().unwrap(), "some file (2).bin");
             assert_eq!(fs::read(written).unwrap(), fs::read(path).unwrap());
             assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2, "nothing else is left");
@@ -371,8 +546,8 @@ mod tests {
     fn a_forged_piece_is_refused_and_a_changed_file_is_not_served() {
         let folder = tempfile::tempdir().unwrap();
         let path = file(folder.path(), 2 * PIECE as usize);
-        let whole = Object::open(&path).unwrap();
-        let copy = Object::receive(whole.info.clone(), folder.path()).unwrap();
+        let whole = Object::open(&path).unwrap().0;
+        let copy = Object::receive(offer(&whole), folder.path()).unwrap();
         let mut forged = whole.read(0).unwrap();
         *forged.last_mut().unwrap() ^= 1;
         assert!(matches!(copy.write(0, &forged), Err(Rejected::Forged)));
@@ -385,8 +560,8 @@ mod tests {
     #[test]
     fn a_later_run_takes_up_what_is_right() {
         let folder = tempfile::tempdir().unwrap();
-        let whole = Object::open(&file(folder.path(), 4 * PIECE as usize)).unwrap();
-        let copy = Object::receive(whole.info.clone(), folder.path()).unwrap();
+        let whole = Object::open(&file(folder.path(), 4 * PIECE as usize)).unwrap().0;
+        let copy = Object::receive(offer(&whole), folder.path()).unwrap();
         for index in [0, 1, 3] {
             copy.write(index, &whole.read(index).unwrap()).unwrap();
         }
@@ -396,7 +571,7 @@ mod tests {
         let mut bytes = fs::read(&part).unwrap();
         bytes[PIECE as usize + 7] ^= 1;
         fs::write(&part, bytes).unwrap();
-        let again = Object::receive(whole.info.clone(), folder.path()).unwrap();
+        let again = Object::receive(offer(&whole), folder.path()).unwrap();
         let here: Vec<u64> = again.here.borrow().without(&Bits::default()).collect();
         assert_eq!(here, [0, 3], "the damaged one is fetched again");
         let mut missing: Vec<u64> = std::iter::from_fn(|| again.ask(&whole.here.borrow())).collect();

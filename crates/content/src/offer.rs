@@ -6,6 +6,7 @@
 use bao_tree::blake3::Hasher;
 use peerchannel::NodeId;
 
+use crate::disk::Attributes;
 use crate::info::Info;
 
 /// Identifies one call of `offer` or `offer_to`.
@@ -19,11 +20,12 @@ pub(crate) type Author = (NodeId, u64);
 pub(crate) struct Offer {
     pub(crate) id: OfferId,
     pub(crate) info: Info,
+    pub(crate) attributes: Attributes,
 }
 
 impl Offer {
-    pub(crate) fn new(info: Info) -> Self {
-        Self { id: rand::random(), info }
+    pub(crate) fn new(info: Info, attributes: Attributes) -> Self {
+        Self { id: rand::random(), info, attributes }
     }
 
     /// An offer from version 0.1.0, which sends no id. All receivers derive the same one.
@@ -32,7 +34,7 @@ impl Offer {
         hasher.update(member.as_bytes()).update(&epoch.to_be_bytes());
         let mut id = [0; 8];
         hasher.update(&info.key()).update(info.name.as_bytes()).finalize_xof().fill(&mut id);
-        Self { id: OfferId::from_be_bytes(id), info }
+        Self { id: OfferId::from_be_bytes(id), info, attributes: Attributes::default() }
     }
 }
 

@@ -15,6 +15,12 @@ use crate::offer::{OfferId, Receipt};
 /// Beyond this many shares, the oldest relayed one is dropped.
 const SHARES_MAX: usize = 1024;
 
+/// Memory for the indexes of relayed folders, in bytes: room for the largest. The oldest are dropped.
+const INDEXES_MAX: usize = 128 << 20;
+
+/// An offer of this node is repeated after this long.
+const REPEATED_AFTER: Duration = Duration::from_secs(5);
+
 /// Members remembered per share, to suppress duplicate events and receipts.
 const MEMBERS_MAX: usize = 256;
 
@@ -42,6 +48,7 @@ struct Share {
     /// The members that sent a receipt or, for a relayed share, were sent one.
     confirmed: BTreeSet<NodeId>,
     offered: Instant,
+    reported_bytes: u64,
 }
 
 impl Shares {
@@ -54,11 +61,16 @@ impl Shares {
                     (Role::Published, Role::Published) | (Role::Relayed, Role::Relayed)
                 )
         });
-        if self.0.len() >= SHARES_MAX
-            && let Some(oldest) = self.0.iter().position(Share::is_relayed)
-        {
-            self.0.remove(oldest);
-        }
+        let relayed = self.0.iter().filter(|share| share.is_relayed());
+        let mut memory = object.index_memory() + relayed.map(|old| old.object.index_memory()).sum::<usize>();
+        let mut is_full = self.0.len() >= SHARES_MAX;
+        self.0.retain(|old| {
+            let freed = old.object.index_memory();
+            let is_dropped =
+                old.is_relayed() && (std::mem::take(&mut is_full) || (memory > INDEXES_MAX && freed > 0));
+            memory -= if is_dropped { freed } else { 0 };
+            !is_dropped
+        });
         self.0.push(Share {
             id,
             object,
@@ -66,6 +78,7 @@ impl Shares {
             fetching: BTreeSet::new(),
             confirmed: BTreeSet::new(),
             offered: now,
+            reported_bytes: 0,
         });
     }
 
@@ -115,15 +128,37 @@ impl Shares {
         )
     }
 
-    /// Up to `limit` offers to repeat, longest silent first.
+    /// Up to `limit` offers of this node to repeat, longest silent first.
     pub(crate) fn take_due(&mut self, limit: usize, now: Instant) -> Vec<(OfferId, Arc<Object>)> {
-        let is_due = |share: &&mut Share| match share.role {
-            Role::Published => true,
-            Role::Direct { .. } => false,
-            Role::Relayed => now > share.offered + RELAYED_AFTER.mul_f64(rand::random_range(1.0..3.0)),
-        };
-        let mut due: Vec<&mut Share> = self.0.iter_mut().filter(is_due).collect();
-        due.sort_by_key(|share| (share.is_relayed(), share.offered));
+        self.take(limit, now, |share| {
+            matches!(share.role, Role::Published) && now >= share.offered + REPEATED_AFTER
+        })
+    }
+
+    /// The same for received objects that nobody else offers any more.
+    pub(crate) fn take_due_relayed(&mut self, limit: usize, now: Instant) -> Vec<(OfferId, Arc<Object>)> {
+        self.take(limit, now, |share| {
+            share.is_relayed() && now > share.offered + RELAYED_AFTER.mul_f64(rand::random_range(1.0..3.0))
+        })
+    }
+
+    /// The offers of this node of which more was sent since the last call, with the total bytes.
+    pub(crate) fn take_uploads(&mut self) -> impl Iterator<Item = (Info, u64)> {
+        self.0.iter_mut().filter(|share| !share.is_relayed()).filter_map(|share| {
+            let bytes = share.object.uploaded();
+            let is_news = std::mem::replace(&mut share.reported_bytes, bytes) != bytes;
+            is_news.then(|| (share.object.info.clone(), bytes))
+        })
+    }
+
+    fn take(
+        &mut self,
+        limit: usize,
+        now: Instant,
+        is_due: impl Fn(&Share) -> bool,
+    ) -> Vec<(OfferId, Arc<Object>)> {
+        let mut due: Vec<&mut Share> = self.0.iter_mut().filter(|share| is_due(share)).collect();
+        due.sort_by_key(|share| share.offered);
         let take = |share: &mut Share| {
             share.offered = now;
             (share.id, share.object.clone())

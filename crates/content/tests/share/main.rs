@@ -1,6 +1,8 @@
 //! Members that give each other files, over loopback.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod folders;
+
 use std::fs;
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};

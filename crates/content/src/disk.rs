@@ -1,0 +1,187 @@
+//! File operations that must work alike on Unix and Windows.
+//!
+//! Windows syncs only handles with write access, and depending on the file system it refuses to replace
+//! an open file or keeps the name of a removed one. Unit tests on Linux enforce the same rules here.
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use crate::info::{Info, Kind};
+use crate::names::numbered;
+
+/// Numbered variants of a name that are tried before an offer is refused (a guess).
+const NAMES_MAX: usize = 10_000;
+
+/// The metadata that travels with a file or folder.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Attributes {
+    /// Nanoseconds since the Unix epoch.
+    pub(crate) modified: Option<i64>,
+    pub(crate) executable: bool,
+}
+
+impl Attributes {
+    pub(crate) fn of(metadata: &Metadata) -> Self {
+        let nanos = |time: SystemTime| match time.duration_since(SystemTime::UNIX_EPOCH) {
+            Ok(after) => i64::try_from(after.as_nanos()).ok(),
+            Err(before) => i64::try_from(before.duration().as_nanos()).ok().map(|nanos| -nanos),
+        };
+        #[cfg(unix)]
+        let executable = metadata.is_file() && std::os::unix::fs::MetadataExt::mode(metadata) & 0o100 != 0;
+        #[cfg(not(unix))]
+        let executable = false;
+        Self { modified: metadata.modified().ok().and_then(nanos), executable }
+    }
+
+    /// Applies them and flushes the file or folder to disk. It must not be written afterwards.
+    pub(crate) fn seal(self, path: &Path, kind: Kind) -> io::Result<()> {
+        match kind {
+            Kind::File => {
+                let file = File::options().write(true).open(path)?;
+                // Some file systems have no modes or times, which is no reason to lose the content.
+                #[cfg(unix)]
+                if self.executable {
+                    use std::os::unix::fs::PermissionsExt as _;
+                    // Executable for those whom the umask lets read it.
+                    let mode = file.metadata()?.permissions().mode() & 0o777;
+                    let _ = file.set_permissions(fs::Permissions::from_mode(mode | (mode & 0o444) >> 2));
+                }
+                self.set_modified(&file);
+                sync(&file)
+            }
+            Kind::Folder => {
+                // Not every system can open or sync a directory.
+                if let Ok(folder) = open_folder(path) {
+                    self.set_modified(&folder);
+                    let _ = folder.sync_all();
+                }
+                Ok(())
+            }
+        }
+    }
+
+    fn set_modified(self, file: &File) {
+        let time = self.modified.and_then(|nanos| {
+            let (epoch, span) = (SystemTime::UNIX_EPOCH, Duration::from_nanos(nanos.unsigned_abs()));
+            if nanos < 0 { epoch.checked_sub(span) } else { epoch.checked_add(span) }
+        });
+        let _ = time.map(|time| file.set_modified(time));
+    }
+}
+
+/// Where an offer may be stored: `a.txt`, `a (2).txt`, and so on.
+pub(crate) fn paths(folder: &Path, name: &str) -> impl Iterator<Item = PathBuf> {
+    (1..=NAMES_MAX).map(move |number| folder.join(numbered(name, number)))
+}
+
+/// Creates an empty file or folder at the first path where nothing is, not even a symbolic link.
+pub(crate) fn create_first(paths: impl Iterator<Item = PathBuf>, kind: Kind) -> io::Result<PathBuf> {
+    for path in paths {
+        let created = match kind {
+            Kind::File => File::create_new(&path).map(drop),
+            Kind::Folder => fs::create_dir(&path),
+        };
+        match created {
+            Ok(()) => return Ok(path),
+            // Windows answers "access denied" if a folder has the name of a new file.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists || path.symlink_metadata().is_ok() => {
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Err(io::Error::new(io::ErrorKind::AlreadyExists, "too many files of this name"))
+}
+
+/// Moves a closed file or folder to the first free variant of its offered name.
+pub(crate) fn move_into(folder: &Path, from: &Path, info: &Info) -> io::Result<PathBuf> {
+    // Created, not looked for: another program may want the same name.
+    let path = create_first(paths(folder, &info.name), info.kind)?;
+    let release = || match info.kind {
+        Kind::File => fs::remove_file(&path),
+        Kind::Folder => fs::remove_dir(&path),
+    };
+    if cfg!(windows) && info.kind == Kind::Folder {
+        // Windows may refuse to replace a folder, even an empty one.
+        release()?;
+    }
+    rename(from, &path).inspect_err(|_| _ = release())?;
+    Attributes::default().seal(folder, Kind::Folder)?;
+    Ok(path)
+}
+
+/// Opens or creates a file for reading and writing, but not through a symbolic link.
+pub(crate) fn open_regular(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true);
+    match path.symlink_metadata() {
+        Ok(metadata) if metadata.is_file() => options.open(path),
+        Ok(_) => Err(io::Error::other(format!("{} exists and is not a regular file", path.display()))),
+        Err(_) => options.create_new(true).open(path),
+    }
+}
+
+pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    #[cfg(all(test, target_os = "linux"))]
+    [from, to].into_iter().for_each(tests::assert_closed);
+    fs::rename(from, to)
+}
+
+/// Removes a closed temporary file, if it exists.
+pub(crate) fn remove(path: &Path) {
+    #[cfg(all(test, target_os = "linux"))]
+    tests::assert_closed(path);
+    let _ = fs::remove_file(path);
+}
+
+fn sync(file: &File) -> io::Result<()> {
+    #[cfg(all(test, target_os = "linux"))]
+    tests::assert_writable(file);
+    file.sync_all()
+}
+
+fn open_folder(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    #[cfg(windows)]
+    {
+        use std::os::windows::fs::OpenOptionsExt as _;
+        const FILE_WRITE_ATTRIBUTES: u32 = 0x100;
+        const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
+        options.access_mode(FILE_WRITE_ATTRIBUTES).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
+    }
+    options.read(true).open(path)
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    pub(super) fn assert_closed(path: &Path) {
+        let Ok(path) = path.canonicalize() else { return };
+        let mut open =
+            fs::read_dir("/proc/self/fd").unwrap().flatten().flat_map(|fd| fs::read_link(fd.path()));
+        assert_eq!(open.find(|target| target.starts_with(&path)), None, "Windows needs it closed");
+    }
+
+    pub(super) fn assert_writable(mut file: &File) {
+        assert!(file.write(&[]).is_ok(), "Windows syncs only handles with write access");
+    }
+
+    #[test]
+    #[should_panic(expected = "write access")]
+    fn tests_refuse_to_sync_a_read_only_handle() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let _ = sync(&File::open(file.path()).unwrap());
+    }
+
+    #[test]
+    #[should_panic(expected = "closed")]
+    fn tests_refuse_to_replace_an_open_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let _ = rename(&file.path().with_extension("other"), file.path());
+    }
+}

@@ -1,0 +1,164 @@
+//! A folder as one object: an index of its entries, then the bytes of its files (`protocol.md §5.8`).
+//!
+//! The sender never builds that object. It reads each range from the files, of which at most one is open
+//! per read. So a folder is verified, resumed, limited in size and relayed exactly as a file is.
+//! [`unpack`](crate::unpack) is the reverse.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use positioned_io::ReadAt;
+use prost::Message as _;
+use walkdir::WalkDir;
+
+use crate::disk::Attributes;
+use crate::frames::EntryFrame;
+use crate::info::Kind;
+
+/// Files and folders in one folder. Five times the Linux source tree.
+pub(crate) const ENTRIES_MAX: usize = 500_000;
+
+/// Largest index, in bytes: 45 bytes of name for each of `ENTRIES_MAX`.
+pub(crate) const INDEX_MAX: usize = 32 << 20;
+
+/// Levels of nesting. Deeper paths exceed what most systems can open.
+pub(crate) const DEPTH_MAX: usize = 256;
+
+/// Bytes before the index, which hold its length.
+pub(crate) const PREFIX: usize = size_of::<u32>();
+
+/// Where the bytes of a folder object are on this machine.
+#[derive(Debug)]
+pub(crate) struct Folder {
+    root: PathBuf,
+    /// The start of the object: the prefix and the index.
+    head: Vec<u8>,
+    // Invariant: parents come first, and each entry ends `size` bytes after the one before.
+    entries: Vec<Entry>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// 0 for the root, otherwise the position of the parent counted from 1.
+    parent: usize,
+    /// The local name, which may differ from the one in the index.
+    name: OsString,
+    size: u64,
+    end: u64,
+}
+
+/// What [`Folder::scan`] found.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    pub(crate) files: usize,
+    /// Symbolic links, sockets, pipes and devices.
+    pub(crate) skipped: Vec<PathBuf>,
+}
+
+impl Folder {
+    /// A folder whose entries are still to be [pushed](Self::push).
+    pub(crate) const fn new(root: PathBuf, head: Vec<u8>) -> Self {
+        Self { root, head, entries: Vec::new() }
+    }
+
+    /// Lists a folder in the order of names, so that an unchanged folder keeps its hash.
+    pub(crate) fn scan(root: &Path) -> io::Result<(Self, Listing)> {
+        let (mut head, mut listing) = (vec![0; PREFIX], Listing::default());
+        let (mut found, mut parents) = (Vec::new(), vec![0]);
+        for entry in WalkDir::new(root).min_depth(1).sort_by_file_name() {
+            let (metadata, entry) =
+                entry.and_then(|entry| Ok((entry.metadata()?, entry))).map_err(|error| {
+                    let path = error.path().unwrap_or(root).to_owned();
+                    at(&path, &error.into_io_error().unwrap_or_else(|| io::ErrorKind::Other.into()))
+                })?;
+            if !metadata.is_file() && !metadata.is_dir() {
+                listing.skipped.push(entry.into_path());
+                continue;
+            }
+            parents.truncate(entry.depth());
+            let parent = parents.last().copied().unwrap_or(0);
+            let (kind, size) =
+                if metadata.is_dir() { (Kind::Folder, 0) } else { (Kind::File, metadata.len()) };
+            let Attributes { modified, executable } = Attributes::of(&metadata);
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let frame = EntryFrame { parent, name, kind: kind as u32, size, modified, executable };
+            frame.encode_length_delimited(&mut head)?;
+            found.push((parent as usize, entry.file_name().to_owned(), size));
+            match kind {
+                Kind::Folder => parents.push(found.len() as u32),
+                Kind::File => listing.files += 1,
+            }
+            if found.len() > ENTRIES_MAX || head.len() - PREFIX > INDEX_MAX || entry.depth() > DEPTH_MAX {
+                return Err(io::Error::other(format!(
+                    "a folder may have {ENTRIES_MAX} entries, {} MiB of names and {DEPTH_MAX} levels: \
+                     send it in parts",
+                    INDEX_MAX >> 20
+                )));
+            }
+        }
+        let length = (head.len() - PREFIX) as u32;
+        head[..PREFIX].copy_from_slice(&length.to_be_bytes());
+        let mut folder = Self::new(std::path::absolute(root)?, head);
+        found.into_iter().for_each(|(parent, name, size)| folder.push(parent, name, size));
+        Ok((folder, listing))
+    }
+
+    /// Adds the next entry. `parent` is 0 or the number of an earlier entry.
+    pub(crate) fn push(&mut self, parent: usize, name: OsString, size: u64) {
+        assert!(parent <= self.entries.len());
+        self.entries.push(Entry { parent, name, size, end: self.size().saturating_add(size) });
+    }
+
+    pub(crate) fn moved_to(self, root: PathBuf) -> Self {
+        Self { root, ..self }
+    }
+
+    /// The path of the entry with a number from 1, or of the root for 0.
+    pub(crate) fn path(&self, number: usize) -> PathBuf {
+        let entry = |number: usize| self.entries.get(number.checked_sub(1)?);
+        let upwards: Vec<&Entry> =
+            std::iter::successors(entry(number), |child| entry(child.parent)).collect();
+        let mut path = self.root.clone();
+        path.extend(upwards.iter().rev().map(|entry| &entry.name));
+        path
+    }
+
+    /// The size of the object.
+    pub(crate) fn size(&self) -> u64 {
+        self.entries.last().map_or(self.head.len() as u64, |entry| entry.end)
+    }
+
+    /// An estimate in bytes. Names are held twice.
+    pub(crate) const fn memory(&self) -> usize {
+        2 * self.head.len() + self.entries.len() * size_of::<Entry>()
+    }
+}
+
+impl ReadAt for Folder {
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        if position < self.head.len() as u64 {
+            return self.head.read_at(position, buffer);
+        }
+        let index = self.entries.partition_point(|entry| entry.end <= position);
+        let Some(entry) = self.entries.get(index) else { return Ok(0) };
+        let (path, left) = (self.path(index + 1), entry.end - position);
+        // Checked first, since opening a pipe would block.
+        let is_intact = match path.symlink_metadata() {
+            Ok(metadata) => metadata.is_file() && metadata.len() >= entry.size,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+            Err(error) => return Err(at(&path, &error)),
+        };
+        if !is_intact {
+            return Err(at(&path, &io::Error::new(io::ErrorKind::UnexpectedEof, "changed while being read")));
+        }
+        let length = left.min(buffer.len() as u64) as usize;
+        let read = File::open(&path).and_then(|file| file.read_at(entry.size - left, &mut buffer[..length]));
+        read.map_err(|error| at(&path, &error))
+    }
+}
+
+fn at(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,110 @@
+//! Delivery of an offer to one member: repeated on a new stream until that member confirms it.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use peerchannel::{Channel, NodeId};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, timeout};
+
+use crate::event::ContentEvent;
+use crate::frames::{self, Say};
+use crate::info::{Key, Kind};
+use crate::object::Object;
+use crate::offer::{Offer, Receipt};
+use crate::serve::serve;
+use crate::stall::{STALLED_AFTER, no_answer};
+
+/// Offers in progress to one member. Below the 8 downloads of a receiver, which drops further offers.
+const CONCURRENT_MAX: usize = 6;
+
+/// How long the first frame may take.
+const OFFERED_WITHIN: Duration = Duration::from_secs(10);
+
+/// Pause before an offer that was not taken is repeated; doubles up to the second.
+const PAUSE: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+
+/// How long failures go unreported: the receiver may just be starting.
+const GRACE: Duration = Duration::from_secs(3);
+
+/// Queues direct offers, so that a receiver gets no more at once than it accepts.
+#[derive(Default)]
+pub(crate) struct Queues(BTreeMap<(NodeId, Option<Key>), Weak<Semaphore>>);
+
+/// The queues in which one offer waits before each attempt.
+pub(crate) struct Recipient {
+    member: NodeId,
+    // A receiver downloads equal contents one after the other.
+    content: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
+}
+
+impl Queues {
+    pub(crate) fn recipient(&mut self, member: NodeId, key: Key) -> Recipient {
+        self.0.retain(|_, queue| queue.strong_count() > 0);
+        let mut queue = |key, permits| {
+            let entry = self.0.entry((member, key)).or_default();
+            let queue = entry.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(permits)));
+            *entry = Arc::downgrade(&queue);
+            queue
+        };
+        Recipient { member, content: queue(Some(key), 1), streams: queue(None, CONCURRENT_MAX) }
+    }
+}
+
+/// Offers an object until the member confirms it. Dropping the future withdraws the offer.
+pub(crate) async fn give(
+    channel: &Channel,
+    Recipient { member, content, streams }: Recipient,
+    (offer, object): (&Offer, &Arc<Object>),
+    events: &mpsc::Sender<ContentEvent>,
+) -> Receipt {
+    let (mut pause, mut reported, mut started) = (PAUSE, None, None);
+    let mut report = |why: String| {
+        let stalled = ContentEvent::Stalled { info: offer.info.clone(), why: why.clone() };
+        if reported.as_ref() != Some(&why) && events.try_send(stalled).is_ok() {
+            reported = Some(why);
+        }
+    };
+    loop {
+        let permits = (content.acquire().await, streams.acquire().await);
+        let started = *started.get_or_insert_with(Instant::now);
+        let mut opening = pin!(channel.open_stream(member));
+        // A dial with introductions may take longer than the user should wait for a word.
+        let (opened, was_slow) = match timeout(STALLED_AFTER, &mut opening).await {
+            Ok(opened) => (opened, false),
+            Err(_) => {
+                report(no_answer(member));
+                (opening.await, true)
+            }
+        };
+        match opened {
+            Ok(mut stream) => {
+                let sent = frames::write(&mut stream, Say::offer(offer));
+                if matches!(timeout(OFFERED_WITHIN, sent).await, Ok(Ok(())))
+                    && let Ok(Some(receipt)) = serve(object.clone(), stream).await
+                    && receipt.covers(offer.id)
+                {
+                    return receipt;
+                }
+                if offer.info.kind == Kind::Folder && object.uploaded() == 0 && started.elapsed() >= GRACE {
+                    report(format!(
+                        "{} does not take the folder: it is busy, has a lower size limit, or runs version \
+                         0.1.0, which takes only files",
+                        member.short()
+                    ));
+                }
+            }
+            Err(error) if started.elapsed() >= GRACE && !was_slow => {
+                report(format!("{}: {error}", member.short()));
+            }
+            Err(error) => tracing::debug!(member = %member.short(), %error, "not taken yet"),
+        }
+        drop(permits);
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}

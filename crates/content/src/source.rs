@@ -1,0 +1,62 @@
+//! A local file or folder that has been hashed and can be offered.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tokio::task::spawn_blocking;
+
+use crate::OfferError;
+use crate::folder::Listing;
+use crate::info::Info;
+use crate::object::Object;
+
+/// A file or folder that is ready for [`Contents::offer_source`](crate::Contents::offer_source).
+///
+/// Reading one does not borrow the [`Contents`](crate::Contents), so events can be handled meanwhile.
+#[derive(Debug)]
+pub struct Source {
+    pub(crate) object: Arc<Object>,
+    listing: Listing,
+}
+
+impl Source {
+    /// Hashes a file, or a folder with everything in it. `path` may be a symbolic link; links and special
+    /// files inside a folder are [skipped](Self::skipped).
+    ///
+    /// Dropping the future does not stop the reading.
+    ///
+    /// # Errors
+    /// [`OfferError::File`] if anything cannot be read, or exceeds a limit.
+    pub async fn read(path: impl Into<PathBuf> + Send) -> Result<Self, OfferError> {
+        let path = path.into();
+        let copy = path.clone();
+        let opened = spawn_blocking(move || Object::open(&copy)).await;
+        let opened = opened.map_err(std::io::Error::other).flatten();
+        let (object, listing) = opened.map_err(|source| OfferError::File { path, source })?;
+        Ok(Self { object: Arc::new(object), listing })
+    }
+
+    /// Frees the descriptor of a file, for programs that offer many. The file must then stay where it is,
+    /// as the files of a folder always must. Otherwise it may be renamed or removed while on offer.
+    pub fn close(&self) {
+        self.object.close();
+    }
+
+    /// What receivers will be told.
+    #[must_use]
+    pub fn info(&self) -> &Info {
+        &self.object.info
+    }
+
+    /// The number of regular files.
+    #[must_use]
+    pub const fn files(&self) -> usize {
+        self.listing.files
+    }
+
+    /// The symbolic links, sockets, pipes and devices in a folder. They are not sent.
+    #[must_use]
+    pub fn skipped(&self) -> &[PathBuf] {
+        &self.listing.skipped
+    }
+}

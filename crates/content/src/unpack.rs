@@ -1,0 +1,148 @@
+//! Turns a downloaded [folder object](crate::folder) into files.
+//!
+//! The index is untrusted and is checked completely before anything is created. Every entry is then created
+//! exclusively, with a single path component, in a folder that this call created. There are no links
+//! among them, so nothing can lead outside or replace another entry.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use prost::Message as _;
+
+use crate::disk::{self, Attributes};
+use crate::folder::{DEPTH_MAX, ENTRIES_MAX, Folder, INDEX_MAX, PREFIX};
+use crate::frames::EntryFrame;
+use crate::info::Kind;
+use crate::names::{Rules, entry_name, is_component, numbered};
+
+/// Disk space that an entry is assumed to take, however small it is: one block.
+const ENTRY_BYTES: u64 = 4096;
+
+/// Entries that any size limit allows, so that a small limit still admits a small folder.
+const ENTRIES_MIN: usize = 1024;
+
+/// Files that are synced at once. The file system commits concurrent syncs together.
+const SYNCS_MAX: usize = 8;
+
+struct Entry {
+    parent: usize,
+    name: String,
+    kind: Kind,
+    size: u64,
+    depth: usize,
+    attributes: Attributes,
+}
+
+/// Unpacks the file `object` into the new folder `root`, and syncs all entries.
+///
+/// # Errors
+/// `InvalidData` if the object is malformed or exceeds `size_max`. The caller removes `root`.
+pub(crate) fn unpack(object: &Path, root: &Path, size_max: u64) -> io::Result<Folder> {
+    let mut object = File::open(object)?;
+    let size = object.metadata()?.len();
+    let head = read_head(&mut object, size)?;
+    let entries = parse(&head[PREFIX..], size - head.len() as u64, size_max)?;
+    fs::create_dir(root)?;
+    let mut folder = Folder::new(root.to_owned(), head);
+    for (position, entry) in entries.iter().enumerate() {
+        let path = create(&folder.path(entry.parent), entry, position)?;
+        if entry.size > 0 {
+            let mut file = File::options().write(true).open(&path)?;
+            if io::copy(&mut (&object).take(entry.size), &mut file)? < entry.size {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        folder.push(entry.parent, path.file_name().unwrap_or_default().to_owned(), entry.size);
+    }
+    // After all writes, which would change the times of folders.
+    let seal = |first: usize| {
+        let mut share = entries.iter().enumerate().skip(first).step_by(SYNCS_MAX);
+        share.try_for_each(|(position, entry)| entry.attributes.seal(&folder.path(position + 1), entry.kind))
+    };
+    std::thread::scope(|scope| {
+        let spawn = |first| std::thread::Builder::new().spawn_scoped(scope, move || seal(first));
+        let threads = (0..SYNCS_MAX).map(spawn).collect::<io::Result<Vec<_>>>()?;
+        threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| io::ErrorKind::Other)?)
+    })?;
+    Ok(folder)
+}
+
+fn read_head(object: &mut File, size: u64) -> io::Result<Vec<u8>> {
+    let room = size.checked_sub(PREFIX as u64).ok_or_else(|| malformed("it has no index"))?;
+    let mut prefix = [0; PREFIX];
+    object.read_exact(&mut prefix)?;
+    let length = u32::from_be_bytes(prefix) as usize;
+    if length > INDEX_MAX || length as u64 > room {
+        return Err(malformed("its index is too long"));
+    }
+    let mut head = prefix.to_vec();
+    head.resize(PREFIX + length, 0);
+    object.read_exact(&mut head[PREFIX..])?;
+    Ok(head)
+}
+
+/// `content` is the number of bytes after the index.
+fn parse(mut index: &[u8], mut content: u64, size_max: u64) -> io::Result<Vec<Entry>> {
+    let entries_max = ((size_max / ENTRY_BYTES).min(ENTRIES_MAX as u64) as usize).max(ENTRIES_MIN);
+    let mut entries: Vec<Entry> = Vec::new();
+    while !index.is_empty() {
+        if entries.len() == entries_max {
+            let why =
+                format!("it has more than {entries_max} entries, the most for a limit of {size_max} bytes");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        let EntryFrame { parent, name, kind, size, modified, executable } =
+            EntryFrame::decode_length_delimited(&mut index).map_err(|error| malformed(&error.to_string()))?;
+        if !is_component(&name) {
+            let shown = &name[..name.floor_char_boundary(100)];
+            return Err(malformed(&format!("{shown:?} is not a file name")));
+        }
+        let kind = [Kind::File, Kind::Folder].into_iter().find(|known| *known as u32 == kind);
+        let kind = kind.ok_or_else(|| malformed("an entry is neither a file nor a folder"))?;
+        let parent = parent as usize;
+        let depth = match parent.checked_sub(1).map(|position| entries.get(position)) {
+            None => 1,
+            Some(Some(Entry { kind: Kind::Folder, depth, .. })) => depth + 1,
+            Some(_) => return Err(malformed("the parent of an entry is not an earlier folder")),
+        };
+        if depth > DEPTH_MAX {
+            return Err(malformed("it is nested too deeply"));
+        }
+        if size > content || (kind == Kind::Folder && size > 0) {
+            return Err(malformed("its sizes do not add up"));
+        }
+        content -= size;
+        entries.push(Entry {
+            parent,
+            name,
+            kind,
+            size,
+            depth,
+            attributes: Attributes { modified, executable },
+        });
+    }
+    if content > 0 { Err(malformed("its sizes do not add up")) } else { Ok(entries) }
+}
+
+/// Creates an entry, under a numbered name if this file system takes its name for that of an earlier one.
+fn create(parent: &Path, entry: &Entry, position: usize) -> io::Result<PathBuf> {
+    let create = |rules| {
+        let name = entry_name(&entry.name, rules);
+        // Counting on from 10 would take quadratic time if all names collide.
+        let numbers = (1..10).chain(position + 10..position + 20);
+        disk::create_first(numbers.map(|number| parent.join(numbered(&name, number))), entry.kind)
+    };
+    // A Unix system may write to a FAT or SMB volume.
+    create(Rules::NATIVE).or_else(|_| create(Rules::Windows)).map_err(|error| {
+        let kind = match error.kind() {
+            io::ErrorKind::InvalidFilename | io::ErrorKind::AlreadyExists => io::ErrorKind::InvalidData,
+            kind => kind,
+        };
+        io::Error::new(kind, format!("{}: {error}", entry_name(&entry.name, Rules::NATIVE)))
+    })
+}
+
+fn malformed(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the folder is malformed: {why}"))
+}
