@@ -7,28 +7,32 @@ use std::time::Duration;
 use clap::Args;
 
 use super::{MeshOptions, parse_duration, parse_size};
+use crate::failure::Failure;
 
 /// `send-file`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Whoever runs `receive-files` fetches it, from this node and from each other. Ends when as many members
-as --count have it and nobody is still fetching. Members that do not run `receive-files`, or whose
---max-size is smaller, do not answer.
+Members that run `receive-files` fetch from this node and from each other. Ends when --count members
+have everything and nobody is still fetching. Members whose --max-size is smaller do not answer.
+
+Modification times and the executable bit are kept. A symbolic link named as FILE is followed. Inside a
+folder, symbolic links and special files are skipped with a warning.
 
   peerchannel send-file kitchen film.mp4 --password-file kitchen.pass
+  peerchannel send-file --ticket-file kitchen.ticket photos/ notes.txt
   peerchannel send-file ops release.tar --count 20 --timeout 10m --password-env OPS_PASSWORD")]
-#[command(override_usage = "peerchannel send-file [OPTIONS] [MESH] <FILE>")]
+#[command(override_usage = "peerchannel send-file [OPTIONS] [MESH] <FILE>...")]
 pub(crate) struct SendFileArgs {
     /// The mesh's name, or a ticket; may be left out with --ticket-file
     #[arg(value_name = "MESH", required_unless_present = "ticket_file")]
     first: Option<OsString>,
-    /// The file
+    /// The files and folders
     #[arg(value_name = "FILE", required_unless_present = "ticket_file")]
-    second: Option<PathBuf>,
+    rest: Vec<PathBuf>,
     /// Only to this member: its name, or its node id
     #[arg(long, value_name = "MEMBER", conflicts_with = "count")]
     pub(crate) to: Option<String>,
-    /// Wait until so many members have it
+    /// Wait until so many members have everything
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: u64,
     /// Give up after this time (1)
@@ -42,21 +46,31 @@ pub(crate) struct SendFileArgs {
 }
 
 impl SendFileArgs {
-    /// The mesh and the file. clap's `allow_missing_positional` would reject options between the two.
-    pub(crate) fn operands(&self) -> Result<(Option<String>, PathBuf), &'static str> {
-        let first = self.first.as_ref().ok_or("name the file to send")?;
-        let Some(file) = &self.second else { return Ok((None, PathBuf::from(first))) };
-        let mesh = first.to_str().ok_or("the mesh's name is not valid UTF-8")?;
-        Ok((Some(mesh.to_owned()), file.clone()))
+    /// The mesh and the files. With `--ticket-file`, `is_mesh` decides about the first of several operands.
+    ///
+    /// clap's `allow_missing_positional` would reject options between the operands.
+    pub(crate) fn operands(
+        &self,
+        is_mesh: impl FnOnce(&str) -> Result<bool, Failure>,
+    ) -> Result<(Option<String>, Vec<PathBuf>), Failure> {
+        let first = self.first.as_ref().ok_or_else(|| Failure::usage("name the file to send"))?;
+        let mesh = match (first.to_str(), &self.options.ticket_file) {
+            (None, None) => return Err(Failure::usage("the mesh's name is not valid UTF-8")),
+            (Some(mesh), None) => Some(mesh),
+            (Some(mesh), Some(_)) if !self.rest.is_empty() => is_mesh(mesh)?.then_some(mesh),
+            _ => None,
+        };
+        let file = mesh.is_none().then(|| PathBuf::from(first));
+        Ok((mesh.map(str::to_owned), file.into_iter().chain(self.rest.iter().cloned()).collect()))
     }
 }
 
 /// `receive-files`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Prints the path of each file when it is complete and verified. Goes on where an earlier run stopped,
-overwrites nothing, and passes on to others what it has. Without --count, it exits 1 if a download
-failed or is incomplete.
+Prints the path of each file or folder when it is complete and verified. Resumes interrupted downloads
+and passes on what it has. Nothing is overwritten or merged: a name that is taken gets a number. A folder
+briefly needs twice its size on disk. Without --count, it exits 1 if a download failed or is incomplete.
 
   peerchannel receive-files kitchen --dir downloads --password-file kitchen.pass
   peerchannel receive-files ops --dir . --count 1 --timeout 10m --password-env OPS_PASSWORD")]
@@ -64,16 +78,16 @@ pub(crate) struct ReceiveFilesArgs {
     /// The mesh's name, or a ticket; may be left out with --ticket-file
     #[arg(required_unless_present = "ticket_file")]
     pub(crate) mesh: Option<String>,
-    /// The folder to put them into, which must exist
+    /// The folder to put them into; created if it is missing
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// Stop after N files; interrupted before, it fails (1)
+    /// Stop after N files or folders; interrupted before, it fails (1)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,
     /// Stop after this time: with --count unreached that is a failure (1)
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
-    /// Take no larger files: 500MB, 2GB
+    /// Take no larger file, and no larger folder in total: 500MB, 2GB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) max_size: Option<u64>,
     /// The channel where files are offered
@@ -94,14 +108,18 @@ mod tests {
         let parse = |line: &str| {
             let cli = Cli::try_parse_from(format!("peerchannel send-file {line}").split(' '))?;
             let Command::SendFile(args) = cli.command else { panic!("another command") };
-            Ok::<_, clap::Error>(args.operands().unwrap())
+            Ok::<_, clap::Error>(args.operands(|first| Ok(first == "m")).unwrap())
         };
         for line in ["--open m f", "m --open f", "m --count 2 f", "m f --open", "m --ticket-file t f"] {
-            assert_eq!(parse(line).unwrap(), (Some("m".into()), "f".into()), "{line}");
+            assert_eq!(parse(line).unwrap(), (Some("m".into()), vec!["f".into()]), "{line}");
         }
         for line in ["--ticket-file t f", "f --ticket-file t"] {
-            assert_eq!(parse(line).unwrap(), (None, "f".into()), "{line}");
+            assert_eq!(parse(line).unwrap(), (None, vec!["f".into()]), "{line}");
         }
+        for line in ["m f g --open", "m f --open g", "m f g --ticket-file t"] {
+            assert_eq!(parse(line).unwrap(), (Some("m".into()), vec!["f".into(), "g".into()]), "{line}");
+        }
+        assert_eq!(parse("--ticket-file t f g").unwrap(), (None, vec!["f".into(), "g".into()]));
         assert!(parse("m --open").unwrap_err().to_string().contains("<FILE>"));
     }
 }

@@ -1,5 +1,8 @@
 //! Files from one process to others.
 
+#[cfg(unix)]
+mod folders;
+
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
@@ -195,8 +198,10 @@ fn a_file_for_one_member_and_what_cannot_be_given_or_taken() {
     run(nobody, "", ONLINE).expect(1, &["not given within 5s: 0 of 1 members have it"]);
     run(at(&place, &address, &["send-file", "m", "/nowhere"]), "", ONLINE)
         .expect(1, &["/nowhere: there is no"]);
-    let no_folder = at(&place, &address, &["receive-files", "m", "--dir", "/nowhere"]);
-    run(no_folder, "", ONLINE).expect(1, &["/nowhere: there is no such folder"]);
+    let no_folder = at(&place, &address, &["receive-files", "m", "--dir", letter]);
+    run(no_folder, "", ONLINE).expect(1, &["letter.txt: not a folder"]);
+    let below_a_file = at(&place, &address, &["receive-files", "m", "--dir", &format!("{letter}/inbox")]);
+    run(below_a_file, "", ONLINE).expect(1, &["inbox: cannot create it"]);
     let size = at(&place, &address, &["receive-files", "m", "--dir", &dir, "--max-size", "big"]);
     run(size, "", ONLINE).expect(2, &["500MB"]);
 }

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use indicatif::DecimalBytes;
 use peerchannel::{Channel, Mesh, MeshEvent, NodeId};
-use peerchannel_content::{ContentEvent, ContentOptions, Contents, Info};
+use peerchannel_content::{ContentEvent, ContentOptions, Contents, Info, Source};
 use tokio::sync::mpsc;
 
 use crate::failure::with_causes;
-use crate::printable::printable;
+use crate::printable::{printable, shell_word};
 
 /// Files that one chat offers: each stays open until it ends.
 const OFFERED_MAX: usize = 32;
@@ -78,8 +78,9 @@ async fn run(
             news.send(FileNews { number, text }).await?;
             // The others go on meanwhile, and are told of later.
             let text = match offer(&contents, &path, &offered).await {
-                Ok(info) => {
-                    let file = Offered { number, info, fetching: BTreeSet::new(), has: BTreeSet::new() };
+                Ok((info, skipped)) => {
+                    let file =
+                        Offered { number, info, skipped, fetching: BTreeSet::new(), has: BTreeSet::new() };
                     let (invitation, text) = (file.invitation(mesh.mesh_name().as_str()), file.text());
                     offered.push(file);
                     match chat.publish(invitation).await {
@@ -116,22 +117,24 @@ async fn run(
     }
 }
 
-/// Reads a file and offers it to all, or says why not.
-async fn offer(contents: &Contents, path: &Path, offered: &[Offered]) -> Result<Info, String> {
+/// Offers a file or folder to all and counts its skipped entries, or says why not.
+async fn offer(contents: &Contents, path: &Path, offered: &[Offered]) -> Result<(Info, usize), String> {
     let name = printable(&path.to_string_lossy());
     if offered.len() >= OFFERED_MAX {
         return Err(format!("{name} is not offered: {OFFERED_MAX} files are, and more only by `send-file`"));
     }
-    // Opening a pipe would wait for its other end.
-    if !path.is_file() {
-        let why = if path.exists() { "not a file" } else { "there is no such file" };
+    if !path.is_file() && !path.is_dir() {
+        let why = if path.exists() { "not a file or folder" } else { "there is no such file" };
         return Err(format!("{name} is not offered: {why}"));
     }
-    let info = contents.offer(path).await.map_err(|error| format!("not offered: {}", with_causes(&error)))?;
-    if offered.iter().any(|file| file.info == info) {
+    let source = Source::read(path).await;
+    let source = source.map_err(|error| format!("not offered: {}", printable(&error.to_string())))?;
+    if offered.iter().any(|file| file.info == *source.info()) {
         return Err(format!("{name} is offered already"));
     }
-    Ok(info)
+    let skipped = source.skipped().len();
+    let info = contents.offer_source(source, None).await.map_err(|error| format!("not offered: {error}"))?;
+    Ok((info, skipped))
 }
 
 /// A file on offer.
@@ -139,6 +142,8 @@ async fn offer(contents: &Contents, path: &Path, offered: &[Offered]) -> Result<
 struct Offered {
     number: usize,
     info: Info,
+    // Symbolic links and special files in a folder.
+    skipped: usize,
     // Members that fetch it or did.
     fetching: BTreeSet<NodeId>,
     has: BTreeSet<NodeId>,
@@ -185,12 +190,24 @@ impl Offered {
 
     /// What the others read in the chat.
     fn invitation(&self, mesh: &str) -> String {
-        format!("{} is here for all: `peerchannel receive-files {mesh} --dir FOLDER` fetches it", self.name())
+        format!("{} is here for all: add your credential to `{}`", self.name(), receive_command(mesh))
     }
 
     fn name(&self) -> String {
-        format!("{} ({})", printable(&self.info.name), DecimalBytes(self.info.size))
+        let skipped = match self.skipped {
+            0 => String::new(),
+            count => format!(", symbolic links and special files left out: {count}"),
+        };
+        format!("{} ({}{skipped})", printable(&self.info.name), DecimalBytes(self.info.size))
     }
+}
+
+fn receive_command(mesh: &str) -> String {
+    if mesh.starts_with('-') {
+        // A name is an operand in this form too, and options can still follow it.
+        return receive_command(&format!("net.p2p://{mesh}"));
+    }
+    format!("peerchannel receive-files {} --dir downloads", shell_word(mesh))
 }
 
 /// Whether a member is new, and there is room to count it.
@@ -201,6 +218,19 @@ fn count(members: &mut BTreeSet<NodeId>, member: NodeId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_command_in_an_invitation_names_the_mesh_whatever_it_is_called() {
+        use clap::Parser as _;
+
+        use crate::args::{Cli, Command};
+
+        for mesh in ["m", "my kitchen", "a;b $(c)", "it's", "-x"] {
+            let cli = Cli::try_parse_from(shlex::split(&receive_command(mesh)).unwrap()).unwrap();
+            let Command::ReceiveFiles(args) = cli.command else { panic!("another command") };
+            assert_eq!(peerchannel::MeshName::new(&args.mesh.unwrap()).unwrap().normalized().as_str(), mesh);
+        }
+    }
 
     #[test]
     fn made_up_members_do_not_fill_the_memory() {

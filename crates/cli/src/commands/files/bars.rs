@@ -1,0 +1,68 @@
+//! Progress bars on stderr, if it is a terminal.
+
+use std::time::Duration;
+
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+
+use crate::output;
+
+const BAR: &str =
+    "{spinner} {wide_msg} [{bar:20}] {decimal_bytes}/{decimal_total_bytes} {decimal_bytes_per_sec} {eta}";
+
+/// Until there is a size.
+const SPINNER: &str = "{spinner} {wide_msg}";
+
+/// How often a bar is redrawn while nothing moves, to show that the process is alive.
+const TICK: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Default)]
+pub(super) struct Bars(MultiProgress);
+
+impl Bars {
+    pub(super) fn add(&self, label: String, size: u64) -> Bar {
+        let bar = self.0.add(ProgressBar::new(size)).with_style(style(size)).with_message(label);
+        if !self.0.is_hidden() {
+            bar.enable_steady_tick(TICK);
+        }
+        Bar(bar)
+    }
+
+    /// A line of stderr above the bars.
+    pub(super) fn tell(&self, text: &str) {
+        self.0.suspend(|| output::tell(text));
+    }
+}
+
+/// Disappears when it is dropped.
+#[derive(Debug)]
+pub(super) struct Bar(ProgressBar);
+
+impl Bar {
+    pub(super) fn set_label(&self, label: String) {
+        self.0.set_message(label);
+    }
+
+    pub(super) fn set_progress(&self, done: u64, size: u64) {
+        if self.0.length() == Some(0) && size > 0 {
+            self.0.set_style(style(size));
+            self.0.reset_eta();
+        }
+        let is_finished = done == size && self.0.position() != done;
+        self.0.set_length(size);
+        self.0.set_position(done);
+        if is_finished {
+            self.0.force_draw();
+        }
+    }
+}
+
+impl Drop for Bar {
+    fn drop(&mut self) {
+        self.0.finish_and_clear();
+    }
+}
+
+fn style(size: u64) -> ProgressStyle {
+    let template = if size == 0 { SPINNER } else { BAR };
+    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
+}

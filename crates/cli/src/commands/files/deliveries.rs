@@ -1,0 +1,221 @@
+//! Which members have which of the files of one `send-file`, and so when it is finished.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::time::Duration;
+
+use peerchannel::NodeId;
+use peerchannel_content::{ContentEvent, Info, Kind, ObjectId};
+use tokio::time::Instant;
+
+/// Members that are tracked: as many as a node knows by default. Identities cost nothing to make up.
+const MEMBERS_MAX: usize = 10_000;
+
+/// New offers that nobody has stored yet. A receiver queues 256, and gets further ones only when they
+/// are repeated.
+const WINDOW: usize = 64;
+
+/// An offer leaves the window after this long: it may be large, or declined by all.
+const WINDOW_TIME: Duration = Duration::from_secs(2);
+
+/// How long a member that has only some files may pause before it counts as declining the others. Longer
+/// than the 5 s after which offers are repeated.
+const IDLE: Duration = Duration::from_secs(8);
+
+#[derive(Debug, Default)]
+pub(super) struct Deliveries {
+    /// Operands that are not offered yet.
+    unread: usize,
+    offers: HashMap<(ObjectId, String, Kind), Offer>,
+    window: VecDeque<(usize, Instant)>,
+    members: BTreeMap<NodeId, Member>,
+    // Invariant: the sums of the sizes and of `sent` over `offers`.
+    size: u64,
+    sent: u64,
+}
+
+#[derive(Debug)]
+struct Offer {
+    number: usize,
+    sent: u64,
+}
+
+#[derive(Debug)]
+struct Member {
+    /// Downloads begun minus files stored, per content. Zeros are left out.
+    downloads: HashMap<ObjectId, i64>,
+    stored: BTreeSet<usize>,
+    /// `None` once it has left.
+    heard: Option<Instant>,
+    is_complete: bool,
+}
+
+impl Deliveries {
+    pub(super) fn new(operands: usize) -> Self {
+        Self { unread: operands, ..Self::default() }
+    }
+
+    /// Notes an operand that was read. Returns `false` if an earlier one has the same name and content.
+    pub(super) fn add(&mut self, info: &Info, now: Instant) -> bool {
+        self.unread -= 1;
+        if self.offers.contains_key(&key(info)) {
+            return false;
+        }
+        let number = self.offers.len();
+        self.offers.insert(key(info), Offer { number, sent: 0 });
+        self.window.retain(|(_, offered)| now < *offered + WINDOW_TIME);
+        self.window.push_back((number, now));
+        self.size += info.size;
+        true
+    }
+
+    /// Returns the member if this event is the first sign that it fetches something.
+    pub(super) fn note(&mut self, event: &ContentEvent, now: Instant) -> Option<NodeId> {
+        match event {
+            ContentEvent::Fetches { id, member } => {
+                let is_new = !self.members.contains_key(member);
+                self.member(*member, now)?.count_download(*id, 1);
+                return is_new.then_some(*member);
+            }
+            ContentEvent::Delivered { info, member } => {
+                let number = self.advance(info, info.size)?;
+                self.window.retain(|(other, _)| *other != number);
+                let member = self.member(*member, now)?;
+                if member.stored.insert(number) {
+                    member.count_download(info.id, -1);
+                }
+            }
+            ContentEvent::Uploaded { info, bytes } => _ = self.advance(info, *bytes),
+            _ => {}
+        }
+        None
+    }
+
+    /// A member that has left is not waited for.
+    pub(super) fn note_left(&mut self, member: NodeId) {
+        if let Some(member) = self.members.get_mut(&member) {
+            member.heard = None;
+        }
+    }
+
+    /// The members that have got everything since the last call.
+    pub(super) fn take_complete(&mut self) -> Vec<NodeId> {
+        let has_all = |member: &Member| self.unread == 0 && member.stored.len() == self.offers.len();
+        let new = self.members.iter_mut().filter(|(_, member)| !member.is_complete && has_all(member));
+        new.map(|(node, member)| {
+            member.is_complete = true;
+            *node
+        })
+        .collect()
+    }
+
+    /// Whether to offer the next file now.
+    pub(super) fn has_room(&self, now: Instant) -> bool {
+        self.window.iter().filter(|(_, offered)| now < *offered + WINDOW_TIME).count() < WINDOW
+    }
+
+    /// How many members have everything.
+    pub(super) fn complete(&self) -> u64 {
+        self.members.values().filter(|member| member.is_complete).count() as u64
+    }
+
+    /// Whether a member is still fetching.
+    pub(super) fn is_busy(&self, now: Instant) -> bool {
+        self.members.values().filter(|member| !member.is_complete).any(|member| {
+            member.heard.is_some_and(|heard| now < heard + IDLE || member.downloads.values().any(|n| *n > 0))
+        })
+    }
+
+    pub(super) fn is_unanswered(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    /// Bytes that were sent at least once, and bytes on offer.
+    pub(super) const fn progress(&self) -> (u64, u64) {
+        (self.sent, self.size)
+    }
+
+    fn advance(&mut self, info: &Info, bytes: u64) -> Option<usize> {
+        let offer = self.offers.get_mut(&key(info))?;
+        let more = bytes.min(info.size).saturating_sub(offer.sent);
+        offer.sent += more;
+        self.sent += more;
+        Some(offer.number)
+    }
+
+    fn member(&mut self, node: NodeId, now: Instant) -> Option<&mut Member> {
+        if self.members.len() >= MEMBERS_MAX && !self.members.contains_key(&node) {
+            return None;
+        }
+        let new =
+            Member { downloads: HashMap::new(), stored: BTreeSet::new(), heard: None, is_complete: false };
+        let member = self.members.entry(node).or_insert(new);
+        member.heard = Some(now);
+        Some(member)
+    }
+}
+
+impl Member {
+    fn count_download(&mut self, id: ObjectId, change: i64) {
+        let count = self.downloads.remove(&id).unwrap_or(0) + change;
+        if count != 0 {
+            self.downloads.insert(id, count);
+        }
+    }
+}
+
+fn key(info: &Info) -> (ObjectId, String, Kind) {
+    (info.id, info.name.clone(), info.kind)
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_content::Source;
+
+    use super::*;
+
+    /// Files of equal content.
+    async fn files(count: usize) -> Vec<Info> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let source = Source::read(file.path()).await.unwrap();
+        let named = |number: usize| {
+            let mut info = source.info().clone();
+            info.name = number.to_string();
+            info
+        };
+        (0..count).map(named).collect()
+    }
+
+    #[tokio::test]
+    async fn a_member_counts_when_it_has_every_file_and_is_awaited_while_it_fetches() {
+        let (files, now) = (files(2).await, Instant::now());
+        let [ann, bob] = [1, 2].map(|byte| NodeId::from_bytes([byte; 32]));
+        let fetches = |member| ContentEvent::Fetches { id: files[0].id, member };
+        let stored = |file: usize, member| ContentEvent::Delivered { info: files[file].clone(), member };
+        let mut deliveries = Deliveries::new(3);
+        assert!(deliveries.add(&files[0], now));
+        assert_eq!(deliveries.note(&fetches(ann), now), Some(ann));
+        deliveries.note(&stored(0, ann), now);
+        assert_eq!(deliveries.take_complete(), []);
+        assert!(deliveries.add(&files[1], now) && !deliveries.add(&files[0], now));
+        assert_eq!(deliveries.take_complete(), [], "equal content is not the same file");
+        deliveries.note(&stored(1, ann), now);
+        assert_eq!((deliveries.take_complete(), deliveries.is_busy(now)), (vec![ann], false));
+
+        deliveries.note(&fetches(bob), now);
+        assert!(deliveries.is_busy(now + IDLE * 9), "a download may take long");
+        deliveries.note(&stored(0, bob), now);
+        assert!(deliveries.is_busy(now) && !deliveries.is_busy(now + IDLE), "he declines the other");
+        deliveries.note(&fetches(bob), now);
+        deliveries.note_left(bob);
+        assert!(!deliveries.is_busy(now));
+        assert_eq!(deliveries.complete(), 1);
+    }
+
+    #[tokio::test]
+    async fn offers_that_nobody_takes_do_not_hold_up_the_others() {
+        let (files, now) = (files(WINDOW).await, Instant::now());
+        let mut deliveries = Deliveries::new(WINDOW + 1);
+        assert!(files.iter().all(|file| deliveries.has_room(now) && deliveries.add(file, now)));
+        assert!(!deliveries.has_room(now) && deliveries.has_room(now + WINDOW_TIME));
+    }
+}

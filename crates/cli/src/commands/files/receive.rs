@@ -1,0 +1,153 @@
+//! `receive-files`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerchannel::Mesh;
+use peerchannel_content::{ContentEvent, ContentOptions, Contents, Info};
+
+use super::bars::Bars;
+use super::{after, bytes, label, name};
+use crate::args::{ReceiveFilesArgs, Settings, duration_text};
+use crate::failure::Failure;
+use crate::output::{Closed, Lines};
+use crate::printable::printable;
+use crate::session;
+use crate::signals::Stop;
+use crate::watch::watch;
+
+/// Missing files that are remembered for the exit status. Peers decide how many there are.
+const MISSING_MAX: usize = 1024;
+
+/// Takes files until the count, the time or a signal ends it.
+pub(crate) async fn receive(
+    args: ReceiveFilesArgs,
+    settings: &Settings,
+    mut stop: Stop,
+) -> Result<(), Failure> {
+    let channel = session::channel_name(&args.channel)?;
+    std::fs::create_dir_all(&args.dir).map_err(|error| {
+        let why =
+            if args.dir.exists() { "not a folder".to_owned() } else { format!("cannot create it: {error}") };
+        Failure::runtime(format!("--dir {}: {why}", args.dir.display()))
+    })?;
+    let Some(mesh) = session::join(args.mesh.as_deref(), args.options, settings, &mut stop).await? else {
+        return args.count.map_or(Ok(()), |count| Err(interrupted(0, count)));
+    };
+    let mut options = ContentOptions::receive_into(args.dir);
+    options.size_max = args.max_size.unwrap_or(options.size_max);
+    options.accept_folders = true;
+    let mut tally = Tally { size_max: options.size_max, ..Tally::default() };
+    let contents = Contents::new(mesh.channel(channel.as_str()), options);
+    let (lines, written) = Lines::stdout();
+    let ended = tokio::select! {
+        ended = take(&mesh, contents, &lines, args.count, &mut tally) => ended,
+        () = after(args.timeout) => match args.count {
+            Some(count) => {
+                let waited = duration_text(args.timeout.unwrap_or_default());
+                Err(Failure::runtime(format!("{} of {count} files came within {waited}", tally.taken)))
+            }
+            None => tally.check(),
+        },
+        () = stop.requested() => match args.count {
+            Some(count) => Err(interrupted(tally.taken, count)),
+            None => tally.check(),
+        },
+        failure = watch(&mesh, mesh.events(), None) => Err(failure),
+        // As `head` does it: the reader has enough.
+        () = lines.closed() => Ok(()),
+    };
+    drop(lines);
+    session::leave_as_consumer(&mesh, |other| *other == channel).await;
+    let written = written.wait().await;
+    ended.and(written)
+}
+
+/// What became of the files that were offered.
+#[derive(Debug, Default)]
+struct Tally {
+    taken: u64,
+    /// Larger files are declined on purpose, which is not a failure.
+    size_max: u64,
+    /// The names of files that failed or are incomplete.
+    missing: BTreeSet<String>,
+}
+
+impl Tally {
+    fn note(&mut self, event: &ContentEvent) {
+        match event {
+            ContentEvent::Offered { info, .. } | ContentEvent::Failed { info, .. }
+                if info.size <= self.size_max && self.missing.len() < MISSING_MAX =>
+            {
+                self.missing.insert(info.name.clone());
+            }
+            ContentEvent::Received { info, .. } => {
+                self.taken += 1;
+                self.missing.remove(&info.name);
+            }
+            _ => {}
+        }
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        let Some(first) = self.missing.first() else { return Ok(()) };
+        let more = match self.missing.len() - 1 {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        Err(Failure::runtime(format!("offered but not received: {}{more}", printable(first))))
+    }
+}
+
+fn interrupted(taken: u64, count: u64) -> Failure {
+    Failure::runtime(format!(
+        "interrupted: {taken} of {count} files came; the same command goes on with what is left"
+    ))
+}
+
+async fn take(
+    mesh: &Mesh,
+    mut contents: Contents,
+    lines: &Lines,
+    count: Option<u64>,
+    tally: &mut Tally,
+) -> Result<(), Failure> {
+    let bars = Bars::default();
+    let mut fetched = BTreeMap::new();
+    while let Some(event) = contents.next().await {
+        tally.note(&event);
+        match event {
+            ContentEvent::Offered { info, by } => {
+                let from = name(mesh, by).await;
+                bars.tell(&format!("{} ({}) from {from}", label(&info), bytes(info.size)));
+                fetched.insert(bar_key(&info), bars.add(label(&info), info.size));
+            }
+            ContentEvent::Progress { info, here } => {
+                if let Some(bar) = fetched.get(&bar_key(&info)) {
+                    bar.set_progress(here, info.size);
+                }
+            }
+            ContentEvent::Stalled { info, why } => {
+                bars.tell(&format!("{} is stalled: {}", label(&info), printable(&why)));
+            }
+            ContentEvent::Received { info, path } => {
+                drop(fetched.remove(&bar_key(&info)));
+                if let Err(Closed) = lines.line(path.display().to_string()).await {
+                    return Ok(());
+                }
+                if count.is_some_and(|count| tally.taken >= count) {
+                    return Ok(());
+                }
+            }
+            ContentEvent::Failed { info, why } => {
+                drop(fetched.remove(&bar_key(&info)));
+                bars.tell(&format!("{} is not taken: {why}", label(&info)));
+            }
+            _ => {}
+        }
+    }
+    Err(Failure::runtime("the mesh was left"))
+}
+
+fn bar_key(info: &Info) -> ([u8; 32], String) {
+    (*info.id.as_bytes(), info.name.clone())
+}

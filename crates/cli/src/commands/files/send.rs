@@ -1,0 +1,255 @@
+//! `send-file`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use peerchannel::{MemberStatus, Mesh, MeshEvent, MeshName, NodeId, Ticket};
+use peerchannel_content::{ContentEvent, ContentOptions, Contents, Kind, Source};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::bars::Bars;
+use super::deliveries::Deliveries;
+use super::{after, bytes, label, name};
+use crate::args::{SendFileArgs, Settings, duration_text};
+use crate::failure::Failure;
+use crate::printable::{printable, shell_word};
+use crate::signals::Stop;
+use crate::watch::{nobody, watch};
+use crate::{output, session};
+
+/// After this long without a taker the user is told: an offer is repeated after 5 s.
+const UNANSWERED: Duration = Duration::from_secs(8);
+
+/// How often the conditions that depend on time are checked.
+const TICK: Duration = Duration::from_millis(250);
+
+/// Operands of one command. Each is an offer, and a receiver remembers 16,384 of those.
+const OPERANDS_MAX: usize = 10_000;
+
+/// Up to this many files stay open, so that they survive a rename. macOS allows 256 descriptors by default.
+const OPEN_MAX: usize = 32;
+
+/// Skipped entries of a folder that are named; the others are counted.
+const SKIPPED_SHOWN_MAX: usize = 20;
+
+/// Offers files and folders until enough members have all of them.
+pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    let channel = session::channel_name(&args.channel)?;
+    let (name, paths) = args.operands(|first| is_mesh(first, &args))?;
+    if paths.len() > OPERANDS_MAX {
+        let why = format!("{} files are named, the limit is {OPERANDS_MAX}: send their folder", paths.len());
+        return Err(Failure::usage(why));
+    }
+    paths.iter().try_for_each(|path| check(path))?;
+    let it = pronoun(&paths);
+    let Some(mesh) = session::visit(name.as_deref(), args.options, settings, &mut stop).await? else {
+        return Err(Failure::runtime(format!("interrupted: 0 of {} members have {it}", args.count)));
+    };
+    let contents = Contents::new(mesh.channel(channel.as_str()), ContentOptions::default());
+    // The receivers' notices are meant for this process.
+    mesh.channel(channel.as_str()).take_custody().await?;
+    let mut deliveries = Deliveries::new(paths.len());
+    let sent = tokio::select! {
+        sent = give((&mesh, contents), &paths, args.to.as_deref(), args.count, &mut deliveries) => sent,
+        () = after(args.timeout) => {
+            let waited = args.timeout.unwrap_or_default();
+            if mesh.is_online() { Err(Failure::runtime(format!("not given within {}", duration_text(waited)))) }
+            else { Err(nobody(&mesh, waited, None).await) }
+        }
+        () = stop.requested() => Err(Failure::runtime("interrupted")),
+        failure = watch(&mesh, mesh.events(), None) => Err(failure),
+    };
+    session::leave_as_consumer(&mesh, |other| *other == channel).await;
+    let has = deliveries.complete();
+    sent.map_err(|failure| match failure {
+        Failure::Runtime(text) if has < args.count => {
+            Failure::Runtime(format!("{text}: {has} of {} members have {it}", args.count))
+        }
+        other => other,
+    })
+}
+
+/// Whether the first of several operands names the mesh, although `--ticket-file` does so already.
+fn is_mesh(first: &str, args: &SendFileArgs) -> Result<bool, Failure> {
+    if first.parse::<Ticket>().is_ok() {
+        return Ok(true);
+    }
+    let mesh = session::mesh_name(None, &args.options)?;
+    let normalized = |name| MeshName::new(name).map(|name| name.normalized()).ok();
+    let is_mesh = normalized(first) == normalized(&mesh);
+    match (is_mesh, Path::new(first).symlink_metadata().is_ok()) {
+        (true, true) => output::tell(&format!(
+            "note: {first:?} is taken as the mesh; to send the file or folder, write {}",
+            shell_word(Path::new(".").join(first))
+        )),
+        (false, false) => {
+            let why = format!("{first:?} is neither a file nor the mesh of the ticket, which is {mesh:?}");
+            return Err(Failure::usage(why));
+        }
+        _ => {}
+    }
+    Ok(is_mesh)
+}
+
+/// Finds a mistyped operand before anything is sent.
+fn check(path: &Path) -> Result<(), Failure> {
+    let why = match fs::metadata(path) {
+        Ok(metadata) if metadata.is_file() || metadata.is_dir() => return Ok(()),
+        Ok(_) => "not a file or folder".to_owned(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => "there is no such file".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::runtime(format!("{}: {why}", shown(path))))
+}
+
+async fn give(
+    (mesh, mut contents): (&Mesh, Contents),
+    paths: &[PathBuf],
+    to: Option<&str>,
+    count: u64,
+    deliveries: &mut Deliveries,
+) -> Result<(), Failure> {
+    let to = match to {
+        Some(member) => Some(find(mesh, member).await?),
+        None => None,
+    };
+    let (bars, it) = (Bars::default(), pronoun(paths));
+    let bar = bars.add(String::new(), 0);
+    let (mut unread, mut reading) = (paths.iter(), JoinSet::new());
+    let (mut events, mut tick) = (mesh.events(), interval(TICK));
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut first_offer, mut is_hinted, mut last_stall) = (None, to.is_some(), None);
+    while deliveries.complete() < count || deliveries.is_busy(Instant::now()) {
+        if reading.is_empty()
+            && deliveries.has_room(Instant::now())
+            && let Some(path) = unread.next()
+        {
+            bar.set_label(format!("reading {}", shown(path)));
+            reading.spawn(Source::read(path.clone()));
+        }
+        tokio::select! {
+            Some(read) = reading.join_next() => {
+                let failed = |why: String| Failure::runtime(printable(&why));
+                let source = read.map_err(|error| failed(error.to_string()))?;
+                let source = source.map_err(|error| failed(error.to_string()))?;
+                bar.set_label(match paths.len() {
+                    1 => label(source.info()),
+                    several => format!("{several} files"),
+                });
+                if paths.len() > OPEN_MAX {
+                    source.close();
+                }
+                if deliveries.add(source.info(), Instant::now()) {
+                    let lines = describe(&source);
+                    contents.offer_source(source, to).await?;
+                    bars.tell(&lines.join("\n"));
+                }
+                first_offer.get_or_insert_with(Instant::now);
+            }
+            event = contents.next() => match event.ok_or_else(|| Failure::runtime("the mesh was left"))? {
+                ContentEvent::Failed { info, why } => {
+                    return Err(Failure::runtime(format!("{}: {why}", label(&info))));
+                }
+                // Many files stall for one reason.
+                ContentEvent::Stalled { why, .. } if last_stall.as_ref() == Some(&why) => {}
+                ContentEvent::Stalled { why, .. } => {
+                    bars.tell(&format!("stalled: {}", printable(last_stall.insert(why))));
+                }
+                event => {
+                    last_stall = None;
+                    if let Some(member) = deliveries.note(&event, Instant::now()) {
+                        bars.tell(&format!("{} fetches {it}", name(mesh, member).await));
+                    }
+                }
+            },
+            Some(event) = events.next() => if let MeshEvent::MemberDown { node, .. } = event {
+                deliveries.note_left(node);
+            },
+            now = tick.tick() => if !is_hinted && first_offer.is_some_and(|first| now >= first + UNANSWERED) {
+                is_hinted = true;
+                if mesh.is_online() && deliveries.is_unanswered() {
+                    bars.tell(&unanswered(paths));
+                }
+            },
+        }
+        let (sent, size) = deliveries.progress();
+        bar.set_progress(sent, size);
+        for member in deliveries.take_complete() {
+            bars.tell(&format!("{} has {it}", name(mesh, member).await));
+        }
+    }
+    Ok(())
+}
+
+/// The lines that announce an offer.
+fn describe(source: &Source) -> Vec<String> {
+    let (info, skipped) = (source.info(), source.skipped());
+    let warn = |path: &PathBuf| {
+        let kind = if path.is_symlink() { "symbolic link" } else { "special file" };
+        format!("warning: {} is a {kind} and is not sent", shown(path))
+    };
+    let mut lines: Vec<String> = skipped.iter().take(SKIPPED_SHOWN_MAX).map(warn).collect();
+    if skipped.len() > lines.len() {
+        let more = skipped.len() - lines.len();
+        lines.push(format!("warning: {more} more symbolic links or special files are not sent"));
+    }
+    let (name, size) = (label(info), bytes(info.size));
+    lines.push(match (info.kind, source.files()) {
+        (Kind::Folder, 1) => format!("offering {name} (1 file, {size})"),
+        (Kind::Folder, files) => format!("offering {name} ({files} files, {size})"),
+        _ => format!("offering {name} ({size}), BLAKE3 {}", info.id),
+    });
+    lines
+}
+
+fn unanswered(paths: &[PathBuf]) -> String {
+    let folders =
+        if paths.iter().any(|path| path.is_dir()) { " Version 0.1.0 takes no folders." } else { "" };
+    format!(
+        "nobody fetches {} yet: is `receive-files` running with the same --channel?{folders}",
+        pronoun(paths)
+    )
+}
+
+const fn pronoun(paths: &[PathBuf]) -> &'static str {
+    if paths.len() == 1 { "it" } else { "them" }
+}
+
+fn shown(path: &Path) -> String {
+    printable(&path.to_string_lossy())
+}
+
+/// The member of a name or an id. Waits until it is there.
+async fn find(mesh: &Mesh, member: &str) -> Result<NodeId, Failure> {
+    if let Ok(node) = member.parse() {
+        return Ok(node);
+    }
+    let mut told = false;
+    loop {
+        let members = mesh.wait_members().await?;
+        let named: Vec<NodeId> = members
+            .iter()
+            .filter(|other| !other.own && other.status == MemberStatus::Alive && other.name.matches(member))
+            .map(|member| member.node)
+            .collect();
+        match named.as_slice() {
+            [node] => return Ok(*node),
+            [] => {
+                if !std::mem::replace(&mut told, true) {
+                    output::tell(&format!("waiting for a member called {member:?}"));
+                }
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            _ => {
+                let ids: Vec<String> = named.iter().map(ToString::to_string).collect();
+                return Err(Failure::runtime(format!(
+                    "{} members are called {member:?}: give --to one of {}",
+                    named.len(),
+                    ids.join(", ")
+                )));
+            }
+        }
+    }
+}
