@@ -89,7 +89,8 @@ async fn answer(mut stream: TcpStream, numbers: &Numbers) -> std::io::Result<()>
             return Ok(());
         }
     }
-    let (status, body) = if head.starts_with(b"GET /metrics ") {
+    // Prometheus appends the `params` of a scrape job as a query.
+    let (status, body) = if matches!(head.strip_prefix(b"GET /metrics"), Some([b' ' | b'?', ..])) {
         ("200 OK", numbers.text())
     } else {
         ("404 Not Found", "GET /metrics\n".to_owned())

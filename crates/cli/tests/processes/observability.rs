@@ -67,6 +67,8 @@ fn prometheus_reads_what_a_node_counts() {
     for name in documented("\n## Metrics\n") {
         assert!(answer.contains(&format!("\n{name}{{mesh=\"m\"")), "{name} is missing in {answer}");
     }
+    assert!(get(address, "/metrics?a=b&c%5B%5D=d").contains(&delivered));
+    assert!(get(address, "/metricsx?a=b").starts_with("HTTP/1.1 404"));
     assert!(get(address, "/").starts_with("HTTP/1.1 404"));
 
     // The port is taken: a fault where it was asked for, and none where a setting is for all commands.
