@@ -7,19 +7,22 @@
 //! An instance has a few connections, however many clients it has. Each is made again when it
 //! ends, with growing pauses; meanwhile clients are told at once to ask elsewhere or later.
 
+mod connect;
+mod conninfo;
 mod database;
+mod handshake;
+mod options;
+mod query;
 mod session;
 mod tls;
+mod verifier;
 
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 
-use peerchannel_security::X509File;
-use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
-use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode};
-
+use self::options::{Options, Target};
+use self::verifier::{Roots, Rules};
 use crate::store::StoreError;
 
 pub(crate) use database::Database;
@@ -50,52 +53,40 @@ pub(crate) use database::Database;
 /// ```
 #[derive(Clone)]
 pub struct PostgresStore {
-    config: Config,
-    /// Whose certificate the database must have; without it there is no TLS.
-    authority: Option<RootCertStore>,
+    options: Options,
+    /// Replaces `sslrootcert`, and makes TLS mandatory.
+    authority: Option<Arc<Roots>>,
     /// Where the database is, for people: no secrets.
     place: String,
 }
 
 impl PostgresStore {
-    /// The database at a URL of PostgreSQL's form: `postgres://USER@HOST:PORT/DATABASE`, several
-    /// `HOST:PORT` with commas between them, and options behind a `?` (as
-    /// `target_session_attrs=read-write` to find the primary server of several). Nothing is
-    /// connected yet.
+    /// The database of a libpq connection string: `postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full`
+    /// or `host=HOST user=USER dbname=DATABASE sslmode=verify-full`. Several hosts are separated by commas,
+    /// and `target_session_attrs=primary` selects among them. Nothing is read or connected yet.
+    ///
+    /// Unlike in libpq, `sslmode=require` without `sslrootcert` or `channel_binding=require` verifies the
+    /// server against the system's authorities.
     ///
     /// # Errors
-    /// [`StoreError::Url`]; its text has no part of a password.
+    /// [`StoreError::Url`], also for a parameter that is not supported; its text has no part of a password.
     pub fn new(url: &str) -> Result<Self, StoreError> {
-        let fault = |detail: &str| StoreError::Url { detail: detail.to_owned() };
-        if !Self::is_url(url) {
-            return Err(fault("it begins otherwise"));
-        }
-        // Else a part of the password would be taken for the host, and told to everybody.
-        let (server, options) = url.split_once('?').unwrap_or((url, ""));
-        if server.matches('@').count() > 1 || options.contains('@') {
-            return Err(fault("an @ within a user's name or password is written %40"));
-        }
-        let config: Config = url.parse().map_err(|error: tokio_postgres::Error| {
-            let cause = error.into_source().map(|cause| cause.to_string());
-            StoreError::Url { detail: cause.unwrap_or_else(|| "it is malformed".to_owned()) }
-        })?;
-        if config.get_hosts().is_empty() {
-            return Err(fault("it names no host"));
-        }
-        let place = place(&config);
-        Ok(Self { config, authority: None, place })
+        let options = Options::parse(url).map_err(|detail| StoreError::Url { detail })?;
+        let database = options.config.get_dbname().or(options.config.get_user()).unwrap_or_default();
+        let hosts: Vec<String> = options.targets.iter().map(Target::to_string).collect();
+        let place = format!("{database:?} at {}", hosts.join(", "));
+        Ok(Self { options, authority: None, place })
     }
 
     /// The password of the URL's user, in the place of one in the URL. Default: that one.
     #[must_use]
     pub fn password(mut self, password: &str) -> Self {
-        self.config.password(password);
+        self.options.config.password(password);
         self
     }
 
-    /// Speaks TLS with the database alone, which must have a certificate for its host's name by
-    /// one of the authorities in this file (PEM or DER). Without this there is no TLS: good for a
-    /// database on the same machine.
+    /// Requires TLS, and a certificate for the host's name that is in this file (PEM or DER) or issued by
+    /// one in it. This replaces `sslrootcert`, and any `sslmode` but `verify-ca`, which skips the name.
     ///
     /// # Errors
     /// [`StoreError::Io`] and [`StoreError::Corrupted`] name the file.
@@ -103,28 +94,22 @@ impl PostgresStore {
         let path = file.as_ref().to_owned();
         let pem = std::fs::read(&path)
             .map_err(|error| StoreError::Io { path: path.clone(), detail: error.to_string() })?;
-        let unusable = |detail: String| StoreError::Authority { path: path.clone(), detail };
-        let file = X509File::parse(&pem).map_err(|error| unusable(error.to_string()))?;
-        if file.crls().next().is_some() {
-            return Err(unusable(
-                "it contains a CRL, and CRLs are not supported for the database".to_owned(),
-            ));
-        }
-        let mut authorities = RootCertStore::empty();
-        for der in file.certificates() {
-            authorities.add(CertificateDer::from(der)).map_err(|error| unusable(error.to_string()))?;
-        }
-        if authorities.is_empty() {
-            return Err(unusable("it has no certificate".to_owned()));
-        }
-        self.authority = Some(authorities);
+        let roots =
+            tls::parse_roots(&pem, Rules::WebPki).map_err(|detail| StoreError::Authority { path, detail })?;
+        self.authority = Some(Arc::new(roots));
         Ok(self)
     }
 
-    /// Whether a text is meant as such a URL, and not as the name of a file.
+    /// Whether a text is meant as the URL of a database, and not as the name of a file.
     #[must_use]
     pub fn is_url(text: &str) -> bool {
-        text.starts_with("postgres://") || text.starts_with("postgresql://")
+        conninfo::strip_scheme(text).is_some()
+    }
+
+    /// Whether a text is meant as a connection string of either form.
+    #[must_use]
+    pub fn is_connection_string(text: &str) -> bool {
+        Self::is_url(text) || options::is_list(text)
     }
 
     /// What it is, for logs and people.
@@ -134,23 +119,8 @@ impl PostgresStore {
 
     /// Whether what is said to the database can be read on its way.
     fn is_exposed(&self) -> bool {
-        let is_elsewhere = |host: &Host| match host {
-            Host::Tcp(name) => {
-                name != "localhost" && !name.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
-            }
-            #[cfg(unix)]
-            Host::Unix(_) => false,
-        };
-        self.authority.is_none() && self.config.get_hosts().iter().any(is_elsewhere)
-    }
-
-    /// That TLS was asked for by the URL, but nobody said whom to trust.
-    fn check(&self) -> Result<(), StoreError> {
-        if self.config.get_ssl_mode() == SslMode::Require && self.authority.is_none() {
-            let detail = "sslmode=require needs the authority of the database's certificate";
-            return Err(StoreError::Url { detail: detail.to_owned() });
-        }
-        Ok(())
+        !tls::authenticates(&self.options.tls, self.authority.as_deref())
+            && self.options.targets.iter().any(Target::is_remote)
     }
 }
 
@@ -158,21 +128,6 @@ impl fmt::Debug for PostgresStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PostgresStore").field("place", &self.place).finish_non_exhaustive()
     }
-}
-
-fn place(config: &Config) -> String {
-    let ports = config.get_ports();
-    let hosts = config.get_hosts().iter().enumerate().map(|(index, host)| {
-        let port = ports.get(index).or(ports.first()).copied().unwrap_or(5432);
-        match host {
-            Host::Tcp(name) if name.contains(':') => format!("[{name}]:{port}"),
-            Host::Tcp(name) => format!("{name}:{port}"),
-            #[cfg(unix)]
-            Host::Unix(path) => format!("{} (port {port})", path.display()),
-        }
-    });
-    let database = config.get_dbname().or(config.get_user()).unwrap_or_default();
-    format!("{database:?} at {}", hosts.collect::<Vec<_>>().join(", "))
 }
 
 #[cfg(test)]
@@ -189,6 +144,8 @@ mod tests {
         check("postgres://ann:hunter2@db.example.org/names", "\"names\" at db.example.org:5432");
         check("postgresql://ann:hunter2@[::1]:77", "\"ann\" at [::1]:77");
         check("postgres://ann@one:1,two:2/names", "\"names\" at one:1, two:2");
+        check("postgres://ann@one/names?port=2", "\"names\" at one:2");
+        check("hostaddr=::1 dbname=names password=hunter2", "\"names\" at [::1]:5432");
     }
 
     #[test]
@@ -204,6 +161,18 @@ mod tests {
         check("postgres://ann:hunter2@host:port/names", "port");
         check("postgres:///names", "no host");
         check("postgres://ann:hunter2@host/names?colour=red", "colour");
+        check("postgres://ann:a?hunter2@host/names", "%3F");
+        check("postgres://host/names?password=a&hunter2", "%26");
+        check("postgres://host/names?password=a&hunter2=b", "after password");
+        check("host=db password=a hunter2", "single quotes");
+        check("host=db password=a hunter2=b", "after password");
+        check("host=db user= password=hunter2", "missing before password=");
+        check("postgres://host/names&password=hunter2", "missing before password=");
+        check("host=db password='hunter2", "closing quote");
+        check("host=db sslpassword=hunter2", "sslpassword is not supported");
+        check("host=db password=hunter2 sslmode=", "sslmode supports only disable, allow");
+        check("host=one,two port=1,2,3", "one for each host");
+        check("host=one,two hostaddr=::1", "hostaddr");
     }
 
     #[test]
@@ -215,5 +184,7 @@ mod tests {
         check("postgres://ann@127.0.0.1,[::1]/names", false);
         check("postgres://ann@localhost,db.example.org/names", true);
         check("postgres://ann@192.0.2.7/names", true);
+        check("postgres://ann@localhost/names?hostaddr=192.0.2.7", true);
+        check("postgres://ann@192.0.2.7/names?sslmode=verify-full", false);
     }
 }

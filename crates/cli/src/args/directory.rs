@@ -41,7 +41,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "ADDR:PORT", default_value = "[::]:4400", value_parser = parse_address)]
     pub(crate) listen: SocketAddr,
     /// Where registrations are kept: `memory`, a file, or a database that several instances share,
-    /// as postgres://USER@HOST:PORT/DATABASE
+    /// as postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full or 'host=HOST user=USER ...'
     #[arg(
         long,
         value_name = "memory|FILE|URL",
@@ -53,7 +53,7 @@ pub(crate) struct ServeArgs {
     /// The password of the database's user is in this file
     #[arg(long, value_name = "FILE")]
     pub(crate) store_password_file: Option<PathBuf>,
-    /// Speak TLS with the database, whose certificate is by an authority in this file (PEM)
+    /// Require TLS to the database, and verify it with the CA or self-signed certificate in this file
     #[arg(long, value_name = "FILE")]
     pub(crate) store_ca: Option<PathBuf>,
     /// How long a registration lives without being refreshed: 1s to 24h, by default 10m

@@ -1,5 +1,10 @@
 //! Directories with one database, as real processes that are killed, stopped and replaced.
 
+mod compare;
+mod failover;
+mod pooler;
+mod tls;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -264,11 +269,27 @@ fn a_directory_without_its_database_says_so_and_does_not_spin() {
 #[test]
 fn a_store_that_makes_no_sense_is_a_usage_fault() {
     let place = Place::new();
+    let files = std::fs::read_dir(place.path("")).unwrap().count();
     let check = |store: &str, more: &[&str], parts: &[&str]| {
         let mut command = peerchannel(["resolver", "serve", "--listen", "127.0.0.1:0", "--store", store]);
         command.args(more).current_dir(place.path(""));
         run(command, "", SERVES).expect(2, parts);
     };
     check("postgres://ann@/names", &[], &["names no host", "postgres://USER@HOST:PORT/DATABASE"]);
+    check("host=127.0.0.1 port=1 passfile=x", &[], &["passfile is not supported"]);
+    check("postgres://127.0.0.1:1?sslrootcert=system&sslmode=require", &[], &["needs sslmode=verify-full"]);
+    assert_eq!(std::fs::read_dir(place.path("")).unwrap().count(), files, "no store was created");
     check("memory", &["--store-ca", "ca.pem"], &["--store-ca is for a database"]);
+}
+
+#[test]
+fn an_existing_file_named_like_a_connection_string_remains_the_store() {
+    let place = Place::new();
+    for store in ["./port=4400.db", "port=4400.db"] {
+        let mut command =
+            peerchannel(["resolver", "serve", "--json", "--listen=127.0.0.1:0", "--store", store]);
+        command.current_dir(place.path(""));
+        uri_of(&Proc::start("directory", command));
+    }
+    assert!(place.path("port=4400.db.key").exists() && !place.path("peerchannel-directory.key").exists());
 }

@@ -15,7 +15,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::PostgresStore;
-use super::session::{Change, Counts, Driver, LookUp, Order, STATEMENT, Session, Verb, text_of};
+use super::connect::Driver;
+use super::query::{QueryError, STATEMENT, text_of};
+use super::session::{Change, Counts, LookUp, Order, Session, Verb};
 use crate::directory::{EXPIRE_EVERY, EXPIRE_MAX, unavailable};
 use crate::metrics::Counters;
 use crate::registry::RegistryConfig;
@@ -76,7 +78,6 @@ impl Database {
         config: RegistryConfig,
         counters: Arc<Counters>,
     ) -> Result<(Self, JoinSet<()>), StoreError> {
-        store.check()?;
         let (config, store) = (config.bounded(), Arc::new(store));
         let (changes, orders) = mpsc::channel(WAITING_MAX);
         let mut tasks = JoinSet::new();
@@ -88,7 +89,15 @@ impl Database {
             );
         }
         if store.is_exposed() {
-            tracing::warn!("the connection to the database is not encrypted: name its authority for TLS");
+            tracing::warn!(
+                "the database is not authenticated, and the connection may not be encrypted: \
+                 set sslmode=verify-full"
+            );
+        }
+        if about.is_read_only {
+            tracing::warn!(
+                "the database is read-only, so nobody can register: set target_session_attrs=read-write"
+            );
         }
         let held = Held { registrations: AtomicI64::new(0), meshes: AtomicI64::new(0) };
         held.note(about.counts);
@@ -161,11 +170,11 @@ type Link = watch::Receiver<Option<Arc<Session>>>;
 /// have a successor.
 fn judged<T>(
     session: &Session,
-    result: Result<Result<T, tokio_postgres::Error>, tokio::time::error::Elapsed>,
+    result: Result<Result<T, QueryError>, tokio::time::error::Elapsed>,
 ) -> Option<T> {
     let why = match result {
         Ok(Ok(done)) => return Some(done),
-        Ok(Err(error)) => text_of(&error),
+        Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no answer within {} s", STATEMENT.as_secs()),
     };
     tracing::warn!(why, "the database failed; clients are told to try again");

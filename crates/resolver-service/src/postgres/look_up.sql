@@ -2,7 +2,7 @@
 --
 -- Of a large mesh, some that follow one another from that place on, and a choice of these: the work
 -- does not grow with the mesh. Node ids are keys, and as good as random.
-SELECT q.number, chosen.node, chosen.addresses
+SELECT q.number, encode(chosen.node, 'hex'), chosen.addresses
 FROM unnest($1::bytea[], $2::bytea[], $3::bytea[], $4::bigint[]) WITH ORDINALITY
     AS q (mesh, client, place, most, number)
 CROSS JOIN LATERAL (

@@ -1,92 +1,178 @@
-//! TLS to the database: `rustls` as `tokio-postgres` wants it.
+//! The TLS policy of a connection string, as a `rustls` configuration.
 //!
-//! There are crates for this. They read the certificate once more, for the channel binding of the
-//! password's proof, and bring eight others along for that. Here the certificate is verified, by an
-//! authority that the operator named, or nothing is said at all.
+//! It follows libpq, but is stricter in two cases. An authority that is named beside the string makes
+//! every mode but `verify-ca` mean `verify-full`. And `require` never accepts an unauthenticated server.
 
-use std::future::Future;
-use std::io;
-use std::pin::Pin;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
-use tokio_rustls::{TlsConnector, client};
+use peerchannel_security::X509File;
+use rustls::ClientConfig;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
+use tokio_postgres::config::{ChannelBinding, SslNegotiation};
 
-/// Makes connections to a server that one of these authorities certifies.
-#[derive(Clone)]
-pub(super) struct MakeTls(TlsConnector);
+use super::handshake::Handshake;
+use super::options::{Mode, Options, RootSource, TlsOptions};
+use super::verifier::{self, Check, Roots, Rules, Verifier};
 
-impl MakeTls {
-    pub(super) fn new(authorities: RootCertStore) -> Self {
+/// How to secure connections, with all files read.
+pub(super) struct Tls {
+    config: Arc<ClientConfig>,
+    mode: Mode,
+    channel_binding: ChannelBinding,
+    #[cfg(unix)]
+    is_mandatory: bool,
+}
+
+impl Tls {
+    /// Reads the files that the options name. Blocks.
+    pub(super) fn load(options: &Options, authority: Option<&Roots>) -> Result<Self, String> {
+        let tls = &options.tls;
+        let mode = effective_mode(tls, authority);
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .expect("the provider has cipher suites of TLS 1.3")
-            .with_root_certificates(authorities)
-            .with_no_client_auth();
-        Self(Arc::new(config).into())
+        let allowed = tls.minor_min.unwrap_or(2)..=tls.minor_max.unwrap_or(3);
+        let versions = [(3, &TLS13), (2, &TLS12)].into_iter().filter(|(minor, _)| allowed.contains(minor));
+        let verifier = Verifier {
+            check: check(tls, mode, authority)?,
+            algorithms: provider.signature_verification_algorithms,
+        };
+        let builder = ClientConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&versions.map(|(_, version)| version).collect::<Vec<_>>())
+            .map_err(|_| "ssl_min_protocol_version is above ssl_max_protocol_version")?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let mut config = match (&tls.certificate, &tls.key) {
+            (Some(certificate), key) if mode != Mode::Disable => {
+                let key = client_key(certificate, key.as_ref().unwrap_or(certificate), &provider)?;
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
+            }
+            (None, Some(_)) => return Err("sslkey needs sslcert".to_owned()),
+            _ => builder.with_no_client_auth(),
+        };
+        config.enable_sni = tls.sends_name.unwrap_or(true);
+        if options.config.get_ssl_negotiation() == SslNegotiation::Direct {
+            config.alpn_protocols = vec![b"postgresql".to_vec()];
+        }
+        // With an authority, release 0.1.0 works through proxies that terminate TLS. Binding would not.
+        let binding = if authority.is_some() { ChannelBinding::Disable } else { ChannelBinding::Prefer };
+        Ok(Self {
+            config: Arc::new(config),
+            mode,
+            channel_binding: tls.channel_binding.unwrap_or(binding),
+            #[cfg(unix)]
+            is_mandatory: authority.is_some(),
+        })
+    }
+
+    /// A handshake with this host.
+    pub(super) fn handshake(&self, host: &str) -> Handshake {
+        Handshake::new(self.config.clone(), host)
+    }
+
+    pub(super) const fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    pub(super) const fn channel_binding(&self) -> ChannelBinding {
+        self.channel_binding
+    }
+
+    /// Whether even a Unix socket must not be used without TLS.
+    #[cfg(unix)]
+    pub(super) const fn is_mandatory(&self) -> bool {
+        self.is_mandatory
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> MakeTlsConnect<S> for MakeTls {
-    type Stream = Stream<S>;
-    type TlsConnect = Connect;
-    type Error = rustls::pki_types::InvalidDnsNameError;
+/// Whether every connection is encrypted, and to a server that has proven who it is.
+pub(super) fn authenticates(tls: &TlsOptions, authority: Option<&Roots>) -> bool {
+    effective_mode(tls, authority) >= Mode::Require || tls.channel_binding == Some(ChannelBinding::Require)
+}
 
-    fn make_tls_connect(&mut self, domain: &str) -> Result<Connect, Self::Error> {
-        Ok(Connect { connector: self.0.clone(), name: ServerName::try_from(domain)?.to_owned() })
+/// The authorities in the content of a file.
+pub(super) fn parse_roots(bytes: &[u8], rules: Rules) -> Result<Roots, String> {
+    let file = X509File::parse(bytes).map_err(|error| error.to_string())?;
+    if file.crls().next().is_some() {
+        return Err("it contains a CRL, and CRLs are not supported for the database".to_owned());
+    }
+    Roots::new(certificates(&file), rules)
+}
+
+fn effective_mode(tls: &TlsOptions, authority: Option<&Roots>) -> Mode {
+    match tls.mode {
+        Some(Mode::VerifyCa) => Mode::VerifyCa,
+        _ if authority.is_some() => Mode::VerifyFull,
+        mode => mode.unwrap_or(Mode::Prefer),
     }
 }
 
-/// One connection to come.
-pub(super) struct Connect {
-    connector: TlsConnector,
-    name: ServerName<'static>,
+fn check(tls: &TlsOptions, mode: Mode, authority: Option<&Roots>) -> Result<Check, String> {
+    let from_file = |path: &Path| read("sslrootcert", path, |bytes| parse_roots(bytes, Rules::Libpq));
+    let roots = match (authority, &tls.roots) {
+        (Some(authority), _) => authority.clone(),
+        _ if mode == Mode::Disable => return Ok(Check::Nothing),
+        (None, Some(RootSource::System)) => Roots::system(),
+        (None, Some(RootSource::File(path))) => from_file(path)?,
+        (None, None) if mode < Mode::Require => return Ok(Check::Nothing),
+        (None, None) => match default_roots() {
+            Some(path) if path.with_extension("crl").exists() => {
+                let crl = path.with_extension("crl");
+                return Err(format!("{}: CRLs are not supported for the database", crl.display()));
+            }
+            Some(path) => from_file(&path)?,
+            None if mode == Mode::VerifyCa => {
+                return Err("sslmode=verify-ca needs sslrootcert=FILE".to_owned());
+            }
+            // The server proves that it knows the password, for this very TLS session.
+            None if mode == Mode::Require && tls.channel_binding == Some(ChannelBinding::Require) => {
+                return Ok(Check::Nothing);
+            }
+            None => return Ok(Check::IssuerAndName(Roots::system())),
+        },
+    };
+    Ok(if mode == Mode::VerifyFull { Check::IssuerAndName(roots) } else { Check::Issuer(roots) })
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Connect {
-    type Stream = Stream<S>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Stream<S>>> + Send>>;
-
-    fn connect(self, stream: S) -> Self::Future {
-        Box::pin(async move { Ok(Stream(self.connector.connect(self.name, stream).await?)) })
-    }
+/// libpq's default for `sslrootcert`, if that file exists.
+fn default_roots() -> Option<PathBuf> {
+    let folder = match cfg!(windows) {
+        true => Path::new(&std::env::var_os("APPDATA")?).join("postgresql"),
+        false => std::env::home_dir()?.join(".postgresql"),
+    };
+    Some(folder.join("root.crt")).filter(|path| path.exists())
 }
 
-/// An encrypted connection.
-pub(super) struct Stream<S>(client::TlsStream<S>);
-
-impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
-    fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
+fn client_key(certificate: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+    let parse = |bytes: &[u8]| X509File::parse(bytes).map_err(|error| error.to_string());
+    let chain = read("sslcert", certificate, |bytes| Ok(certificates(&parse(bytes)?)))?;
+    let key = read("sslkey", key, |bytes| {
+        let file = parse(bytes)?;
+        let der = PrivateKeyDer::try_from(file.private_key().ok_or("it has no private key")?)?;
+        provider.key_provider.load_private_key(der.clone_key()).map_err(|error| error.to_string())
+    })?;
+    // The check of `rustls` for this takes no certificate of version 1.
+    let leaf = chain.first().and_then(|der| verifier::parse(der).ok());
+    if leaf.zip(key.public_key()).is_none_or(|(leaf, public)| leaf.public_key().raw != &*public) {
+        return Err(format!(
+            "sslcert {} does not begin with the certificate of sslkey",
+            certificate.display()
+        ));
     }
+    Ok(CertifiedKey::new(chain, key))
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
+fn certificates(file: &X509File) -> Vec<CertificateDer<'static>> {
+    file.certificates().map(|der| der.to_vec().into()).collect()
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
+fn read<T>(
+    parameter: &str,
+    path: &Path,
+    parse: impl FnOnce(&[u8]) -> Result<T, String>,
+) -> Result<T, String> {
+    let bytes = std::fs::read(path).map_err(|error| error.to_string());
+    bytes.and_then(|bytes| parse(&bytes)).map_err(|why| format!("{parameter} {}: {why}", path.display()))
 }

@@ -13,6 +13,7 @@ mod named;
 mod port;
 #[cfg(all(unix, feature = "postgres"))]
 #[path = "../../../cli/tests/processes/common/postgres.rs"]
+#[allow(dead_code, reason = "the tests of the command use the rest")]
 mod postgres;
 mod service;
 #[cfg(all(unix, feature = "postgres"))]

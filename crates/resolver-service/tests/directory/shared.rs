@@ -370,7 +370,8 @@ async fn a_database_can_ask_for_tls_and_a_password() {
         let error = try_serve(store, config()).await.unwrap_err().to_string();
         assert!(error.contains(part) && !error.contains("battery"), "{error}");
     };
-    refused(store.clone().password("correct horse"), "no encryption").await;
+    let plain = PostgresStore::new(&format!("{url}?sslmode=disable")).unwrap();
+    refused(plain.password("correct horse"), "no encryption").await;
     refused(store.clone().authority(&others).unwrap().password("correct horse"), "certificate").await;
     refused(store.clone().authority(&ours).unwrap(), "password authentication failed").await;
     refused(PostgresStore::new(&format!("{url}?sslmode=require")).unwrap(), "authority").await;

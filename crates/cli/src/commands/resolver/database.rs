@@ -1,12 +1,13 @@
 //! `--store postgres://…`: the database that several directories share.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use peerchannel_resolver_service::PostgresStore;
 
 use crate::args::ServeArgs;
 use crate::credential;
 use crate::failure::{Failure, with_causes};
+use crate::output::tell;
 
 /// The directory's key, if no other file is named: there is no store that it could lie beside.
 ///
@@ -15,13 +16,21 @@ const KEY: &str = "peerchannel-directory.key";
 
 /// Where the key is, if the store is a database.
 pub(super) fn key(store: &str) -> Option<PathBuf> {
-    PostgresStore::is_url(store).then(|| KEY.into())
+    is_database(store).then(|| KEY.into())
+}
+
+/// Whatever looks like a URL names no file, and may hold a password: it is not repeated. An existing
+/// file remains the store even if its name looks like `host=…`.
+fn is_database(store: &str) -> bool {
+    store.contains("://") || (PostgresStore::is_connection_string(store) && !Path::new(store).is_file())
 }
 
 /// The database that was named as the store, if it is one. Nothing is connected yet.
 pub(super) fn named(args: &ServeArgs) -> Result<Option<PostgresStore>, Failure> {
-    // Whatever looks like a URL is none of a file, and may hold a password: it is not repeated.
-    if !args.store.contains("://") {
+    if !is_database(&args.store) {
+        if PostgresStore::is_connection_string(&args.store) {
+            tell("note: --store looks like a connection string, but a file of that name exists and is used");
+        }
         let given = [("--store-password-file", &args.store_password_file), ("--store-ca", &args.store_ca)];
         return match given.into_iter().find(|(_, file)| file.is_some()) {
             Some((option, _)) => Err(Failure::usage(format!(

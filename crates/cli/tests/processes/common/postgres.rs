@@ -28,6 +28,8 @@ pub(crate) struct Postgres {
     owner: Option<(u32, u32)>,
     port: u16,
     server: Option<Child>,
+    /// The ids of its processes that are stopped.
+    frozen: Vec<String>,
 }
 
 impl Postgres {
@@ -42,7 +44,7 @@ impl Postgres {
         let folder = tempfile::Builder::new().prefix("peerchannel-postgres").tempdir().unwrap();
         let is_root = folder.path().metadata().unwrap().uid() == 0;
         let owner = if is_root { Some(ids_of(SERVER_USER)?) } else { None };
-        let mut postgres = Self { folder, programs, owner, port: 0, server: None };
+        let mut postgres = Self { folder, programs, owner, port: 0, server: None, frozen: Vec::new() };
         postgres.give(postgres.folder.path());
         let data = postgres.data();
         let mut initdb = postgres.program("initdb");
@@ -74,9 +76,32 @@ impl Postgres {
         format!("postgres://directory@127.0.0.1:{}/postgres", self.port)
     }
 
+    pub(crate) const fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Stops its processes: connections are accepted, and nothing is answered.
+    pub(crate) fn freeze(&mut self) {
+        let sessions =
+            self.sql("SELECT pid FROM pg_stat_activity WHERE application_name LIKE 'peerchannel%'");
+        self.frozen = sessions.lines().map(str::to_owned).collect();
+        self.frozen.push(self.server.as_ref().unwrap().id().to_string());
+        assert!(Command::new("kill").arg("-STOP").args(&self.frozen).status().unwrap().success());
+    }
+
+    /// Restarts it as a hot standby.
+    pub(crate) fn demote(&mut self) {
+        self.crash();
+        File::create(self.data().join("standby.signal")).unwrap();
+        self.restart();
+    }
+
     /// Ends it at once, as a crash would.
     pub(crate) fn crash(&mut self) {
         let Some(mut server) = self.server.take() else { return };
+        for process in self.frozen.drain(..) {
+            let _ = Command::new("kill").args(["-CONT", &process]).status();
+        }
         // SIGQUIT: it ends its processes, and neither tells clients nor writes anything.
         let _ = Command::new("kill").args(["-QUIT", &server.id().to_string()]).status();
         let _ = server.wait();
@@ -92,11 +117,26 @@ impl Postgres {
 
     /// Runs SQL, and returns what it prints.
     pub(crate) fn sql(&self, text: &str) -> String {
-        let mut psql = Command::new(self.programs.join("psql"));
-        let ran = psql.args(["--no-psqlrc", "--tuples-only", "--no-align", "--command", text, &self.url()]);
-        let ran = ran.output().unwrap();
+        let mut psql = self.psql(&self.url(), text);
+        let ran = psql.output().unwrap();
         assert!(ran.status.success(), "{text}: {}", String::from_utf8_lossy(&ran.stderr));
         String::from_utf8(ran.stdout).unwrap().trim().to_owned()
+    }
+
+    /// `psql` with this connection string, and none of the user's settings.
+    pub(crate) fn psql(&self, connection: &str, sql: &str) -> Command {
+        let mut psql = Command::new(self.programs.join("psql"));
+        psql.env_clear().env("HOME", self.folder.path());
+        psql.args([
+            "--no-psqlrc",
+            "--no-password",
+            "--tuples-only",
+            "--no-align",
+            "--command",
+            sql,
+            connection,
+        ]);
+        psql
     }
 
     fn data(&self) -> PathBuf {
@@ -114,7 +154,7 @@ impl Postgres {
         command.arg("-D").arg(self.data()).arg("-p").arg(self.port.to_string());
         let mut server = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
         let started = Instant::now();
-        while !self.log().contains("ready to accept connections") {
+        while !self.log().contains("ready to accept") {
             if server.try_wait().unwrap().is_some() {
                 return Err(self.log());
             }
@@ -128,8 +168,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// One of its programs, which ends when the test's thread does.
-    fn program(&self, name: &str) -> Command {
+    /// One of its programs, or one at an absolute path, which ends when the test's thread does.
+    pub(crate) fn program(&self, name: impl AsRef<Path>) -> Command {
         let path = self.programs.join(name);
         if !cfg!(target_os = "linux") {
             return Command::new(path);

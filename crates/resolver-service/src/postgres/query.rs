@@ -1,0 +1,98 @@
+//! Statements that leave no state in their connection.
+//!
+//! A pooler such as PgBouncer gives each transaction to any server connection, which other clients
+//! use next. So there are no prepared statements or session settings: a statement, its arguments and
+//! its settings are one message of the simple query protocol, which the server runs as one implicit
+//! transaction. It therefore never holds a lock while it waits for the next message.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use data_encoding::HEXLOWER;
+use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
+
+/// How long the database may take for one statement, a lock it waits for included: a client waits
+/// for 5 s in all. The database gives up at the same time, so that nothing piles up there.
+pub(super) const STATEMENT: Duration = Duration::from_secs(3);
+
+/// `schema.sql` needs this isolation level. Statements are short and always go by an index: a plan
+/// that was made for an empty table, or compiled, would be the slow one.
+const SETTINGS: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL jit = off; \
+                        SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off";
+
+/// Why a statement has no result.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum QueryError {
+    #[error("{}", text_of(.0))]
+    Client(#[from] tokio_postgres::Error),
+    #[error("its answer has an unexpected form")]
+    Malformed,
+}
+
+/// Runs SQL as one transaction, which is committed when this returns.
+pub(super) async fn run(client: &Client, sql: &str) -> Result<Vec<Row>, QueryError> {
+    let text = format!("{SETTINGS}; SET LOCAL statement_timeout = {};\n{sql}", STATEMENT.as_millis());
+    let rows = client.simple_query(&text).await?.into_iter().filter_map(|message| match message {
+        SimpleQueryMessage::Row(row) => Some(Row(row)),
+        _ => None,
+    });
+    Ok(rows.collect())
+}
+
+/// Runs SQL that returns one row.
+pub(super) async fn run_one(client: &Client, sql: &str) -> Result<Row, QueryError> {
+    run(client, sql).await?.pop().ok_or(QueryError::Malformed)
+}
+
+/// A row of a result, in text form.
+pub(super) struct Row(SimpleQueryRow);
+
+impl Row {
+    /// `None` for NULL.
+    pub(super) fn text(&self, column: usize) -> Result<Option<&str>, QueryError> {
+        Ok(self.0.try_get(column)?)
+    }
+
+    pub(super) fn parsed<T: FromStr>(&self, column: usize) -> Result<T, QueryError> {
+        self.text(column)?.and_then(|text| text.parse().ok()).ok_or(QueryError::Malformed)
+    }
+
+    /// A column of `encode(…, 'hex')`; `None` for NULL or another length.
+    pub(super) fn bytes<const N: usize>(&self, column: usize) -> Result<Option<[u8; N]>, QueryError> {
+        Ok(self.text(column)?.and_then(|hex| HEXLOWER.decode(hex.as_bytes()).ok()?.try_into().ok()))
+    }
+}
+
+/// An array literal, with NULL for `None`. `E'…'` is independent of `standard_conforming_strings`.
+pub(super) fn array<T: AsRef<str>>(elements: impl Iterator<Item = Option<T>>) -> String {
+    let quoted = |text: T| format!("\"{}\"", text.as_ref().replace('\\', r"\\").replace('"', "\\\""));
+    let elements: Vec<String> = elements.map(|text| text.map_or_else(|| "NULL".to_owned(), quoted)).collect();
+    format!("E'{{{}}}'", elements.join(",").replace('\\', r"\\").replace('\'', "''"))
+}
+
+/// The text form of a `bytea`.
+pub(super) fn bytea(bytes: &[u8]) -> String {
+    format!(r"\x{}", HEXLOWER.encode(bytes))
+}
+
+/// An error with its causes: what the database says is one of them.
+pub(super) fn text_of(error: &tokio_postgres::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = std::error::Error::source(error);
+    while let Some(error) = cause {
+        text = format!("{text}: {error}");
+        cause = error.source();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn elements_cannot_end_their_literal() {
+        let elements = [Some(r#"a','"}\"#.to_owned()), None, Some("NULL".to_owned()), Some(bytea(&[1, 255]))];
+        assert_eq!(array(elements.into_iter()), r#"E'{"a'',''\\"}\\\\",NULL,"NULL","\\\\x01ff"}'"#);
+    }
+}
