@@ -76,19 +76,22 @@ pub(crate) struct ServeArgs {
     pub(crate) identity: Option<PathBuf>,
     /// The certificate of this directory, by an authority of the meshes: their members can know the
     /// directory by the name in it, as service:NAME@ADDR, and not by its key
-    #[arg(long, value_name = "FILE", requires = "key")]
+    #[arg(long, value_name = "FILE")]
     pub(crate) cert: Option<PathBuf>,
-    /// The private key of --cert
+    /// The private key of --cert, unless that file holds it
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub(crate) key: Option<PathBuf>,
+    /// The passphrase of encrypted keys and PKCS#12 files is the first line of this file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_password_file: Option<PathBuf>,
     /// Also serve nodes whose network blocks UDP, by TLS and WebSocket on this TCP address (repeatable).
     /// They try port 443 and the port of --listen
     #[arg(long, value_name = "ADDR:PORT", value_parser = parse_address)]
     pub(crate) relay_listen: Vec<SocketAddr>,
-    /// The TLS certificate for --relay-listen (PEM), for proxies that check it; default: a self-signed one
-    #[arg(long, value_name = "FILE", requires_all = ["relay_key", "relay_listen"])]
+    /// The TLS certificate for --relay-listen, for proxies that check it; default: a self-signed one
+    #[arg(long, value_name = "FILE", requires = "relay_listen")]
     pub(crate) relay_cert: Option<PathBuf>,
-    /// The private key of --relay-cert
+    /// The private key of --relay-cert, unless that file holds it
     #[arg(long, value_name = "FILE", requires = "relay_cert")]
     pub(crate) relay_key: Option<PathBuf>,
     /// Bytes per second that one node may send through the relay; default: 12500kB

@@ -64,7 +64,7 @@ pub(crate) struct PublishArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Prints `name: text` with control characters escaped, after [the key] if there is one and [the channel] if
-several can match. --json prints the events `message`, `gap`, `lagged` and `incomplete` of `peerchannel node`.
+several can match. --json prints the events `message`, `gap`, `lagged` and `incomplete` of the `node` command.
 --raw prints only payloads, byte for byte, each followed by a newline; with --count 1, nothing is added.
 
 A slow reader catches up from this node's retention (64 MiB). Publishers wait for it while it reads
@@ -79,7 +79,7 @@ Examples:
   peerchannel sub ops --channel orders --cursor orders.cursor --json --open | ./handle-orders
   peerchannel sub plant --match 'sensors/+/temperature' --latest --open
 
-History comes from an archive (`peerchannel archive`) if the mesh has one, otherwise from the newest 64 MiB
+History comes from an `archive` if the mesh has one, otherwise from the newest 64 MiB
 in the neighbors' memory. Loss cannot be reported for a publisher that all of them have forgotten.
 
 With --cursor, a later run with the same channels and patterns prints what was published in between, and

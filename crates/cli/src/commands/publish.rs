@@ -27,7 +27,7 @@ const OUTSTANDING_MAX: usize = 4096;
 const NAMED_MAX: usize = 20;
 
 /// What to do about a reliable message that is too large.
-const LARGER: &str = "`peerchannel send-file` sends any size, `--tuning max_message=SIZE` allows more";
+const LARGER: &str = "the `send-file` command sends any size, `--tuning max_message=SIZE` allows more";
 
 /// Publishes.
 pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {

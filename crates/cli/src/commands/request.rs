@@ -34,7 +34,7 @@ pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) 
     let (name, source) = args.operands.resolve(&args.options)?;
     let payload = match source.or_else(|| (!std::io::stdin().is_terminal()).then_some(Payload::Stdin)) {
         Some(source) => {
-            payload::read(source, REQUEST_MAX, "`peerchannel send-file` sends any size", &mut stop).await?
+            payload::read(source, REQUEST_MAX, "the `send-file` command sends any size", &mut stop).await?
         }
         None => Vec::new(),
     };
@@ -166,7 +166,7 @@ impl Requester {
             text += &match &self.to {
                 Some(to) if self.attempts.is_empty() => format!(": {to:?} is not in the mesh"),
                 to => format!(
-                    ": is `peerchannel reply` running{} with the same --channel?",
+                    ": is the `reply` command running{} with the same --channel?",
                     to.as_ref().map(|to| format!(" on {to:?}")).unwrap_or_default()
                 ),
             };

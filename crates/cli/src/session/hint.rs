@@ -7,21 +7,49 @@ use peerchannel::{MeshName, Ticket};
 use crate::args::MeshOptions;
 use crate::printable::shell_word;
 
-/// The credential and resolver options of the one mesh that a command joins.
-static OPTIONS: OnceLock<String> = OnceLock::new();
+/// The credential and resolver options of the one mesh that a command joins: as this process has them, and as
+/// another member would give them.
+static OPTIONS: OnceLock<(String, String)> = OnceLock::new();
 
 /// Notes the complete options with which the mesh is joined.
 pub(crate) fn remember(options: &MeshOptions) {
-    OPTIONS.get_or_init(|| words(options));
+    OPTIONS.get_or_init(|| (words(options), words(&without_local_details(options))));
 }
 
 /// The command line that runs a command on the joined mesh.
 pub(crate) fn command(command: &str, mesh: &MeshName) -> String {
-    let (options, mesh) = (OPTIONS.get().map_or("", String::as_str), shell_word(mesh.as_str()));
-    if mesh.trim_start_matches(['\'', '"']).starts_with('-') {
-        format!("peerchannel {command}{options} -- {mesh}")
+    line(command, mesh, OPTIONS.get().map_or("", |(own, _)| own))
+}
+
+/// The same for another member to run, with `more` options.
+pub(crate) fn for_others(command: &str, mesh: &MeshName, more: &str) -> String {
+    line(command, mesh, &[more, OPTIONS.get().map_or("", |(_, others)| others)].concat())
+}
+
+fn line(command: &str, mesh: &MeshName, options: &str) -> String {
+    let word = shell_word(mesh.as_str());
+    if mesh.as_str().starts_with('-') {
+        format!("peerchannel {command}{options} -- {word}")
     } else {
-        format!("peerchannel {command} {mesh}{options}")
+        format!("peerchannel {command} {word}{options}")
+    }
+}
+
+/// Without this machine's files, variables and tickets.
+fn without_local_details(options: &MeshOptions) -> MeshOptions {
+    let file = |placeholder: &str| options.has_certificate().then(|| placeholder.into());
+    let is_shared = |uri: &&String| uri.parse::<Ticket>().is_err() && *uri != "none";
+    MeshOptions {
+        open: options.open,
+        ask_password: !options.open && (options.has_credential() || !options.has_certificate()),
+        ca: file("CA"),
+        cert: file("CERT"),
+        key: file("KEY"),
+        resolver: options.resolver.iter().filter(is_shared).cloned().collect(),
+        allow_weak_password: options.allow_weak_password,
+        no_origin_auth: options.no_origin_auth,
+        literal_name: options.literal_name,
+        ..MeshOptions::default()
     }
 }
 
@@ -55,4 +83,56 @@ fn words(options: &MeshOptions) -> String {
     switches
         .chain(files.chain(variable).chain(resolvers).map(|(flag, value)| format!(" --{flag} {value}")))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use clap::Parser as _;
+    use clap::error::ErrorKind;
+
+    use super::*;
+    use crate::args::Cli;
+
+    fn assert_parses(line: &str) {
+        let error = Cli::try_parse_from(shlex::split(line).unwrap()).err();
+        assert!(
+            error.as_ref().is_none_or(|error| error.kind() == ErrorKind::DisplayHelp),
+            "{line}: {error:?}"
+        );
+    }
+
+    #[test]
+    fn others_are_told_the_kind_of_credential_and_nothing_of_this_machine() {
+        let options = MeshOptions {
+            password_file: Some("secret".into()),
+            resolver: vec!["none".into(), "dns:mesh.example".into()],
+            ..MeshOptions::default()
+        };
+        let others = words(&without_local_details(&options));
+        assert_eq!(others, " --ask-password --resolver dns:mesh.example");
+        for mesh in ["ann's $HOME", "--open"] {
+            assert_parses(&line("members", &MeshName::new(mesh).unwrap(), &others));
+        }
+    }
+
+    /// Returns how many it checked.
+    fn check_sources(path: &Path) -> usize {
+        if path.is_dir() {
+            return path.read_dir().unwrap().map(|entry| check_sources(&entry.unwrap().path())).sum();
+        }
+        let text = std::fs::read_to_string(path).unwrap();
+        let code = text
+            .lines()
+            .take_while(|line| *line != "mod tests {")
+            .filter(|line| !line.trim().starts_with("//"));
+        let quoted = code.flat_map(|line| line.split('`').skip(1).step_by(2));
+        quoted.filter(|quoted| quoted.starts_with("peerchannel ")).map(assert_parses).count()
+    }
+
+    #[test]
+    fn every_command_in_a_message_is_complete() {
+        assert!(check_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) > 10);
+    }
 }

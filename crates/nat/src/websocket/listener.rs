@@ -54,7 +54,7 @@ impl TlsIdentity {
         let chain = file.certificates().map(|der| der.to_vec().into()).collect();
         let key = file.require_private_key().map_err(invalid)?.clone_key();
         let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(&[&rustls::version::TLS13])
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
         config.map(|config| Self(Arc::new(config))).map_err(invalid)
     }

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use indicatif::DecimalBytes;
-use peerchannel::{Channel, Mesh, MeshEvent, NodeId};
+use peerchannel::{Channel, Mesh, MeshEvent, MeshName, NodeId};
 use peerchannel_content::{ContentEvent, ContentOptions, Contents, Info, Source};
 use tokio::sync::mpsc;
 
 use crate::failure::with_causes;
-use crate::printable::{printable, shell_word};
+use crate::printable::printable;
+use crate::session::hint;
 
 /// Files that one chat offers: each stays open until it ends.
 const OFFERED_MAX: usize = 32;
@@ -81,7 +82,7 @@ async fn run(
                 Ok((info, skipped)) => {
                     let file =
                         Offered { number, info, skipped, fetching: BTreeSet::new(), has: BTreeSet::new() };
-                    let (invitation, text) = (file.invitation(mesh.mesh_name().as_str()), file.text());
+                    let (invitation, text) = (file.invitation(mesh.mesh_name()), file.text());
                     offered.push(file);
                     match chat.publish(invitation).await {
                         Ok(_) => text,
@@ -189,8 +190,9 @@ impl Offered {
     }
 
     /// What the others read in the chat.
-    fn invitation(&self, mesh: &str) -> String {
-        format!("{} is here for all: add your credential to `{}`", self.name(), receive_command(mesh))
+    fn invitation(&self, mesh: &MeshName) -> String {
+        let command = hint::for_others("receive-files", mesh, " --dir downloads");
+        format!("{} is here for all: `{command}` fetches it", self.name())
     }
 
     fn name(&self) -> String {
@@ -200,14 +202,6 @@ impl Offered {
         };
         format!("{} ({}{skipped})", printable(&self.info.name), DecimalBytes(self.info.size))
     }
-}
-
-fn receive_command(mesh: &str) -> String {
-    if mesh.starts_with('-') {
-        // A name is an operand in this form too, and options can still follow it.
-        return receive_command(&format!("net.p2p://{mesh}"));
-    }
-    format!("peerchannel receive-files {} --dir downloads", shell_word(mesh))
 }
 
 /// Whether a member is new, and there is room to count it.

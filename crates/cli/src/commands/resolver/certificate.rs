@@ -30,7 +30,7 @@ impl Certificate {
     pub(super) fn named(args: &ServeArgs) -> Option<Self> {
         let certificate = args.cert.clone()?;
         let key = args.key.clone().unwrap_or_else(|| certificate.clone());
-        Some(Self { certificate, key, key_password_file: None })
+        Some(Self { certificate, key, key_password_file: args.key_password_file.clone() })
     }
 
     /// Has the directory show it. Returns the name by which it is known then.

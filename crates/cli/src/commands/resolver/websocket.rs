@@ -39,7 +39,7 @@ fn identity(args: &ServeArgs) -> Result<TlsIdentity, Failure> {
     };
     let unusable = |why: String| Failure::runtime(format!("--relay-cert and --relay-key: {why}"));
     let key = args.relay_key.as_ref().unwrap_or(certificate);
-    let chain =
-        CertificateFiles::read_chain(certificate, key, None).map_err(|error| unusable(error.to_string()))?;
+    let chain = CertificateFiles::read_chain(certificate, key, args.key_password_file.as_deref())
+        .map_err(|error| unusable(error.to_string()))?;
     TlsIdentity::new(chain).map_err(|error| unusable(error.to_string()))
 }

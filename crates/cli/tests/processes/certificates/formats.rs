@@ -164,11 +164,11 @@ const SERVE: &str = "resolver serve --json --listen 127.0.0.1:0 --store memory -
 #[test]
 fn a_directory_and_its_relay_read_the_same_formats() {
     let Some(bench) = Workbench::with_pki("formats of a directory") else { return };
-    bench.sh(&format!("{EXPORT} -passout pass: -out open.p12; cat mid.pem ann.pem > reversed.pem"));
+    bench.sh(&format!("{EXPORT} -passout file:pass -out ann.p12; cat mid.pem ann.pem > reversed.pem"));
     let (certificate, key) = (&bench.resave("reversed.pem")[2], &bench.resave("ann.key")[2]);
     for options in [
         format!("--cert {certificate} --key {key} --relay-cert {certificate} --relay-key {key}"),
-        "--cert open.p12 --key open.p12 --relay-cert open.p12 --relay-key open.p12".to_owned(),
+        "--cert ann.p12 --relay-cert ann.p12 --key-password-file pass".to_owned(),
     ] {
         let directory =
             Proc::start("directory", bench.command(&format!("{SERVE} --relay-listen 127.0.0.1:0 {options}")));
