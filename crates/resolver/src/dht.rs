@@ -60,8 +60,9 @@ const OBSERVERS_MAX: usize = 3;
 /// same time left this node out.
 const YOUNG_LEASE: Duration = Duration::from_secs(60);
 
-/// The lease of an entry that is where it should be.
-const SETTLED_LEASE: Duration = Duration::from_secs(40 * 60);
+/// The lease of an entry that is where it should be. Half of it bounds how long newcomers can displace a
+/// long-lived node.
+const SETTLED_LEASE: Duration = Duration::from_secs(6 * 60);
 
 /// Slots that a leaving node clears: the current one, and the one before midnight or a new password.
 const PLACEMENTS_MAX: usize = 2;

@@ -11,8 +11,7 @@ use super::{MeshOptions, Operands, parse_duration};
 /// `publish`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Without MESSAGE or --file, each line of stdin is one message. With --ticket-file, a single operand is the
-message, unless it names the ticket's mesh.
+Without MESSAGE or --file, each line of stdin is one message.
 
 Exits 0 when a long-running member (such as `subscribe` or `node`, but not another `publish`) has
 acknowledged all messages, otherwise 1 with a list of the unacknowledged ones.
@@ -96,7 +95,8 @@ pub(crate) struct SubscribeArgs {
     /// that matches more than once is printed once
     #[arg(long = "match", value_name = "PATTERN")]
     pub(crate) patterns: Vec<ChannelPattern>,
-    /// Start with the last N retained messages of each --channel and --match
+    /// Start with the last N retained messages of each --channel and --match; a channel that several
+    /// select counts for one of them
     #[arg(long, value_name = "N")]
     pub(crate) history: Option<u32>,
     /// Start with the latest value of each key (`publish --keyed`)

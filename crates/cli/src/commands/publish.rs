@@ -40,7 +40,7 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
     let has_store = settings.complete(args.options.clone()).store.is_some();
     let limit = session::config(&settings.complete(args.options.clone())).mesh.max_message;
-    let (name, payload) = args.operands.resolve(&args.options)?;
+    let (name, payload) = args.operands.resolve()?;
     let source = match payload {
         Some(payload) => Source::Single(Some(payload::read(payload, limit, LARGER, &mut stop).await?)),
         None => Source::Lines(input::lines(limit), limit),

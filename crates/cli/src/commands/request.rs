@@ -31,7 +31,7 @@ const NAMED_MAX: usize = 20;
 pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
     session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
-    let (name, source) = args.operands.resolve(&args.options)?;
+    let (name, source) = args.operands.resolve()?;
     let payload = match source.or_else(|| (!std::io::stdin().is_terminal()).then_some(Payload::Stdin)) {
         Some(source) => {
             payload::read(source, REQUEST_MAX, "the `send-file` command sends any size", &mut stop).await?

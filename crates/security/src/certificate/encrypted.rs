@@ -35,6 +35,9 @@ pub(super) fn pkcs8(
     passphrase: Option<&[u8]>,
 ) -> Result<Zeroizing<PrivateKeyDer<'static>>, CertificateError> {
     let encrypted = EncryptedPrivateKeyInfoRef::try_from(der).map_err(|_| CertificateError::KeyEncryption)?;
+    if encrypted.encryption_algorithm.pbes2().is_some_and(|scheme| is_too_costly(&scheme.kdf)) {
+        return Err(CertificateError::KeyEncryption);
+    }
     for candidate in candidates(passphrase) {
         match encrypted.decrypt(&*candidate) {
             Ok(key) if PrivateKeyInfoRef::try_from(key.as_bytes()).is_ok() => {
@@ -47,6 +50,16 @@ pub(super) fn pkcs8(
         }
     }
     Err(rejected(passphrase))
+}
+
+/// pkcs5 does not bound the cost, and a key may be appended to any file, such as a downloaded CRL. The limits
+/// are some seconds, and 1 GiB for scrypt.
+fn is_too_costly(kdf: &pkcs5::pbes2::Kdf) -> bool {
+    kdf.pbkdf2().is_some_and(|kdf| kdf.iteration_count > 10_000_000)
+        || kdf.scrypt().is_some_and(|kdf| {
+            let blocks = kdf.cost_parameter.saturating_mul(kdf.block_size.into());
+            !(2..=1 << 23).contains(&blocks) || kdf.parallelization > 16
+        })
 }
 
 /// What a passphrase file may mean: its first line as text; that line as `openssl -passout file:` reads it,
@@ -67,4 +80,32 @@ const fn rejected(passphrase: Option<&[u8]>) -> CertificateError {
 
 fn private_key(pkcs8: &[u8]) -> Zeroizing<PrivateKeyDer<'static>> {
     Zeroizing::new(PrivateKeyDer::Pkcs8(pkcs8.to_vec().into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use pkcs8::der::Encode as _;
+    use pkcs8::der::asn1::OctetStringRef;
+
+    use super::*;
+
+    #[test]
+    fn a_key_with_an_absurd_cost_is_not_decrypted() {
+        for cost_parameter in [0, 1 << 40] {
+            let salt = pkcs5::pbes2::Salt::new([1; 16]).unwrap();
+            let kdf = pkcs5::pbes2::ScryptParams {
+                salt,
+                cost_parameter,
+                block_size: 8,
+                parallelization: 1,
+                key_length: None,
+            };
+            let encryption = pkcs5::pbes2::EncryptionScheme::Aes256Cbc { iv: [2; 16] };
+            let key = EncryptedPrivateKeyInfoRef {
+                encryption_algorithm: pkcs5::pbes2::Parameters { kdf: kdf.into(), encryption }.into(),
+                encrypted_data: OctetStringRef::new(&[3; 32]).unwrap(),
+            };
+            assert!(matches!(pkcs8(&key.to_der().unwrap(), None), Err(CertificateError::KeyEncryption)));
+        }
+    }
 }

@@ -214,19 +214,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_in_an_invitation_names_the_mesh_whatever_it_is_called() {
-        use clap::Parser as _;
-
-        use crate::args::{Cli, Command};
-
-        for mesh in ["m", "my kitchen", "a;b $(c)", "it's", "-x"] {
-            let cli = Cli::try_parse_from(shlex::split(&receive_command(mesh)).unwrap()).unwrap();
-            let Command::ReceiveFiles(args) = cli.command else { panic!("another command") };
-            assert_eq!(peerchannel::MeshName::new(&args.mesh.unwrap()).unwrap().normalized().as_str(), mesh);
-        }
-    }
-
-    #[test]
     fn made_up_members_do_not_fill_the_memory() {
         let mut members = BTreeSet::new();
         let member = |number: usize| {

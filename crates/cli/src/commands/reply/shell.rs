@@ -40,9 +40,10 @@ impl ShellCommand {
 
     /// Its stdout, or what to tell the requester instead. Dropping the future kills it.
     pub(super) async fn run(&self, from: NodeId, payload: &[u8]) -> Result<Vec<u8>, String> {
-        let (mut child, _group) =
+        let (child, _group) =
             self.spawn(from).map_err(|error| format!("cannot start the command: {error}"))?;
-        tokio::time::timeout(self.timeout, output(&mut child, payload))
+        let mut child = Running(child);
+        tokio::time::timeout(self.timeout, output(&mut child.0, payload))
             .await
             .map_err(|_| format!("the command timed out after {}", duration_text(self.timeout)))?
     }
@@ -54,6 +55,20 @@ impl ShellCommand {
         }
         command.env("PEERCHANNEL_REQUEST_FROM", from.to_string());
         Ok((command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?, group))
+    }
+}
+
+/// On Windows, which has no process groups, dropping it kills the command's descendants.
+struct Running(Child);
+
+#[cfg(windows)]
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Some(id) = self.0.id() {
+            // If that fails, the command itself is still killed.
+            let _ =
+                std::process::Command::new("taskkill").args(["/T", "/F", "/PID", &id.to_string()]).output();
+        }
     }
 }
 
@@ -89,7 +104,7 @@ async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, String> {
 #[cfg(unix)]
 fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
     let leader = Command::new("/bin/sh")
-        .args(["-c", "trap '' HUP INT TERM; read -r line; kill -s KILL 0"])
+        .args(["-c", "trap '' HUP INT QUIT TERM TSTP TTIN TTOU; read -r line; kill -s KILL 0"])
         .env_clear()
         .process_group(0)
         .stdin(Stdio::piped())

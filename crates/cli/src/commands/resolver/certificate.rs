@@ -44,12 +44,15 @@ impl Certificate {
             }
         }
         let certificates = chain.certificates().collect::<Vec<_>>().concat();
-        chain
-            .check_usage()
-            .and_then(|()| server.certify(&certificates, chain.require_private_key()?.secret_der()))
-            .map_err(|error| {
+        // Clients that know the directory by its key or its address are still served.
+        if let Err(error) = chain.check_usage() {
+            tracing::warn!("--cert {}: {error}", self.certificate.display());
+        }
+        chain.require_private_key().and_then(|key| server.certify(&certificates, key.secret_der())).map_err(
+            |error| {
                 Failure::runtime(format!("--cert {}: {}", self.certificate.display(), with_causes(&error)))
-            })
+            },
+        )
     }
 
     /// Shows what is in the files from now on, when it changes; never ends.

@@ -60,10 +60,17 @@ impl Place {
 
     /// Notes that this run starts with new messages. If it ends when only some selections have a cursor,
     /// the next run must not skip what the others missed.
-    pub(super) fn start_now(&mut self, selections: &[Selection]) {
+    pub(super) fn start_now(&mut self, selections: &[Selection]) -> Result<(), Failure> {
+        if self.kept.iter().any(Option::is_some) && self.kept.iter().any(Option::is_none) {
+            return Err(Failure::runtime(format!(
+                "--cursor {}: the first run did not finish: repeat its --history or --latest",
+                self.file.display()
+            )));
+        }
         if selections.len() > 1 {
             self.starts = selections.iter().map(Selection::cursor_at_now).collect();
         }
+        Ok(())
     }
 
     /// Where the last run ended in the selection with this index.
@@ -173,5 +180,6 @@ mod tests {
         let cursor = Cursor { channel: b, since_ms: 0, positions: std::collections::BTreeMap::new() };
         read().keep(vec![None, Some(cursor.clone())]).await.unwrap();
         assert_eq!([read().cursor(0), read().cursor(1)], [None, Some(cursor)]);
+        assert!(read().start_now(&selections).unwrap_err().to_string().contains("did not finish"));
     }
 }

@@ -135,7 +135,9 @@ fn a_certificate_that_members_would_refuse_has_a_remedy_that_works() {
     for (script, cause) in cases {
         bench.sh(&format!("{script}; cp ann.pem CERT; cp ann.key KEY"));
         let ran = bench.refuse("--ca root.pem --cert CERT --key ann.key", &["CERT: ", cause]);
-        bench.run(&format!("{SERVE} --cert CERT --key ann.key")).expect(1, &[cause]);
+        // A directory only warns of a missing usage.
+        Proc::start("directory", bench.command(&format!("{SERVE} --cert CERT --key ann.key")))
+            .wait_stderr(cause, ONLINE);
         bench.sh(&remedy(&ran).replace("NAME", "ann"));
         assert_admitted(&bench, &hub, "--ca root.pem --cert NEW_CERT --key ann.key");
     }

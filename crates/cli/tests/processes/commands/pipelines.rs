@@ -103,7 +103,6 @@ fn a_message_may_be_an_argument() {
         (&["m", "two\nlines"][..], "two\nlines"),
         (&["m", "-3.5"], "-3.5"),
         (&["m", "--keyed", "k", ""], ""),
-        (&["--ticket-file", "ticket", "hello"], "hello"),
         (&["--ticket-file", "ticket", "m", "m"], "m"),
         (&["--ticket-file", "ticket", "M"], "stdin"),
         (&["--ticket-file", "ticket"], "stdin"),
@@ -114,6 +113,7 @@ fn a_message_may_be_an_argument() {
         assert!(ran.stdout.starts_with("published 1 message:"), "{ran:?}");
         assert_eq!(ann.wait_from(mark, "message", ONLINE, |_| true).event["payload"], payload, "{args:?}");
     }
+    publish(&["--ticket-file", "ticket", "staging"], "stdin").expect(2, &["not \"staging\""]);
     publish(&["m", "text", "--file", "ticket"], "").expect(2, &["MESSAGE or --file"]);
     run(peerchannel(["pub", "--channel", "c"]), "", ONLINE).expect(2, &["MESH"]);
 }

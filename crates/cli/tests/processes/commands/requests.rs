@@ -72,7 +72,7 @@ fn the_payload_is_data_and_the_reply_is_exact() {
 fn a_request_goes_to_one_member_or_to_all() {
     let office = Office::new();
     let nobody = office.request(&["--timeout", "5s"]);
-    nobody.expect(1, &["no reply within 5s", "peerchannel reply"]);
+    nobody.expect(1, &["no reply within 5s", "`reply` command"]);
     let _ann = office.reply("ann", "echo A", &[]);
     let _bob = office.reply("bob", "echo B", &[]);
     let bob = office.hub.wait_from(0, "member_up", ONLINE, |event| event["name"] == "bob").event;

@@ -26,6 +26,7 @@ const INSIDE: &str = "PEERCHANNEL_DNS_TEST_INSIDE";
 const SETUP: &str = r#"set -e
 replace() { file=$(mktemp); printf "$2" > "$file"; mount --bind "$file" "$1"; rm "$file"; }
 ip link set lo up
+[ ! -d /var/run/nscd ] || mount -t tmpfs none /var/run/nscd
 replace /etc/resolv.conf 'nameserver 127.0.0.2\nnameserver 127.0.0.3\nsearch .\n'
 replace /etc/nsswitch.conf 'hosts: dns\n'
 exec "$@""#;
