@@ -28,6 +28,8 @@ struct Waiting {
     beginning: Beginning<Incoming>,
     start: Arc<OnceLock<Reader>>,
     reports: Vec<Incoming>,
+    // Set while it waits for the names of its publishers.
+    past: Option<Past>,
 }
 
 impl Beginnings {
@@ -68,7 +70,8 @@ impl Driver {
             if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
         let for_core = channels.name().is_some() && !needs_replay && !self.durable.host().knows_archive();
         let began = Began { channels, name, history, wall_ms: wall_ms(), arrivals };
-        let waiting = Waiting { began, output, beginning, start: Arc::clone(&start), reports: Vec::new() };
+        let waiting =
+            Waiting { began, output, beginning, start: Arc::clone(&start), reports: Vec::new(), past: None };
         if for_core {
             let (Began { name, history, .. }, most) = (&waiting.began, self.registry.history_bytes());
             let token = self.core.with(|core, now| core.history(now, name, history.clone(), most));
@@ -104,11 +107,27 @@ impl Driver {
         self.core.with(|core, _| core.positions(channels).any(|position| position.stream.channel != *name))
     }
 
+    /// The members are known: tells the histories that waited for their names.
+    pub(super) fn tell_held_histories(&mut self) {
+        let waiting = self.beginnings.0.iter_mut();
+        let held: Vec<_> =
+            waiting.filter_map(|(token, waiting)| Some((*token, waiting.past.take()?))).collect();
+        for (token, past) in held {
+            self.tell_history(token, past);
+        }
+    }
+
     pub(super) fn tell_history(&mut self, token: u64, past: Past) {
         if self.durable.host().knows_archive() {
             self.replay_waiting_histories();
         }
         let Some(mut waiting) = self.beginnings.0.remove(&token) else { return };
+        // The answer may overtake the neighbor's list of members, which the core awaits for a bounded time.
+        let is_nameless = |item: &PastItem| matches!(item, PastItem::Message(delivery) if self.core.name_of(delivery.stream.origin).is_none());
+        if !self.readiness.borrow().members_known && past.items.iter().any(is_nameless) {
+            self.beginnings.0.insert(token, Waiting { past: Some(past), ..waiting });
+            return;
+        }
         // The core has gathered one spelling of the name. Only a replay has the others.
         if matches!(waiting.began.channels, Channels::Matching(_)) {
             if !self.core.with(|core, _| core.has_legacy_neighbor()) {

@@ -152,6 +152,7 @@ impl Driver {
             }
             Event::MembersKnown { members, complete } => {
                 self.readiness.send_modify(|readiness| readiness.members_known = true);
+                self.tell_held_histories();
                 MeshEvent::MembersKnown { size: MeshSize { members, complete } }
             }
             Event::MemberDown { node, name, loss } => MeshEvent::MemberDown { node, name, reason: loss },
