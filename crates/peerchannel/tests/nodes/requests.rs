@@ -184,13 +184,18 @@ async fn any_member_or_all_of_them_answer_neighbors_or_not() {
     let nobody = within(question.request_any("x").within(HANG).into_future()).await;
     assert_eq!(nobody.unwrap_err(), RequestError::NotTaken);
     // One that is silent, one that fails, one that answers, and one that does not know the channel.
-    let silent = nodes[1].channel("c").requests();
     let mut failing = nodes[2].channel("c").requests();
     tokio::spawn(async move {
         while let Some(request) = failing.next().await {
             request.fail("no").await.ok();
         }
     });
+    // The order is random, and those that do not listen must never hide the failure.
+    for _ in 0..10 {
+        let failed = within(question.request_any("x").within(HANG).into_future()).await;
+        assert_eq!(failed.unwrap_err(), RequestError::Failed("no".into()));
+    }
+    let silent = nodes[1].channel("c").requests();
     answer_all(&nodes[3], "c");
     let reply = within(question.request_any("x").within(HANG / 2).into_future()).await.unwrap();
     assert_eq!((reply.from, &reply.body[..]), (nodes[3].node_id(), &b"ann to dana: x"[..]));

@@ -58,11 +58,28 @@ async fn first<T: Send + 'static>(question: Question<T>) -> Result<Reply<T>, Req
         tokio::select! {
             ended = asked.next() => match ended {
                 Some((from, Ok(body))) => return Ok(Reply { from, body }),
-                Some((_, Err(error))) => why = error,
+                Some((_, Err(error))) => why = std::cmp::max_by_key(why, error, rank),
                 None => return Err(why),
             },
             () = sleep_until(due), if others.peek().is_some() => {}
         }
+    }
+}
+
+/// How much an error tells the caller: the further the request got, the more.
+const fn rank(error: &RequestError) -> u8 {
+    match error {
+        RequestError::Nobody | RequestError::NoQuorum { .. } => 0,
+        RequestError::Absent(_) | RequestError::Unsupported => 1,
+        RequestError::NotTaken => 2,
+        // Unlike those above, this member may be the one that answers.
+        RequestError::Unreachable(_) => 3,
+        RequestError::Busy => 4,
+        RequestError::Gone(_) | RequestError::TimedOut(_) => 5,
+        RequestError::Unanswered => 6,
+        RequestError::Failed(_) | RequestError::Invalid(_) => 7,
+        // No other member would change these.
+        RequestError::Name(_) | RequestError::TooLarge { .. } | RequestError::Left(_) => 8,
     }
 }
 
