@@ -23,6 +23,9 @@ use super::tls::Tls;
 /// How long an attempt runs alone before the next begins, unless `connect_timeout` is set.
 const HEAD_START: Duration = Duration::from_secs(2);
 
+/// A longer `connect_timeout` does not delay the next attempt further: the first goes on beside it.
+const HEAD_START_MAX: Duration = Duration::from_secs(5);
+
 /// How long an attempt may take, unless `connect_timeout` is set: a serverless database may have to start.
 const ATTEMPT: Duration = Duration::from_secs(10);
 
@@ -113,7 +116,7 @@ impl Dialer {
         if self.options.is_shuffled {
             attempts.shuffle(&mut rand::rng());
         }
-        let head_start = self.options.connect_timeout.unwrap_or(HEAD_START);
+        let head_start = self.options.connect_timeout.unwrap_or(HEAD_START).min(HEAD_START_MAX);
         let (mut waiting, mut running, mut failures) = (attempts.into_iter(), JoinSet::new(), Vec::new());
         loop {
             if let Some(attempt) = waiting.next() {

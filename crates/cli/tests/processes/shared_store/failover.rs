@@ -53,7 +53,8 @@ fn a_hung_first_host_is_passed_over_at_the_start() {
     let [url, _] = forms("directory", "127.0.0.1", &ports, "");
     let [_, list] = forms("directory", "127.0.0.1", &ports, "connect_timeout=2");
     expect(&list, &psql(&place, &well, &list, "SELECT current_user"), Ok("directory"));
-    for connection in [url, list] {
+    let [patient, _] = forms("directory", "127.0.0.1", &ports, "connect_timeout=600");
+    for connection in [url, list, patient] {
         expect(
             &connection,
             &directory(&place, &connection, &[], || newest(&well, "usename")),
