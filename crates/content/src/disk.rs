@@ -52,12 +52,17 @@ impl Attributes {
                 sync(&file)
             }
             Kind::Folder => {
-                // Not every system can open or sync a directory.
-                if let Ok(folder) = open_folder(path) {
-                    self.set_modified(&folder);
-                    let _ = folder.sync_all();
+                let opened = open_folder(path).inspect(|folder| self.set_modified(folder));
+                match opened {
+                    // The handle has no write access, which Windows needs to sync.
+                    _ if cfg!(windows) => Ok(()),
+                    // A drop folder may be writable but not readable.
+                    Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+                    opened => match opened.and_then(|folder| sync_folder(&folder)) {
+                        Err(error) if is_unsupported(&error) => Ok(()),
+                        synced => synced,
+                    },
                 }
-                Ok(())
             }
         }
     }
@@ -107,7 +112,8 @@ pub(crate) fn move_into(folder: &Path, from: &Path, info: &Info) -> io::Result<P
         release()?;
     }
     rename(from, &path).inspect_err(|_| _ = release())?;
-    Attributes::default().seal(folder, Kind::Folder)?;
+    // Moved back on failure, or the next offer would find the name and confirm it.
+    Attributes::default().seal(folder, Kind::Folder).inspect_err(|_| _ = rename(&path, from))?;
     Ok(path)
 }
 
@@ -141,6 +147,20 @@ fn sync(file: &File) -> io::Result<()> {
     file.sync_all()
 }
 
+fn sync_folder(folder: &File) -> io::Result<()> {
+    #[cfg(all(test, target_os = "linux"))]
+    tests::FOLDER_SYNC.get().map_or(Ok(()), |code| Err(io::Error::from_raw_os_error(code)))?;
+    folder.sync_all()
+}
+
+/// Whether an error says that this file system does not sync folders.
+fn is_unsupported(error: &io::Error) -> bool {
+    // Only on Apple's systems does it differ from `EOPNOTSUPP`.
+    const ENOTSUP: i32 = 45;
+    matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::InvalidInput)
+        || (cfg!(target_vendor = "apple") && error.raw_os_error() == Some(ENOTSUP))
+}
+
 fn open_folder(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     #[cfg(windows)]
@@ -156,9 +176,15 @@ fn open_folder(path: &Path) -> io::Result<File> {
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests {
+    use std::cell::Cell;
     use std::io::Write as _;
 
     use super::*;
+
+    thread_local! {
+        /// The `errno` with which this thread's folder syncs fail.
+        pub(super) static FOLDER_SYNC: Cell<Option<i32>> = const { Cell::new(None) };
+    }
 
     pub(super) fn assert_closed(path: &Path) {
         let Ok(path) = path.canonicalize() else { return };
@@ -169,6 +195,22 @@ mod tests {
 
     pub(super) fn assert_writable(mut file: &File) {
         assert!(file.write(&[]).is_ok(), "Windows syncs only handles with write access");
+    }
+
+    #[test]
+    fn a_name_that_cannot_be_synced_is_taken_back_unless_syncs_are_unsupported() {
+        let [eio, einval, enospc, eopnotsupp] = [5, 22, 28, 95];
+        for (code, is_stored) in [(eio, false), (enospc, false), (einval, true), (eopnotsupp, true)] {
+            let folder = tempfile::tempdir().unwrap();
+            let from = folder.path().join("part");
+            fs::write(&from, "x").unwrap();
+            let info = Info::new(bao_tree::blake3::hash(b"x").into(), 1, "x", Kind::File).unwrap();
+            FOLDER_SYNC.set(Some(code));
+            let moved = move_into(folder.path(), &from, &info);
+            FOLDER_SYNC.set(None);
+            let found = [moved.is_ok(), folder.path().join("x").exists(), !from.exists()];
+            assert_eq!(found, [is_stored; 3], "errno {code}");
+        }
     }
 
     #[test]

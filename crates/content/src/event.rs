@@ -52,7 +52,8 @@ pub enum ContentEvent {
         /// Bytes sent to all members together, which may exceed its size.
         bytes: u64,
     },
-    /// A member has all of what this node offers. [`Delivered`](Self::Delivered) follows.
+    /// A member has all of what this node offers. [`Delivered`](Self::Delivered) follows, or
+    /// [`Declined`](Self::Declined) if it has that content only under another name.
     Has {
         /// The object.
         id: ObjectId,
@@ -66,6 +67,15 @@ pub enum ContentEvent {
         info: Info,
         /// The member.
         member: NodeId,
+    },
+    /// A member will not store what this node offers, unless it restarts or gets a new offer.
+    Declined {
+        /// The file or folder.
+        info: Info,
+        /// The member.
+        member: NodeId,
+        /// The cause, for people.
+        why: String,
     },
     /// A transfer to or from this node has made no progress for several seconds. It is still retried.
     Stalled {

@@ -13,17 +13,19 @@ use peerchannel::prost::Message as _;
 use peerchannel::{Channel, Incoming, MemberStream, NodeId, Streams, Subscription};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::ContentOptions;
 use crate::event::ContentEvent;
-use crate::fetch::{Dialer, Sources, confirm, fetch};
-use crate::frames::{self, News, Notice, Say};
+use crate::fetch::{Dialer, Sources, confirm, decline, fetch};
+use crate::frames::{self, DeclinesFrame, News, Notice, Say};
 use crate::give::{Queues, give};
 use crate::inbox::{Action, Inbox, Request, Route};
 use crate::info::{Info, Key, Kind, PIECE};
+use crate::legacy::LegacyReceipts;
 use crate::object::Object;
 use crate::offer::{Author, Offer, OfferId, Receipt};
+use crate::refusal::Refusal;
 use crate::serve::serve;
 use crate::shares::{Role, Shares};
 use crate::stall::Expected;
@@ -53,6 +55,10 @@ const SAYING_MAX: usize = 64;
 /// Events that wait for the application. Beyond, new offers wait for their next repeat, and the
 /// application is not told who fetches and who has an object.
 const UNREAD_MAX: usize = 1024;
+
+/// Ticks that a download waits for another receiver in the same folder: ten minutes. The next repeat of the
+/// offer waits again.
+const LOCKED_TICKS_MAX: usize = 1200;
 
 /// An order of the handle.
 pub(crate) enum Order {
@@ -85,6 +91,7 @@ pub(crate) struct Exchange {
     // Bounded by `UNREAD_MAX` and the objects being fetched.
     unread: VecDeque<ContentEvent>,
     shares: Shares,
+    legacy: LegacyReceipts,
     inbox: Inbox,
     // At most `SERVED_MAX` members per key.
     serving: BTreeSet<(Key, NodeId)>,
@@ -103,6 +110,7 @@ impl Exchange {
             events,
             unread: VecDeque::new(),
             shares: Shares::default(),
+            legacy: LegacyReceipts::default(),
             inbox: Inbox::default(),
             serving: BTreeSet::new(),
             expected: Expected::default(),
@@ -187,6 +195,7 @@ impl Exchange {
             // Relays will bring it back.
             self.inbox.mark_stored(&offer);
             self.say(News::offer(&offer), Receipt::default());
+            self.legacy.declines(&offer.info).into_iter().for_each(|event| self.tell_of(event));
             Role::Published
         };
         self.shares.insert(id, object, role, Instant::now());
@@ -203,15 +212,19 @@ impl Exchange {
     }
 
     fn delivered(&mut self, files: Vec<Info>, member: NodeId, receipt: &Receipt) {
-        if receipt.0.is_empty() && !files.is_empty() {
+        let Some(id) = files.first().map(|info| info.id) else { return };
+        let outcomes = if receipt.0.is_empty() {
             tracing::warn!(
                 member = %member.short(),
                 "the receiver runs an older version, which stores nothing if it received the same bytes before"
             );
-        }
-        for info in files {
-            self.tell_of(ContentEvent::Has { id: info.id, member });
-            self.tell_of(ContentEvent::Delivered { info, member });
+            self.legacy.confirm(files, member)
+        } else {
+            files.into_iter().map(|info| ContentEvent::Delivered { info, member }).collect()
+        };
+        for outcome in outcomes {
+            self.tell_of(ContentEvent::Has { id, member });
+            self.tell_of(outcome);
         }
     }
 
@@ -243,6 +256,14 @@ impl Exchange {
                     }
                 }
             }
+            Some(News::Declines(DeclinesFrame { key, refusal })) => {
+                let Ok(key) = Key::try_from(&key[..]) else { return };
+                self.expected.remove(key, member);
+                for info in self.shares.named(&key, &receipt) {
+                    let why = Refusal::from_code(*refusal).to_string();
+                    self.tell_of(ContentEvent::Declined { info, member, why });
+                }
+            }
             None => {}
         }
     }
@@ -258,22 +279,8 @@ impl Exchange {
         match action {
             Action::Start(offer) => {
                 let Some(folder) = self.options.folder.clone() else { return };
-                let ContentOptions { size_max, accept_folders, .. } = self.options;
-                let (key, Info { size, kind, .. }) = (offer.info.key(), &offer.info);
-                let refusal = if *kind == Kind::Folder && !accept_folders {
-                    Some("it is a folder, and this member takes only files".to_owned())
-                } else {
-                    (*size > size_max).then(|| format!("it has {size} bytes, the limit is {size_max}"))
-                };
-                let prepare = move || {
-                    if let Some(why) = refusal {
-                        return Err(io::Error::other(why));
-                    }
-                    Object::find(&offer, &folder)
-                        .map_or_else(|| Object::receive(offer, &folder), Ok)
-                        .map(Arc::new)
-                };
-                self.tasks.spawn(async move { Done::Prepared { key, object: blocking(prepare).await } });
+                let (key, object) = (offer.info.key(), prepare(offer, folder, self.options.clone()));
+                self.tasks.spawn(async move { Done::Prepared { key, object: object.await.map(Arc::new) } });
             }
             Action::Announce(key) => self.announce(key),
             Action::Confirm(Request {
@@ -290,6 +297,12 @@ impl Exchange {
                 if self.shares.repeated_by(by, &info, Instant::now()) {
                     self.say(News::Has(info.key().to_vec().into()), Receipt(vec![id]));
                 }
+            }
+            Action::Decline(stream, refusal) => {
+                self.tasks.spawn(async move {
+                    decline(*stream, refusal).await;
+                    Done::Nothing
+                });
             }
             Action::Ignore => {}
         }
@@ -320,7 +333,8 @@ impl Exchange {
                 let object = object.filter(|_| served < SERVED_MAX && self.serving.insert((key, member)));
                 self.tasks.spawn(async move {
                     let Some(object) = object else { return busy(stream).await };
-                    Done::Served { key, member, receipt: serve(object, *stream).await.ok().flatten() }
+                    let verdict = serve(object, *stream).await.ok().flatten();
+                    Done::Served { key, member, receipt: verdict.and_then(Result::ok) }
                 });
             }
             _ => {}
@@ -424,10 +438,21 @@ impl Exchange {
 
     fn failed(&mut self, key: &Key, error: &io::Error) {
         let Some(download) = self.inbox.remove(key) else { return };
-        match download.object {
-            // The next repeat of the offer resumes it.
-            Some(object) if error.kind() != io::ErrorKind::InvalidData => object.discard(),
-            _ => download.requests.iter().for_each(|request| self.inbox.mark_refused(request.offer.id)),
+        // Otherwise the next repeat of the offer resumes it.
+        let is_final = match &download.object {
+            // Unpacking again would hash it all and fill the disk every few seconds.
+            Some(object) => object.info.kind == Kind::Folder && object.is_complete() && !object.was_found(),
+            None => error.kind() != io::ErrorKind::WouldBlock,
+        };
+        download.object.iter().for_each(|object| object.discard());
+        if is_final {
+            let refusal = Refusal::of(error);
+            // A direct sender is told when it repeats its offer, which it does at once.
+            download.requests.iter().for_each(|request| self.inbox.mark_refused(request.offer.id, refusal));
+            if let Some(receipt) = download.published() {
+                let frame = DeclinesFrame { key: key.to_vec().into(), refusal: refusal.into() };
+                self.say(News::Declines(frame), receipt);
+            }
         }
         self.unread.push_back(ContentEvent::Failed { info: download.info, why: error.to_string() });
     }
@@ -504,6 +529,29 @@ impl Exchange {
             self.unread.push_back(event);
         }
     }
+}
+
+/// Checks an offer against the limits, then finds its copy in the folder or begins its download.
+async fn prepare(offer: Offer, folder: PathBuf, options: ContentOptions) -> io::Result<Object> {
+    if offer.info.kind == Kind::Folder && !options.accept_folders {
+        let why = "it is a folder, and this member takes only files";
+        return Err(io::Error::new(io::ErrorKind::IsADirectory, why));
+    }
+    if offer.info.size > options.size_max {
+        let why = format!("it has {} bytes, the limit is {}", offer.info.size, options.size_max);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    let attempt = || {
+        let (offer, folder) = (offer.clone(), folder.clone());
+        blocking(move || Object::prepare(offer, &folder))
+    };
+    for _ in 0..LOCKED_TICKS_MAX {
+        match attempt().await {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(TICK).await,
+            prepared => return prepared,
+        }
+    }
+    attempt().await
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {

@@ -14,6 +14,7 @@ use crate::bits::Bits;
 use crate::frames::{self, Say};
 use crate::object::{Object, Rejected};
 use crate::offer::Receipt;
+use crate::refusal::Refusal;
 use crate::stall::no_answer;
 
 /// Members that an object is fetched from at a time.
@@ -111,10 +112,19 @@ impl Sources {
 }
 
 /// Answers a direct offer of a file that is stored already. If that fails, the sender offers it again.
-pub(crate) async fn confirm(mut stream: MemberStream, pieces: u64, receipt: Receipt) {
+pub(crate) async fn confirm(stream: MemberStream, pieces: u64, receipt: Receipt) {
+    answer(stream, Say::Pieces(Bits::all(pieces).to_bytes()), receipt).await;
+}
+
+/// Answers a direct offer that will not be stored.
+pub(crate) async fn decline(stream: MemberStream, refusal: Refusal) {
+    answer(stream, Say::Declines(refusal.into()), Receipt::default()).await;
+}
+
+async fn answer(mut stream: MemberStream, say: Say, receipt: Receipt) {
     let told = async {
-        frames::write_with_receipt(&mut stream, Say::Pieces(Bits::all(pieces).to_bytes()), receipt).await?;
-        // The sender ends the stream when it has the receipt.
+        frames::write_with_receipt(&mut stream, say, receipt).await?;
+        // The sender ends the stream when it has the answer.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
     let _ = timeout(IDLE, told).await;

@@ -60,9 +60,9 @@ pub(crate) struct EntryFrame {
 /// A message of the channel.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Notice {
-    #[prost(oneof = "News", tags = "1, 2, 3, 5")]
+    #[prost(oneof = "News", tags = "1, 2, 3, 5, 6")]
     pub(crate) news: Option<News>,
-    /// With `Fetching` and `Has`: the offers that it answers.
+    /// With `Fetching`, `Has` and `Declines`: the offers that it answers.
     #[prost(fixed64, repeated, tag = "4")]
     pub(crate) offers: Vec<OfferId>,
 }
@@ -81,11 +81,23 @@ pub(crate) enum News {
     /// An offer of a folder. Version 0.1.0 ignores this tag, and would store an `Offer` as a file.
     #[prost(message, tag = "5")]
     OfferFolder(InfoFrame),
+    /// Its author will not store it. Version 0.1.0 ignores this tag.
+    #[prost(message, tag = "6")]
+    Declines(DeclinesFrame),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct DeclinesFrame {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) key: Bytes,
+    /// A [`Refusal`](crate::refusal::Refusal).
+    #[prost(int32, tag = "2")]
+    pub(crate) refusal: i32,
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct Frame {
-    #[prost(oneof = "Say", tags = "1, 2, 3, 4, 5, 6, 7, 9")]
+    #[prost(oneof = "Say", tags = "1, 2, 3, 4, 5, 6, 7, 9, 10")]
     say: Option<Say>,
     /// With the final `Pieces` of a receiver: the offers that it has stored.
     #[prost(fixed64, repeated, tag = "8")]
@@ -119,6 +131,9 @@ pub(crate) enum Say {
     /// First: this folder is for you. Version 0.1.0 ends the stream.
     #[prost(message, tag = "9")]
     OfferFolder(InfoFrame),
+    /// The answer to an offer: a [`Refusal`](crate::refusal::Refusal). Version 0.1.0 ends the stream.
+    #[prost(int32, tag = "10")]
+    Declines(i32),
 }
 
 #[derive(Clone, PartialEq, Message)]

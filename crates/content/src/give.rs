@@ -62,7 +62,7 @@ pub(crate) async fn give(
     (offer, object): (&Offer, &Arc<Object>),
     events: &mpsc::Sender<ContentEvent>,
 ) -> Receipt {
-    let (mut pause, mut reported, mut started) = (PAUSE, None, None);
+    let (mut pause, mut reported, mut started, mut is_declined) = (PAUSE, None, None, false);
     let mut report = |why: String| {
         let stalled = ContentEvent::Stalled { info: offer.info.clone(), why: why.clone() };
         if reported.as_ref() != Some(&why) && events.try_send(stalled).is_ok() {
@@ -84,18 +84,23 @@ pub(crate) async fn give(
         match opened {
             Ok(mut stream) => {
                 let sent = frames::write(&mut stream, Say::offer(offer));
-                if matches!(timeout(OFFERED_WITHIN, sent).await, Ok(Ok(())))
-                    && let Ok(Some(receipt)) = serve(object.clone(), stream).await
-                    && receipt.covers(offer.id)
-                {
-                    return receipt;
-                }
-                if offer.info.kind == Kind::Folder && object.uploaded() == 0 && started.elapsed() >= GRACE {
-                    report(format!(
-                        "{} does not take the folder: it is busy, has a lower size limit, or runs version \
-                         0.1.0, which takes only files",
+                let verdict = match timeout(OFFERED_WITHIN, sent).await {
+                    Ok(Ok(())) => serve(object.clone(), stream).await.ok().flatten(),
+                    _ => None,
+                };
+                let is_ignored = object.uploaded() == 0 && started.elapsed() >= GRACE;
+                match verdict {
+                    Some(Ok(receipt)) if receipt.covers(offer.id) => return receipt,
+                    // The offer stands: the member may restart with other limits.
+                    Some(Err(refusal)) if !is_declined => {
+                        let (info, why) = (offer.info.clone(), refusal.to_string());
+                        is_declined = events.try_send(ContentEvent::Declined { info, member, why }).is_ok();
+                    }
+                    None if is_ignored && offer.info.kind == Kind::Folder => report(format!(
+                        "{} does not take the folder: it is busy, or runs version 0.1.0, which takes only files",
                         member.short()
-                    ));
+                    )),
+                    _ => {}
                 }
             }
             Err(error) if started.elapsed() >= GRACE && !was_slow => {

@@ -15,6 +15,7 @@ use crate::info::{Info, Key};
 use crate::object::Object;
 use crate::offer::{Author, Offer, OfferId, Receipt};
 use crate::recent::Recent;
+use crate::refusal::Refusal;
 use crate::stall::Stall;
 
 /// Concurrent downloads (a guess).
@@ -38,7 +39,7 @@ pub(crate) struct Inbox {
     downloads: BTreeMap<Key, Download>,
     waiting: VecDeque<(Instant, Request)>,
     stored: Recent<OfferId>,
-    refused: Recent<OfferId>,
+    refused: Recent<OfferId, Refusal>,
     files: Recent<(Key, String)>,
     // Members of version 0.1.0 that fetched an object, and will relay its offer without the id.
     legacy_relays: Recent<(Author, Key)>,
@@ -66,6 +67,8 @@ pub(crate) enum Action {
     Announce(Key),
     /// It was stored before.
     Confirm(Request),
+    /// It was refused before, and its sender waits on this stream.
+    Decline(Box<MemberStream>, Refusal),
     Ignore,
 }
 
@@ -86,8 +89,9 @@ impl Inbox {
         if self.stored.touch(&id) {
             return Action::Confirm(request);
         }
-        if self.refused.touch(&id) {
-            return Action::Ignore;
+        if let Some(refusal) = self.refused.get(&id) {
+            let Route::Direct(Some(stream)) = request.route else { return Action::Ignore };
+            return Action::Decline(stream, *refusal);
         }
         let (key, has_room) = (info.key(), self.downloads.len() < DOWNLOADS_MAX);
         self.add_holder(&key, request.by);
@@ -174,8 +178,8 @@ impl Inbox {
         self.files.insert((offer.info.key(), offer.info.name.clone()));
     }
 
-    pub(crate) fn mark_refused(&mut self, id: OfferId) {
-        self.refused.insert(id);
+    pub(crate) fn mark_refused(&mut self, id: OfferId, refusal: Refusal) {
+        *self.refused.entry(id) = refusal;
     }
 
     pub(crate) fn was_stored(&mut self, info: &Info) -> bool {

@@ -13,7 +13,8 @@
 //!   it has another name.
 //! - [`Delivered`](ContentEvent::Delivered) means that the member had the file in its folder after
 //!   the offer was made, under the offered name or a numbered variant of it. Offering it again
-//!   restores a copy that was moved or damaged. A member of version 0.1.0 confirms only the content.
+//!   restores a copy that was moved or damaged. A member of version 0.1.0 confirms only the content,
+//!   so further names for it are [`Declined`](ContentEvent::Declined).
 //! - A received file is open only while a piece of it is read for another member.
 //! - What is here after a crash is not fetched again: the same offer goes on with it.
 //! - No file of this machine is ever overwritten, and no name of others leads out of the folder.
@@ -70,10 +71,13 @@ mod frames;
 mod give;
 mod inbox;
 mod info;
+mod legacy;
 mod names;
 mod object;
 mod offer;
+mod partial;
 mod recent;
+mod refusal;
 mod serve;
 mod shares;
 mod source;

@@ -20,6 +20,7 @@ use crate::disk::{self, Attributes};
 use crate::folder::{Folder, Listing};
 use crate::info::{Info, Kind, ObjectId, PIECE, SIZE_MAX};
 use crate::offer::Offer;
+use crate::partial::Partial;
 use crate::unpack::unpack;
 
 /// A piece in BLAKE3's chunks of 1 KiB.
@@ -66,14 +67,6 @@ enum Storage {
     Folder(Folder),
     /// A download that failed.
     Gone,
-}
-
-#[derive(Debug)]
-struct Partial {
-    folder: PathBuf,
-    file: PathBuf,
-    // What is known of it, for the next run.
-    notes: PathBuf,
 }
 
 /// What came is not what was asked for, or could not be written.
@@ -125,9 +118,21 @@ impl Object {
         })
     }
 
+    /// The intact copy in the folder, or else a download into it.
+    ///
+    /// # Errors
+    /// `WouldBlock` while another receiver downloads it there.
+    pub(crate) fn prepare(offer: Offer, folder: &Path) -> io::Result<Self> {
+        match Partial::claim(folder, &offer.info) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
+            // A folder that cannot be written may still hold a copy.
+            partial => Self::find(&offer, folder).map_or_else(|| Self::receive(offer, partial?), Ok),
+        }
+    }
+
     /// An intact copy in the folder, under the offered name or a numbered variant before the first free one.
     /// A symbolic link is never a copy.
-    pub(crate) fn find(Offer { info, attributes, .. }: &Offer, folder: &Path) -> Option<Self> {
+    fn find(Offer { info, attributes, .. }: &Offer, folder: &Path) -> Option<Self> {
         let fits = |metadata: &fs::Metadata| match info.kind {
             Kind::File => {
                 let lacks_mode = cfg!(unix) && attributes.executable && !Attributes::of(metadata).executable;
@@ -146,14 +151,7 @@ impl Object {
     }
 
     /// An object to be fetched into a folder. Pieces of an earlier run are used if they are right.
-    pub(crate) fn receive(Offer { info, attributes, .. }: Offer, folder: &Path) -> io::Result<Self> {
-        // All that tells it from others: whoever offers something like it gets files of its own.
-        let name = format!(".{}-{}", info.id, info.size);
-        let partial = Partial {
-            folder: folder.to_owned(),
-            file: folder.join(format!("{name}.part")),
-            notes: folder.join(format!("{name}.notes")),
-        };
+    fn receive(Offer { info, attributes, .. }: Offer, partial: Partial) -> io::Result<Self> {
         let file = disk::open_regular(&partial.file)?;
         file.set_len(info.size)?;
         let pieces = info.pieces();
@@ -312,12 +310,13 @@ impl Object {
         }
     }
 
-    /// Leaves nothing of an object of which nothing came.
+    /// Leaves a failed download to the next attempt, or removes it if nothing came.
     pub(crate) fn discard(&self) {
-        let is_empty = self.here.borrow().count() == 0;
-        if let Some(partial) = self.partial.as_ref().filter(|_| is_empty) {
+        let Some(partial) = &self.partial else { return };
+        if self.here.borrow().count() == 0 {
             self.remove_partial(partial, Storage::Gone);
         }
+        partial.release();
     }
 
     /// Closes a file that was there already.
@@ -331,7 +330,7 @@ impl Object {
     /// Gives a complete object its name, or one like it that is free, and closes it.
     ///
     /// # Errors
-    /// After `InvalidData` the download is removed, since it can never be stored. Otherwise it can be resumed.
+    /// A folder that is malformed or exceeds the limit is removed. Any other download can be resumed.
     pub(crate) fn finish(&self, size_max: u64) -> io::Result<PathBuf> {
         let Some(partial) = &self.partial else {
             self.close();
@@ -350,7 +349,7 @@ impl Object {
         let moved = sealed.and_then(|()| disk::move_into(&partial.folder, &partial.file, &self.info));
         let path = moved.inspect_err(|_| _ = self.write_notes(partial))?;
         *storage = Storage::closed(path.clone());
-        disk::remove(&partial.notes);
+        partial.remove();
         Ok(path)
     }
 
@@ -366,7 +365,7 @@ impl Object {
         });
         let (folder, path) = stored.inspect_err(|error| {
             let _ = fs::remove_dir_all(&staging);
-            if error.kind() == io::ErrorKind::InvalidData {
+            if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::FileTooLarge) {
                 self.remove_partial(partial, Storage::Gone);
             }
         })?;
@@ -377,8 +376,7 @@ impl Object {
 
     fn remove_partial(&self, partial: &Partial, successor: Storage) {
         *self.storage_mut() = successor;
-        disk::remove(&partial.file);
-        disk::remove(&partial.notes);
+        partial.remove();
     }
 
     fn storage(&self) -> RwLockReadGuard<'_, Storage> {
@@ -458,6 +456,10 @@ mod tests {
         Offer::new(object.info.clone(), object.attributes)
     }
 
+    fn receive(whole: &Object, folder: &Path) -> io::Result<Object> {
+        Object::receive(offer(whole), Partial::claim(folder, &whole.info)?)
+    }
+
     fn fetch_rest(copy: &Object, whole: &Object) -> usize {
         let missing = std::iter::from_fn(|| copy.ask(&whole.here.borrow()));
         missing.map(|index| copy.write(index, &whole.read(index).unwrap()).unwrap()).count()
@@ -471,14 +473,14 @@ mod tests {
         file(&root, PIECE as usize + 3);
         let inner = file(&root.join("sub"), 2 * PIECE as usize);
         let whole = Object::open(&root).unwrap().0;
-        let copy = Object::receive(offer(&whole), inbox.path()).unwrap();
+        let copy = receive(&whole, inbox.path()).unwrap();
         copy.write(1, &whole.read(1).unwrap()).unwrap();
         copy.note().unwrap();
         // As a crash during unpacking leaves it.
         fs::create_dir_all(copy.partial.as_ref().unwrap().file.with_extension("tree").join("stale")).unwrap();
         drop(copy);
 
-        let copy = Object::receive(offer(&whole), inbox.path()).unwrap();
+        let copy = receive(&whole, inbox.path()).unwrap();
         assert_eq!(fetch_rest(&copy, &whole), 3, "of four pieces");
         let stored = copy.finish(u64::MAX).unwrap();
         assert_eq!(fs::read(stored.join("sub/some file.bin")).unwrap(), fs::read(&inner).unwrap());
@@ -492,10 +494,29 @@ mod tests {
     }
 
     #[test]
+    fn a_second_receiver_in_one_folder_waits_and_then_finds_the_copy() {
+        let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let path = file(outbox.path(), 10);
+        for whole in [&path, outbox.path()].map(|path: &Path| Object::open(path).unwrap().0) {
+            let prepare = || Object::prepare(offer(&whole), inbox.path());
+            let failed = prepare().unwrap();
+            fetch_rest(&failed, &whole);
+            failed.discard();
+            drop(failed);
+            let first = prepare().unwrap();
+            fetch_rest(&first, &whole);
+            assert_eq!(prepare().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+            let stored = first.finish(u64::MAX).unwrap();
+            assert_eq!(prepare().unwrap().finish(u64::MAX).unwrap(), stored);
+        }
+        assert_eq!(fs::read_dir(inbox.path()).unwrap().count(), 2, "nothing else is left");
+    }
+
+    #[test]
     fn a_download_without_pieces_is_closed_and_removed() {
         let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let whole = Object::open(&file(outbox.path(), 10)).unwrap().0;
-        let copy = Object::receive(offer(&whole), inbox.path()).unwrap();
+        let copy = receive(&whole, inbox.path()).unwrap();
         copy.discard();
         copy.note().unwrap();
         assert_eq!(fs::read_dir(inbox.path()).unwrap().count(), 0);
@@ -511,7 +532,7 @@ mod tests {
             fs::write(&outside, "mine").unwrap();
             let link = inbox.path().join(format!(".{}-10.{extension}", whole.info.id));
             std::os::unix::fs::symlink(&outside, link).unwrap();
-            match Object::receive(offer(&whole), inbox.path()) {
+            match receive(&whole, inbox.path()) {
                 Ok(copy) => {
                     fetch_rest(&copy, &whole);
                     copy.note().unwrap();
@@ -530,7 +551,7 @@ mod tests {
             let path = file(folder.path(), size);
             let whole = Object::open(&path).unwrap().0;
             assert_eq!(whole.info.id.hash(), bao_tree::blake3::hash(&fs::read(&path).unwrap()));
-            let copy = Object::receive(offer(&whole), folder.path()).unwrap();
+            let copy = receive(&whole, folder.path()).unwrap();
             while let Some(index) = copy.ask(&whole.here.borrow()) {
                 copy.write(index, &whole.read(index).unwrap()).unwrap();
             }
@@ -547,7 +568,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = file(folder.path(), 2 * PIECE as usize);
         let whole = Object::open(&path).unwrap().0;
-        let copy = Object::receive(offer(&whole), folder.path()).unwrap();
+        let copy = receive(&whole, folder.path()).unwrap();
         let mut forged = whole.read(0).unwrap();
         *forged.last_mut().unwrap() ^= 1;
         assert!(matches!(copy.write(0, &forged), Err(Rejected::Forged)));
@@ -561,7 +582,7 @@ mod tests {
     fn a_later_run_takes_up_what_is_right() {
         let folder = tempfile::tempdir().unwrap();
         let whole = Object::open(&file(folder.path(), 4 * PIECE as usize)).unwrap().0;
-        let copy = Object::receive(offer(&whole), folder.path()).unwrap();
+        let copy = receive(&whole, folder.path()).unwrap();
         for index in [0, 1, 3] {
             copy.write(index, &whole.read(index).unwrap()).unwrap();
         }
@@ -571,7 +592,7 @@ mod tests {
         let mut bytes = fs::read(&part).unwrap();
         bytes[PIECE as usize + 7] ^= 1;
         fs::write(&part, bytes).unwrap();
-        let again = Object::receive(offer(&whole), folder.path()).unwrap();
+        let again = receive(&whole, folder.path()).unwrap();
         let here: Vec<u64> = again.here.borrow().without(&Bits::default()).collect();
         assert_eq!(here, [0, 3], "the damaged one is fetched again");
         let mut missing: Vec<u64> = std::iter::from_fn(|| again.ask(&whole.here.borrow())).collect();

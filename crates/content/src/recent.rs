@@ -1,4 +1,4 @@
-//! A bounded set that evicts its least recently used item.
+//! A bounded set or map that evicts its least recently used item.
 
 use std::hash::{Hash, RandomState};
 use std::num::NonZeroUsize;
@@ -10,9 +10,9 @@ use lru::LruCache;
 const ITEMS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
 
 /// Peers choose the items, so the hasher is the standard library's, which resists hash flooding.
-pub(crate) struct Recent<T>(LruCache<T, (), RandomState>);
+pub(crate) struct Recent<T, V = ()>(LruCache<T, V, RandomState>);
 
-impl<T: Hash + Eq> Default for Recent<T> {
+impl<T: Hash + Eq, V> Default for Recent<T, V> {
     fn default() -> Self {
         // `with_hasher` would allocate the full capacity at once.
         let mut cache = LruCache::unbounded_with_hasher(RandomState::new());
@@ -29,6 +29,18 @@ impl<T: Hash + Eq> Recent<T> {
     /// Returns whether the item is present, and marks it as used.
     pub(crate) fn touch(&mut self, item: &T) -> bool {
         self.0.promote(item)
+    }
+}
+
+impl<T: Hash + Eq, V: Default> Recent<T, V> {
+    /// The value of an item, which is added if it is absent.
+    pub(crate) fn entry(&mut self, item: T) -> &mut V {
+        self.0.get_or_insert_mut(item, V::default)
+    }
+
+    /// The value of an item, which is marked as used.
+    pub(crate) fn get(&mut self, item: &T) -> Option<&V> {
+        self.0.get(item)
     }
 }
 

@@ -12,12 +12,16 @@ use crate::bits::Bits;
 use crate::frames::{self, PieceFrame, Say};
 use crate::object::Object;
 use crate::offer::Receipt;
+use crate::refusal::Refusal;
 
 /// How long the other side may ask for nothing, or take nothing: others wait for its place.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Serves until the other side ends. Returns its receipt if it has stored the file.
-pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Result<Option<Receipt>> {
+/// Whether the other side has stored the file.
+pub(crate) type Verdict = Result<Receipt, Refusal>;
+
+/// Serves until the other side ends. Returns its verdict, if it gave one.
+pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Result<Option<Verdict>> {
     let (mut reading, mut writing) = tokio::io::split(stream);
     let mut here = object.here.subscribe();
     let mut told = here.borrow_and_update().clone();
@@ -38,8 +42,9 @@ pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Resu
                         until = Instant::now() + PATIENCE;
                     }
                     Some((Say::Pieces(pieces), receipt)) => {
-                        return Ok(Bits::from_bytes(&pieces, object.info.pieces()).is_full().then_some(receipt));
+                        return Ok(Bits::from_bytes(&pieces, object.info.pieces()).is_full().then_some(Ok(receipt)));
                     }
+                    Some((Say::Declines(code), _)) => return Ok(Some(Err(Refusal::from_code(code)))),
                     Some(_) => return Err(io::ErrorKind::InvalidData.into()),
                     None => return Ok(None),
                 }

@@ -109,6 +109,11 @@ impl Shares {
         .collect()
     }
 
+    /// Returns the published offers that a receipt names.
+    pub(crate) fn named(&mut self, key: &Key, receipt: &Receipt) -> Vec<Info> {
+        self.published(key, receipt).map(|share| share.object.info.clone()).collect()
+    }
+
     /// Removes and returns the direct offers that their recipient confirms.
     pub(crate) fn confirm_direct(&mut self, by: NodeId, key: &Key, receipt: &Receipt) -> Vec<Info> {
         let confirmed = |share: &mut Share| {

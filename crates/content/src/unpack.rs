@@ -37,7 +37,7 @@ struct Entry {
 /// Unpacks the file `object` into the new folder `root`, and syncs all entries.
 ///
 /// # Errors
-/// `InvalidData` if the object is malformed or exceeds `size_max`. The caller removes `root`.
+/// `InvalidData` if the object is malformed, `FileTooLarge` if it exceeds `size_max`. The caller removes `root`.
 pub(crate) fn unpack(object: &Path, root: &Path, size_max: u64) -> io::Result<Folder> {
     let mut object = File::open(object)?;
     let size = object.metadata()?.len();
@@ -90,7 +90,7 @@ fn parse(mut index: &[u8], mut content: u64, size_max: u64) -> io::Result<Vec<En
         if entries.len() == entries_max {
             let why =
                 format!("it has more than {entries_max} entries, the most for a limit of {size_max} bytes");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
         }
         let EntryFrame { parent, name, kind, size, modified, executable } =
             EntryFrame::decode_length_delimited(&mut index).map_err(|error| malformed(&error.to_string()))?;

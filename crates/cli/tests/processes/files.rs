@@ -2,6 +2,8 @@
 
 #[cfg(unix)]
 mod folders;
+#[cfg(unix)]
+mod refusals;
 
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};

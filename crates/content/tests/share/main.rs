@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod folders;
+mod legacy;
 
 use std::fs;
 use std::io::{Seek as _, SeekFrom, Write as _};

@@ -21,6 +21,10 @@ const WINDOW_TIME: Duration = Duration::from_secs(2);
 /// than the 5 s after which offers are repeated.
 const IDLE: Duration = Duration::from_secs(8);
 
+/// How long an unfinished download is awaited while nothing is uploaded. Its member needs this node no
+/// more, or gave up without saying so, as version 0.1.0 does.
+const SILENCE: Duration = Duration::from_secs(60);
+
 #[derive(Debug, Default)]
 pub(super) struct Deliveries {
     /// Operands that are not offered yet.
@@ -28,6 +32,7 @@ pub(super) struct Deliveries {
     offers: HashMap<(ObjectId, String, Kind), Offer>,
     window: VecDeque<(usize, Instant)>,
     members: BTreeMap<NodeId, Member>,
+    uploaded: Option<Instant>,
     // Invariant: the sums of the sizes and of `sent` over `offers`.
     size: u64,
     sent: u64,
@@ -39,13 +44,16 @@ struct Offer {
     sent: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Member {
-    /// Downloads begun minus files stored, per content. Zeros are left out.
+    /// Downloads begun minus files stored or declined, per content. Zeros are left out.
     downloads: HashMap<ObjectId, i64>,
     stored: BTreeSet<usize>,
+    // Invariant: disjoint from `stored`.
+    declined: BTreeSet<usize>,
     /// `None` once it has left.
     heard: Option<Instant>,
+    has_fetched: bool,
     is_complete: bool,
 }
 
@@ -72,19 +80,31 @@ impl Deliveries {
     pub(super) fn note(&mut self, event: &ContentEvent, now: Instant) -> Option<NodeId> {
         match event {
             ContentEvent::Fetches { id, member } => {
-                let is_new = !self.members.contains_key(member);
-                self.member(*member, now)?.count_download(*id, 1);
+                let state = self.member(*member, now)?;
+                state.count_download(*id, 1);
+                let is_new = !std::mem::replace(&mut state.has_fetched, true);
                 return is_new.then_some(*member);
             }
             ContentEvent::Delivered { info, member } => {
                 let number = self.advance(info, info.size)?;
                 self.window.retain(|(other, _)| *other != number);
                 let member = self.member(*member, now)?;
-                if member.stored.insert(number) {
+                member.has_fetched = true;
+                if member.stored.insert(number) && !member.declined.remove(&number) {
                     member.count_download(info.id, -1);
                 }
             }
-            ContentEvent::Uploaded { info, bytes } => _ = self.advance(info, *bytes),
+            ContentEvent::Declined { info, member, .. } => {
+                let number = self.offers.get(&key(info))?.number;
+                let member = self.member(*member, now)?;
+                if !member.stored.contains(&number) && member.declined.insert(number) {
+                    member.count_download(info.id, -1);
+                }
+            }
+            ContentEvent::Uploaded { info, bytes } => {
+                self.uploaded = Some(now);
+                self.advance(info, *bytes);
+            }
             _ => {}
         }
         None
@@ -120,9 +140,16 @@ impl Deliveries {
 
     /// Whether a member is still fetching.
     pub(super) fn is_busy(&self, now: Instant) -> bool {
-        self.members.values().filter(|member| !member.is_complete).any(|member| {
-            member.heard.is_some_and(|heard| now < heard + IDLE || member.downloads.values().any(|n| *n > 0))
+        self.members.values().filter(|member| !self.is_settled(member)).any(|member| {
+            let Some(heard) = member.heard else { return false };
+            let active = heard.max(self.uploaded.unwrap_or(heard));
+            now < heard + IDLE || (now < active + SILENCE && member.downloads.values().any(|n| *n > 0))
         })
+    }
+
+    /// Whether a member has answered every offer, and declined at least one.
+    pub(super) fn is_declined_by(&self, node: NodeId) -> bool {
+        self.members.get(&node).is_some_and(|member| self.is_settled(member) && !member.declined.is_empty())
     }
 
     pub(super) fn is_unanswered(&self) -> bool {
@@ -132,6 +159,10 @@ impl Deliveries {
     /// Bytes that were sent at least once, and bytes on offer.
     pub(super) const fn progress(&self) -> (u64, u64) {
         (self.sent, self.size)
+    }
+
+    fn is_settled(&self, member: &Member) -> bool {
+        self.unread == 0 && member.stored.len() + member.declined.len() == self.offers.len()
     }
 
     fn advance(&mut self, info: &Info, bytes: u64) -> Option<usize> {
@@ -146,9 +177,7 @@ impl Deliveries {
         if self.members.len() >= MEMBERS_MAX && !self.members.contains_key(&node) {
             return None;
         }
-        let new =
-            Member { downloads: HashMap::new(), stored: BTreeSet::new(), heard: None, is_complete: false };
-        let member = self.members.entry(node).or_insert(new);
+        let member = self.members.entry(node).or_default();
         member.heard = Some(now);
         Some(member)
     }
@@ -202,13 +231,30 @@ mod tests {
         assert_eq!((deliveries.take_complete(), deliveries.is_busy(now)), (vec![ann], false));
 
         deliveries.note(&fetches(bob), now);
-        assert!(deliveries.is_busy(now + IDLE * 9), "a download may take long");
+        assert!(deliveries.is_busy(now + IDLE) && !deliveries.is_busy(now + SILENCE));
+        deliveries.note(&ContentEvent::Uploaded { info: files[0].clone(), bytes: 0 }, now + SILENCE * 9);
+        assert!(deliveries.is_busy(now + SILENCE * 9), "a download may take long");
         deliveries.note(&stored(0, bob), now);
         assert!(deliveries.is_busy(now) && !deliveries.is_busy(now + IDLE), "he declines the other");
         deliveries.note(&fetches(bob), now);
         deliveries.note_left(bob);
         assert!(!deliveries.is_busy(now));
         assert_eq!(deliveries.complete(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_member_that_declines_a_file_is_awaited_only_for_the_others() {
+        let (files, now, member) = (files(2).await, Instant::now(), NodeId::from_bytes([1; 32]));
+        let mut deliveries = Deliveries::new(2);
+        for file in &files {
+            deliveries.add(file, now);
+            deliveries.note(&ContentEvent::Fetches { id: file.id, member }, now);
+        }
+        deliveries.note(&ContentEvent::Declined { info: files[0].clone(), member, why: String::new() }, now);
+        assert!(deliveries.is_busy(now + IDLE) && !deliveries.is_declined_by(member));
+        deliveries.note(&ContentEvent::Delivered { info: files[1].clone(), member }, now);
+        assert!(!deliveries.is_busy(now) && deliveries.is_declined_by(member));
+        assert_eq!(deliveries.take_complete(), []);
     }
 
     #[tokio::test]

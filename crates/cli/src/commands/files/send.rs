@@ -159,6 +159,9 @@ async fn give(
                 }
                 event => {
                     last_stall = None;
+                    if let ContentEvent::Declined { info, member, why } = &event {
+                        bars.tell(&format!("{} does not take {}: {why}", name(mesh, *member).await, label(info)));
+                    }
                     if let Some(member) = deliveries.note(&event, Instant::now()) {
                         bars.tell(&format!("{} fetches {it}", name(mesh, member).await));
                     }
@@ -178,6 +181,9 @@ async fn give(
         bar.set_progress(sent, size);
         for member in deliveries.take_complete() {
             bars.tell(&format!("{} has {it}", name(mesh, member).await));
+        }
+        if let Some(member) = to.filter(|member| deliveries.is_declined_by(*member)) {
+            return Err(Failure::runtime(format!("declined by {}", name(mesh, member).await)));
         }
     }
     Ok(())

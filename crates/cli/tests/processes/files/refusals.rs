@@ -1,0 +1,73 @@
+//! Receivers that cannot store a folder, or share their `--dir`.
+
+use std::fs;
+
+use super::{GIVEN, at, at_open, first_of_open, folder, give, take};
+use crate::common::{Place, run};
+
+fn many_files(place: &Place, count: usize) -> String {
+    let root = folder(place, "many");
+    (0..count).for_each(|number| fs::write(format!("{root}/{number}"), "x").unwrap());
+    root
+}
+
+#[test]
+fn the_sender_learns_that_a_member_rejects_a_folder_after_downloading_it() {
+    let (place, first) = (Place::open(), first_of_open());
+    let root = many_files(&place, 1025);
+    let args = ["receive-files", "m", "--name", "bob", "--max-size", "1MB", "--dir", &folder(&place, "bob")];
+    let _bob = at_open("bob", &first.addr(), &args);
+    let refusal = "bob does not take many/: it exceeds that member's size limit";
+    let direct = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "20s"]);
+    run(direct, "", GIVEN).expect(1, &[refusal, "declined by bob: 0 of 1 members have it"]);
+
+    let mut sender = give(&first.addr(), root.as_ref(), "1");
+    sender.wait_stderr(refusal, GIVEN);
+    let _cy = take(&first.addr(), "cy", &folder(&place, "cy"));
+    assert!(sender.wait_end(GIVEN).0.success(), "{}", sender.stderr());
+}
+
+#[test]
+fn two_receivers_with_one_dir_both_report_the_complete_folder() {
+    let (place, first) = (Place::open(), first_of_open());
+    let (root, inbox) = (many_files(&place, 300), folder(&place, "inbox"));
+    let receivers = ["ann", "bob"].map(|name| take(&first.addr(), name, &inbox));
+    for name in ["ann", "bob"] {
+        first.wait_from(0, "member_up", GIVEN, |event| event["name"] == name);
+    }
+    let mut sender = give(&first.addr(), root.as_ref(), "2");
+    for mut receiver in receivers {
+        assert!(receiver.wait_end(GIVEN).0.success(), "{}", receiver.stderr());
+        assert!(!receiver.stderr().contains("is not taken"), "{}", receiver.stderr());
+        assert_eq!(fs::read_dir(format!("{inbox}/many")).unwrap().count(), 300);
+    }
+    assert!(sender.wait_end(GIVEN).0.success(), "{}", sender.stderr());
+    assert_eq!(fs::read_dir(inbox).unwrap().count(), 1, "nothing else is left");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_folder_that_does_not_fit_twice_is_declined_and_its_download_kept() {
+    use std::process::Command;
+
+    use crate::common::{Proc, command_of, skip};
+
+    if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {
+        return skip("a full disk", "there are no user namespaces");
+    }
+    let (place, first) = (Place::open(), first_of_open());
+    let (root, inbox) = (folder(&place, "big"), folder(&place, "inbox"));
+    fs::write(format!("{root}/file"), vec![1; 2 << 20]).unwrap();
+    let receiver = at(&place, &first.addr(), &["receive-files", "m", "--name", "bob", "--dir", &inbox]);
+    let script = "mount -t tmpfs -o size=4m none \"$0\" && head -c 1M /dev/zero >\"$0/other\" && exec \"$@\"";
+    let mut mounted = command_of("unshare".as_ref(), ["-rm", "sh", "-c", script, &inbox]);
+    mounted.arg(receiver.get_program()).args(receiver.get_args());
+    let mut bob = Proc::start_unread("bob", mounted);
+    bob.expect_text();
+    let send = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "20s"]);
+    run(send, "", GIVEN).expect(1, &["bob does not take big/: that member's disk is full"]);
+    bob.wait_stderr("is not taken", GIVEN);
+    assert_eq!(bob.stderr().matches("is not taken").count(), 1, "{}", bob.stderr());
+    let part = super::part(&format!("/proc/{}/root{inbox}", bob.pid())).unwrap();
+    assert!(fs::read(&part).unwrap().ends_with(&vec![1; 2 << 20]) && part.with_extension("notes").exists());
+}

@@ -1,0 +1,84 @@
+//! The temporary files of one download, and the lock that keeps other receivers away from them.
+//!
+//! Their names depend only on the content, so that a later run resumes. The lock is a file of its own:
+//! the download must be closed to be renamed, and on Windows a lock would block its second handle.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use crate::disk;
+use crate::info::Info;
+
+#[derive(Debug)]
+pub(crate) struct Partial {
+    pub(crate) folder: PathBuf,
+    pub(crate) file: PathBuf,
+    /// What is known of it, for the next run.
+    pub(crate) notes: PathBuf,
+    lock: Mutex<Option<Lock>>,
+}
+
+impl Partial {
+    /// # Errors
+    /// `WouldBlock` while another receiver downloads the same content into this folder.
+    pub(crate) fn claim(folder: &Path, info: &Info) -> io::Result<Self> {
+        // All that tells it from others: whoever offers something like it gets files of its own.
+        let path = |extension| folder.join(format!(".{}-{}.{extension}", info.id, info.size));
+        let lock = Mutex::new(Some(Lock::acquire(path("lock"))?));
+        Ok(Self { folder: folder.to_owned(), file: path("part"), notes: path("notes"), lock })
+    }
+
+    /// Leaves the files to the next receiver.
+    pub(crate) fn release(&self) {
+        drop(self.take_lock());
+    }
+
+    /// Removes the closed files and releases them, unless they were released before.
+    pub(crate) fn remove(&self) {
+        if let Some(_lock) = self.take_lock() {
+            disk::remove(&self.file);
+            disk::remove(&self.notes);
+        }
+    }
+
+    fn take_lock(&self) -> Option<Lock> {
+        self.lock.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+/// An empty, locked file that is removed on drop.
+#[derive(Debug)]
+struct Lock {
+    path: PathBuf,
+    file: File,
+}
+
+impl Lock {
+    fn acquire(path: PathBuf) -> io::Result<Self> {
+        let busy = || io::Error::new(ErrorKind::WouldBlock, "another receiver downloads it into this folder");
+        let file = disk::open_regular(&path).map_err(|error| match error.kind() {
+            // Another receiver created or removed it just now.
+            ErrorKind::AlreadyExists => busy(),
+            ErrorKind::NotFound if path.parent().is_some_and(Path::is_dir) => busy(),
+            _ => error,
+        })?;
+        match file.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => return Err(busy()),
+            // Some network file systems have no locks, which is no reason to refuse every file.
+            Err(TryLockError::Error(error)) => tracing::debug!(%error, "the download is not locked"),
+        }
+        if file.metadata()?.len() > 0 { Err(busy()) } else { Ok(Self { path, file }) }
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        if fs::remove_file(&self.path).is_ok() {
+            // Tells a receiver that has opened it already that locking it excludes nobody.
+            let _ = self.file.set_len(1);
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Why a member does not store an offer.
+//!
+//! Only a code travels: the text of a local error may contain paths, and that of a peer cannot be trusted.
+
+use std::io;
+
+use prost::Enumeration;
+use thiserror::Error;
+
+/// Unknown codes are read as the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error, Enumeration)]
+#[repr(i32)]
+pub(crate) enum Refusal {
+    #[error("it cannot be stored there")]
+    Unstorable = 0,
+    #[error("it exceeds that member's size limit, which also limits the entries of a folder")]
+    TooLarge = 1,
+    #[error("that member takes only files")]
+    OnlyFiles = 2,
+    #[error("that member's disk is full")]
+    DiskFull = 3,
+}
+
+impl Refusal {
+    pub(crate) fn of(error: &io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::FileTooLarge => Self::TooLarge,
+            io::ErrorKind::IsADirectory => Self::OnlyFiles,
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull,
+            _ => Self::Unstorable,
+        }
+    }
+
+    pub(crate) fn from_code(code: i32) -> Self {
+        Self::try_from(code).unwrap_or_default()
+    }
+}
