@@ -396,7 +396,7 @@ impl Channel {
     /// of the time, so that several may have handled the request.
     ///
     /// # Errors
-    /// [`RequestError`](crate::RequestError): that of the last one, if all fail.
+    /// [`RequestError`](crate::RequestError): the most informative one, if all fail.
     pub fn request_any(&self, payload: impl Into<Bytes>) -> RequestAny {
         RequestAny::new(self.question(payload))
     }
