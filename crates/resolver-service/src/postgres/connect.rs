@@ -161,6 +161,7 @@ impl Dialer {
         if let Some(address) = target.address {
             config.hostaddr(address);
         }
+        #[cfg_attr(not(unix), expect(clippy::infallible_destructuring_match, reason = "Unix has more hosts"))]
         let name = match &target.host {
             Host::Tcp(name) => name,
             #[cfg(unix)]
