@@ -34,6 +34,10 @@ pub(super) fn check(packages: &[Packed<'_>], target_dir: &Path) -> Result<(), St
     install_and_run_demo(install, &scratch.join("from-package"), target_dir)?;
 
     let url = commit_working_tree(&scratch.join("repository"))?;
+    // Cargo treats its git checkouts as immutable, and would reuse the crates of an earlier run.
+    let mut clean = cargo_here(&["clean", "--locked", "--target-dir"]);
+    clean.arg(target_dir).args(packages.iter().flat_map(|package| ["--package", package.name]));
+    process::run(clean.current_dir(root()))?;
     install_and_run_demo(
         cargo_here(&["install", "--git", &url, CLI]),
         &scratch.join("from-git"),
