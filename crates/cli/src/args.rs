@@ -249,7 +249,7 @@ pub(crate) struct LookArgs {
 
 /// Parses how many newcomers a ticket admits.
 fn parse_uses(text: &str) -> Result<NonZeroU32, String> {
-    text.trim().parse().map_err(|_| "expected how many may come: 1 or more".to_owned())
+    text.trim().parse().map_err(|_| "expected a count of 1 or more".to_owned())
 }
 
 /// `invite`.
@@ -327,7 +327,7 @@ pub(crate) enum ConfigCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Each line says ok, warn or FAIL, and suggests a fix. With a mesh and its credential, it joins briefly and
-reports who answers. Exits 1 if a check fails.")]
+reports which nodes respond. Exits 1 if a check fails.")]
 pub(crate) struct DoctorArgs {
     /// Also check this mesh
     pub(crate) mesh: Option<String>,

@@ -41,51 +41,51 @@ const fn key(name: &'static str, field: Field, must: &'static str, about: &'stat
 #[rustfmt::skip] // A table.
 pub(crate) const KEYS: &[Key] = &[
     key("max_message", Size(|c| &mut c.mesh.max_message), "1 to 67108864, at most a quarter of retention_bytes",
-        "Bytes of a reliable message that this node publishes"),
+        "Maximum size in bytes of a reliable message that this node publishes"),
     key("retention_bytes", Size(|c| &mut c.mesh.retention_bytes), "65536 to 17179869184",
-        "Bytes of messages kept to serve others that missed them"),
+        "Bytes of messages retained for members that missed them"),
     key("hold_back_bytes", Size(|c| &mut c.mesh.hold_back_bytes), "max_message to 17179869184",
-        "Bytes of messages that wait for an earlier one to arrive, and of large ones that are coming; larger messages are not taken"),
+        "Buffer in bytes for out-of-order and partly received messages; larger messages are not accepted"),
     key("publish_window_bytes", Size(|c| &mut c.mesh.publish_window_bytes), "max_message to half of retention_bytes",
-        "Bytes of own messages that a neighbor has not acknowledged, and half of what any other member may lack; beyond, publishing waits"),
+        "Bytes of published messages that a neighbor may leave unacknowledged before publishing blocks; other members may lag by twice as much"),
     key("held_alone_bytes", Size(|c| &mut c.mesh.held_alone_bytes), "max_message to half of retention_bytes",
-        "Bytes of own messages that wait for a first neighbor; beyond, publishing fails"),
+        "Bytes of published messages buffered until there is a neighbor; publishing fails when full"),
     key("subscription_bytes", Size(|c| &mut c.subscription_bytes), "at least 1",
-        "Bytes of messages that wait to be read; beyond, the oldest are dropped and counted (`lagged`)"),
+        "Bytes of unread messages per subscription; when full, the oldest are dropped and reported as `lagged`"),
     key("subscription_items", Size(|c| &mut c.subscription_items), "at least 1",
-        "The same in messages"),
+        "The same limit as a number of messages"),
     key("trees", Switch(|c| &mut c.mesh.trees), "true or false",
-        "Whether this node's messages go along trees, or over every link: faster when it rarely speaks, for some seven times the bytes"),
+        "Send this node's messages along broadcast trees; false floods every link, which is faster for an infrequent publisher but uses about seven times the bandwidth"),
     key("referrals", Switch(|c| &mut c.mesh.referrals), "true or false",
-        "Whether this node looks for neighbors among those that members tell it of; without, its resolvers give the mesh its shape"),
+        "Use referrals from other members to find neighbors; if false, the resolvers determine the topology"),
     key("full_mesh_members_max", Size(|c| &mut c.mesh.full_mesh_members_max), "1 to 65",
-        "Members up to which everyone links to everyone"),
+        "Largest mesh in which every member links to every other"),
     key("members_max", Size(|c| &mut c.mesh.members_max), "2 to 1048576",
-        "Members this node keeps records of; of a larger mesh it keeps a sample; the same at all members"),
+        "Size of the member table, which holds a sample in a larger mesh; use the same value on all members"),
     key("dialable_high", Size(|c| &mut c.mesh.dialable_high), "max-neighbors to 64",
-        "What max-neighbors is for a node that others can dial, in meshes of ten and more"),
+        "Replaces max-neighbors on a reachable node in a mesh of ten or more members"),
     key("streams_max", Size(|c| &mut c.mesh.streams_max), "16 to 1048576",
-        "Streams (a channel of an author) whose positions are kept; when full, new ones are refused; one author may use half of them in one join; the same at all members"),
+        "Maximum number of tracked streams (one publisher in one channel); more are refused, and one publisher may use half of them per join; use the same value on all members"),
     key("channels_per_origin_max", Size(|c| &mut c.mesh.channels_per_origin_max), "0 to 1048576",
-        "Channels of one author with messages under way; idle ones do not count; 0 is half of streams_max, at most 16384"),
+        "Maximum channels per publisher with messages in flight; 0 means half of streams_max, at most 16384"),
     key("passive_max", Size(|c| &mut c.mesh.passive_max), "8 to 4096",
-        "Nodes remembered that members told of and that might become neighbors"),
+        "Size of the passive view: candidate neighbors learned from other members"),
     key("candidates_max", Size(|c| &mut c.mesh.candidates_max), "8 to 65536",
-        "The same of nodes that resolvers named"),
+        "Maximum number of candidate neighbors learned from resolvers"),
     key("min_rate", Size(|c| &mut c.mesh.min_rate), "0 to 1073741824",
-        "Bytes of messages a second that a member has to take if publishers are to wait for it; 0: whoever makes any progress is waited for"),
+        "Bytes per second that a member must consume for publishers to wait for it; with 0, any progress is enough"),
     key("slow_after", Time(|c| &mut c.mesh.slow_after), "100ms to 24h",
-        "A neighbor without progress for so long holds up no publisher any more"),
+        "How long a stalled neighbor may block publishers"),
     key("connect_timeout", Time(|c| &mut c.mesh.connect_timeout), "100ms to 24h",
-        "How long a node may take to become a neighbor once it is admitted"),
+        "Time limit for an admitted node to become a neighbor"),
     key("resolve_interval", Time(|c| &mut c.mesh.resolve_interval), "100ms to 24h",
-        "How often resolvers are asked again while there are neighbors enough"),
+        "Interval between resolver lookups while this node has enough neighbors"),
     key("audit_interval", Time(|c| &mut c.mesh.audit_interval), "100ms to 24h",
-        "How often a random member without a link is checked"),
+        "Interval between liveness checks of a random member that is not a neighbor"),
     key("repair_limit", Time(|c| &mut c.mesh.repair_limit), "100ms to 24h",
-        "What nobody could serve for so long is reported as a gap"),
-    key("leave_timeout", Time(|c| &mut c.mesh.leave_timeout), "0s to 24h; leaving takes at most 2s whatever it says",
-        "How long leaving waits until somebody has the last messages"),
+        "How long to try to recover missing messages before reporting a gap"),
+    key("leave_timeout", Time(|c| &mut c.mesh.leave_timeout), "0s to 24h; leaving never takes more than 2s",
+        "How long a leaving node waits for its last messages to be acknowledged"),
 ];
 
 impl Key {
@@ -104,7 +104,7 @@ impl Key {
             Size(_) => parse_size(text).and_then(|size| {
                 usize::try_from(size)
                     .map(Value::Size)
-                    .map_err(|_| format!("{size} is too much for this machine"))
+                    .map_err(|_| format!("{size} is too large for this platform"))
             }),
             Switch(_) => {
                 parse_truth(text).map(Value::Switch).ok_or_else(|| "expected true or false".to_owned())
@@ -156,7 +156,7 @@ impl FromStr for Tuned {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, value) = text.split_once('=').ok_or("write KEY=VALUE, as max_message=65536")?;
+        let (name, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as max_message=65536")?;
         let name = name.trim().replace('-', "_");
         let key = KEYS.iter().find(|key| key.name == name).ok_or_else(|| unknown_key(&name))?;
         let value = key.parse(value).map_err(|why| format!("{name} is {:?}: {why}", value.trim()))?;
@@ -251,7 +251,7 @@ mod tests {
             assert!(error.contains(part), "{text}: {error}");
         };
         check("max_mesage=1", "did you mean max_message");
-        check("max_message", "write KEY=VALUE");
+        check("max_message", "expected KEY=VALUE");
         check("max_message=lots", "max_message is \"lots\": expected a size");
         check("trees=perhaps", "expected true or false");
         check("slow_after=soon", "expected a time");

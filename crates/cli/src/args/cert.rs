@@ -20,19 +20,19 @@ Example:
   peerchannel cert revoke plant-ca ann
 
 Private keys are readable by their owner only, and nothing is overwritten without --force.
-Certificates of any other authority do as well.")]
+Certificates from any other CA also work.")]
 pub(crate) enum CertCommand {
-    /// Make an authority in a folder: ca.pem, ca.key, crl.pem
+    /// Create a certificate authority (CA) in a folder: ca.pem, ca.key, crl.pem
     Ca(CaArgs),
     /// Issue a certificate and its private key: DIR/NAME.pem, DIR/NAME.key
     Issue(IssueArgs),
-    /// Revoke all certificates of a name, in DIR/crl.pem
+    /// Revoke all certificates issued to a name, and update DIR/crl.pem
     Revoke(RevokeArgs),
-    /// Print what is in a file with certificates or revocation lists
+    /// Print the certificates or revocation lists in a file
     Show {
         /// The file, in PEM, DER or PKCS#12
         file: PathBuf,
-        /// The passphrase of a PKCS#12 file is the first line of this file
+        /// Read the passphrase of a PKCS#12 file from the first line of this file
         #[arg(long, value_name = "FILE")]
         key_password_file: Option<PathBuf>,
     },
@@ -41,15 +41,15 @@ pub(crate) enum CertCommand {
 /// `cert ca`.
 #[derive(Debug, Args)]
 pub(crate) struct CaArgs {
-    /// The folder, made if it is missing
+    /// The CA's folder; created if missing
     pub(crate) dir: PathBuf,
-    /// What the authority is called
+    /// The CA's name
     #[arg(long, value_name = "NAME", default_value = "peerchannel authority")]
     pub(crate) name: String,
-    /// For how many days it is valid
+    /// Validity period in days
     #[arg(long, value_name = "N", default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
     pub(crate) days: u32,
-    /// Replace the authority that is there: its certificates are worth nothing any more
+    /// Replace an existing CA; the new one does not validate the old one's certificates
     #[arg(long)]
     pub(crate) force: bool,
 }
@@ -57,23 +57,23 @@ pub(crate) struct CaArgs {
 /// `cert issue`.
 #[derive(Debug, Args)]
 pub(crate) struct IssueArgs {
-    /// The authority's folder
+    /// The CA's folder
     pub(crate) dir: PathBuf,
-    /// The member's name, as all others will see it
+    /// The member's name, as other members see it
     pub(crate) name: String,
-    /// A host name that the certificate is for too (repeatable); meshes do not need any
+    /// Add a DNS name to the certificate (repeatable); meshes do not need one
     #[arg(long, value_name = "HOST")]
     pub(crate) dns: Vec<String>,
-    /// The first day it is valid, as 2027-01-31 (UTC); default: now
+    /// First day of validity in UTC, such as 2027-01-31; default: now
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub(crate) starts: Option<SystemTime>,
-    /// For how many days it is valid
+    /// Validity period in days
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
     pub(crate) days: u32,
-    /// The passphrase of an encrypted ca.key is the first line of this file
+    /// Read the passphrase of an encrypted ca.key from the first line of this file
     #[arg(long, value_name = "FILE")]
     pub(crate) key_password_file: Option<PathBuf>,
-    /// Replace the certificate and the key of that name that are there
+    /// Overwrite an existing certificate and key of that name
     #[arg(long)]
     pub(crate) force: bool,
 }
@@ -81,11 +81,11 @@ pub(crate) struct IssueArgs {
 /// `cert revoke`.
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
-    /// The authority's folder
+    /// The CA's folder
     pub(crate) dir: PathBuf,
     /// The name that was given to `cert issue`
     pub(crate) name: String,
-    /// The passphrase of an encrypted ca.key is the first line of this file
+    /// Read the passphrase of an encrypted ca.key from the first line of this file
     #[arg(long, value_name = "FILE")]
     pub(crate) key_password_file: Option<PathBuf>,
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Longest time that is accepted: a week. Beyond, somebody mistook the unit.
 const SECONDS_MAX: f64 = 7.0 * 24.0 * 3600.0;
 
-const EXPECTED: &str = "expected a time as 500ms, 30s, 5m or 1h; a number alone is seconds";
+const EXPECTED: &str = "expected a time such as 500ms, 30s, 5m or 1h; a bare number means seconds";
 
 /// Parses a time; the error says what is expected.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
@@ -37,9 +37,9 @@ pub(crate) fn duration_value(time: Duration) -> String {
     }
 }
 
-/// Parses a day as 2027-01-31: its beginning in UTC.
+/// Parses a date such as 2027-01-31: its beginning in UTC.
 pub(super) fn parse_date(text: &str) -> Result<SystemTime, String> {
-    let expected = || "expected a day as 2027-01-31".to_owned();
+    let expected = || "expected a date such as 2027-01-31".to_owned();
     let mut parts = text.trim().splitn(3, '-');
     let mut part = || parts.next().ok_or_else(expected);
     let (year, month, day) = (part()?, part()?, part()?);
@@ -51,7 +51,7 @@ pub(super) fn parse_date(text: &str) -> Result<SystemTime, String> {
     );
     // What the system cannot say as a time is no day of a certificate either.
     let seconds = date.map_err(|_| expected())?.midnight().assume_utc().unix_timestamp();
-    let since = u64::try_from(seconds).map_err(|_| "expected a day after 1970".to_owned())?;
+    let since = u64::try_from(seconds).map_err(|_| "expected a date after 1970".to_owned())?;
     UNIX_EPOCH.checked_add(Duration::from_secs(since)).ok_or_else(expected)
 }
 
@@ -67,10 +67,10 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
         "kib" => 1 << 10,
         "mib" => 1 << 20,
         "gib" => 1 << 30,
-        _ => return Err("expected a size as 500MB or 2GB".into()),
+        _ => return Err("expected a size such as 500MB or 2GB".into()),
     };
     let size = number.parse().ok().and_then(|number: u64| number.checked_mul(scale));
-    size.ok_or_else(|| "expected a size as 500MB or 2GB".into())
+    size.ok_or_else(|| "expected a size such as 500MB or 2GB".into())
 }
 
 /// Parses a switch as variables and files have it.

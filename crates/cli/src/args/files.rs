@@ -12,30 +12,31 @@ use crate::failure::Failure;
 /// `send-file`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Members that run `receive-files` fetch from this node and from each other. Ends when --count members
-have everything and nobody is still fetching. Members whose --max-size is smaller do not answer.
+Members that run `receive-files` fetch from this node and from each other. Exits when --count members
+have everything and no download is in progress. Members whose --max-size is smaller do not answer.
 
 Modification times and the executable bit are kept. A symbolic link named as FILE is followed. Inside a
 folder, symbolic links and special files are skipped with a warning.
 
+Examples:
   peerchannel send-file kitchen film.mp4 --password-file kitchen.pass
   peerchannel send-file --ticket-file kitchen.ticket photos/ notes.txt
   peerchannel send-file ops release.tar --count 20 --timeout 10m --password-env OPS_PASSWORD")]
 #[command(override_usage = "peerchannel send-file [OPTIONS] [MESH] <FILE>...")]
 pub(crate) struct SendFileArgs {
-    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    /// Mesh name or ticket; optional with --ticket-file
     #[arg(value_name = "MESH", required_unless_present = "ticket_file")]
     first: Option<OsString>,
-    /// The files and folders
+    /// The files and folders to send
     #[arg(value_name = "FILE", required_unless_present = "ticket_file")]
     rest: Vec<PathBuf>,
-    /// Only to this member: its name, or its node id
+    /// Send only to this member, by name or node id
     #[arg(long, value_name = "MEMBER", conflicts_with = "count")]
     pub(crate) to: Option<String>,
-    /// Wait until so many members have everything
+    /// Wait until N members have everything
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: u64,
-    /// Give up after this time (1)
+    /// Exit with status 1 if not done within this time
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
     /// The channel where files are offered
@@ -55,7 +56,7 @@ impl SendFileArgs {
     ) -> Result<(Option<String>, Vec<PathBuf>), Failure> {
         let first = self.first.as_ref().ok_or_else(|| Failure::usage("name the file to send"))?;
         let mesh = match (first.to_str(), &self.options.ticket_file) {
-            (None, None) => return Err(Failure::usage("the mesh's name is not valid UTF-8")),
+            (None, None) => return Err(Failure::usage("the mesh name is not valid UTF-8")),
             (Some(mesh), None) => Some(mesh),
             (Some(mesh), Some(_)) if !self.rest.is_empty() => is_mesh(mesh)?.then_some(mesh),
             _ => None,
@@ -69,25 +70,26 @@ impl SendFileArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Prints the path of each file or folder when it is complete and verified. Resumes interrupted downloads
-and passes on what it has. Nothing is overwritten or merged: a name that is taken gets a number. A folder
+and serves its pieces to others. Nothing is overwritten or merged: a name in use gets a number. A folder
 briefly needs twice its size on disk. Without --count, it exits 1 if a download failed or is incomplete.
 
+Examples:
   peerchannel receive-files kitchen --dir downloads --password-file kitchen.pass
   peerchannel receive-files ops --dir . --count 1 --timeout 10m --password-env OPS_PASSWORD")]
 pub(crate) struct ReceiveFilesArgs {
-    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    /// Mesh name or ticket; optional with --ticket-file
     #[arg(required_unless_present = "ticket_file")]
     pub(crate) mesh: Option<String>,
-    /// The folder to put them into; created if it is missing
+    /// The destination folder; created if missing
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// Stop after N files or folders; interrupted before, it fails (1)
+    /// Exit after N files or folders; exit 1 if interrupted before
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,
-    /// Stop after this time: with --count unreached that is a failure (1)
+    /// Exit after this time; with status 1 if --count was not reached
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
-    /// Take no larger file, and no larger folder in total: 500MB, 2GB
+    /// Decline files and folders larger than this, such as 500MB or 2GB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) max_size: Option<u64>,
     /// The channel where files are offered

@@ -13,7 +13,7 @@ const GENERAL: &str = "General options";
 /// Options of every command.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Global {
-    /// Options from a TOML file; `peerchannel config default` prints one that explains itself
+    /// Read options from a TOML file; `peerchannel config default` prints a commented template
     #[arg(long, value_name = "FILE", global = true, help_heading = GENERAL)]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
@@ -24,11 +24,11 @@ pub(crate) struct Global {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct General {
-    /// What to log to stderr: error, warn (default), info, debug, trace, or per module as in
+    /// Log filter for stderr: error, warn (default), info, debug, trace, or per module, such as
     /// warn,peerchannel_mesh=debug
     #[arg(long, value_name = "FILTER", global = true, help_heading = GENERAL)]
     pub(crate) log: Option<String>,
-    /// Serve the numbers to Prometheus, at http://ADDR:PORT/metrics; without ADDR to this machine only
+    /// Serve Prometheus metrics at http://ADDR:PORT/metrics; ADDR defaults to 127.0.0.1
     #[arg(long, value_name = "[ADDR:]PORT", global = true, help_heading = GENERAL, value_parser = parse_place)]
     pub(crate) metrics: Option<SocketAddr>,
 }
@@ -36,7 +36,8 @@ pub(crate) struct General {
 /// A port of this machine, or an address with one.
 fn parse_place(text: &str) -> Result<SocketAddr, String> {
     let port = text.trim().parse().map(|port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    port.or_else(|_| parse_address(text)).map_err(|_| "write PORT or ADDRESS:PORT, as 9464".to_owned())
+    port.or_else(|_| parse_address(text))
+        .map_err(|_| "expected PORT or ADDRESS:PORT, such as 9464".to_owned())
 }
 
 impl General {

@@ -82,7 +82,7 @@ pub(crate) fn unknown_key(key: &str) -> String {
     let likeness = |name: &str| strsim::normalized_damerau_levenshtein(&plain(key), &plain(name));
     let nearest = names.chain(numbers).max_by(|(a, _), (b, _)| likeness(a).total_cmp(&likeness(b)));
     let meant = nearest.map(|(_, text)| text).unwrap_or_default();
-    format!("{key:?} is no key: did you mean {meant}? `peerchannel config default` explains all")
+    format!("unknown key {key:?}: did you mean {meant}? `peerchannel config default` lists all keys")
 }
 
 fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Layer, Failure> {
@@ -161,7 +161,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     } else if line.contains('\u{a0}') {
         format!("{error}replace the no-break spaces in this line with ordinary ones")
     } else if line.contains('\\') {
-        format!("{error}write a Windows path in single quotes, as 'C:\\Users\\ann'")
+        format!("{error}write a Windows path in single quotes, as in 'C:\\Users\\ann'")
     } else {
         error.to_string()
     }
@@ -182,7 +182,7 @@ fn scalar(key: &str, value: &Value) -> Result<OsString, String> {
     match value {
         Value::String(text) => Ok(text.into()),
         Value::Integer(number) => Ok(number.to_string().into()),
-        _ => Err(format!("{key} must be a text or a number, found {}", value.type_str())),
+        _ => Err(format!("{key} must be a string or an integer, found {}", value.type_str())),
     }
 }
 
@@ -267,21 +267,21 @@ mod tests {
     #[test]
     fn a_bad_file_says_which_key_and_which_was_meant() {
         for (text, part) in [
-            ("nmae = \"x\"", "\"nmae\" is no key: did you mean name?"),
+            ("nmae = \"x\"", "unknown key \"nmae\": did you mean name?"),
             ("passwordfile = \"x\"", "did you mean password-file?"),
-            ("password = \"x\"", "passwords are not taken"),
+            ("password = \"x\"", "passwords are not accepted"),
             ("resolvers = [\"lan\"]", "did you mean resolver?"),
             ("max_message = 1", "did you mean max_message in the table [tuning]?"),
             ("[tunning]", "did you mean tuning?"),
             (
                 "[tuning]\nmax_mesage = 1",
-                "table [tuning]: \"max_mesage\" is no key: did you mean max_message",
+                "table [tuning]: unknown key \"max_mesage\": did you mean max_message",
             ),
             ("[tuning]\nslow_after = \"soon\"", "slow_after is \"soon\": expected a time"),
             ("[tuning]\ntrees = 7", "expected true or false"),
             ("listen = \"x\"", "listen: invalid value 'x'"),
             ("echo = 1", "echo must be true or false"),
-            ("name = 1.5", "name must be a text or a number, found float"),
+            ("name = 1.5", "name must be a string or an integer, found float"),
             ("name = ", "line 1"),
             ("name =\u{a0}'ann'", "no-break spaces"),
             ("name = \u{201c}ann\u{201d}", "typographic quotes"),

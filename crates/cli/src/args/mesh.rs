@@ -25,113 +25,112 @@ const CREDENTIAL: &str = "Credential (a password, certificates, both, or --open)
 #[group(id = "mesh-options")]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct MeshOptions {
-    /// The name this node shows to others
+    /// Display name of this node
     #[arg(long, value_name = "NAME", help_heading = MESH)]
     pub(crate) name: Option<String>,
-    /// Where to listen; default: any port of all interfaces
+    /// UDP address to listen on; default: a random port on all interfaces
     #[arg(long, value_name = "ADDR:PORT", help_heading = MESH, value_parser = parse_address)]
     pub(crate) listen: Option<SocketAddr>,
-    /// An address others can dial, instead of those of the interfaces (repeatable)
+    /// Address to advertise instead of the interface addresses (repeatable)
     #[arg(long, value_name = "ADDR:PORT", help_heading = MESH, value_parser = parse_address)]
     pub(crate) advertise: Vec<SocketAddr>,
-    /// Where to look for the mesh (repeatable): lan (default), static:ADDR[,ADDR...],
-    /// ticket:TICKET, dns:NAME[:PORT][@SERVER], dht (the BitTorrent DHT), service:[NODEKEY@|NAME@]ADDR[,...],
-    /// none (nobody is looked for, and others have to know this node's address)
+    /// How to discover the mesh (repeatable): lan (default), static:ADDR[,ADDR...], ticket:TICKET,
+    /// dns:NAME[:PORT][@SERVER], dht (the BitTorrent DHT), service:[NODEKEY@|NAME@]ADDR[,...], none (no
+    /// discovery: other nodes must dial this one)
     #[arg(long, value_name = "URI", help_heading = MESH)]
     pub(crate) resolver: Vec<String>,
-    /// Ask the router to forward this node's port (PCP, NAT-PMP or UPnP)
+    /// Request a port mapping from the NAT gateway (PCP, NAT-PMP or UPnP)
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) port_mapping: Option<bool>,
-    /// Do not relay for members behind NATs, as a node that can be dialed does by default
+    /// Do not relay for members behind NATs; reachable nodes do by default
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) no_relay: Option<bool>,
-    /// How to adapt the sending rate: loss-tolerant (default), cubic or bbr
+    /// Congestion control algorithm: loss-tolerant (default), cubic or bbr
     #[arg(long, value_name = "ALGORITHM", help_heading = MESH, hide_possible_values = true)]
     pub(crate) congestion_control: Option<Congestion>,
-    /// A ticket: where the mesh is and, if it was made to admit, all that is needed to join
+    /// Read a ticket from this file: it locates the mesh, and an admitting ticket replaces the password
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL)]
     pub(crate) ticket_file: Option<PathBuf>,
     /// A password here would be seen by everybody on the machine: refused, and not repeated.
     #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "", value_parser = Quiet(refuse_password))]
     #[serde(skip)]
     pub(crate) password: Option<String>,
-    /// The mesh's password is the content of this file
+    /// Read the mesh password from this file
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, group = "credential")]
     pub(crate) password_file: Option<PathBuf>,
-    /// When that file changes, this node proves its new content, and accepts the password of before
-    /// for so long beside it; default: 1h
+    /// How long the previous password is still accepted after the password file changes; default: 1h
     #[arg(long, value_name = "TIME", help_heading = CREDENTIAL, value_parser = super::parse_duration)]
     #[serde(serialize_with = "overlap_text")]
     pub(crate) password_overlap: Option<Duration>,
-    /// The mesh's password is in this environment variable
+    /// Read the mesh password from this environment variable
     #[arg(long, value_name = "VAR", help_heading = CREDENTIAL, group = "credential")]
     pub(crate) password_env: Option<String>,
-    /// Ask for the mesh's password
+    /// Prompt for the mesh password
     #[arg(long, help_heading = CREDENTIAL, group = "credential")]
     pub(crate) ask_password: bool,
-    /// A mesh without a password: anyone who knows its name is a member
+    /// Use no credential: anyone who knows the mesh name can join
     #[arg(long, help_heading = CREDENTIAL, group = "credential")]
     pub(crate) open: bool,
     /// Accept a password that is easy to guess
     #[arg(long, help_heading = CREDENTIAL, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) allow_weak_password: Option<bool>,
-    /// The node's key, created if missing; default: a new identity each time
+    /// Private key file of this node, created if missing; default: a new identity for each run
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = MESH)]
     pub(crate) identity: Option<PathBuf>,
-    /// Where a node with --identity keeps its epochs, known peers and lock; default: beside the identity
+    /// Folder for the epochs, known peers and lock of a node with --identity; default: beside the identity
     #[arg(long, value_name = "DIR", value_parser = path(), help_heading = MESH)]
     pub(crate) state_dir: Option<PathBuf>,
-    /// Use the mesh name as written, as release 0.1.0 does: not in Unicode NFC, and with any net.p2p://
+    /// Use the mesh name verbatim, as release 0.1.0 does: no Unicode normalization, and net.p2p:// is kept
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) literal_name: Option<bool>,
-    /// Keep messages on disk in this folder: an archive for a member that stays, an outbox for `publish`
+    /// Store messages in this folder: an archive for a long-running member, an outbox for `publish`
     #[arg(long, value_name = "DIR", value_parser = path(), help_heading = MESH)]
     pub(crate) store: Option<PathBuf>,
-    /// With --store: archive only these channels (repeatable; the first match applies), as
+    /// With --store: archive only these channels (repeatable; the first match applies), such as
     /// 'sensors/#,bytes=1GB,age=30d'; default: all channels, 10 GiB
     #[arg(long, value_name = "PATTERN[,bytes=SIZE][,age=TIME]", help_heading = MESH)]
     pub(crate) keep: Vec<Keep>,
-    /// Do not sign and check who published a message (all members must agree)
+    /// Do not sign messages or verify their publisher (all members must agree)
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) no_origin_auth: Option<bool>,
-    /// Repair starts below this many links
+    /// Look for more neighbors immediately below this number
     #[arg(long, value_name = "N", help_heading = MESH)]
     pub(crate) min_neighbors: Option<usize>,
-    /// How many links to have
+    /// Target number of neighbors
     #[arg(long, value_name = "N", help_heading = MESH)]
     pub(crate) ideal_neighbors: Option<usize>,
-    /// Strangers are refused above this many links
+    /// Refuse new neighbors above this number
     #[arg(long, value_name = "N", help_heading = MESH)]
     pub(crate) max_neighbors: Option<usize>,
     /// A set of defaults: default, or peer-channel (2/3/7 links, 64 KiB messages, echo)
     #[arg(long, value_name = "PRESET", help_heading = MESH, value_parser = parse_preset)]
     pub(crate) preset: Option<Preset>,
-    /// Deliver own messages back to this node
+    /// Also deliver this node's messages to its own subscriptions
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) echo: Option<bool>,
-    /// Protocol features to offer: all (default), none (as the first release), or a list of
-    /// neighborhood, membership, trees, history, receipts, byte-streams, large-messages, interest,
-    /// grants, introductions, custody, stripes, epoch-recovery; for rolling a release out or back node by node
+    /// Protocol features to offer, for rolling upgrades and rollbacks: all (default), none (as the first
+    /// release), or a list of neighborhood, membership, trees, history, receipts, byte-streams,
+    /// large-messages, interest, grants, introductions, custody, stripes, epoch-recovery
     #[arg(long, value_name = "LIST", help_heading = MESH, value_parser = parse_features)]
     #[serde(serialize_with = "features_text")]
     pub(crate) features: Option<Features>,
-    /// Certificates of the mesh's authorities: everybody shows one of theirs (`peerchannel cert`)
+    /// Trusted CA certificates; every member needs a certificate from one of them (see `peerchannel cert`)
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) ca: Option<PathBuf>,
-    /// This member's certificate; its name is the one that others see
+    /// Certificate of this member; the name in it is the member's name
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) cert: Option<PathBuf>,
-    /// The private key of --cert, unless that file holds it
+    /// Private key for --cert, unless that file contains it
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) key: Option<PathBuf>,
-    /// The passphrase of an encrypted --key, or of a PKCS#12 --cert, is the content of this file
+    /// Read the passphrase of an encrypted --key or a PKCS#12 --cert from this file
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) key_password_file: Option<PathBuf>,
-    /// Revocation lists of the authorities (repeatable); looked at every 2 s, as are the other three
+    /// Certificate revocation list (repeatable); checked for changes every 2 s, like --ca, --cert and --key
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) crl: Vec<PathBuf>,
-    /// A number of the library's configuration (repeatable), as max_message=65536; `peerchannel
-    /// config default` explains them
+    /// Set an advanced parameter (repeatable), such as max_message=65536; `peerchannel config default` lists
+    /// them
     #[arg(long, value_name = "KEY=VALUE", help_heading = MESH)]
     #[serde(skip)] // A table of its own.
     pub(crate) tuning: Vec<Tuned>,
@@ -207,7 +206,7 @@ fn parse_features(text: &str) -> Result<Features, String> {
         let known = FEATURES.iter().find(|(known, _)| *known == name.trim());
         let (_, feature) = known.ok_or_else(|| {
             let all = FEATURES.map(|(name, _)| name).join(",");
-            format!("{:?} is no feature: use all, none, or {all}", name.trim())
+            format!("{:?} is not a feature: use all, none, or {all}", name.trim())
         })?;
         Ok(features | *feature)
     })
@@ -231,7 +230,7 @@ fn overlap_text<S: Serializer>(overlap: &Option<Duration>, to: S) -> Result<S::O
 
 /// An address to listen at or to be dialed at.
 pub(super) fn parse_address(text: &str) -> Result<SocketAddr, String> {
-    text.trim().parse().map_err(|_| "write ADDRESS:PORT, as 0.0.0.0:4555 or [::]:0".to_owned())
+    text.trim().parse().map_err(|_| "expected ADDRESS:PORT, such as 0.0.0.0:4555 or [::]:0".to_owned())
 }
 
 /// Checks a value whose error does not repeat it: it is a secret, or very long.
@@ -251,7 +250,7 @@ impl TypedValueParser for Quiet {
 
 fn refuse_password(_: &str) -> Result<(), &'static str> {
     Err(
-        "passwords are not taken on the command line: use --ask-password, --password-file or --password-env\n",
+        "passwords are not accepted on the command line: use --ask-password, --password-file or --password-env\n",
     )
 }
 
@@ -392,7 +391,7 @@ mod tests {
         let listed = "trees, membership, neighborhood,byte-streams,history,receipts,large-messages,interest,\
                       grants,introductions,custody,stripes,epoch-recovery";
         assert_eq!(parse_features(listed), Ok(Features::SUPPORTED));
-        assert!(parse_features("flight").unwrap_err().contains("\"flight\" is no feature"));
+        assert!(parse_features("flight").unwrap_err().contains("\"flight\" is not a feature"));
     }
 
     #[test]

@@ -21,7 +21,7 @@ Examples:
   peerchannel archive plant --store /var/lib/plant --password-file plant.pass
   peerchannel archive plant --store data --keep 'sensors/#,age=30d' --keep 'orders,bytes=50GB' --open")]
 pub(crate) struct ArchiveArgs {
-    /// The mesh's name, or a ticket; may be left out with --ticket-file
+    /// Mesh name or ticket; optional with --ticket-file
     #[arg(required_unless_present = "ticket_file")]
     pub(crate) mesh: Option<String>,
     #[command(flatten)]
@@ -48,7 +48,7 @@ impl FromStr for Keep {
             limits = match key.trim() {
                 "bytes" => limits.bytes(parse_size(value)?),
                 "age" => limits.age(parse_age(value)?),
-                other => return Err(format!("{other:?} is no limit: use bytes=SIZE or age=TIME")),
+                other => return Err(format!("{other:?} is not a limit: use bytes=SIZE or age=TIME")),
             };
             rest = before;
         }
@@ -79,7 +79,7 @@ fn parse_age(text: &str) -> Result<Duration, String> {
     };
     let long = [('h', 1), ('d', 24), ('w', 7 * 24)].into_iter().find_map(hours).map(Duration::from_hours);
     long.or_else(|| parse_duration(text).ok())
-        .ok_or_else(|| "expected an age as 90s, 12h, 30d or 8w".to_owned())
+        .ok_or_else(|| "expected an age such as 90s, 12h, 30d or 8w".to_owned())
 }
 
 #[cfg(test)]

@@ -109,7 +109,7 @@ fn a_password_is_not_taken_on_the_command_line_and_not_repeated() {
         ran.expect(status, &["--password-env"]);
         assert!(!ran.stderr.contains("hunter2"), "{ran:?}");
     }
-    run(peerchannel(["members", "m", "--password"]), "", AT_ONCE).expect(2, &["passwords are not taken"]);
+    run(peerchannel(["members", "m", "--password"]), "", AT_ONCE).expect(2, &["passwords are not accepted"]);
 }
 
 #[cfg(unix)]
@@ -167,7 +167,11 @@ fn addresses_are_checked() {
     );
     check(&["m", "--open", "--listen", "localhost"], 2, &["localhost", "--listen"]);
     for bad in ["4555", "0.0.0.0", ":4555"] {
-        check(&["m", "--open", "--listen", bad], 2, &["--listen", "ADDRESS:PORT, as 0.0.0.0:4555 or [::]:0"]);
+        check(
+            &["m", "--open", "--listen", bad],
+            2,
+            &["--listen", "ADDRESS:PORT, such as 0.0.0.0:4555 or [::]:0"],
+        );
     }
     check(&["m", "--open", "--advertise", "0.0.0.0:0"], 1, &["0.0.0.0:0", "advertised"]);
     check(&["m", "--open", "--min-neighbors", "9"], 2, &["--min-neighbors 9"]);
