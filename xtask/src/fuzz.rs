@@ -40,7 +40,7 @@ fn options<'a>(args: &[&'a str]) -> Result<Options<'a>, String> {
             "--keep" => options.keep = true,
             "--seconds" => {
                 let seconds = args.next().and_then(|text| text.parse().ok()).filter(|seconds| *seconds > 0);
-                options.seconds = seconds.ok_or("fuzz: --seconds wants a number from 1 up")?;
+                options.seconds = seconds.ok_or("fuzz: --seconds needs a number of 1 or more")?;
             }
             unknown if unknown.starts_with('-') => {
                 return Err(format!(
@@ -67,7 +67,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     let all = targets(&inputs)?;
     if let Some(unknown) = options.targets.iter().find(|name| !all.iter().any(|(known, _)| known == *name)) {
         let names: Vec<&str> = all.iter().map(|(name, _)| name.as_str()).collect();
-        return Err(format!("fuzz: {unknown} is no target, these are: {}", names.join(", ")));
+        return Err(format!("fuzz: unknown target {unknown}, expected one of: {}", names.join(", ")));
     }
     let engine = build(&place)?;
     let mut failed = Vec::new();
@@ -97,8 +97,8 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "fuzz: {} failed. The inputs are in {}; `cargo run -p peerchannel-fuzz -- run TARGET FILE` shows why. \
-         Turn each into a test before you mend it.",
+        "fuzz: {} failed. The inputs are in {}; `cargo run -p peerchannel-fuzz -- run TARGET FILE` shows \
+         why. Turn each into a test before you fix it.",
         failed.join(", "),
         place.join("findings").display()
     ))

@@ -70,7 +70,8 @@ fn faults(service: &Service) -> Vec<String> {
     let mut faults = Vec::new();
     if name.len() > CHANNEL_NAME_MAX {
         faults.push(format!(
-            "{name}: the name has {} bytes, a channel's may have {CHANNEL_NAME_MAX}: choose a shorter one",
+            "{name}: the name has {} bytes, the limit for a channel is {CHANNEL_NAME_MAX}: choose a shorter \
+             one",
             name.len()
         ));
     }
@@ -81,14 +82,14 @@ fn faults(service: &Service) -> Vec<String> {
         let full = format!("{name}.{}", method.proto_name);
         if method.client_streaming || method.server_streaming {
             faults.push(format!(
-                "{full}: a method cannot have a stream of messages; let it return google.protobuf.Empty and \
-                 call it for each, or use `Channel::open_stream`"
+                "{full}: streaming methods are not supported; return google.protobuf.Empty and call it for \
+                 each message, or use `Channel::open_stream`"
             ));
         }
         let endings: &[&str] = if tells(method) { &[""] } else { &["", "_any", "_all"] };
         for function in endings.iter().map(|ending| format!("{}{ending}", method.name)) {
             if !taken.insert(function.clone()) {
-                faults.push(format!("{full}: there is a function `{function}` already: rename the method"));
+                faults.push(format!("{full}: a function `{function}` already exists: rename the method"));
             }
         }
     }
@@ -226,11 +227,11 @@ fn handler_method(method: &Method) -> String {
     let Method { name, input_type, output_type, comments, .. } = method;
     let parameter = if input_type == "()" { String::new() } else { format!(", message: {input_type}") };
     let (ours, output) = if tells(method) {
-        ("A member calls everybody. The next call waits until this one is handled.", "()".to_owned())
+        ("Handles a call to all members. The next call waits until this one is handled.", "()".to_owned())
     } else {
         let failure = "::peerchannel::service::Failure";
         (
-            "A member asks this one. Dropped when it does not wait any more.",
+            "Handles a request to this member. The future is dropped when the caller stops waiting.",
             format!("::core::result::Result<{output_type}, {failure}>"),
         )
     };

@@ -62,9 +62,9 @@ impl Credential {
         if options.has_credential() || certificate.is_none() {
             if !chosen && tickets(options).next().is_some() {
                 return Err(Failure::usage(format!(
-                    "this ticket says where {mesh:?} is, and admits nobody: what the mesh asks for is needed too, \
-                     --password-file FILE or --ask-password, --ca, --cert and --key, or --open; or, for one with a \
-                     password, a ticket made by `peerchannel invite MESH --admit --ask-password`"
+                    "this ticket locates {mesh:?} but grants no admission: add the mesh's credential \
+                     (--password-file FILE or --ask-password; --ca, --cert and --key; or --open), or, for a \
+                     password mesh, use a ticket from `peerchannel invite MESH --admit --ask-password`"
                 )));
             }
             let password = Secret(password(mesh, options, stop).await?);
@@ -115,7 +115,7 @@ async fn password(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<
         let password = std::env::var(name).map_err(|error| {
             let why = match error {
                 VarError::NotPresent => "is not set: give the name of a variable that holds the password",
-                VarError::NotUnicode(_) => "does not hold UTF-8",
+                VarError::NotUnicode(_) => "is not valid UTF-8",
             };
             Failure::runtime(format!("--password-env: {named} {why}"))
         })?;
@@ -128,8 +128,8 @@ async fn password(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<
         Ok(password) => not_empty(Zeroizing::new(password), &format!("the variable {VARIABLE}")),
         Err(_) => Err(Failure::usage(format!(
             "joining {mesh:?} needs a credential: --password-file FILE, --password-env VAR or \
-                 --ask-password; --ca, --cert and --key for one with certificates; a --ticket-file that admits; or --open for a mesh \
-                 that anyone may join who knows its name"
+             --ask-password; --ca, --cert and --key for a certificate mesh; an admitting --ticket-file; or \
+             --open for a mesh that anyone can join by name"
         ))),
     }
 }
@@ -138,7 +138,7 @@ async fn password(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<
 /// terminal is put right for it when the person does not want to go on.
 async fn ask(mesh: &str, stop: &mut Stop) -> Result<Zeroizing<String>, Failure> {
     let terminal = terminal::State::save();
-    let text = format!("Password of {mesh}: ");
+    let text = format!("Password for {mesh}: ");
     let typed = tokio::task::spawn_blocking(move || rpassword::prompt_password(text));
     let typed = tokio::select! {
         typed = typed => typed.unwrap_or_else(|error| Err(std::io::Error::other(error))),
@@ -151,7 +151,7 @@ async fn ask(mesh: &str, stop: &mut Stop) -> Result<Zeroizing<String>, Failure> 
         // Ctrl-C, read as a key.
         ErrorKind::Interrupted => Failure::Interrupted,
         _ => Failure::runtime(format!(
-            "cannot ask for a password here ({error}): use --password-file or --password-env"
+            "cannot prompt for a password ({error}): use --password-file or --password-env"
         )),
     })
 }
@@ -205,7 +205,7 @@ fn variable_text(name: &str) -> String {
 fn not_empty(password: Zeroizing<String>, place: &str) -> Result<Zeroizing<String>, Failure> {
     if password.is_empty() {
         return Err(Failure::runtime(format!(
-            "the password in {place} is empty: put one there, `peerchannel key passphrase` makes one"
+            "the password in {place} is empty: `peerchannel key passphrase` generates one"
         )));
     }
     Ok(password)
@@ -224,12 +224,10 @@ pub(crate) fn read(option: &str, path: &Path) -> Result<Zeroizing<String>, Failu
     let line = lines.next().or_else(|| text.as_str().lines().next()).unwrap_or_default();
     let line = line.strip_suffix('\r').unwrap_or(line);
     if line.is_empty() {
-        return Err(fault(
-            "it is empty: put the password there, `peerchannel key passphrase` makes one".into(),
-        ));
+        return Err(fault("it is empty: `peerchannel key passphrase` generates a password".into()));
     }
     if lines.next().is_some() {
-        return Err(fault("it has more than one line: it must hold the password alone".into()));
+        return Err(fault("it has more than one line: it must contain only the password".into()));
     }
     // To release 0.1.0 this mark is part of the password. The library accepts it with and without.
     let mark = if text.encoding() == TextEncoding::Utf8WithMark { "\u{feff}" } else { "" };

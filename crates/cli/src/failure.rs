@@ -76,7 +76,7 @@ impl From<JoinError> for Failure {
         let text = format!("{option}{}", with_causes(&error));
         match error {
             JoinError::Password(PasswordError::WeakPassword { .. }) => Self::runtime(format!(
-                "{text} (--allow-weak-password); `peerchannel key passphrase` makes a good one"
+                "{text} (--allow-weak-password); `peerchannel key passphrase` generates a strong one"
             )),
             JoinError::Start(StartError::Identity(error)) => {
                 Self::runtime(format!("--identity: {}", Self::from(error)))
@@ -112,7 +112,7 @@ impl From<IdentityError> for Failure {
             IdentityError::Malformed { path, line: 1, .. }
                 if path.extension().is_none_or(|extension| extension != "epochs") =>
             {
-                format!("{} is not an identity file: `peerchannel key new FILE` makes one", path.display())
+                format!("{} is not an identity file: `peerchannel key new FILE` creates one", path.display())
             }
             _ => with_causes(&error),
         })

@@ -14,7 +14,7 @@ pub(crate) const REFUSED_GRACE: Duration = Duration::from_secs(1);
 const INVITER_GRACE: Duration = Duration::from_secs(6);
 
 /// What it means that others do not accept the password.
-pub(crate) const WRONG_PASSWORD: &str = "your password is not the one of this mesh";
+pub(crate) const WRONG_PASSWORD: &str = "wrong password for this mesh";
 
 /// What to do about a refusal that no waiting mends, and how long another node may still see it
 /// otherwise.
@@ -23,22 +23,20 @@ fn advice(reason: &Refusal) -> Option<(Duration, String)> {
         Refusal::BadCredential => (REFUSED_GRACE, format!("{WRONG_PASSWORD}: ask a member for it")),
         Refusal::Certificate { reason, own: true } => {
             let text = match reason {
-                CertificateRefusal::NotYetValid => "or wait until it begins",
-                CertificateRefusal::Declined => "ask who runs it",
-                _ => {
-                    "ask who keeps the authority of this mesh for a new one (`peerchannel cert issue DIR NAME`)"
-                }
+                CertificateRefusal::NotYetValid => "or wait until it becomes valid",
+                CertificateRefusal::Declined => "ask the mesh's operator",
+                _ => "ask the operator of this mesh's CA for a new one (`peerchannel cert issue DIR NAME`)",
             };
             (REFUSED_GRACE, text.to_owned())
         }
         Refusal::Ticket(TicketRefusal::Elsewhere) => (
             INVITER_GRACE,
-            "that one does not answer: the ticket was used up, or its time is over; ask for a new one"
+            "that member does not answer: the ticket was used up or has expired; ask for a new one"
                 .to_owned(),
         ),
         Refusal::Ticket(_) => (
             REFUSED_GRACE,
-            "a member makes one by `peerchannel invite MESH --admit --ask-password`".to_owned(),
+            "a member can create one with `peerchannel invite MESH --admit --ask-password`".to_owned(),
         ),
         _ => return None,
     };
@@ -52,10 +50,10 @@ pub(crate) fn explained(event: &MeshEvent) -> String {
         (Some((_, advice)), _) => format!("{event}; {advice}"),
         // It may be a stranger.
         (None, Refusal::Certificate { reason: CertificateRefusal::UnknownIssuer, own: false }) => {
-            format!("{event}; if that is a member, --ca names another authority than its own")
+            format!("{event}; if that node is a member, check that --ca names the mesh's CA")
         }
         (None, Refusal::UnknownMesh) => {
-            format!("{event}; a mesh asks for a password, for certificates, for both, or for nothing")
+            format!("{event}; check whether the mesh uses a password, certificates, both, or --open")
         }
         _ => event.to_string(),
     }
@@ -126,7 +124,7 @@ mod tests {
     fn what_is_certain_sooner_is_told_and_who_was_let_in_is_not_kept_out() {
         let mut kept_out = KeptOut::default();
         assert!(!kept_out.note(&refused(Refusal::UnknownMesh)));
-        assert!(kept_out.why().is_some_and(|why| why.contains("for both")), "{kept_out:?}");
+        assert!(kept_out.why().is_some_and(|why| why.contains("certificates, both")), "{kept_out:?}");
         assert!(kept_out.note(&refused(Refusal::Ticket(TicketRefusal::Elsewhere))));
         assert!(kept_out.why().is_some_and(|why| why.contains("used up")), "{kept_out:?}");
         let (reason, own) = (CertificateRefusal::Expired, true);

@@ -35,5 +35,9 @@ fn echo(address: SocketAddr) -> io::Result<()> {
     socket.send_to(b"peerchannel", socket.local_addr()?)?;
     let mut buffer = [0; 32];
     let (length, _) = socket.recv_from(&mut buffer)?;
-    if &buffer[..length] == b"peerchannel" { Ok(()) } else { Err(io::Error::other("another packet came")) }
+    if &buffer[..length] == b"peerchannel" {
+        Ok(())
+    } else {
+        Err(io::Error::other("received an unexpected packet"))
+    }
 }

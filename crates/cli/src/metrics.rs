@@ -41,7 +41,7 @@ pub(crate) async fn begin(settings: &Settings) -> Result<(), Failure> {
         Some(address) => match serve(address).await {
             // A file or a variable is for every command of a machine, of which one has the port.
             Err(failure) if settings.flags.metrics.is_none() => {
-                tracing::warn!(%failure, "no metrics");
+                tracing::warn!(%failure, "no metrics are served");
                 Ok(())
             }
             served => served,
@@ -73,7 +73,7 @@ async fn serve(address: SocketAddr) -> Result<(), Failure> {
                 }
                 // No more files, for a while.
                 Err(error) => {
-                    tracing::warn!(%error, "a request for metrics was not taken");
+                    tracing::warn!(%error, "cannot accept a metrics connection");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
             }

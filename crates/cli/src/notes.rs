@@ -78,12 +78,13 @@ impl Notes {
                 let name = self.present.get(node).filter(|name| !name.as_str().is_empty());
                 let who = name.map_or_else(|| node.short(), |name| printable(name.as_str()));
                 match reason {
-                    DisconnectReason::Banned => format!("{who} has banned you for a while"),
+                    DisconnectReason::Banned => format!("{who} has temporarily banned you"),
                     // One alone may have read the wrong files.
-                    DisconnectReason::Expelled => format!("{who} does not accept your certificate any more"),
+                    DisconnectReason::Expelled => format!("{who} no longer accepts your certificate"),
                     DisconnectReason::OldPassword => {
                         format!(
-                            "{who} has a new password for this mesh: put it into your --password-file, or join anew"
+                            "{who} has a new password for this mesh: update your --password-file, or rejoin \
+                             with it"
                         )
                     }
                     _ => return None,
@@ -119,7 +120,7 @@ impl Notes {
                 event.to_string()
             }
             MeshEvent::Expelled { reason: CertificateRefusal::UnknownIssuer, .. } => {
-                format!("{event}; if that is wrong, your --ca file has changed")
+                format!("{event}; if this is unexpected, check whether your --ca file has changed")
             }
             MeshEvent::Expelled { .. }
             | MeshEvent::CertificatesUnusable { .. }
@@ -186,9 +187,9 @@ impl Notes {
     /// Once for each address: whoever comes again and again has another key each time, if it wants.
     fn stranger(&mut self, address: IpAddr, reason: &Refusal) -> Option<String> {
         let text = match (foreign(reason), reason) {
-            (Some(what), _) => format!("somebody has {what} than you, at {address}"),
+            (Some(what), _) => format!("a node at {address} has {what}"),
             (None, Refusal::Certificate { own: false, .. }) => {
-                format!("somebody was not admitted, at {address}: {reason}")
+                format!("a node at {address} was not admitted: {reason}")
             }
             _ => return None,
         };
@@ -223,9 +224,9 @@ impl Notes {
 /// What somebody has who belongs to another mesh of the same name.
 const fn foreign(reason: &Refusal) -> Option<&'static str> {
     match reason {
-        Refusal::BadCredential => Some("another password"),
+        Refusal::BadCredential => Some("a different password"),
         Refusal::Certificate { reason: CertificateRefusal::UnknownIssuer, .. } => {
-            Some("a certificate of another authority")
+            Some("a certificate from a different CA")
         }
         _ => None,
     }
@@ -342,10 +343,10 @@ mod tests {
         notes.of(&up(2, "bob"));
         let reason = NeighborLoss::Disconnected(DisconnectReason::Banned);
         let text = notes.of(&MeshEvent::NeighborDown { node: node(2), reason }).unwrap();
-        assert_eq!(text, "bob has banned you for a while");
+        assert_eq!(text, "bob has temporarily banned you");
         let reason = NeighborLoss::Disconnected(DisconnectReason::Expelled);
         let text = notes.of(&MeshEvent::NeighborDown { node: node(2), reason }).unwrap();
-        assert_eq!(text, "bob does not accept your certificate any more");
+        assert_eq!(text, "bob no longer accepts your certificate");
     }
 
     #[test]
@@ -374,7 +375,7 @@ mod tests {
         let event =
             |port, reason| MeshEvent::TurnedAway { node: node(4), address: address(port), reason, others: 0 };
         let text = notes.of(&event(5, Refusal::BadCredential)).unwrap();
-        assert!(text.contains("another password") && text.contains("127.0.0.1"), "{text}");
+        assert!(text.contains("a different password") && text.contains("127.0.0.1"), "{text}");
         notes.of(&MeshEvent::Online);
         assert!(notes.of(&event(6, Refusal::BadCredential)).is_none());
         assert!(notes.of(&event(7, Refusal::Busy)).is_none());

@@ -73,7 +73,7 @@ impl PasswordFile {
                 missing += 1;
                 if missing == MISSING_TOLD {
                     let path = self.path.display();
-                    tracing::warn!("password file {path}: it is gone; the password of before still counts");
+                    tracing::warn!("password file {path} is missing; the previous password stays in effect");
                 }
                 continue;
             };
@@ -98,7 +98,7 @@ impl PasswordFile {
                 },
             };
             if !(told && may_pass) {
-                tracing::warn!("{error}; the password of before still counts");
+                tracing::warn!("{error}; the previous password stays in effect");
             }
         }
     }

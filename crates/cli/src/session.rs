@@ -99,7 +99,7 @@ async fn join_with(
     } else if options.store.is_some() {
         "note: checking the message store and the credential, which takes a while"
     } else {
-        "note: making the key of the password, which takes a while on purpose"
+        "note: deriving the key from the password, which is slow by design"
     };
     let join = prepare(mesh, options, stop).await?.role(role);
     let slow = async {
@@ -131,7 +131,7 @@ pub(crate) fn mesh_name(given: Option<&str>, options: &MeshOptions) -> Result<St
             Err(_) => return Ok(text.to_owned()),
         },
         (None, Some(path)) => credential::open_ticket(path)?.0,
-        (None, None) => return Err(Failure::usage("name the mesh, or give --ticket-file")),
+        (None, None) => return Err(Failure::usage("give a mesh name or --ticket-file")),
     };
     Ok(ticket.facts().mesh.to_string())
 }
@@ -153,7 +153,7 @@ async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Jo
     }
     if let Some(name) = options.name {
         if name.is_empty() {
-            return Err(Failure::usage("--name \"\" is empty: leave it out to show none, or give one"));
+            return Err(Failure::usage("--name \"\" is empty: give a name, or omit the option"));
         }
         peerchannel::MemberName::new(&name)
             .map_err(|error| Failure::usage(format!("--name {name:?}: {error}")))?;
@@ -230,7 +230,7 @@ pub(crate) fn checked_config(options: &MeshOptions) -> Result<Config, Failure> {
         Err(ConfigError::Neighbors { low, target, high }) => {
             Err(neighbors_failure(options, [low, target, high]))
         }
-        Err(error) => Err(Failure::usage(format!("--tuning: the configuration cannot work: {error}"))),
+        Err(error) => Err(Failure::usage(format!("--tuning: invalid configuration: {error}"))),
     }
 }
 
@@ -242,7 +242,7 @@ fn neighbors_failure(options: &MeshOptions, [min, ideal, max]: [usize; 3]) -> Fa
     let new_max = options.max_neighbors.unwrap_or(max.max(ideal).max(min)).clamp(1, MOST);
     let new_ideal = options.ideal_neighbors.unwrap_or(ideal.max(min)).clamp(1, new_max);
     Failure::usage(format!(
-        "{} cannot work: each is 1 to {MOST}, and none is above the next; use `{}`",
+        "{} is invalid: each limit must be 1 to {MOST}, and min <= ideal <= max; use `{}`",
         flags(min, ideal, max),
         flags(min.clamp(1, new_ideal), new_ideal, new_max)
     ))

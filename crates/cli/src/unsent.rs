@@ -7,7 +7,7 @@ use crate::json::direct_reason_word;
 /// The word and the sentence for a direct message that failed.
 pub(crate) async fn unsent(mesh: &Mesh, to: NodeId, error: &DirectError) -> (&'static str, String) {
     if to == mesh.node_id() {
-        return ("oneself", "that is this node itself: direct messages are for other members".to_owned());
+        return ("oneself", "that is this node: direct messages go to other members".to_owned());
     }
     let members = mesh.members().await.unwrap_or_default();
     let known = members.iter().find(|member| member.node == to);
@@ -21,10 +21,10 @@ fn explain(error: &DirectError, receiver: Option<(MemberStatus, bool)>) -> (&'st
     let (word, text) = match receiver.filter(|_| missed) {
         Some((MemberStatus::Left, _)) => ("left_mesh", "the member has left the mesh"),
         Some((MemberStatus::Failed, _)) => {
-            ("failed", "the member has failed and nobody reaches it: try again when it is back")
+            ("failed", "the member has failed and is unreachable: try again when it is back")
         }
         Some((MemberStatus::Alive, true)) => {
-            ("suspended", "the member takes a break and has no links: try again when it is back")
+            ("suspended", "the member is suspended: try again when it resumes")
         }
         _ => return (direct_reason_word(error), error.to_string()),
     };

@@ -57,13 +57,14 @@ pub(crate) async fn nobody(mesh: &Mesh, waited: Duration, why: Option<&str>) -> 
     let doctor = hint::command("doctor", mesh.mesh_name());
     let why = why.map_or_else(
         || {
-            "Is a node running, with the same credential, where --resolver looks? (Who joins with --open finds \
-             no mesh with a password or certificates; a ticket for a few is good until they have come.)"
+            "Check that a node with the same credential is running where --resolver looks. (--open finds no \
+             mesh that uses a password or certificates, and a ticket from --uses stops working once it is \
+             used up.)"
                 .to_owned()
         },
         |why| format!("{why}."),
     );
-    Failure::runtime(format!("{}. {why} `{doctor}` may know more", nobody_text(mesh, waited).await))
+    Failure::runtime(format!("{}. {why} Run `{doctor}` to diagnose", nobody_text(mesh, waited).await))
 }
 
 /// That nobody was found, and who was asked.
@@ -71,7 +72,9 @@ pub(crate) async fn nobody_text(mesh: &Mesh, waited: Duration) -> String {
     let resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
     let (name, waited) = (mesh.mesh_name().as_str(), duration_text(waited));
     if resolvers.iter().all(looks_for_nobody) {
-        return format!("nobody of the mesh {name:?} came within {waited}; --resolver none looks for nobody");
+        return format!(
+            "no member of the mesh {name:?} connected within {waited}; --resolver none disables discovery"
+        );
     }
     let asked: Vec<String> = resolvers
         .into_iter()
@@ -81,7 +84,7 @@ pub(crate) async fn nobody_text(mesh: &Mesh, waited: Duration) -> String {
             None => resolver,
         })
         .collect();
-    format!("nobody of the mesh {name:?} was found within {waited}; asked: {}", asked.join(", "))
+    format!("no member of the mesh {name:?} was found within {waited}; resolvers: {}", asked.join(", "))
 }
 
 /// Whether a resolver is `none`.

@@ -96,7 +96,7 @@ pub(crate) fn create_first(paths: impl Iterator<Item = PathBuf>, kind: Kind) -> 
             Err(error) => return Err(error),
         }
     }
-    Err(io::Error::new(io::ErrorKind::AlreadyExists, "too many files of this name"))
+    Err(io::Error::new(io::ErrorKind::AlreadyExists, "too many files with this name"))
 }
 
 /// Moves a closed file or folder to the first free variant of its offered name.

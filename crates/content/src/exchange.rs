@@ -465,14 +465,14 @@ impl Exchange {
 
     fn tick(&mut self, ticks: u64) {
         for info in self.shares.remove_spoilt() {
-            let why = "it has changed since it was offered, or cannot be read".to_owned();
+            let why = "it changed after it was offered, or cannot be read".to_owned();
             self.unread.push_back(ContentEvent::Failed { info, why });
         }
         let now = Instant::now();
         for (info, member) in
             self.expected.take_stalled(now, |key| self.serving.iter().any(|(other, _)| other == key))
         {
-            let why = format!("{} wants it but has no connection to this node", member.short());
+            let why = format!("{} requested it but has no connection to this node", member.short());
             self.tell_of(ContentEvent::Stalled { info, why });
         }
         for (info, bytes) in self.shares.take_uploads() {
@@ -534,7 +534,7 @@ impl Exchange {
 /// Checks an offer against the limits, then finds its copy in the folder or begins its download.
 async fn prepare(offer: Offer, folder: PathBuf, options: ContentOptions) -> io::Result<Object> {
     if offer.info.kind == Kind::Folder && !options.accept_folders {
-        let why = "it is a folder, and this member takes only files";
+        let why = "it is a folder, and this member accepts only files";
         return Err(io::Error::new(io::ErrorKind::IsADirectory, why));
     }
     if offer.info.size > options.size_max {

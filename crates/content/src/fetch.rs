@@ -156,7 +156,7 @@ pub(crate) async fn fetch(
         if object.here.borrow().count() > count {
             (count, moved) = (object.here.borrow().count(), now);
         } else if now > moved + STALLED {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "nobody gave any of it for ten minutes"));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "no data was received for ten minutes"));
         }
         let mut waiting = None;
         for holder in holders
@@ -184,7 +184,7 @@ pub(crate) async fn fetch(
                     Ended::Well => (now + PAUSE, PAUSE),
                     Ended::Busy => (now + pause.mul_f64(rand::random_range(0.5..1.5)), pause),
                     Ended::Forger => {
-                        tracing::warn!(member = %holder.short(), "what it sent is not the object: not asked again");
+                        tracing::warn!(member = %holder.short(), "the member sent corrupt data and is not asked again");
                         (now + Duration::from_secs(86_400), PAUSE_MAX)
                     }
                     Ended::Failed(error) => return Err(error),

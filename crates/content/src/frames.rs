@@ -225,10 +225,7 @@ pub(crate) async fn read_with_receipt(
         }
     }
     let frame = Frame::decode(body.freeze()).map_err(|error| invalid(&error.to_string()))?;
-    frame
-        .say
-        .map(|say| Some((say, Receipt(frame.offers))))
-        .ok_or_else(|| invalid("a frame of a kind that is not known"))
+    frame.say.map(|say| Some((say, Receipt(frame.offers)))).ok_or_else(|| invalid("unknown frame type"))
 }
 
 #[cfg(test)]

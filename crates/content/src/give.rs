@@ -97,7 +97,8 @@ pub(crate) async fn give(
                         is_declined = events.try_send(ContentEvent::Declined { info, member, why }).is_ok();
                     }
                     None if is_ignored && offer.info.kind == Kind::Folder => report(format!(
-                        "{} does not take the folder: it is busy, or runs version 0.1.0, which takes only files",
+                        "{} does not accept the folder: it is busy, or runs version 0.1.0, which accepts \
+                         only files",
                         member.short()
                     )),
                     _ => {}

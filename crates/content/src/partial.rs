@@ -57,7 +57,8 @@ struct Lock {
 
 impl Lock {
     fn acquire(path: PathBuf) -> io::Result<Self> {
-        let busy = || io::Error::new(ErrorKind::WouldBlock, "another receiver downloads it into this folder");
+        let busy =
+            || io::Error::new(ErrorKind::WouldBlock, "another receiver is downloading it into this folder");
         let file = disk::open_regular(&path).map_err(|error| match error.kind() {
             // Another receiver created or removed it just now.
             ErrorKind::AlreadyExists => busy(),

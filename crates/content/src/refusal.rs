@@ -15,7 +15,7 @@ pub(crate) enum Refusal {
     Unstorable = 0,
     #[error("it exceeds that member's size limit, which also limits the entries of a folder")]
     TooLarge = 1,
-    #[error("that member takes only files")]
+    #[error("that member accepts only files")]
     OnlyFiles = 2,
     #[error("that member's disk is full")]
     DiskFull = 3,

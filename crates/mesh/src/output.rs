@@ -247,13 +247,13 @@ pub enum NeighborLoss {
 #[non_exhaustive]
 pub enum DirectError {
     /// No such member is known.
-    #[error("no member with this id is known: it may have left, or not be known here yet")]
+    #[error("no member with this id is known: it may have left, or its record has not arrived yet")]
     UnknownMember,
     /// This node takes a break and has no links.
-    #[error("this node is suspended: it sends nothing before it resumes")]
+    #[error("this node is suspended: resume it first")]
     Suspended,
     /// The member takes a break and has no links.
-    #[error("the member is suspended: nobody reaches it before it resumes")]
+    #[error("the member is suspended and unreachable until it resumes")]
     MemberSuspended,
     /// This node has banned the member.
     #[error("this node has banned the member: unban it first")]
@@ -262,7 +262,7 @@ pub enum DirectError {
     #[error("the member has left the mesh")]
     MemberLeft,
     /// The member stopped answering everybody.
-    #[error("the member has failed: nobody reaches it before it is back")]
+    #[error("the member has failed and is unreachable until it is back")]
     MemberFailed,
     /// The member cannot be reached.
     #[error("the member could not be reached at any of its addresses")]
@@ -271,7 +271,7 @@ pub enum DirectError {
     #[error("the link broke before the member acknowledged the message; it may have arrived")]
     Lost,
     /// Over the limit.
-    #[error("the message has {size} bytes, a direct message may have {limit}")]
+    #[error("the message has {size} bytes, the limit for a direct message is {limit}")]
     TooLarge {
         /// Its size in bytes.
         size: usize,
@@ -279,7 +279,7 @@ pub enum DirectError {
         limit: usize,
     },
     /// Too many direct messages wait for an acknowledgement.
-    #[error("{0} direct messages wait for an acknowledgement already: wait for some of them")]
+    #[error("{0} direct messages are unacknowledged, which is the limit: try again later")]
     TooMany(usize),
     /// The node is leaving the mesh.
     #[error("the node is leaving the mesh")]

@@ -19,7 +19,8 @@ pub struct Published {
 pub enum PublishError {
     /// The message is over the limit of its lane.
     #[error(
-        "the message has {size} bytes, one of its kind may have {limit}: split it, or send it as a file (peerchannel-content)"
+        "the message has {size} bytes, the limit for its kind is {limit}: split it, or send it as a file \
+         (peerchannel-content)"
     )]
     TooLarge {
         /// Its size in bytes.
@@ -29,10 +30,10 @@ pub enum PublishError {
     },
     /// Members that keep up lack too much of what was published before, or a neighbor's queue is
     /// full. `Event::PublishReady` tells when to try again.
-    #[error("the members have not yet taken what was published before: try again when ready")]
+    #[error("the publish window is full: try again when members have acknowledged earlier messages")]
     Busy,
     /// No neighbor yet, and what may be held for the first one is used up.
-    #[error("no neighbor yet and {held} of {limit} bytes are held for the first one: wait until online")]
+    #[error("no neighbor yet, and the offline buffer is full ({held} of {limit} bytes): wait until online")]
     HeldFull {
         /// Bytes held.
         held: usize,
@@ -48,7 +49,7 @@ pub enum PublishError {
         limit: usize,
     },
     /// More links than a hop-limited message may travel.
-    #[error("a message may travel at most {limit} links, not {hops}")]
+    #[error("the hop limit is at most {limit}, not {hops}")]
     TooManyHops {
         /// What was asked.
         hops: u32,

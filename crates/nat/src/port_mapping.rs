@@ -130,7 +130,7 @@ async fn maintain(
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut has_warned, true) {
-                        tracing::warn!(%error, "the router does not map a port");
+                        tracing::warn!(%error, "the NAT gateway did not map a port");
                     }
                     *lease = None;
                     None
@@ -229,7 +229,7 @@ impl Lease {
         };
         let external = SocketAddr::new(ip.to_canonical(), port);
         if !peerchannel_wire::is_dialable(&external) {
-            return Err(format!("the router reports {external}, which cannot be dialed").into());
+            return Err(format!("the NAT gateway reports {external}, which cannot be dialed").into());
         }
         Ok(Mapping { external, protocol })
     }

@@ -60,7 +60,7 @@ pub enum ReachError {
     #[error("the peer does not answer through the relay")]
     NoAnswer,
     /// The session with the relay is over.
-    #[error("the session with the relay is over")]
+    #[error("the relay session has ended")]
     SessionClosed,
 }
 

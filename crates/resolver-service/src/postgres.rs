@@ -156,7 +156,7 @@ mod tests {
             assert!(error.contains("postgres://USER@HOST:PORT/DATABASE"), "{error}");
             assert!(!error.contains("hunter"), "{error}");
         };
-        check("mysql://ann:hunter2@host/names", "it begins otherwise");
+        check("mysql://ann:hunter2@host/names", "neither a PostgreSQL URL nor a list");
         check("postgres://ann:hunter2@hunter3@host/names", "%40");
         check("postgres://ann:hunter2@host:port/names", "port");
         check("postgres:///names", "no host");

@@ -347,7 +347,7 @@ impl Registry {
 
 /// What a client hears for whom there is no room.
 pub(crate) fn over_quota(whose: &str, max: usize) -> ResolverRefusal {
-    let detail = format!("{whose} has {max} registrations, the most it may have");
+    let detail = format!("{whose} has {max} registrations, which is the limit");
     ResolverRefusal { kind: ResolverRefusalKind::Quota, detail }
 }
 

@@ -83,7 +83,7 @@ pub enum ServeError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The operating system gives no thread.
-    #[error("cannot start the thread of the store: {0}")]
+    #[error("cannot start the store thread: {0}")]
     Thread(#[source] std::io::Error),
 }
 
@@ -143,7 +143,7 @@ impl Server {
             let (now, mut dropped) = (Instant::now(), 0usize);
             store.load(&mut |stored| dropped += usize::from(!registry.restore(now, stored)))?;
             if dropped > 0 {
-                tracing::warn!(dropped, "stored registrations exceed the limits and are left out");
+                tracing::warn!(dropped, "stored registrations exceed the limits and are not loaded");
             }
             Ok((store, registry))
         });
@@ -204,7 +204,7 @@ impl Server {
         let node = identity.node_id();
         tracing::info!(
             event = "directory_serves", address = %endpoint.local_address(), node = %node, store = kept_in,
-            registrations = shared.directory.counts().0, "the directory serves"
+            registrations = shared.directory.counts().0, "the directory is serving"
         );
         Self { endpoint, node, shared, stop, accepting, workers, relay, websockets: Vec::new() }
     }

@@ -109,7 +109,7 @@ async fn requests(
             let per_second = config.requests_per_second;
             refused(
                 ResolverRefusalKind::Quota,
-                format!("more than {per_second} requests a second: ask less often"),
+                format!("rate limit exceeded: more than {per_second} requests per second"),
             )
         };
         match timeout(REPLY, stream.send(reply.encode(number))).await {

@@ -69,8 +69,8 @@ pub enum StoreError {
     },
     /// The file is not a store or was damaged.
     #[error(
-        "{} is not an intact store ({detail}): move it away and start again; \
-         clients register anew within minutes",
+        "{} is not an intact store ({detail}): move it away and restart; clients register again within \
+         minutes",
         .path.display()
     )]
     Corrupted {
@@ -100,14 +100,14 @@ pub enum StoreError {
     },
     /// The address of a database cannot be used. The text has no part of a password.
     #[cfg(feature = "postgres")]
-    #[error("the store's URL is wrong ({detail}): write postgres://USER@HOST:PORT/DATABASE")]
+    #[error("the store's URL is invalid ({detail}): expected postgres://USER@HOST:PORT/DATABASE")]
     Url {
         /// What is wrong.
         detail: String,
     },
     /// A file with the authorities of a database's certificate.
     #[cfg(feature = "postgres")]
-    #[error("{} holds no certificates that can be used ({detail}): it takes PEM", .path.display())]
+    #[error("{} holds no usable certificates ({detail}): expected PEM", .path.display())]
     Authority {
         /// The file.
         path: PathBuf,

@@ -211,7 +211,7 @@ impl DhtResolver {
         while let Some(ended) = searches.try_join_next() {
             if let Err(error) = ended {
                 self.network.restart().await;
-                return Err(without_result("search of the DHT", &error));
+                return Err(without_result("DHT lookup", &error));
             }
         }
         if !answered && !self.apart(async move { caller.has_neighbors().await }).await? {
@@ -358,7 +358,7 @@ impl DhtResolver {
             Some(Ok(done)) => Ok(done),
             Some(Err(error)) => {
                 self.network.restart().await;
-                Err(without_result("call to the DHT", &error))
+                Err(without_result("DHT call", &error))
             }
             None => Err(self.silence()),
         }
@@ -445,7 +445,7 @@ fn entry(registration: &Registration, caller: &Caller, written_min: u32) -> Resu
     NodeAddress::new(registration.node, addresses.into_iter().take(ADDRESSES_MAX))
         .map(|node| DhtEntry { node, written_min })
         .ok_or_else(|| ResolverError::BadRequest {
-            reason: "none of the addresses can be dialed from elsewhere".to_owned(),
+            reason: "none of the addresses is reachable from other hosts".to_owned(),
         })
 }
 

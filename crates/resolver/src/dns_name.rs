@@ -69,7 +69,7 @@ impl DnsName {
 #[non_exhaustive]
 pub enum ParseDnsNameError {
     /// Not a name.
-    #[error("{0:?} is not a name of the DNS: write dns:NAME, dns:NAME:PORT or dns:NAME@SERVER")]
+    #[error("{0:?} is not a DNS name: write dns:NAME, dns:NAME:PORT or dns:NAME@SERVER")]
     Name(String),
     /// Not a port.
     #[error("{0:?} is not a port: use a number from 1 to 65535")]
@@ -150,9 +150,9 @@ mod tests {
             let error = text.parse::<DnsName>().unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");
         };
-        check("", "\"\" is not a name of the DNS");
-        check("a b", "is not a name");
-        check("192.0.2.7:4000", "\"192.0.2.7\" is not a name");
+        check("", "\"\" is not a DNS name");
+        check("a b", "is not a DNS name");
+        check("192.0.2.7:4000", "\"192.0.2.7\" is not a DNS name");
         check("mesh:", "\"\" is not a port");
         check("mesh:70000", "\"70000\" is not a port");
         check("mesh@", "\"\" after the @");

@@ -16,7 +16,7 @@ pub(crate) fn without_result(what: &'static str, error: &JoinError) -> ResolverE
         "an internal error, see the log"
     } else {
         tracing::debug!(what, "a task was cancelled: its runtime is shut down");
-        "the program is ending"
+        "the program is shutting down"
     };
     ResolverError::Machine { reason: reason.to_owned() }
 }
@@ -94,7 +94,7 @@ pub(crate) mod tests {
         let errors = Errors::default();
         tracing::subscriber::with_default(errors.clone(), || {
             let error = without_result("a test", &cancelled).to_string();
-            assert!(error.contains("the program is ending"), "{error}");
+            assert!(error.contains("the program is shutting down"), "{error}");
             assert!(errors.0.lock().unwrap().is_empty());
             let error = without_result("a test", &panicked).to_string();
             assert!(error.contains("see the log"), "{error}");

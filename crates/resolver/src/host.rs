@@ -76,7 +76,7 @@ impl HostPort {
         let addresses = match lookup.await {
             Ok(Ok(addresses)) => addresses,
             Ok(Err(error)) => return Err(format!("the name {name} does not resolve: {error}")),
-            Err(_) => return Err(format!("the look-up of {name} took over {} s", LOOKUP_TIMEOUT.as_secs())),
+            Err(_) => return Err(format!("the lookup of {name} took over {} s", LOOKUP_TIMEOUT.as_secs())),
         };
         let mut usable: Vec<SocketAddr> = Vec::new();
         for address in addresses.into_iter().filter(is_dialable) {
@@ -130,7 +130,7 @@ pub enum ParseHostPortError {
         host: String,
     },
     /// An address to which nothing can be sent.
-    #[error("nothing can be sent to {0}: it is not the address of one host")]
+    #[error("{0} is not a unicast address")]
     NotDialable(SocketAddr),
 }
 
@@ -204,8 +204,8 @@ mod tests {
         check(":5", "neither");
         check("a..b:5", "neither");
         check(&format!("{}:5", "a.".repeat(130)), "neither");
-        check("0.0.0.0:5", "nothing can be sent to 0.0.0.0:5");
-        check("224.0.0.1:5", "not the address of one host");
+        check("0.0.0.0:5", "0.0.0.0:5 is not a unicast address");
+        check("224.0.0.1:5", "not a unicast address");
     }
 
     #[tokio::test]

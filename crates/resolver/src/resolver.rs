@@ -207,9 +207,7 @@ pub enum ResolverError {
     },
     /// The directory at the given address is not the one that was named by its key. Nothing
     /// was asked of it.
-    #[error(
-        "{what} is not the directory it should be: it has another node key than {expected}; ask whoever runs it"
-    )]
+    #[error("{what} failed authentication: its node key is not {expected}; ask its operator")]
     WrongDirectory {
         /// Who was asked.
         what: String,
@@ -218,7 +216,7 @@ pub enum ResolverError {
     },
     /// The directory at the given address did not prove that it has the name that was given. Nothing
     /// was asked of it.
-    #[error("{what} has not proved to be {expected:?}: {reason}")]
+    #[error("{what} failed to authenticate as {expected:?}: {reason}")]
     Unproven {
         /// Who was asked.
         what: String,
@@ -228,7 +226,7 @@ pub enum ResolverError {
         reason: String,
     },
     /// The directory says no: too many registrations, or too many requests. Ask less often.
-    #[error("{what} refuses: {reason}")]
+    #[error("{what} refused the request: {reason}")]
     Quota {
         /// Who was asked.
         what: String,
@@ -236,7 +234,7 @@ pub enum ResolverError {
         reason: String,
     },
     /// The directory cannot do it at the moment: it shuts down, or its store fails.
-    #[error("{what} cannot do it at the moment: {reason}")]
+    #[error("{what} is temporarily unavailable: {reason}")]
     Unavailable {
         /// Who was asked.
         what: String,
@@ -255,7 +253,7 @@ pub enum ResolverError {
         reason: String,
     },
     /// The caller: what was asked makes no sense, as registering without a usable address.
-    #[error("the request makes no sense: {reason}")]
+    #[error("invalid request: {reason}")]
     BadRequest {
         /// What is wrong with it.
         reason: String,
@@ -264,7 +262,7 @@ pub enum ResolverError {
     #[error("the ticket has expired by this machine's clock: ask for a new one, or set the clock")]
     TicketExpired,
     /// This machine: no network, a missing permission, a socket that cannot be opened.
-    #[error("this machine cannot do it: {reason}")]
+    #[error("local failure: {reason}")]
     Machine {
         /// What is missing.
         reason: String,

@@ -147,7 +147,7 @@ impl ServiceResolver {
             return Ok(jobs.clone());
         }
         let runtime = tokio::runtime::Handle::try_current()
-            .map_err(|_| ResolverError::Machine { reason: "there is no tokio runtime here".to_owned() })?;
+            .map_err(|_| ResolverError::Machine { reason: "no tokio runtime is running".to_owned() })?;
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         // One task per resolver: it ends when the last sender is gone, ours.
         runtime.spawn(client::run(self.setup.clone(), receiver));
@@ -236,7 +236,7 @@ impl ServiceResolver {
             ResolverRefusalKind::Unavailable => ResolverError::Unavailable { what, reason },
             ResolverRefusalKind::NotFound => ResolverError::NotFound,
             ResolverRefusalKind::Malformed => {
-                ResolverError::BadRequest { reason: format!("{what} says: {reason}") }
+                ResolverError::BadRequest { reason: format!("{what} reports: {reason}") }
             }
         }
     }
@@ -245,7 +245,7 @@ impl ServiceResolver {
         tracing::debug!(?reply, "a reply of another kind than asked for");
         ResolverError::Misbehaved {
             what: self.describe(),
-            reason: "it answered something else than was asked".to_owned(),
+            reason: "its reply does not match the request".to_owned(),
         }
     }
 }

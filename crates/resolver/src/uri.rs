@@ -121,7 +121,7 @@ pub enum ParseResolverUriError {
     #[error(transparent)]
     Dns(#[from] ParseDnsNameError),
     /// The part before the `@`.
-    #[error("{0:?} before the @ is neither a node key, which has 64 hex digits, nor a name in a certificate")]
+    #[error("{0:?} before the @ is neither a node key of 64 hex digits nor a certificate name")]
     Proof(String),
     /// The ticket.
     #[error("bad ticket: {0}")]
@@ -330,7 +330,7 @@ mod tests {
         };
         check("", "use one of lan | static:");
         check("pnrp:x", "\"pnrp:x\" is not a resolver: use one of lan");
-        check("dns", "\"\" is not a name of the DNS");
+        check("dns", "\"\" is not a DNS name");
         check("dns:mesh@somewhere", "\"somewhere\" after the @ is not a name server");
         check("dht:", "write dht:HOST:PORT");
         check("dht:host", "no port");
@@ -342,8 +342,8 @@ mod tests {
         check("static:127.0.0.1:5,,host:5", "no port");
         check("service:", "write service:HOST:PORT");
         check("service:@host:5", "\"\" before the @ is neither a node key");
-        check(&format!("service:{}@host:5", "ab".repeat(31)), "which has 64 hex digits");
-        check(&format!("service:{}g@host:5", "ab".repeat(31)), "which has 64 hex digits");
+        check(&format!("service:{}@host:5", "ab".repeat(31)), "a node key of 64 hex digits");
+        check(&format!("service:{}g@host:5", "ab".repeat(31)), "a node key of 64 hex digits");
         check("ticket:", "bad ticket");
         check("ticket:hello", "begins with \"pc1\"");
         check(&format!("static:{}", ["h:1"; 65].join(",")), "at most 64 addresses, found 65");

@@ -54,7 +54,7 @@ pub struct Certified {
 #[non_exhaustive]
 pub enum CertificateFault {
     /// None of the authorities issued it, or one that only has the name of an authority did.
-    #[error("the certificate was issued by no authority of this mesh")]
+    #[error("the certificate was not issued by a CA of this mesh")]
     UnknownIssuer,
     /// It, or that of an authority, has ended; or the delegation has.
     #[error("the certificate has expired")]
@@ -71,11 +71,11 @@ pub enum CertificateFault {
     )]
     WrongUsage,
     /// The authority that issued it may not give out this name.
-    #[error("the authority that issued the certificate is not allowed to give out this name")]
+    #[error("the CA that issued the certificate is not allowed to issue this name")]
     NameNotPermitted,
     /// It names nobody that could be shown.
     #[error(
-        "the certificate has no name that a member can have: a common name or DNS name of up to 64 bytes"
+        "the certificate has no usable member name: it needs a common name or DNS name of up to 64 bytes"
     )]
     Nameless,
     /// Its key did not sign for this node in this mesh.
@@ -85,7 +85,7 @@ pub enum CertificateFault {
     #[error("the member's record has no certificate for this join")]
     Missing,
     /// A member record with another name than its certificate.
-    #[error("the member calls itself otherwise than its certificate does")]
+    #[error("the member's name differs from the name in its certificate")]
     OtherName,
     /// It is valid, and the application admits nobody of that name, or not this node.
     #[error("the application does not admit this member")]
@@ -156,24 +156,24 @@ const SIGN: &str =
 #[non_exhaustive]
 pub enum CertificateError {
     /// A file that should hold certificates holds none.
-    #[error("there is no certificate in it: it must hold one or more in PEM, DER or PKCS#12")]
+    #[error("it contains no certificate: expected one or more in PEM, DER or PKCS#12")]
     NoCertificate,
     /// A certificate that was given as that of an authority is of somebody else, who is named.
-    #[error("the certificate of {0} is not that of an authority: give the one that issued it")]
+    #[error("the certificate of {0} is not a CA certificate: give the one that issued it")]
     NoAuthority(String),
     /// The text is damaged.
     #[error("it is damaged: {0}")]
     Damaged(String),
     /// There is no private key, or of a kind that is not known.
-    #[error("there is no private key in it that can be used: it must hold one in PEM, DER or PKCS#12 ({0})")]
+    #[error("it contains no usable private key: expected one in PEM, DER or PKCS#12 ({0})")]
     Key(String),
     /// Certificate and key do not belong together.
-    #[error("the private key is not that of the certificate: check that the two files belong together")]
+    #[error("the private key does not match the certificate: check that the two files belong together")]
     OtherKey,
     /// The certificate and those of its issuers take too much room.
     #[error(
-        "the certificate and its chain are too long for a member record ({0}): leave the issuers out, \
-         and add them to the authorities of all members"
+        "the certificate and its chain are too long for a member record ({0}): omit the issuers, and add \
+         them to the trusted CAs of all members"
     )]
     TooLong(DecodeError),
     /// A certificate that no member would accept.
@@ -245,8 +245,8 @@ pub enum CertificateError {
     },
     /// The key's certificate is that of a CA.
     #[error(
-        "the certificate is that of an authority (CA:TRUE), so members would refuse it: use one that the \
-         authority issued"
+        "the certificate is a CA certificate (CA:TRUE), so members would refuse it: use one that the CA \
+         issued"
     )]
     AuthorityAsMember,
     /// A CRL is version 1, which `openssl ca -gencrl` writes if it has no CRL number.

@@ -55,7 +55,7 @@ pub enum IdentityError {
         source: io::Error,
     },
     /// There is a file of that name, and it is never overwritten.
-    #[error("{} exists already: choose another name, or move it away", path.display())]
+    #[error("{} already exists: choose another name, or move it away", path.display())]
     Exists {
         /// The file.
         path: PathBuf,
@@ -87,7 +87,7 @@ pub enum IdentityError {
         found: String,
     },
     /// It is not what it should be.
-    #[error("{} is damaged or no such file at all, line {line}: {why}", path.display())]
+    #[error("{} is damaged or in the wrong format, line {line}: {why}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
@@ -105,8 +105,9 @@ pub enum IdentityError {
     },
     /// There is no epoch left after the one that is stored.
     #[error(
-        "the epoch stored in {} for this mesh is the last there is; the file was changed or the clock once \
-         stood far in the future: delete the file if no member remembers this node, else use a new identity",
+        "the epoch stored in {} for this mesh is the maximum, because the file was edited or the clock was \
+         once far in the future: delete the file if no member remembers this node, otherwise use a new \
+         identity",
         path.display()
     )]
     EpochsExhausted {
@@ -114,7 +115,7 @@ pub enum IdentityError {
         path: PathBuf,
     },
     /// The clock shows a time that no epoch can express (above 2^53 - 1 ms).
-    #[error("the clock of this machine is {wall_clock_ms} ms after 1970, far in the future: set it right")]
+    #[error("the clock of this machine is {wall_clock_ms} ms after 1970, far in the future: correct it")]
     ClockBeyondEpochs {
         /// What the clock shows.
         wall_clock_ms: u64,
@@ -270,7 +271,7 @@ pub(crate) fn lines<'a>(text: &'a str, kind: &str) -> Result<impl Iterator<Item 
         Some(VERSION) => Ok(lines),
         // Cut: a binary file may have one endless line.
         Some(found) => Err(Fault::UnknownVersion(found.chars().take(20).collect())),
-        None => Err(Fault::Malformed { line, why: "the first line does not name the kind of file" }),
+        None => Err(Fault::Malformed { line, why: "the first line is not the expected header" }),
     }
 }
 
@@ -296,10 +297,10 @@ fn parse(text: &str) -> Result<Zeroizing<[u8; 32]>, Fault> {
     let seed = second
         .strip_prefix("secret ")
         .and_then(unhex)
-        .ok_or(Fault::Malformed { line, why: "it is not `secret` and 64 hex digits" })?;
+        .ok_or(Fault::Malformed { line, why: "expected `secret` and 64 hex digits" })?;
     match lines.next() {
         None => Ok(seed),
-        Some((line, _)) => Err(Fault::Malformed { line, why: "nothing belongs after the secret" }),
+        Some((line, _)) => Err(Fault::Malformed { line, why: "unexpected text after the secret" }),
     }
 }
 

@@ -265,7 +265,7 @@ fn parse_epochs(text: &str) -> Result<Epochs, Fault> {
         let (mesh, epoch) = entry
             .split_once(' ')
             .and_then(|(mesh, epoch)| Some((unhex(mesh)?, epoch.parse().ok()?)))
-            .ok_or(Fault::Malformed { line, why: "it is not 64 hex digits of a mesh and a number" })?;
+            .ok_or(Fault::Malformed { line, why: "expected a mesh id of 64 hex digits and a number" })?;
         let epoch = Epoch::new(epoch).ok_or(Fault::Malformed { line, why: "the epoch is above 2^53 - 1" })?;
         epochs.set(MeshId::from_bytes(*mesh), epoch);
     }

@@ -42,7 +42,7 @@ const RESOLVER_SECRET: &str = "peerchannel 2026 resolver secret v1";
 #[non_exhaustive]
 pub enum PasswordError {
     /// Nothing was given.
-    #[error("the password is empty: use six random words, or join an open mesh by saying so")]
+    #[error("the password is empty: use six random words, or explicitly join an open mesh")]
     Empty,
     /// Longer than [`PASSWORD_BYTES_MAX`].
     #[error("the password has {length} bytes, the limit is {PASSWORD_BYTES_MAX}: use six random words")]
@@ -65,7 +65,7 @@ pub enum PasswordError {
 
 /// The memory for the stretch (64 MiB) could not be had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("stretching the password needs 64 MiB of memory, and there is not that much")]
+#[error("cannot allocate the 64 MiB needed to derive the key from the password")]
 pub struct StretchError;
 
 /// The password of a mesh as a person gave it: 1 to 1024 bytes of UTF-8.

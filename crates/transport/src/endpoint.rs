@@ -147,7 +147,7 @@ pub enum ConnectError {
         address: SocketAddr,
     },
     /// The other side turned us away for now.
-    #[error("{address} takes no more connections at the moment")]
+    #[error("{address} accepts no more connections at the moment")]
     Busy {
         /// The address dialed.
         address: SocketAddr,
@@ -326,7 +326,7 @@ impl Endpoint {
             Ok(Ok(quic)) => quic,
         };
         shared.counters.dialed.add(1);
-        shared.adopt(quic, windows).ok_or_else(|| setup("the peer showed no node id".to_owned()))
+        shared.adopt(quic, windows).ok_or_else(|| setup("the peer presented no node id".to_owned()))
     }
 
     /// Sends one byte to an address, where whoever is there ignores it: it lacks the bit that all of QUIC's

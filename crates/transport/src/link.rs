@@ -61,7 +61,7 @@ struct Unestablished {
 #[non_exhaustive]
 pub enum EstablishError {
     /// It is established already.
-    #[error("link is established already")]
+    #[error("link is already established")]
     Established,
     /// Another link of this connection has the number: the peer chose it twice.
     #[error("link number {} is in use on this connection", .0.0)]
@@ -82,10 +82,10 @@ pub enum DatagramError {
         limit: usize,
     },
     /// The peer takes no datagrams.
-    #[error("the peer takes no datagrams")]
+    #[error("the peer does not accept datagrams")]
     Unsupported,
     /// Too many wait to be sent.
-    #[error("too many datagrams wait to be sent")]
+    #[error("the datagram send queue is full")]
     Full,
     /// The link or its connection is over.
     #[error("link is closed")]

@@ -95,7 +95,7 @@ impl fmt::Display for CloseReason {
             Self::Refused => "refused",
             Self::Duplicate => "duplicate",
             Self::TooSlow => "too slow",
-            Self::DeadlinePassed => "deadline passed",
+            Self::DeadlinePassed => "deadline exceeded",
             Self::Busy => "busy",
             Self::Unknown(code) => return write!(f, "unknown reason {code}"),
         };
@@ -108,7 +108,7 @@ impl fmt::Display for CloseReason {
 #[non_exhaustive]
 pub enum ConnectionLost {
     /// Nothing was heard from the peer for the idle time-out: it died or cannot be reached.
-    #[error("nothing heard from the peer")]
+    #[error("the peer timed out")]
     IdleTimeout,
     /// The peer does not know the connection: it was restarted.
     #[error("the peer was restarted")]

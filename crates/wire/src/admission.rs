@@ -433,7 +433,7 @@ fn absent(field: &'static str, bytes: &Bytes) -> Result<(), DecodeError> {
     if bytes.is_empty() {
         Ok(())
     } else {
-        Err(DecodeError::Invalid { field, why: "it has no place without the password it is of" })
+        Err(DecodeError::Invalid { field, why: "not allowed without its password" })
     }
 }
 

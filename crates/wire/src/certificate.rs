@@ -112,8 +112,10 @@ impl MemberCertificate {
 
     pub(crate) fn from_proto(message: proto::MemberCertificate) -> Result<Self, DecodeError> {
         let delegation = Delegation { epoch: Epoch::decode(message.epoch)?, expires: message.expires };
-        let scheme = u16::try_from(message.scheme)
-            .map_err(|_| DecodeError::Invalid { field: "signature scheme", why: "not a number of TLS" })?;
+        let scheme = u16::try_from(message.scheme).map_err(|_| DecodeError::Invalid {
+            field: "signature scheme",
+            why: "not a TLS signature scheme",
+        })?;
         Self::new(message.chain, delegation, scheme, message.signature)
     }
 }

@@ -29,7 +29,7 @@ pub enum NameError {
         limit: usize,
     },
     /// Holds a character that cannot be seen or would break a line.
-    #[error("the {kind} name {name:?} holds the control character {character:?}: remove it")]
+    #[error("the {kind} name {name:?} contains the control character {character:?}: remove it")]
     Control {
         /// What it was to name.
         kind: &'static str,

@@ -99,10 +99,10 @@ pub enum TicketError {
     #[error("a ticket needs at least one node with an address that can be dialed")]
     NoNodes,
     /// Too many nodes to paste.
-    #[error("a ticket names at most 8 nodes, these are {0}: choose the ones most likely to be up")]
+    #[error("a ticket names at most 8 nodes, not {0}: choose the ones most likely to be up")]
     TooManyNodes(usize),
     /// It would admit for ever.
-    #[error("a ticket that admits its holder must end: say when")]
+    #[error("an admitting ticket needs an expiry time")]
     EndlessGrant,
 }
 

@@ -98,7 +98,7 @@ pub enum WorkError {
     #[error(transparent)]
     Publish(PublishError),
     /// The mesh was left. The task may be done all the same.
-    #[error("the mesh was left before the task was done")]
+    #[error("left the mesh before the task was done")]
     Left,
 }
 

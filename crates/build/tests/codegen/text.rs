@@ -40,19 +40,19 @@ fn a_service_that_cannot_be_says_why() {
     };
     check(
         "service S { rpc In(stream M) returns (M); rpc Out(M) returns (stream M); }",
-        &["p.S.In: a method cannot have a stream of messages", "p.S.Out: a method cannot have a stream"],
+        &["p.S.In: streaming methods are not supported", "p.S.Out: streaming methods are not supported"],
     );
     check(
         "service S { rpc Serve(M) returns (google.protobuf.Empty); }",
-        &["p.S.Serve: there is a function `serve` already: rename the method"],
+        &["p.S.Serve: a function `serve` already exists: rename the method"],
     );
     check(
         "service S { rpc A(M) returns (M); rpc AAll(M) returns (M); }",
-        &["p.S.AAll: there is a function `a_all`"],
+        &["p.S.AAll: a function `a_all` already exists"],
     );
     check("service S { rpc Say(Line) returns (M); }", &["p.proto:2:"]);
     check(
         &format!("service {} {{}}", "S".repeat(126)),
-        &["the name has 128 bytes, a channel's may have 127"],
+        &["the name has 128 bytes, the limit for a channel is 127"],
     );
 }

@@ -39,7 +39,7 @@ fn ca(args: &CaArgs) -> Result<(), Failure> {
     let paths = Authority::create(&args.dir, &args.name, args.days, args.force)?;
     say(&paths.certificate.display().to_string())?;
     tell(&format!(
-        "every member needs {} and {}; keep {} to yourself",
+        "every member needs {} and {}; keep {} secret",
         paths.certificate.display(),
         paths.revocations.display(),
         paths.key.display()
@@ -53,7 +53,7 @@ fn issue(args: &IssueArgs) -> Result<(), Failure> {
     say(&issued.certificate.display().to_string())?;
     let paths = authority.paths();
     tell(&format!(
-        "give {} the two files, and: --ca {} --cert {} --key {} --crl {}",
+        "give {} both files and these options: --ca {} --cert {} --key {} --crl {}",
         args.name,
         shell_word(&paths.certificate),
         shell_word(&issued.certificate),
@@ -69,7 +69,7 @@ fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     let list = &authority.paths().revocations;
     say(&list.display().to_string())?;
     if count == 0 {
-        tell(&format!("{} was revoked before: the list is written anew", args.name));
+        tell(&format!("{} is already revoked: the CRL was rewritten", args.name));
         return Ok(());
     }
     let certificates = if count == 1 { "certificate" } else { "certificates" };

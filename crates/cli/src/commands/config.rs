@@ -18,10 +18,10 @@ use crate::tuning::KEYS;
 const WIDTH: usize = 100;
 
 const HEAD: &str = "\
-# The configuration of the command `peerchannel`, for --config FILE or PEERCHANNEL_CONFIG=FILE.
-# A line that begins with # and a key shows its default, or in capitals what it takes.
-# Options win over variables (PEERCHANNEL_NAME for name), variables over this file.
-# `peerchannel config show` prints what counts, and where it was said.
+# Configuration for `peerchannel`. Use it with --config FILE or PEERCHANNEL_CONFIG=FILE.
+# Each commented-out key shows its default, or a placeholder in capitals.
+# Options override variables (PEERCHANNEL_NAME for name), which override this file.
+# `peerchannel config show` prints the effective configuration and the source of each value.
 ";
 
 /// Prints one of the two.
@@ -57,7 +57,7 @@ fn default_text() -> Result<String, Failure> {
             text += &format!("\n{}#{key} = {value}\n", comment(&help.replace(" (repeatable)", "")));
         }
     }
-    text += "\n\n### Numbers that hardly anyone needs. What is not set makes room for what is.\n\n[tuning]\n";
+    text += "\n\n### Advanced parameters. Defaults adjust to fit the values that are set.\n\n[tuning]\n";
     for key in KEYS {
         let about = comment(&format!("{}. Must be {}.", key.about, key.must));
         text += &format!("\n{about}#{} = {}\n", key.name, key.value(&config));
@@ -110,7 +110,7 @@ fn shown(options: MeshOptions, settings: &Settings) -> Result<String, Failure> {
         let place = match places.iter().find(|(_, layer)| sets(layer)) {
             Some((place, _)) => *place,
             None if value == key.value(&Config::default()) => "default",
-            None => "follows from the others",
+            None => "derived from other values",
         };
         text += &line(key.name, &value.to_string(), place);
     }
@@ -134,11 +134,11 @@ fn table(layer: &Layer) -> Result<Table, Failure> {
         // Whoever has such a ticket gets in: it is a secret, and this is pasted into reports.
         let ticket = resolver.parse::<Ticket>().ok();
         if ticket.is_some_and(|ticket| ticket.grant().is_some()) {
-            "ticket:(one that admits)".clone_into(resolver);
+            "ticket:(redacted)".clone_into(resolver);
         }
     }
     let mut table = Table::try_from(&layer)
-        .map_err(|error| Failure::usage(format!("the configuration cannot be written: {error}")))?;
+        .map_err(|error| Failure::usage(format!("cannot serialize the configuration: {error}")))?;
     table.retain(|key, value| match value {
         // Credentials, of which one counts.
         Value::Boolean(set) => *set || !matches!(key, "open" | "ask-password"),

@@ -47,17 +47,14 @@ pub(super) async fn run(args: DoctorArgs, settings: &Settings, mut stop: Stop) -
         tell("secrets", checks::secret(path))?;
     }
     if options.ca.is_some() && options.crl.is_empty() {
-        let text = "no --crl is given: whoever was revoked is admitted by this node";
+        let text = "no --crl is given: this node admits revoked certificates";
         tell("revocations", Finding::Warn(text.into()))?;
     }
     for uri in &options.resolver {
         tell("resolver", checks::resolver(uri).await)?;
     }
     if args.mesh.is_none() && args.options.ticket_file.is_none() {
-        tell(
-            "mesh",
-            Finding::Ok("not asked for: `peerchannel doctor MESH --ask-password` checks one".into()),
-        )?;
+        tell("mesh", Finding::Ok("not checked: `peerchannel doctor MESH --ask-password` checks one".into()))?;
     } else {
         let findings =
             mesh::examine(args.mesh.as_deref(), args.options, settings, args.timeout, &mut stop).await?;

@@ -44,7 +44,7 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
         match revoked {
             Some(ticket) => {
                 mesh.revoke_ticket(&ticket).await.map_err(fault)?;
-                tell("the ticket is revoked: members that are here admit nobody by it any more");
+                tell("the ticket is revoked: online members no longer accept it");
                 Ok(())
             }
             None if args.admit => {
@@ -74,11 +74,13 @@ async fn let_in(
     if !relays.is_empty() && relays.iter().all(|relay| relay.is_member) {
         tell(
             "warning: this machine may be behind a NAT, and then only guests on its own network can use the \
-             ticket: use --admit, a directory service, or a machine that can be dialed",
+             ticket: use --admit, a directory service, or a publicly reachable machine",
         );
     }
     give(&mesh.admit_by_ticket(lifetime, Some(uses)).await.map_err(fault)?, out)?;
-    tell(&format!("note: waiting for {uses} to come; the ticket ends with this command (Ctrl-C)"));
+    tell(&format!(
+        "note: waiting for {uses} to join; the ticket is valid only while this command runs (Ctrl-C ends it)"
+    ));
     let mut until = Instant::now() + lifetime;
     let mut last = None;
     while let Ok(Some(event)) = timeout_at(until, events.next()).await {
@@ -89,7 +91,7 @@ async fn let_in(
             }
             MeshEvent::NeighborUp { node, .. } if last == Some(node) => return Ok(()),
             MeshEvent::TicketRevoked if last.is_none() => {
-                return Err(Failure::runtime("the ticket was revoked before all had come that it was for"));
+                return Err(Failure::runtime("the ticket was revoked before it was used up"));
             }
             _ => {}
         }
@@ -97,7 +99,7 @@ async fn let_in(
     if last.is_some() {
         return Ok(());
     }
-    Err(Failure::runtime("the ticket has ended before all had come that it was for"))
+    Err(Failure::runtime("the ticket expired before it was used up"))
 }
 
 /// Prints a ticket, or writes it to a file.

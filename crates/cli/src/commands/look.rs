@@ -181,7 +181,7 @@ pub(super) fn status_table(status: &Status, stats: &MeshStats) -> String {
         match (status.online, status.suspended) {
             (true, _) => "yes",
             (false, false) => "no",
-            (false, true) => "no: takes a break",
+            (false, true) => "no: suspended",
         },
         status.local_address,
         list(&status.advertised),
@@ -189,7 +189,7 @@ pub(super) fn status_table(status: &Status, stats: &MeshStats) -> String {
     for resolver in &status.resolvers {
         let health = match (&resolver.error, resolver.found) {
             (Some(error), _) => error.clone(),
-            (None, Some(found)) => format!("named {found} when it was asked last"),
+            (None, Some(found)) => format!("returned {found} at the last lookup"),
             (None, None) => "has not answered yet".to_owned(),
         };
         text += &format!("\nresolver    {}: {health}", resolver.resolver);
@@ -218,11 +218,11 @@ pub(super) fn status_table(status: &Status, stats: &MeshStats) -> String {
     }
     let mesh = &stats.mesh;
     text += &format!(
-        "\nmessages    {} received, {} published, {} passed on, {} duplicates, {} repaired, {} missing",
+        "\nmessages    {} received, {} published, {} forwarded, {} duplicates, {} repaired, {} missing",
         mesh.delivered, mesh.published, mesh.forwarded, mesh.duplicates, mesh.repairs, mesh.gaps,
     );
     text + &format!(
-        "\nbytes       {} in, {} out, {} kept for others, {} queued",
+        "\nbytes       {} in, {} out, {} retained, {} queued",
         stats.bytes_in, stats.bytes_out, mesh.retained_bytes, stats.queue_bytes,
     )
 }

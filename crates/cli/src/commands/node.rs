@@ -195,7 +195,7 @@ impl Node {
             InputLine::Bytes(bytes) if bytes.iter().all(u8::is_ascii_whitespace) => return Ok(false),
             InputLine::Bytes(bytes) => bytes,
             InputLine::TooLong => {
-                let detail = format!("a command has at most {COMMAND_BYTES_MAX} bytes");
+                let detail = format!("a command is limited to {COMMAND_BYTES_MAX} bytes");
                 return self.fail(None, "malformed", &detail).await.map(|()| false);
             }
             InputLine::Failed(why) => {
@@ -314,7 +314,9 @@ impl Node {
     /// Sends a direct message and goes on; its outcome is a line of its own.
     async fn direct(&mut self, reference: Option<Value>, to: NodeId, payload: Vec<u8>) -> Result<(), Closed> {
         if self.sending.len() >= DIRECTS_MAX {
-            let why = format!("{DIRECTS_MAX} direct messages wait for their acknowledgement: wait for those");
+            let why = format!(
+                "{DIRECTS_MAX} direct messages are unacknowledged, which is the limit: try again later"
+            );
             return self.fail(reference, "busy", &why).await;
         }
         let (mesh, lines) = (self.mesh.clone(), self.lines.clone());
@@ -364,13 +366,11 @@ impl Node {
                 writable = false;
             }
         }
-        ended.map_err(|Closed| Failure::runtime("nobody reads stdout any more: left the mesh"))?;
+        ended.map_err(|Closed| Failure::runtime("stdout was closed: left the mesh"))?;
         match lost {
             0 => Ok(()),
-            1 => Err(Failure::runtime("left before anybody acknowledged 1 message: it may be lost")),
-            _ => Err(Failure::runtime(format!(
-                "left before anybody acknowledged {lost} messages: they may be lost"
-            ))),
+            1 => Err(Failure::runtime("left with 1 message unacknowledged: it may be lost")),
+            _ => Err(Failure::runtime(format!("left with {lost} messages unacknowledged: they may be lost"))),
         }
     }
 }

@@ -180,7 +180,9 @@ async fn publish_all(
                     Lane::Local(_) => "without --hops it may be larger",
                     Lane::Volatile => "without --volatile it may be larger",
                 };
-                ledger.refuse(format!("it has {size} bytes, one of its kind may have {limit}: {advice}"));
+                ledger.refuse(format!(
+                    "it has {size} bytes, the limit for this kind of message is {limit}: {advice}"
+                ));
             }
             Err(error) => ledger.refuse(error.to_string()),
         }

@@ -41,7 +41,7 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
     let shared = database::named(&args)?;
     if shared.is_some() && args.control_shape.is_some_and(|shape| shape != Shape::Random) {
         return Err(Failure::usage(
-            "--control-shape: a database that instances share knows only `random`; use a file for the others",
+            "--control-shape: a shared database supports only `random`; use a file store for other shapes",
         ));
     }
     let mut registry = RegistryConfig::default();
@@ -100,7 +100,7 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
     } else {
         say(&uri)?;
         if let Some(named) = named {
-            tell(&format!("note: members of a mesh with its authority can write {named}"));
+            tell(&format!("note: members that trust this certificate's CA can use {named}"));
         }
     }
     watch(&server, &args, certificate.as_ref(), &mut stop).await?;

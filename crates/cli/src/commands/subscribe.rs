@@ -98,7 +98,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         (_, Err(Ended::Closed)) => complete,
         (_, Err(Ended::Place(failure))) => Err(failure),
         (Some(count), Ok(())) if timed_out && printed < count => Err(Failure::runtime(format!(
-            "{printed} of {count} messages came within {:?}",
+            "received {printed} of {count} messages within {:?}",
             args.timeout.unwrap_or_default()
         ))),
         (Some(count), Ok(())) if stopped && printed < count => Err(interrupted(printed, count)),
@@ -107,7 +107,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
 }
 
 fn interrupted(printed: u64, count: u64) -> Failure {
-    Failure::runtime(format!("interrupted: {printed} of {count} messages came"))
+    Failure::runtime(format!("interrupted: received {printed} of {count} messages"))
 }
 
 /// Subscribes from where it was asked for.

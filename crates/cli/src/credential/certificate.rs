@@ -19,7 +19,7 @@ pub(super) fn files(options: &MeshOptions) -> Result<Option<CertificateFiles>, F
         let missing = ["--ca FILE", "--cert FILE", "--key FILE"].into_iter().zip(given);
         let missing: Vec<_> = missing.filter(|(_, given)| !given).map(|(option, _)| option).collect();
         return Err(Failure::usage(format!(
-            "a mesh with certificates needs {} too; `peerchannel cert --help` shows how to make them",
+            "a mesh with certificates also needs {}; `peerchannel cert --help` shows how to create them",
             missing.join(" and ")
         )));
     };

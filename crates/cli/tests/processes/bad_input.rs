@@ -125,7 +125,7 @@ fn an_identity_others_can_read_is_refused() {
     assert_eq!(made.stdout.trim().len(), 64);
     let mut again = peerchannel(["key", "new"]);
     again.arg(&key);
-    run(again, "", AT_ONCE).expect(1, &["node.key", "exists already"]);
+    run(again, "", AT_ONCE).expect(1, &["node.key", "already exists"]);
     std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o644)).unwrap();
     check(&["m", "--open", "--identity", key.to_str().unwrap()], 1, &["node.key", "chmod 600"]);
 }
@@ -137,7 +137,7 @@ fn a_file_that_is_no_identity_is_named() {
     check(
         &["m", "--open", "--identity", other.to_str().unwrap()],
         1,
-        &["notes.txt is not an identity file: `peerchannel key new FILE` makes one"],
+        &["notes.txt is not an identity file: `peerchannel key new FILE` creates one"],
     );
 }
 
@@ -182,7 +182,7 @@ fn resolvers_and_tickets_are_checked() {
     let resolver = |uri: &str, code, parts: &[&str]| check(&["m", "--open", "--resolver", uri], code, parts);
     resolver("pigeon:x", 2, &["pigeon:x", "static:HOST:PORT"]);
     resolver("static:127.0.0.1", 2, &["static:127.0.0.1", "no port"]);
-    resolver("dns:a mesh", 2, &["\"a mesh\" is not a name of the DNS"]);
+    resolver("dns:a mesh", 2, &["\"a mesh\" is not a DNS name"]);
     resolver("dns:mesh@ns.example.org", 2, &["ns.example.org", "give its IP address"]);
     resolver("dht:127.0.0.1", 2, &["dht:127.0.0.1", "no port"]);
     resolver("service:xyz@127.0.0.1:1", 2, &["xyz", "64 hex digits"]);

@@ -37,7 +37,7 @@ fn a_ban_ends_the_links_of_two_nodes_and_tells_both_why() {
 
     // She tries again, and both are told how that ends.
     let refused = eve.wait_from(0, "refused", 15 * TOLD, |event| event["reason"] == "banned");
-    assert_eq!(refused.event["detail"], "it has banned this node for a while");
+    assert_eq!(refused.event["detail"], "it has temporarily banned this node");
     ann.wait_from(0, "refused", TOLD, |event| {
         event["inbound"] == true && event["reason"] == "banned" && event["node"] == id_of_eve.as_str()
     });

@@ -110,12 +110,7 @@ fn a_mesh_made_with_the_cert_commands_admits_its_members_and_expels_the_revoked(
 
     // Commands say so, and do not wait for somebody else.
     for (name, shown, command, why) in [
-        (
-            "eve",
-            &foreign_dir,
-            "publish",
-            "refused this node: this node's certificate was issued by no authority",
-        ),
+        ("eve", &foreign_dir, "publish", "refused this node: this node's certificate was not issued by a CA"),
         ("old", &ca_dir, "subscribe", "this node's certificate has expired"),
     ] {
         let mut refused = peerchannel([command, "plant", "--channel", "c", "--listen", "127.0.0.1:0"]);

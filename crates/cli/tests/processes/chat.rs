@@ -36,18 +36,18 @@ fn a_file_is_offered_in_the_chat_and_its_progress_told() {
     let plan = place.secret("plan.txt", "tables and lamps");
     chat.send_line(&format!("/send {}", plan.display()));
     let is_invitation =
-        |text: &str| text.starts_with("plan.txt (16 B) is here") && text.contains("receive-files m");
+        |text: &str| text.starts_with("plan.txt (16 B) is available") && text.contains("receive-files m");
     ann.wait_from(0, "message", ONLINE, |event| event["payload"].as_str().is_some_and(is_invitation));
-    chat.wait_stderr("nobody fetches it yet", ONLINE);
+    chat.wait_stderr("offered, no downloads yet", ONLINE);
     chat.send_line(&format!("/send {}", plan.display()));
-    chat.wait_stderr("is offered already", ONLINE);
+    chat.wait_stderr("is already offered", ONLINE);
 
     let folder = place.path("taken");
     fs::create_dir(&folder).unwrap();
     let args = ["receive-files", "m", "--count", "1", "--dir", folder.to_str().unwrap()];
     run(at(&place, &address, &args), "", ONLINE).expect(0, &["plan.txt (16 B) from bob"]);
     assert_eq!(fs::read_to_string(folder.join("plan.txt")).unwrap(), "tables and lamps");
-    chat.wait_stderr("1 of 1 who want it have it", ONLINE);
+    chat.wait_stderr("1 of 1 recipients have it", ONLINE);
     chat.send_line("/quit");
     assert_eq!(chat.wait_end(ONLINE).0.code(), Some(0));
 }

@@ -79,7 +79,7 @@ fn publish_names_what_nobody_took() {
     let place = Place::open();
     let alone = at(&place, "127.0.0.1:9", &["publish", "m", "--channel", "c", "--timeout", "2s"]);
     let ran = run(alone, "one\ntwo\n", ONLINE);
-    let nobody = "nobody of the mesh \"m\" was found within 2s";
+    let nobody = "no member of the mesh \"m\" was found within 2s";
     ran.expect(1, &[nobody, "2 of 2", "message 1: not acknowledged", "message 2"]);
     assert!(!ran.stderr.contains("may have arrived"), "{}", ran.stderr);
     assert_eq!(ran.stdout, "");
@@ -200,7 +200,7 @@ fn members_status_and_invite_look_into_a_mesh() {
     run(other, "", ONLINE).expect(2, &["ticket is for the mesh", "another"]);
 
     let nobody = at(&place, "127.0.0.1:9", &["members", "m", "--timeout", "300ms"]);
-    run(nobody, "", ONLINE).expect(1, &["nobody", "\"m\"", "doctor"]);
+    run(nobody, "", ONLINE).expect(1, &["no member", "\"m\"", "doctor"]);
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn a_wrong_password_ends_a_command_at_once() {
         &["subscribe", "m", "--channel", "c"],
     ] {
         let ran = run(at(&elsewhere, &address, args), "x\n", ONLINE);
-        ran.expect(1, &["bad credential", "your password is not the one of this mesh"]);
+        ran.expect(1, &["bad credential", "wrong password for this mesh"]);
     }
 }
 

@@ -45,7 +45,7 @@ fn options_win_over_variables_and_variables_over_the_file_for_every_kind_of_key(
         (VARIABLES, OPTIONS, "trees", "false # variable"),
         (VARIABLES, OPTIONS, "slow_after", "\"5s\" # file"),
         (VARIABLES, OPTIONS, "members_max", "10000 # default"),
-        (&[][..], &["--preset=peer-channel"][..], "full_mesh_members_max", "3 # follows from the others"),
+        (&[][..], &["--preset=peer-channel"][..], "full_mesh_members_max", "3 # derived from other values"),
         (&[][..], &["--max-neighbors=20"][..], "max-neighbors", "20 # command line"),
         (&[][..], &[][..], "min-neighbors", "6 # default"),
     ] {

@@ -166,7 +166,8 @@ fn a_directory_for_one_mesh_refuses_the_others() {
     let place = Place::open();
     let service = directory_with(&place, "127.0.0.1:0", &["--mesh", "m"]);
     let uri = resolver(&service);
-    for (mesh, answer) in [("m", "knows nobody else of this mesh"), ("other", "it does not serve this mesh")]
+    for (mesh, answer) in
+        [("m", "knows no other node of this mesh"), ("other", "it does not serve this mesh")]
     {
         let mut doctor = peerchannel(["doctor", mesh, "--open", "--timeout", "10s", "--resolver", &uri]);
         doctor.args(["--listen", "127.0.0.1:0"]);
@@ -258,5 +259,5 @@ fn members_with_certificates_know_a_directory_by_its_name() {
     // Where there are no authorities a name is no more than a slip with the key.
     let mut slip = peerchannel(["node", "m", "--json", "--open", "--listen", "127.0.0.1:0"]);
     slip.args(["--resolver", &named]);
-    run(slip, "", ONLINE).expect(2, &["no node key, which has 64 hex digits"]);
+    run(slip, "", ONLINE).expect(2, &["not a node key of 64 hex digits"]);
 }

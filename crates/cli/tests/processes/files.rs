@@ -197,7 +197,7 @@ fn a_file_for_one_member_and_what_cannot_be_given_or_taken() {
     assert_eq!(fs::read_to_string(taken.stdout.trim()).unwrap(), "only for bob");
 
     let nobody = at(&place, &address, &["send-file", "m", letter, "--timeout", "5s"]);
-    run(nobody, "", ONLINE).expect(1, &["not given within 5s: 0 of 1 members have it"]);
+    run(nobody, "", ONLINE).expect(1, &["not delivered within 5s: 0 of 1 members have it"]);
     run(at(&place, &address, &["send-file", "m", "/nowhere"]), "", ONLINE)
         .expect(1, &["/nowhere: there is no"]);
     let no_folder = at(&place, &address, &["receive-files", "m", "--dir", letter]);
@@ -218,7 +218,7 @@ fn a_receiver_that_could_not_store_a_file_fails() {
     first.wait("online", ONLINE);
     fs::remove_dir(&dir).unwrap();
     let _sender = give(&first.addr(), &film(&place, 10).0, "1");
-    bob.wait_stderr("film.bin is not taken", GIVEN);
+    bob.wait_stderr("film.bin is declined", GIVEN);
     bob.signal("TERM");
     assert_eq!(bob.wait_end(GIVEN).0.code(), Some(1), "{}", bob.stderr());
 }

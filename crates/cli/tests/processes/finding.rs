@@ -28,7 +28,7 @@ const HEARD_BY_DHT: Duration = Duration::from_secs(30);
 const NODES: usize = 6;
 
 /// What `doctor` says of a resolver that answers and finds nobody.
-const KNOWS_NOBODY: &[&str] = &["answers, and knows nobody else of this mesh"];
+const KNOWS_NOBODY: &[&str] = &["answers, but knows no other node of this mesh"];
 
 /// One way to find a mesh.
 struct Row {
@@ -59,7 +59,7 @@ struct Six {
 
 #[test]
 fn six_that_know_a_list_become_one_mesh() {
-    let nobody = &["named one place to dial", "check the name"];
+    let nobody = &["returned 1 candidate", "check the mesh name"];
     check(&Row { by: "a list", heard: HEARD, place: Place::open, start: by_list, nobody }).unwrap();
 }
 
@@ -80,7 +80,7 @@ fn six_on_one_lan_become_one_mesh() {
 
 #[test]
 fn six_that_know_a_name_of_the_dns_become_one_mesh() {
-    let nobody = &["named 6 places to dial", "check the name"];
+    let nobody = &["returned 6 candidates", "check the mesh name"];
     check(&Row { by: "DNS", heard: HEARD, place: Place::open, start: by_dns, nobody }).unwrap();
 }
 
@@ -131,7 +131,8 @@ fn six_that_know_two_directories_of_one_database_become_one_mesh() {
 
 #[test]
 fn a_dead_resolver_does_not_keep_six_from_finding_each_other_by_a_live_one() {
-    let nobody = &["directory at 127.0.0.1", "DHT entered by", "named 6 places to dial", "check the name"];
+    let nobody =
+        &["directory at 127.0.0.1", "DHT entered by", "returned 6 candidates", "check the mesh name"];
     check(&Row {
         by: "DNS beside two that are dead",
         heard: HEARD,
@@ -159,7 +160,7 @@ fn check(row: &Row) -> Result<(), String> {
         run(command, "", row.heard)
     };
     let ran = doctor("m");
-    assert!(ran.stdout.contains("to dial") && ran.stdout.contains("admitted this node"), "{}", ran.stdout);
+    assert!(ran.stdout.contains(" candidate") && ran.stdout.contains("admitted this node"), "{}", ran.stdout);
     let ran = doctor("nobodys");
     let said = ran.stdout + &ran.stderr;
     for part in row.nobody {

@@ -205,5 +205,5 @@ fn a_history_of_more_messages_than_a_subscription_usually_holds_comes_whole() {
 fn subscribe_tells_a_mesh_that_was_not_found_from_a_silent_one() {
     let mut alone = peerchannel(["subscribe", "m", "--channel", "c", "--latest", "--timeout", "1s"]);
     alone.args(["--open", "--listen", "127.0.0.1:0", "--resolver", "static:127.0.0.1:9"]);
-    run(alone, "", ONLINE).expect(1, &["nobody of the mesh \"m\" was found within 1s"]);
+    run(alone, "", ONLINE).expect(1, &["no member of the mesh \"m\" was found within 1s"]);
 }

@@ -81,7 +81,7 @@ fn chat(machines: &Machines, commands: &[String]) -> Result<Vec<Shell>, String> 
     for (index, command) in commands.iter().enumerate() {
         let mut chat = machines.terminal(index, command);
         if command.contains("--ask-password") {
-            chat.expect("Password of", ONLINE)?;
+            chat.expect("Password for", ONLINE)?;
             chat.enter(PASSWORD);
         }
         chats.push(chat);

@@ -133,9 +133,9 @@ fn every_command_with_a_reference_is_answered() {
     };
     volatile["payload"] = json!("x".repeat(900));
     volatile["ref"] = json!(8);
-    why(&mut ann, volatile, "too_large", "too_large", "900 bytes, one of its kind may have 768: split it");
+    why(&mut ann, volatile, "too_large", "too_large", "900 bytes, the limit for its kind is 768: split it");
     let direct = |to: &str, payload: &str, reference| json!({ "cmd": "direct", "to": to, "payload": payload, "ref": reference });
-    why(&mut ann, direct(&id, "me", 9), "direct", "oneself", "this node itself");
+    why(&mut ann, direct(&id, "me", 9), "direct", "oneself", "that is this node");
     why(&mut ann, direct(&stranger, "you", 10), "direct", "unknown_member", "no member with this id");
     why(&mut ann, direct(&stranger, &"x".repeat(40_000), 11), "direct", "too_large", "32768");
     let left = ask(&mut ann, "left", json!({ "cmd": "leave", "ref": 12 }));

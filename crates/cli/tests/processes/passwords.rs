@@ -108,7 +108,7 @@ fn a_file_that_holds_no_good_password_changes_nothing() {
     let ann = node(&place, "ann", "password", &[]);
     ann.wait("listening", ONLINE);
     place.secret("password", "hunter2");
-    ann.wait_stderr("the password of before still counts", ONLINE);
+    ann.wait_stderr("the previous password stays in effect", ONLINE);
     assert!(ann.stderr().contains("too weak") && !ann.stderr().contains("hunter2"));
     let bob = place.path("good");
     place.secret("good", common::PASSWORD);

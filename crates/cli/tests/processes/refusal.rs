@@ -61,7 +61,7 @@ fn a_silent_chat_with_a_wrong_password_fails() {
     let wrong = place.secret("wrong", "copper lantern misty walnut fable drum");
     let mut chat = common::peerchannel(["chat", "m", "--listen", "127.0.0.1:0", "--resolver"]);
     chat.arg(format!("static:{}", ann.addr())).arg("--password-file").arg(wrong);
-    common::run(chat, "", ONLINE).expect(1, &["your password is not the one of this mesh"]);
+    common::run(chat, "", ONLINE).expect(1, &["wrong password for this mesh"]);
 }
 
 /// Nor does one wait for somebody to take what it has to say.
@@ -73,6 +73,6 @@ fn a_script_that_chats_with_a_wrong_password_is_told_at_once() {
     let mut chat = common::peerchannel(["chat", "m", "--listen", "127.0.0.1:0", "--resolver"]);
     chat.arg(format!("static:{}", ann.addr())).arg("--password-file").arg(wrong);
     let ran = common::run(chat, "hello\n", ONLINE);
-    ran.expect(1, &["your password is not the one of this mesh"]);
-    assert!(!ran.stderr.contains("nobody of the mesh"), "{}", ran.stderr);
+    ran.expect(1, &["wrong password for this mesh"]);
+    assert!(!ran.stderr.contains("no member of the mesh"), "{}", ran.stderr);
 }

@@ -131,5 +131,5 @@ fn only_a_mesh_with_a_password_has_tickets_that_admit() {
     let file = place.secret("hint.ticket", &ran.stdout);
     let mut command = peerchannel(["members", "m", "--ticket-file"]);
     command.arg(file);
-    run(command, "", ONLINE).expect(2, &["admits nobody", "invite MESH --admit"]);
+    run(command, "", ONLINE).expect(2, &["grants no admission", "invite MESH --admit"]);
 }

@@ -280,6 +280,6 @@ async fn a_folder_is_stored_once_relayed_and_taken_only_by_those_who_accept_fold
     let mut dan = Member::receiving("dan", &bob.at()).await;
     assert!(fs::read(cy.received().await.join("picture")).unwrap() == bytes);
     let why = |event| if let ContentEvent::Failed { why, .. } = event { Some(why) } else { None };
-    assert!(dan.wait("a refusal", why).await.contains("takes only files"));
+    assert!(dan.wait("a refusal", why).await.contains("accepts only files"));
     assert_eq!(list(dan.folder.path()), BTreeSet::new());
 }

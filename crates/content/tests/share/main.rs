@@ -158,7 +158,7 @@ async fn who_offers_a_file_that_changes_is_told() {
             _ => None,
         };
         let why = ann.wait("the news", why).await;
-        assert!(why.contains("has changed"), "{why}");
+        assert!(why.contains("changed after it was offered"), "{why}");
     }
 }
 

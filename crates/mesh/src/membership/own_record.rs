@@ -34,7 +34,7 @@ const REFUTATION_PAUSE: Duration = Duration::from_secs(1);
 
 /// Metadata that is too long. Nothing has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("metadata of {size} bytes: a member may have {limit}, because every member keeps it")]
+#[error("metadata of {size} bytes exceeds the limit of {limit}")]
 #[non_exhaustive]
 pub struct MetadataTooLong {
     /// Its size in bytes.

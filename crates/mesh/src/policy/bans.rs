@@ -26,7 +26,7 @@ pub enum BanError {
     #[error("a node cannot ban itself")]
     Oneself,
     /// There are as many bans as there may be.
-    #[error("{0} nodes are banned already: unban some of them")]
+    #[error("{0} nodes are banned, which is the limit: unban some first")]
     TooMany(usize),
 }
 

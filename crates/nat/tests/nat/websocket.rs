@@ -25,9 +25,9 @@ fn a_certificate_and_a_key_that_cannot_work_are_rejected_with_the_cause() {
     let error = |certificate: &str, key: &str| {
         TlsIdentity::from_pem(certificate.as_bytes(), key.as_bytes()).unwrap_err().to_string()
     };
-    assert!(error(&certificate, &certificate).contains("no private key"));
+    assert!(error(&certificate, &certificate).contains("no usable private key"));
     assert!(error(&key, &key).contains("no certificate"));
-    assert!(error(&certificate, &other_key).contains("not that of the certificate"));
+    assert!(error(&certificate, &other_key).contains("does not match the certificate"));
 }
 
 #[tokio::test]

@@ -296,7 +296,7 @@ impl Reloader {
             for error in self.reload_all().await {
                 tracing::warn!(
                     target: log_target::CERTIFICATES,
-                    %error, "a file with certificates cannot be used: what it had before still counts"
+                    %error, "a certificate file is unusable; its previous contents stay in effect"
                 );
                 self.registry.event(MeshEvent::CertificatesUnusable { error: error.to_string() });
                 if let CertificateFileError::Unreadable { path, .. } = error {
@@ -388,6 +388,6 @@ mod tests {
         assert!(error.contains("ca.pem: cannot read it"), "{error}");
         std::fs::write(path("ca.pem"), "no certificate").unwrap();
         let error = files.load().await.map(drop).unwrap_err().to_string();
-        assert!(error.contains("ca.pem: there is no certificate in it"), "{error}");
+        assert!(error.contains("ca.pem: it contains no certificate"), "{error}");
     }
 }

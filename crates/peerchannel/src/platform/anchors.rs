@@ -45,7 +45,7 @@ pub(crate) fn store(file: &IdentityFile, mesh: &MeshId, anchors: &[Candidate]) {
     if let Err(error) = file.write_beside(FILE, &text) {
         tracing::warn!(
             target: log_target::ANCHORS,
-            %error, "the anchors of this node could not be kept for its next start"
+            %error, "cannot save this node's known peers for its next start"
         );
     }
 }
@@ -57,7 +57,7 @@ fn read(file: &IdentityFile) -> Vec<String> {
         Ok(None) => return Vec::new(),
         Err(error) => {
             tracing::warn!(
-                target: log_target::ANCHORS, %error, "the anchors of this node's last run cannot be read"
+                target: log_target::ANCHORS, %error, "cannot read the known peers from this node's last run"
             );
             return Vec::new();
         }
@@ -66,7 +66,7 @@ fn read(file: &IdentityFile) -> Vec<String> {
     if lines.next() != Some(HEAD) {
         tracing::warn!(
             target: log_target::ANCHORS,
-            "the file of this node's anchors is not one of this version: not used"
+            "ignoring the file of known peers: unsupported version"
         );
         return Vec::new();
     }

@@ -54,7 +54,7 @@ pub enum ContactsError {
         source: io::Error,
     },
     /// A line is not a node id and a name.
-    #[error("line {line} of {} is no contact: write NODEID NAME, each name once", path.display())]
+    #[error("line {line} of {} is not a contact: expected NODEID NAME, with unique names", path.display())]
     Line {
         /// The file.
         path: PathBuf,
@@ -153,7 +153,7 @@ fn checked(name: &str) -> Result<MemberName, NameError> {
 
 fn read(path: &Path) -> io::Result<String> {
     if fs::metadata(path)?.len() > FILE_MAX {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is too long to be a book of contacts"));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is too long for a contacts file"));
     }
     Ok(Text::decode(&fs::read(path)?)?.as_str().to_owned())
 }

@@ -55,7 +55,7 @@ pub(crate) async fn watch(changes: watch::Sender<u64>) {
             let every = LOOK_INTERVAL.as_secs();
             tracing::info!(
                 target: log_target::NETWORK,
-                %error, "the system tells nothing of network changes: looking every {every} s"
+                %error, "network change notifications are unavailable: polling every {every} s"
             );
         }
         sleep(LOOK_INTERVAL).await;

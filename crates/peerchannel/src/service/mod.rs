@@ -101,7 +101,7 @@ pub enum Missed {
     #[error("{0}")]
     Gap(Gap),
     /// The handler was too slow: so many were dropped.
-    #[error("{0} calls were dropped, as the handler is too slow")]
+    #[error("{0} calls were dropped because the handler is too slow")]
     Lagged(u64),
     /// The method is not in this release of the contract.
     #[error("{from} calls {method:?}, which this release of the service does not have")]
@@ -112,7 +112,7 @@ pub enum Missed {
         method: String,
     },
     /// The message is not of the type that it should be.
-    #[error("{from} calls {method:?} with a message that cannot be read: {error}")]
+    #[error("{from} calls {method:?} with a message that cannot be decoded: {error}")]
     Invalid {
         /// Who called.
         from: Caller,
@@ -131,7 +131,7 @@ impl Missed {
     pub fn log(&self) {
         match self {
             Self::Gap(_) | Self::Lagged(_) | Self::Incomplete(_) => {
-                tracing::warn!(missed = %self, "calls of a service are lost");
+                tracing::warn!(missed = %self, "service calls were lost");
             }
             Self::Unknown { .. } | Self::Invalid { .. } => {
                 tracing::debug!(missed = %self, "a call is ignored");

@@ -106,7 +106,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// The mesh was left, or its last handle dropped: nothing can be asked of it any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("the mesh was left: join it again")]
+#[error("this node has left the mesh: join it again")]
 pub struct Left;
 
 /// Why a mesh was not joined. Nothing was left behind: it may be tried again.
@@ -116,15 +116,15 @@ pub enum JoinError {
     /// No way of admission was chosen.
     #[error(
         "joining {mesh:?} needs a credential: give a password (`.password(..)`), a certificate \
-         (`.certificate(..)`) or both, or ask for a mesh that anyone may join by name (`.open()`); \
-         a ticket (`.ticket(..)`) says where to find the mesh and still needs one of these, unless it was made to admit"
+         (`.certificate(..)`) or both, or choose a mesh that anyone can join by name (`.open()`); a ticket \
+         (`.ticket(..)`) only locates the mesh, unless it is an admitting ticket"
     )]
     NoCredential {
         /// The mesh's name.
         mesh: String,
     },
     /// `open` was asked for, and another credential too.
-    #[error("a mesh asks for a credential or is open, not both: remove `.open()`, or the others")]
+    #[error("a mesh either has a credential or is open, not both: remove `.open()` or the credential")]
     TwoCredentials,
     /// The files with certificates cannot be used.
     #[error(transparent)]
@@ -134,7 +134,7 @@ pub enum JoinError {
     Delegation(#[from] CertificateError),
     /// Another name was asked for than the certificate has.
     #[error(
-        "the certificate is for {certified:?}, not for {asked:?}: the name in such a mesh is the certificate's"
+        "the certificate is for {certified:?}, not for {asked:?}: a member's name must match its certificate"
     )]
     NameOfCertificate {
         /// The name in the certificate.
@@ -147,12 +147,12 @@ pub enum JoinError {
     Password(#[from] PasswordError),
     /// A weak password was allowed, and a resolver that writes in public chosen.
     #[error(
-        "the DHT is no place for a weak password, since everybody can try guesses against what is \
-         written there: use six random words, or another resolver"
+        "the DHT needs a strong password, because its public records allow offline guessing: use six random \
+         words, or another resolver"
     )]
     WeakPasswordInPublic,
     /// Only a ticket was given, and a resolver that needs the password.
-    #[error("the DHT can be asked only by those who know the password: join by the ticket without it")]
+    #[error("a DHT lookup needs the password: join with the ticket and without this resolver")]
     TicketInPublic,
     /// Not enough memory to stretch the password.
     #[error(transparent)]
@@ -161,7 +161,7 @@ pub enum JoinError {
     #[error(transparent)]
     Name(#[from] NameError),
     /// The configuration cannot work.
-    #[error("the configuration cannot work: {0}")]
+    #[error("invalid configuration: {0}")]
     Config(#[from] ConfigError),
     /// A text that is not a ticket.
     #[error("the ticket cannot be used: {0}")]
@@ -192,13 +192,13 @@ pub enum JoinError {
     #[error(transparent)]
     Start(#[from] StartError),
     /// The node takes part in this mesh already.
-    #[error("this node takes part in the mesh {mesh:?} already: use that handle, or leave it first")]
+    #[error("this node has already joined the mesh {mesh:?}: use that handle, or leave it first")]
     AlreadyJoined {
         /// The mesh's name.
         mesh: String,
     },
     /// An option that belongs to the node was given to a join over an existing node.
-    #[error("{option} belongs to the node: give it to `NodeOptions`, not to `join`")]
+    #[error("{option} is a node option: set it on `NodeOptions`, not on `join`")]
     OptionOfNode {
         /// The option.
         option: &'static str,
@@ -237,7 +237,9 @@ pub enum PublishError {
     #[error(transparent)]
     Rejected(#[from] peerchannel_mesh::PublishError),
     /// A volatile message that does not fit into one datagram of every link.
-    #[error("the volatile message has {size} bytes encoded, a datagram holds {limit} here: send less")]
+    #[error(
+        "the volatile message has {size} bytes encoded, but a datagram on this path holds {limit}: send less"
+    )]
     DatagramTooLarge {
         /// Its encoded size in bytes.
         size: usize,
@@ -266,7 +268,7 @@ pub enum PublishError {
 #[non_exhaustive]
 pub enum CommitError {
     /// The mesh was left before a member that stays acknowledged the message.
-    #[error("the mesh was left before a member that stays acknowledged the message: it may be lost")]
+    #[error("left the mesh before a custodian acknowledged the message: it may be lost")]
     Left,
 }
 
@@ -280,7 +282,7 @@ pub enum HistoryError {
     )]
     AllChannels,
     /// The cursor is of another channel.
-    #[error("the cursor is of the channel {cursor:?}, not of {channel:?}: use that one's")]
+    #[error("the cursor is for the channel {cursor:?}, not {channel:?}: use a cursor from that channel")]
     OtherChannel {
         /// The cursor's channel.
         cursor: String,
@@ -333,13 +335,13 @@ pub enum StreamError {
     #[error("the member cannot be reached: {0}")]
     Unreachable(String),
     /// Its application takes no streams.
-    #[error("the member's application takes no streams in this channel: it must call `Channel::streams`")]
+    #[error("the member's application accepts no streams in this channel: it must call `Channel::streams`")]
     NotTaken,
     /// Too many streams wait for its application.
-    #[error("too many streams wait for the member's application: try again later")]
+    #[error("the member's application has too many pending streams: try again later")]
     Busy,
     /// Its release, or this node's settings, know no streams.
-    #[error("the member's release has no streams, or one of the two nodes withholds them")]
+    #[error("the member's release does not support byte streams, or one of the two nodes has disabled them")]
     Unsupported,
     /// The mesh was left.
     #[error(transparent)]
@@ -354,7 +356,7 @@ pub enum RequestError {
     #[error(transparent)]
     Name(#[from] NameError),
     /// Over the limit.
-    #[error("the request has {size} bytes, {limit} are possible: use a byte stream (`Channel::open_stream`)")]
+    #[error("the request has {size} bytes, the limit is {limit}: use a byte stream (`Channel::open_stream`)")]
     TooLarge {
         /// Its size in bytes.
         size: usize,
@@ -371,16 +373,18 @@ pub enum RequestError {
     #[error("the member cannot be reached: {0}")]
     Unreachable(String),
     /// Its release, or the settings of one of the two nodes, know no requests.
-    #[error("the member's release has no requests, or one of the two nodes withholds byte streams")]
+    #[error(
+        "the member's release does not support requests, or one of the two nodes has disabled byte streams"
+    )]
     Unsupported,
     /// Its application answers no requests in this channel.
     #[error("the member's application answers no requests in this channel: it must call `Channel::requests`")]
     NotTaken,
     /// Its application has as many requests as it takes.
-    #[error("the member answers too many requests already: try again later")]
+    #[error("the member is handling too many requests: try again later")]
     Busy,
     /// It was lost before the reply was here.
-    #[error("the member is gone, or the connection to it: {0}; it may have handled the request")]
+    #[error("lost the member or the connection to it: {0}; it may have handled the request")]
     Gone(String),
     /// The time is over.
     #[error("no reply within {} s; the request may have been handled", .0.as_secs_f32())]
@@ -389,13 +393,13 @@ pub enum RequestError {
     #[error("the member's application dropped the request without an answer")]
     Unanswered,
     /// Its application says that it cannot answer.
-    #[error("the member's application says: {}", Printable(.0))]
+    #[error("the member's application reports: {}", Printable(.0))]
     Failed(String),
     /// The reply is not of the expected type.
-    #[error("the reply cannot be read: {0}")]
+    #[error("the reply cannot be decoded: {0}")]
     Invalid(prost::DecodeError),
     /// Fewer members than wanted replied in time.
-    #[error("{replied} members replied, {quorum} were wanted")]
+    #[error("{replied} members replied, but the quorum is {quorum}")]
     NoQuorum {
         /// How many did until it was certain.
         replied: usize,
@@ -443,7 +447,7 @@ impl From<StreamError> for RequestError {
 #[non_exhaustive]
 pub enum ReplyError {
     /// Over the limit.
-    #[error("the reply has {size} bytes, {limit} are possible: offer a byte stream (`Channel::streams`)")]
+    #[error("the reply has {size} bytes, the limit is {limit}: offer a byte stream (`Channel::streams`)")]
     TooLarge {
         /// Its size in bytes.
         size: usize,
@@ -451,7 +455,7 @@ pub enum ReplyError {
         limit: usize,
     },
     /// Whoever asked does not wait any more, or is gone.
-    #[error("nobody waits for the reply any more: {0}")]
+    #[error("the requester is no longer waiting for the reply: {0}")]
     Gone(#[from] std::io::Error),
 }
 
@@ -484,7 +488,7 @@ pub enum BanError {
 #[non_exhaustive]
 pub enum ChangePasswordError {
     /// The mesh has none.
-    #[error("this mesh has no password: a mesh of the same name with one would be another mesh")]
+    #[error("this mesh has no password, and adding one would make it a different mesh")]
     NoPassword,
     /// The password is empty, too long or too easy to guess.
     #[error(transparent)]
@@ -493,7 +497,7 @@ pub enum ChangePasswordError {
     #[error(transparent)]
     Stretch(#[from] StretchError),
     /// The runtime is shut down.
-    #[error("stretching the password was interrupted: {0}")]
+    #[error("deriving the key from the password was interrupted: {0}")]
     Interrupted(#[from] std::io::Error),
     /// The mesh was left.
     #[error(transparent)]
@@ -564,7 +568,7 @@ pub enum RevokeError {
     #[error(transparent)]
     Ticket(#[from] ParseTicketError),
     /// It says where the mesh is and no more.
-    #[error("this ticket admits nobody, it only says where the mesh is: there is nothing to take back")]
+    #[error("this ticket only locates the mesh and grants no admission: there is nothing to revoke")]
     AdmitsNobody,
     /// The mesh was left.
     #[error(transparent)]

@@ -280,31 +280,28 @@ impl MeshEvent {
 pub fn neighbor_loss_text(loss: &NeighborLoss) -> String {
     let reason = |reason: &DisconnectReason| match reason {
         DisconnectReason::LeavingMesh => "leaving the mesh",
-        DisconnectReason::NotUsefulNeighbor => "more links than wanted, and this one is needed least",
+        DisconnectReason::NotUsefulNeighbor => "surplus link above the target",
         DisconnectReason::DuplicateNeighbor => "duplicate link",
         DisconnectReason::NodeTooSlow => "too slow",
         DisconnectReason::ProtocolViolation => "protocol violation",
         DisconnectReason::Idle => "idle",
         DisconnectReason::Suspended => "suspended",
-        DisconnectReason::Expelled => "the certificate is not accepted any more",
+        DisconnectReason::Expelled => "the certificate is no longer accepted",
         DisconnectReason::Banned => "banned",
-        DisconnectReason::OldPassword => "the password was changed, and the new one not proved",
+        DisconnectReason::OldPassword => "the password changed, and the new one was not proved",
     };
     match loss {
         NeighborLoss::Disconnected(why) => format!("it ended the link: {}", reason(why)),
         NeighborLoss::Dropped(why) => format!("this node ended the link: {}", reason(why)),
         NeighborLoss::Lost(loss) => match loss {
-            LinkLoss::TimedOut => "lost: nothing came from it in time".to_owned(),
+            LinkLoss::TimedOut => "lost: timed out".to_owned(),
             // Of a process that was restarted, and of one that slept or was asleep in the eyes
             // of the other.
-            LinkLoss::Reset => {
-                "lost: it no longer knows the connection, after a restart or a pause of one of the two"
-                    .to_owned()
-            }
+            LinkLoss::Reset => "lost: connection reset, after a restart or a pause of either node".to_owned(),
             LinkLoss::ClosedByPeer(why) if why.is_empty() => "lost: it closed the link".to_owned(),
             LinkLoss::ClosedByPeer(why) => format!("lost: it closed the link: {why}"),
             LinkLoss::BadFrame(why) => format!("closed: it sent an invalid frame: {why}"),
-            LinkLoss::ClosedLocally => "closed here".to_owned(),
+            LinkLoss::ClosedLocally => "closed by this node".to_owned(),
             other => format!("lost: {other:?}"),
         },
     }
@@ -319,16 +316,16 @@ impl fmt::Display for MeshEvent {
             Self::Offline => f.write_str("offline: no neighbor, trying to find one"),
             Self::NeighborUp { node, address } => write!(f, "neighbor {} at {address}", node.short()),
             Self::NeighborDown { node, reason } => {
-                write!(f, "{} is no neighbor any more: {}", node.short(), neighbor_loss_text(reason))
+                write!(f, "{} is no longer a neighbor: {}", node.short(), neighbor_loss_text(reason))
             }
             Self::MemberUp { node, name, suspended, .. } => {
                 let author = Author { name, node: *node };
-                write!(f, "{author} {}", if *suspended { "takes a break" } else { "is here" })
+                write!(f, "{author} {}", if *suspended { "is suspended" } else { "is here" })
             }
             Self::MemberChanged { node, name, suspended, metadata } => {
                 let author = Author { name, node: *node };
                 match std::str::from_utf8(metadata) {
-                    _ if *suspended => write!(f, "{author} takes a break"),
+                    _ if *suspended => write!(f, "{author} is suspended"),
                     Ok(text) if !text.is_empty() => write!(f, "{author}: {}", Printable(text)),
                     _ => write!(f, "{author} changed"),
                 }
@@ -341,8 +338,8 @@ impl fmt::Display for MeshEvent {
                 let author = Author { name, node: *node };
                 match reason {
                     MemberLoss::Left => write!(f, "{author} left"),
-                    MemberLoss::Failed => write!(f, "{author} is gone without a goodbye"),
-                    MemberLoss::Expelled => write!(f, "{author} is no member any more"),
+                    MemberLoss::Failed => write!(f, "{author} is unreachable"),
+                    MemberLoss::Expelled => write!(f, "{author} is no longer a member"),
                 }
             }
             Self::HandoffFailed { channel, from, first, last, .. } => {
@@ -353,14 +350,14 @@ impl fmt::Display for MeshEvent {
                 )
             }
             Self::Uncommitted { channel, first, last } => {
-                write!(f, "left before anybody acknowledged messages {first} to {last} in {channel}")
+                write!(f, "left before any custodian acknowledged messages {first} to {last} in {channel}")
             }
             Self::Refused { node, address, reason } => {
                 let target = DialTarget { node: *node, address: *address };
                 match reason.is_by_this_node() {
-                    Some(true) => write!(f, "this node does not take {target}: {reason}"),
+                    Some(true) => write!(f, "this node refused {target}: {reason}"),
                     Some(false) => write!(f, "{target} refused this node: {reason}"),
-                    None => write!(f, "no admission at {target}: {reason}"),
+                    None => write!(f, "admission failed with {target}: {reason}"),
                 }
             }
             Self::TurnedAway { node, address, reason, others } => {
@@ -369,7 +366,7 @@ impl fmt::Display for MeshEvent {
             }
             Self::AdmittedByTicket { node, left } => {
                 write!(f, "{} was admitted by a ticket", node.short())?;
-                left.map_or(Ok(()), |left| write!(f, ", which is good for {left} more"))
+                left.map_or(Ok(()), |left| write!(f, " (remaining uses: {left})"))
             }
             Self::Rejoined { previous, epoch } => write!(
                 f,
@@ -382,11 +379,14 @@ impl fmt::Display for MeshEvent {
                 if let Some(address) = addresses.first() {
                     write!(f, " at {address}")?;
                 }
-                let advice =
-                    if *displaced { "this node is offline until it ends" } else { "give each its own" };
+                let advice = if *displaced {
+                    "this node stays offline until the other exits"
+                } else {
+                    "give each its own"
+                };
                 write!(f, " uses the same identity; {advice}")
             }
-            Self::TicketRevoked => f.write_str("a ticket of this node was taken back"),
+            Self::TicketRevoked => f.write_str("a ticket of this node was revoked"),
             Self::Unreachable { node, address, detail } => {
                 write!(f, "{} cannot be reached: {detail}", DialTarget { node: *node, address: *address })
             }
@@ -395,21 +395,21 @@ impl fmt::Display for MeshEvent {
                 if !error.contains(resolver.as_str()) {
                     write!(f, "{resolver}: ")?;
                 }
-                write!(f, "{error}; it is tried again")
+                write!(f, "{error}; retrying")
             }
             Self::ResolverRecovered { resolver } => write!(f, "{resolver} answers again"),
-            Self::Paused { lasted } => write!(f, "back after a pause of {:.0} s", lasted.as_secs_f64()),
+            Self::Paused { lasted } => write!(f, "resumed after a pause of {:.0} s", lasted.as_secs_f64()),
             Self::NetworkChanged { addresses } => {
                 f.write_str("the network changed; this node is at")?;
                 if addresses.is_empty() {
-                    f.write_str(" no address that others could dial")?;
+                    f.write_str(" no reachable address")?;
                 }
                 addresses.iter().try_for_each(|address| write!(f, " {address}"))
             }
             Self::ListenAddressLost { address } => write!(
                 f,
-                "this machine no longer has the address {} that this node listens at: listen at \
-                 0.0.0.0:{port} or [::]:{port} to follow the network",
+                "this machine no longer has the listen address {}: listen on 0.0.0.0:{port} or [::]:{port} \
+                 to follow network changes",
                 address.ip(),
                 port = address.port()
             ),
@@ -417,12 +417,16 @@ impl fmt::Display for MeshEvent {
                 write!(f, "{} is expelled: its certificate {reason}", Author { name, node: *node })
             }
             Self::PasswordChanged { overlap } => {
-                write!(f, "the password was changed; the former one is accepted for {} s", overlap.as_secs())
+                write!(
+                    f,
+                    "the password was changed; the previous one is accepted for {} s",
+                    overlap.as_secs()
+                )
             }
-            Self::FormerPasswordEnded => f.write_str("the former password is not accepted any more"),
-            Self::CertificatesReloaded => f.write_str("the files with certificates were read anew"),
+            Self::FormerPasswordEnded => f.write_str("the previous password is no longer accepted"),
+            Self::CertificatesReloaded => f.write_str("the certificate files were reloaded"),
             Self::CertificatesUnusable { error } => {
-                write!(f, "{error}; the certificates that were read before still count")
+                write!(f, "{error}; the previous certificates stay in effect")
             }
             Self::ForeignRevocations { file } => write!(
                 f,
@@ -430,7 +434,7 @@ impl fmt::Display for MeshEvent {
                  present its issuer as an intermediate CA",
                 file.display()
             ),
-            Self::FilterPanicked => f.write_str("the propagation filter panicked: a message went nowhere"),
+            Self::FilterPanicked => f.write_str("the propagation filter panicked: a message was dropped"),
             Self::Overloaded(what) => write!(f, "a limit was reached: {what}"),
             Self::Left => f.write_str("left the mesh"),
             Self::Lagged(missed) => write!(f, "{missed} events missed: read too slowly"),

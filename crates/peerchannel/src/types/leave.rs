@@ -8,9 +8,7 @@ use thiserror::Error;
 /// [`MeshEvent::Uncommitted`](crate::MeshEvent::Uncommitted) and
 /// [`MeshEvent::HandoffFailed`](crate::MeshEvent::HandoffFailed) name the messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Error)]
-#[error(
-    "no member that stays took {uncommitted} of this node's messages and {not_handed_off} in its custody"
-)]
+#[error("no custodian took over {uncommitted} of this node's messages and {not_handed_off} in its custody")]
 #[non_exhaustive]
 pub struct LeaveError {
     /// Own messages that were never committed.

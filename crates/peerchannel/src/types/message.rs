@@ -166,9 +166,9 @@ impl fmt::Display for Gap {
         let author = Author { name: &self.name, node: self.from };
         let why = match self.reason {
             GapReason::Gone => "no longer retained",
-            GapReason::Filtered => "filters of the neighbors bar them",
-            GapReason::TimedOut => "nobody could send them in time",
-            GapReason::TooLarge => "larger than is taken here: see max_message and hold_back_bytes",
+            GapReason::Filtered => "blocked by a propagation filter",
+            GapReason::TimedOut => "not recovered in time",
+            GapReason::TooLarge => "too large for this node: see max_message and hold_back_bytes",
             GapReason::TooMuch => "more history than fits into half of subscription_bytes",
         };
         write!(f, "[{} missing from {author}: {why}]", Count(self.count()))

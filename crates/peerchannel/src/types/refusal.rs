@@ -75,7 +75,7 @@ impl fmt::Display for TicketRefusal {
             Self::Expired => "the ticket has expired: ask for a new one",
             Self::Revoked => "the ticket was revoked",
             Self::UsedUp => "the ticket was used up, or its inviter has left the mesh: ask for a new one",
-            Self::Elsewhere => "only the member that made the ticket admits by it",
+            Self::Elsewhere => "only the member that issued the ticket accepts it",
         })
     }
 }
@@ -120,12 +120,12 @@ impl From<&CertificateFault> for CertificateRefusal {
 impl fmt::Display for CertificateRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::UnknownIssuer => "was issued by no authority of this mesh",
+            Self::UnknownIssuer => "was not issued by a CA of this mesh",
             Self::Expired => "has expired",
             Self::NotYetValid => "is not valid yet: check the clocks",
             Self::Revoked => "was revoked",
-            Self::Declined => "is not admitted by the application",
-            Self::Unfit => "is not for members, not for this name, or not for this node",
+            Self::Declined => "was declined by the application",
+            Self::Unfit => "is not valid for members, for this name, or for this node",
         })
     }
 }
@@ -185,22 +185,22 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::BadCredential => "bad credential: the passwords differ",
-            Self::UnknownMesh => "no mesh of this name with this kind of credential there",
+            Self::UnknownMesh => "it has no mesh with this name and kind of credential",
             Self::Busy => "busy: too many admissions at once",
-            Self::Version => "no protocol version in common: one of the two is too old",
+            Self::Version => "no common protocol version: one of the two nodes is too old",
             Self::Malformed => "a malformed frame during admission",
-            Self::TimedOut => "admission took too long",
-            Self::Declined => "the application of one of the two nodes does not want the other",
+            Self::TimedOut => "admission timed out",
+            Self::Declined => "declined by the application on one of the two nodes",
             Self::Certificate { reason, own: true } => return write!(f, "this node's certificate {reason}"),
             Self::Certificate { reason, own: false } => return write!(f, "its certificate {reason}"),
             Self::Ticket(refusal) => return refusal.fmt(f),
             Self::Banned { own: true } => "this node has banned it",
-            Self::Banned { own: false } => "it has banned this node for a while",
+            Self::Banned { own: false } => "it has temporarily banned this node",
             Self::WrongNode(node) => return write!(f, "another node answered: {}", node.short()),
             Self::Oneself => "that is this node itself, or one with a copy of its key",
-            Self::NodeBusy => "it has as many neighbors as it may have",
-            Self::DuplicateNeighbor => "there is a link to it already",
-            Self::StaleEpoch => "a later join of this node is known there",
+            Self::NodeBusy => "it has reached its neighbor limit",
+            Self::DuplicateNeighbor => "it is already a neighbor",
+            Self::StaleEpoch => "it knows a later epoch of this node",
             Self::LeavingMesh => "it is leaving the mesh",
             Self::Other(text) => text,
         })

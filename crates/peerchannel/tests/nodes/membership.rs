@@ -249,7 +249,7 @@ async fn bad_options_are_refused_with_a_reason() {
     check(join("m").resolver("pigeon"), &["pigeon", "static:"]).await;
     check(join("m").resolver("static:"), &["static"]).await;
     let weak = Mesh::join("m").password("hunter2").allow_weak_password().resolver("dht:127.0.0.1:9");
-    check(weak, &["no place for a weak password", "six random words"]).await;
+    check(weak, &["the DHT needs a strong password", "six random words"]).await;
     check(join("m").listen(taken.local_address()), &["in use"]).await;
     check(join("m").advertise("0.0.0.0:1".parse().unwrap()), &["0.0.0.0:1"]).await;
     check(join("m").identity("/"), &["/"]).await;

@@ -166,7 +166,7 @@ impl Dialer {
             Host::Tcp(name) => name,
             #[cfg(unix)]
             Host::Unix(_) if self.tls.is_mandatory() => {
-                return Err("an authority was named, but a Unix socket has no TLS".to_owned());
+                return Err("a CA was given, but a Unix socket has no TLS".to_owned());
             }
             // As in libpq, `sslmode` does not apply.
             #[cfg(unix)]

@@ -84,8 +84,8 @@ impl Database {
         let (session, driver, about) = Session::open(&store).await?;
         if about.is_forgetful {
             tracing::warn!(
-                "the database runs with synchronous_commit or fsync off: its crash loses registrations \
-                 that were acknowledged last"
+                "the database runs with synchronous_commit or fsync off: a crash loses recently \
+                 acknowledged registrations"
             );
         }
         if store.is_exposed() {
@@ -96,7 +96,7 @@ impl Database {
         }
         if about.is_read_only {
             tracing::warn!(
-                "the database is read-only, so nobody can register: set target_session_attrs=read-write"
+                "the database is read-only, so registrations fail: set target_session_attrs=read-write"
             );
         }
         let held = Held { registrations: AtomicI64::new(0), meshes: AtomicI64::new(0) };

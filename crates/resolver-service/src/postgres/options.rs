@@ -98,7 +98,7 @@ impl Options {
         let parameters = match url {
             Some(url) => conninfo::parse_url(url)?,
             None if is_list(text) => conninfo::parse_list(text)?,
-            None => return Err("it begins otherwise".to_owned()),
+            None => return Err("it is neither a PostgreSQL URL nor a list of key=value pairs".to_owned()),
         };
         let mut options = Self::defaults();
         let mut hosts = HostList::default();

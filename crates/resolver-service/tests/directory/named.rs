@@ -73,7 +73,7 @@ async fn a_directory_is_known_by_the_name_in_its_certificate() {
 
     let without = refusal(&member()).await;
     assert!(
-        without.contains("has not proved to be \"directory.plant\": it shows no certificate"),
+        without.contains("failed to authenticate as \"directory.plant\": it presents no certificate"),
         "{without}"
     );
 
@@ -86,7 +86,7 @@ async fn a_directory_is_known_by_the_name_in_its_certificate() {
     let (certificate, key) = foreign.issue("directory.plant");
     server.certify(certificate.as_bytes(), key.as_bytes()).unwrap();
     let unknown = refusal(&member()).await;
-    assert!(unknown.contains("issued by no authority of this mesh"), "{unknown}");
+    assert!(unknown.contains("not issued by a CA of this mesh"), "{unknown}");
     assert_eq!(server.metrics().registers, 0, "nothing was asked of any of these");
 
     // A renewed one counts for the next connection; the wrong key changes nothing.

@@ -240,7 +240,7 @@ async fn quotas_are_typed_errors() {
         }
     }
     assert!(matches!(&throttled, Some(ResolverError::Quota { .. })), "{throttled:?}");
-    assert!(throttled.unwrap().to_string().contains("ask less often"));
+    assert!(throttled.unwrap().to_string().contains("rate limit exceeded"));
     let again = client(2, &uri_of(&server));
     let error = again.resolver.resolve(MESH, 1).await.unwrap_err();
     assert!(matches!(error, ResolverError::Quota { .. }), "another connection is no other client: {error}");

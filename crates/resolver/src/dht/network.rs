@@ -243,7 +243,7 @@ async fn start(entrances: Vec<SocketAddrV4>, request_timeout: Duration) -> Resul
     match spawn_blocking(move || Dht::new(config)).await {
         Ok(Ok(dht)) => Ok(Caller { dht: dht.as_async(), entrance: entrance.into() }),
         Ok(Err(error)) => Err(ResolverError::Machine { reason: format!("no socket for the DHT: {error}") }),
-        Err(error) => Err(without_result("start of a DHT node", &error)),
+        Err(error) => Err(without_result("DHT node startup", &error)),
     }
 }
 

@@ -42,7 +42,7 @@ pub(super) async fn lookup(name: &str, port: u16) -> io::Result<Vec<SocketAddr>>
     let own = async {
         let (host, (reply, answer)) = (host.clone(), oneshot::channel());
         spawn_blocking(move || ask(host, reply));
-        answer.await.unwrap_or_else(|_| Err(io::Error::other("the program is ending")))
+        answer.await.unwrap_or_else(|_| Err(io::Error::other("the program is shutting down")))
     };
     tokio::select! {
         biased;

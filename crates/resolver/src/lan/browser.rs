@@ -87,7 +87,7 @@ impl Browser {
     /// Called by futures only, so on a runtime; checked, because nothing enforces it.
     fn browse(&self, service: &ServiceDaemon) -> Result<AbortHandle, ResolverError> {
         let runtime = tokio::runtime::Handle::try_current()
-            .map_err(|_| ResolverError::Machine { reason: "there is no tokio runtime here".to_owned() })?;
+            .map_err(|_| ResolverError::Machine { reason: "no tokio runtime is running".to_owned() })?;
         let events = service.browse(SERVICE_TYPE).map_err(machine)?;
         Ok(runtime.spawn(follow(service.clone(), events, self.shared.clone())).abort_handle())
     }

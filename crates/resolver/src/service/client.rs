@@ -209,13 +209,12 @@ impl Client {
                 let (what, reason) = (directory.what.clone(), refusal.detail);
                 return Err(Failed::Final(ResolverError::Unavailable { what, reason }));
             }
-            _ => return Err(unproven("it does not say how it is set up".to_owned())),
+            _ => return Err(unproven("it did not send its settings".to_owned())),
         };
         self.setup.can_share_referrals.store(!control_mesh_shape, Ordering::Relaxed);
-        let certificate = certificate.ok_or_else(|| unproven("it shows no certificate".to_owned()))?;
+        let certificate = certificate.ok_or_else(|| unproven("it presents no certificate".to_owned()))?;
         let certification = self.setup.certification.as_ref();
-        let certification =
-            certification.ok_or_else(|| unproven("this mesh names no authorities".to_owned()))?;
+        let certification = certification.ok_or_else(|| unproven("this mesh has no CA".to_owned()))?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let authorities = certification.authorities();
         let certified = authorities
@@ -254,7 +253,7 @@ impl Client {
                 }
                 Ok((SETTINGS, ResolverReply::Refused(_))) => {}
                 Ok((answered, reply)) if answered == number && answers(request, &reply) => return Ok(reply),
-                Ok(_) => return Err(misbehaved("it answered a question that was not asked".to_owned())),
+                Ok(_) => return Err(misbehaved("it sent an unsolicited reply".to_owned())),
                 Err(error) => return Err(misbehaved(error.to_string())),
             }
         }
@@ -306,7 +305,7 @@ fn prepared(request: &ResolverRequest, directory: &Directory) -> Result<Resolver
         *addresses = worth_registering(addresses, directory.connection.remote_address());
         addresses.retain(peerchannel_wire::is_dialable);
         if addresses.is_empty() {
-            let reason = format!("none of the addresses can be dialed from where {} is", directory.what);
+            let reason = format!("none of the addresses is reachable from {}", directory.what);
             return Err(Failed::Final(ResolverError::BadRequest { reason }));
         }
     }

@@ -187,7 +187,7 @@ impl Connector {
                     }
                 }
                 Err(error) => {
-                    worst.get_or_insert(without_result("dial of a directory", &error));
+                    worst.get_or_insert(without_result("directory connection attempt", &error));
                 }
             }
             if dials.is_empty() {
@@ -295,7 +295,7 @@ fn blame(error: ConnectError, candidate: Candidate) -> ResolverError {
     match (error, node) {
         (ConnectError::WrongNode { .. }, Some(expected)) => ResolverError::WrongDirectory { what, expected },
         (ConnectError::Busy { .. }, _) => {
-            ResolverError::Unavailable { what, reason: "it takes no more connections".to_owned() }
+            ResolverError::Unavailable { what, reason: "it accepts no more connections".to_owned() }
         }
         (ConnectError::ProtocolMismatch { .. }, _) => ResolverError::Misbehaved {
             what,

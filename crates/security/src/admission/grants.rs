@@ -33,19 +33,19 @@ pub enum GrantError {
     #[error("only a ticket for a mesh with a password, and without certificates, can admit its holder")]
     NoPassword,
     /// This node joined by a ticket and was not admitted yet.
-    #[error("this node is not admitted itself yet: wait until it is online")]
+    #[error("this node has not been admitted yet: wait until it is online")]
     NotAdmitted,
     /// Who has the ticket could try guesses of the password.
-    #[error("the mesh's password is too weak: whoever has a ticket that admits could try guesses of it")]
+    #[error("the mesh's password is too weak: an admitting ticket would allow offline guessing")]
     WeakPassword,
     /// It would last too long.
-    #[error("a ticket that admits lasts at most 30 days")]
+    #[error("an admitting ticket lasts at most 30 days")]
     TooLong,
     /// It would admit too many.
     #[error("a ticket admits 1 to {GRANT_USES_MAX} nodes, or any number")]
     Uses,
     /// There are too many already.
-    #[error("{COUNTED_MAX} tickets with a number of uses are waiting already: revoke some of them")]
+    #[error("{COUNTED_MAX} limited-use tickets are outstanding, which is the limit: revoke some first")]
     TooMany,
 }
 

@@ -241,9 +241,9 @@ impl Authorities {
         }
         // A provider may lack one of them: whoever passed this on has another.
         let known = self.algorithms.mapping.iter().find(|(known, _)| *known == scheme);
-        let algorithm = known.and_then(|(_, algorithms)| algorithms.first()).ok_or_else(|| {
-            CertificateFault::Invalid(format!("this node cannot check signatures of the kind {scheme:?}"))
-        })?;
+        let algorithm = known
+            .and_then(|(_, algorithms)| algorithms.first())
+            .ok_or_else(|| CertificateFault::Invalid(format!("unsupported signature scheme {scheme:?}")))?;
         let delegation = shown.delegation();
         own.verify_signature(*algorithm, delegation.transcript(mesh, node).as_bytes(), shown.signature())
             .map_err(|_| CertificateFault::BadDelegation)?;

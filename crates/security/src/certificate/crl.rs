@@ -30,7 +30,7 @@ impl Revocations {
     pub fn read(lists: &[u8]) -> Result<Self, CertificateError> {
         let file = X509File::parse(lists)?;
         if file.crls.is_empty() {
-            let why = "there is no revocation list in it (`-----BEGIN X509 CRL-----`)";
+            let why = "it contains no revocation list (`-----BEGIN X509 CRL-----`)";
             return Err(CertificateError::Damaged(why.to_owned()));
         }
         Self::from_file(&file)

@@ -71,7 +71,7 @@ impl CertificateHolder {
         epoch: Epoch,
     ) -> Result<MemberCertificate, CertificateError> {
         let delegation = Delegation { epoch, expires: self.subject.expires.as_secs() };
-        let unusable = || CertificateError::Key("no way to sign with it is known".to_owned());
+        let unusable = || CertificateError::Key("unsupported key type".to_owned());
         let signer = self.key.choose_scheme(SCHEMES).ok_or_else(unusable)?;
         let signature = signer
             .sign(delegation.transcript(mesh, node).as_bytes())

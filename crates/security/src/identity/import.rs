@@ -99,7 +99,7 @@ impl Unusable {
                 "it holds only a public key or certificate: give the file with the private key".to_owned()
             }
             Self::NotEd25519 => {
-                "the key is not Ed25519, the only algorithm of node ids: `peerchannel key new FILE` makes one"
+                "the key is not Ed25519, which node ids require: `peerchannel key new FILE` creates one"
                     .to_owned()
             }
             Self::EncryptedPkcs8 => format!("{encrypted} `openssl pkey -in {key} -out {copy}`"),

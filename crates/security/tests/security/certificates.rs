@@ -165,7 +165,7 @@ fn what_was_cut_off_or_is_of_no_authority_is_named() {
     let root = authority("plant authority");
     let ann = params("ann").signed_by(&KeyPair::generate().unwrap(), &root).unwrap().pem();
     let cut = &ann[..ann.len() / 2];
-    for (text, why) in [(ann.as_str(), "CN=ann is not that of an authority"), (cut, "END CERTIFICATE")] {
+    for (text, why) in [(ann.as_str(), "CN=ann is not a CA certificate"), (cut, "END CERTIFICATE")] {
         let error = Authorities::from_pem(text.as_bytes()).unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     }

@@ -74,7 +74,9 @@ impl Authority {
         let certificate = params.self_signed(&key).map_err(|error| unexpected(&error))?;
 
         let make = std::fs::create_dir_all(dir);
-        make.map_err(|error| Failure::runtime(format!("cannot make the folder {}: {error}", dir.display())))?;
+        make.map_err(|error| {
+            Failure::runtime(format!("cannot create the folder {}: {error}", dir.display()))
+        })?;
         let paths = Paths::of(dir);
         // The key first: if it is there, the rest is not touched either.
         new_file::write(&paths.key, Zeroizing::new(key.serialize_pem()).as_bytes(), Readers::Owner, force)?;
@@ -137,7 +139,7 @@ impl Authority {
             let host = host
                 .as_str()
                 .try_into()
-                .map_err(|error| Failure::usage(format!("--dns {host:?} is no host name: {error}")))?;
+                .map_err(|error| Failure::usage(format!("--dns {host:?} is not a host name: {error}")))?;
             params.subject_alt_names.push(SanType::DnsName(host));
         }
         // RFC 5280 section 4.2.1 asks for both key identifiers; rcgen writes the subject's only with this.
@@ -159,7 +161,7 @@ impl Authority {
         let mut entries = self.register()?;
         if !force && issued.certificate.exists() {
             return Err(Failure::runtime(format!(
-                "{} exists: --force replaces it; to make it worthless, revoke it before",
+                "{} exists: --force replaces it; revoke it first to invalidate it",
                 issued.certificate.display()
             )));
         }
@@ -187,7 +189,7 @@ impl Authority {
             names.truncate(10);
             let known = if names.is_empty() { "nobody".to_owned() } else { names.join(", ") };
             return Err(Failure::runtime(format!(
-                "nothing was issued for {name:?}: {} has certificates of {known}",
+                "nothing was issued for {name:?}: {} has certificates for {known}",
                 self.dir.display()
             )));
         }
@@ -231,7 +233,7 @@ fn key_id(der: &[u8]) -> KeyIdMethod {
 fn named(name: &str, starts: SystemTime, days: u32) -> Result<CertificateParams, Failure> {
     let ends = starts.checked_add(DAY * days).filter(|_| !name.trim().is_empty());
     let ends =
-        ends.ok_or_else(|| Failure::usage("a name must not be empty, and --days not beyond the calendar"))?;
+        ends.ok_or_else(|| Failure::usage("the name must not be empty, and --days must give a valid date"))?;
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);
     params.distinguished_name.push(DnType::CommonName, name);
@@ -254,16 +256,13 @@ fn file_name(name: &str) -> String {
 }
 
 fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
-    let hint = if error.kind() == ErrorKind::NotFound {
-        ": `peerchannel cert ca DIR` makes an authority"
-    } else {
-        ""
-    };
+    let hint =
+        if error.kind() == ErrorKind::NotFound { ": `peerchannel cert ca DIR` creates a CA" } else { "" };
     Failure::runtime(format!("cannot read {}: {error}{hint}", path.display()))
 }
 
 fn unexpected(error: &dyn std::fmt::Display) -> Failure {
-    Failure::runtime(format!("the certificate cannot be made: {error}"))
+    Failure::runtime(format!("cannot create the certificate: {error}"))
 }
 
 #[cfg(test)]

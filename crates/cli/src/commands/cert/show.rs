@@ -27,7 +27,7 @@ pub(super) fn run(file: &Path, reader: &Reader) -> Result<(), Failure> {
         list_lines(&list)?;
     }
     let any = content.certificates().chain(content.crls()).next().is_some();
-    if any { Ok(()) } else { Err(fault("there is neither a certificate nor a revocation list in it".into())) }
+    if any { Ok(()) } else { Err(fault("it contains no certificate or revocation list".into())) }
 }
 
 fn certificate_lines(certificate: &X509Certificate<'_>) -> Result<(), Failure> {

@@ -30,7 +30,7 @@ pub(super) const COMMIT_TIME: Duration = Duration::from_secs(30);
 
 /// What is said to who left too early.
 pub(super) const LOST: &str =
-    "left before anybody had received the last messages: they are lost (is anyone else in the mesh?)";
+    "left before any member received the last messages: they are lost (is another member running?)";
 
 /// How long the end of an input in which nothing was said waits to be let in: long enough for
 /// the nodes it knows to say that the password is wrong.
@@ -81,7 +81,7 @@ async fn talk(
     let (mut notes, mut names) = (Notes::default(), None);
     let (paste_mode, mut pasted) = (PasteMode::enable(), PastedLines::default());
     tell(&format!(
-        "note: {} in {:?}, channel {:?}, at {}; /help helps",
+        "note: {} in {:?}, channel {:?}, at {}; /help lists commands",
         if mesh.name().as_str().is_empty() { mesh.node_id().short() } else { mesh.name().to_string() },
         mesh.mesh_name().as_str(),
         channel.name().map_or("", |name| name.as_str()),

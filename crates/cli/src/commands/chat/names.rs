@@ -70,12 +70,12 @@ pub(super) fn find(members: &[MemberInfo], text: &str) -> Result<NodeId, String>
     }
     match found[..] {
         [one] => Ok(one.node),
-        [] => Err(format!("nobody is called {text:?}: /members shows who is here")),
+        [] => Err(format!("no member is called {text:?}: /members lists them")),
         _ => {
             let label =
                 |member: &&MemberInfo| format!("{}#{}", printable(member.name.as_str()), member.node.short());
             let labels: Vec<_> = found.iter().map(label).collect();
-            Err(format!("several are called {text:?}: use {}", labels.join(" or ")))
+            Err(format!("several members are called {text:?}: use {}", labels.join(" or ")))
         }
     }
 }

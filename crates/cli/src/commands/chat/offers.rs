@@ -86,7 +86,9 @@ async fn run(
                     offered.push(file);
                     match chat.publish(invitation).await {
                         Ok(_) => text,
-                        Err(error) => format!("{text}; the others were not told: {}", with_causes(&error)),
+                        Err(error) => {
+                            format!("{text}; the chat announcement failed: {}", with_causes(&error))
+                        }
                     }
                 }
                 Err(why) => why,
@@ -122,7 +124,9 @@ async fn run(
 async fn offer(contents: &Contents, path: &Path, offered: &[Offered]) -> Result<(Info, usize), String> {
     let name = printable(&path.to_string_lossy());
     if offered.len() >= OFFERED_MAX {
-        return Err(format!("{name} is not offered: {OFFERED_MAX} files are, and more only by `send-file`"));
+        return Err(format!(
+            "{name} is not offered: the limit is {OFFERED_MAX} files, use `send-file` for more"
+        ));
     }
     if !path.is_file() && !path.is_dir() {
         let why = if path.exists() { "not a file or folder" } else { "there is no such file" };
@@ -131,7 +135,7 @@ async fn offer(contents: &Contents, path: &Path, offered: &[Offered]) -> Result<
     let source = Source::read(path).await;
     let source = source.map_err(|error| format!("not offered: {}", printable(&error.to_string())))?;
     if offered.iter().any(|file| file.info == *source.info()) {
-        return Err(format!("{name} is offered already"));
+        return Err(format!("{name} is already offered"));
     }
     let skipped = source.skipped().len();
     let info = contents.offer_source(source, None).await.map_err(|error| format!("not offered: {error}"))?;
@@ -184,15 +188,15 @@ impl Offered {
 
     fn text(&self) -> String {
         match (self.has.len(), self.fetching.union(&self.has).count()) {
-            (_, 0) => format!("{}: offered, nobody fetches it yet", self.name()),
-            (has, all) => format!("{}: {has} of {all} who want it have it", self.name()),
+            (_, 0) => format!("{}: offered, no downloads yet", self.name()),
+            (has, all) => format!("{}: {has} of {all} recipients have it", self.name()),
         }
     }
 
     /// What the others read in the chat.
     fn invitation(&self, mesh: &MeshName) -> String {
         let command = hint::for_others("receive-files", mesh, " --dir downloads");
-        format!("{} is here for all: `{command}` fetches it", self.name())
+        format!("{} is available: `{command}` fetches it", self.name())
     }
 
     fn name(&self) -> String {

@@ -64,7 +64,7 @@ fn kitchen() -> View {
     view.conversation.add(Entry::Rule(EARLIER_ENDED));
     note(&mut view, "dan is here");
     say(&mut view, "ann", "I still have it, just a moment");
-    let text = "plan.pdf (1.28 MB): 1 of 2 who want it have it".into();
+    let text = "plan.pdf (1.28 MB): 1 of 2 recipients have it".into();
     view.conversation.add(Entry::File { number: 1, text });
     say(&mut view, "bob", "got it, thanks!");
     note(&mut view, "cleo: away: back at eight");

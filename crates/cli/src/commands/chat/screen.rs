@@ -47,13 +47,12 @@ const BURST_MAX: usize = 256;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// What a newcomer needs to know: one row beside the list of members.
-pub(super) const HINT: &str = "type to talk; /help for the rest; PgUp, PgDn scroll";
+pub(super) const HINT: &str = "type a message; /help lists commands; PgUp, PgDn scroll";
 
 /// Chats until `/quit`, Ctrl-C or a signal. The terminal is as it was when this returns.
 pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Result<(), Failure> {
-    let mut terminal = ratatui::try_init().map_err(|error| {
-        Failure::runtime(format!("cannot use the terminal: {error} (--plain needs none)"))
-    })?;
+    let mut terminal = ratatui::try_init()
+        .map_err(|error| Failure::runtime(format!("cannot use the terminal: {error} (try --plain)")))?;
     let paste_mode = PasteMode::enable();
     // The last own message that is not known to be safe.
     let mut unsafe_yet = None;
@@ -68,9 +67,7 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
         None => false,
     };
     session::leave_as_consumer(mesh, |_| true).await;
-    result.map_err(|error| {
-        Failure::runtime(format!("cannot use the terminal: {error} (--plain needs none)"))
-    })?;
+    result.map_err(|error| Failure::runtime(format!("cannot use the terminal: {error} (try --plain)")))?;
     if lost { Err(Failure::runtime(LOST)) } else { Ok(()) }
 }
 
@@ -79,7 +76,7 @@ async fn is_safe_soon(published: &Published, stop: &mut Stop) -> bool {
     let committed = async { published.committed().await.is_ok() };
     let told = async {
         sleep(PATIENCE).await;
-        tell("note: nobody has your last message yet: waiting for somebody (Ctrl-C leaves now)");
+        tell("note: waiting for a member to acknowledge your last message (Ctrl-C leaves now)");
         sleep(COMMIT_TIME).await;
     };
     tokio::select! {
@@ -149,7 +146,7 @@ async fn chat(
                     view.conversation.add(Entry::Note(text));
                     let invite = hint::command("invite", mesh.mesh_name());
                     view.conversation.add(Entry::Note(format!(
-                        "(the list of members is back with Enter; `{invite}` prints a ticket in one line)"
+                        "(Enter restores the member list; `{invite}` prints a ticket on one line)"
                     )));
                     view.without_list = true;
                 }
@@ -317,7 +314,7 @@ async fn refresh(mesh: &Mesh, view: &mut View, rate: &mut Rate, waiting: bool) {
 fn listed(member: &MemberInfo, names: &Names) -> Listed {
     let name = names.label(&member.name, member.node);
     let presence = match std::str::from_utf8(&member.metadata) {
-        _ if member.suspended => "takes a break".to_owned(),
+        _ if member.suspended => "suspended".to_owned(),
         Ok(text) => printable(text),
         // It is for programs.
         Err(_) => String::new(),

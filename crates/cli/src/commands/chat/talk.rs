@@ -16,18 +16,18 @@ use crate::unsent::unsent;
 
 /// Each line fits beside the list of members on a terminal of 80 columns.
 pub(super) const HELP: &str = "\
-/who             who is here, and where (/members, too)
-/msg NAME TEXT   a message to one member alone
-/send FILE       offer a file to all
-/away [TEXT]     tell the others that you are away
-/back            and that you are back
-/invite          where the mesh is, without its password
-/admit           let one newcomer in without it, for 1 h
-/ban NAME [TIME] have nothing to do with a member
-/unban NAME      end that; /ban alone: who is banned
+/who             list members and addresses (or /members)
+/msg NAME TEXT   send a direct message to one member
+/send FILE       offer a file to all members
+/away [TEXT]     set your status to away
+/back            clear your away status
+/invite          print a ticket that locates the mesh
+/admit           print a one-use admitting ticket (1 h)
+/ban NAME [TIME] ban a member at this node
+/unban NAME      lift a ban; /ban alone lists the bans
 /status          links, addresses, resolvers, counters
-/quit            leave; so do Ctrl-C and the input's end
-//text           a message that begins with a slash";
+/quit            leave (also Ctrl-C or end of input)
+//text           send a message that begins with a slash";
 
 /// How long a ticket of `/admit` is good for.
 const ADMIT_TIME: Duration = Duration::from_secs(60 * 60);
@@ -95,7 +95,7 @@ pub(super) fn parse(line: &str) -> Typed<'_> {
         "unban" => Typed::Unknown("usage: /unban NAME"),
         "help" | "?" => Typed::Help,
         "quit" | "q" | "exit" => Typed::Quit,
-        _ => Typed::Unknown("no such command: /help shows them all"),
+        _ => Typed::Unknown("unknown command: /help lists them"),
     }
 }
 
@@ -134,7 +134,8 @@ pub(super) async fn act(mesh: &Mesh, channel: &Channel, offers: &Offers, line: &
         },
         Typed::Admit => match mesh.admit_by_ticket(ADMIT_TIME, NonZeroU32::new(1)).await {
             Ok(ticket) => Outcome::Invite(format!(
-                "one other joins with --resolver and the next line, as long as you are here:\nticket:{ticket}"
+                "one newcomer can join with --resolver and the next line while you stay in the \
+                 chat:\nticket:{ticket}"
             )),
             Err(error) => Outcome::Show(with_causes(&error)),
         },
@@ -150,7 +151,7 @@ pub(super) async fn act(mesh: &Mesh, channel: &Channel, offers: &Offers, line: &
             if offers.offer(file) {
                 Outcome::Nothing
             } else {
-                Outcome::Show("not offered: too many files wait to be read".to_owned())
+                Outcome::Show("not offered: too many files are waiting to be read".to_owned())
             }
         }
         Typed::Away(text) => {
@@ -168,7 +169,7 @@ pub(super) async fn act(mesh: &Mesh, channel: &Channel, offers: &Offers, line: &
         Typed::Unban(whom) => Outcome::Show(match banned(mesh, whom).await {
             Err(why) => why,
             Ok(node) => match mesh.unban(node).await {
-                Ok(_) => format!("{whom} is banned no more"),
+                Ok(_) => format!("{whom} is no longer banned"),
                 Err(error) => error.to_string(),
             },
         }),
@@ -200,14 +201,14 @@ async fn banned(mesh: &Mesh, whom: &str) -> Result<NodeId, String> {
         Err(_) => by_id,
     };
     node.filter(|node| bans.iter().any(|ban| ban.node == *node))
-        .ok_or_else(|| format!("{whom:?} is not banned: /ban shows who is"))
+        .ok_or_else(|| format!("{whom:?} is not banned: /ban lists the bans"))
 }
 
 /// Who is banned, a line each.
 async fn bans(mesh: &Mesh) -> Result<String, Left> {
     let (bans, members) = (mesh.bans().await?, mesh.members().await?);
     if bans.is_empty() {
-        return Ok("you have banned nobody".to_owned());
+        return Ok("no member is banned".to_owned());
     }
     let line = |ban: &Ban| {
         let name = members.iter().find(|member| member.node == ban.node).map(|member| member.name.as_str());
@@ -239,7 +240,7 @@ mod tests {
         check("/ban eve the bot 10m", Typed::Ban { whom: "eve the bot", lasts: Duration::from_secs(600) });
         check("/unban eve", Typed::Unban("eve"));
         check("/quit", Typed::Quit);
-        check("/fly", Typed::Unknown("no such command: /help shows them all"));
+        check("/fly", Typed::Unknown("unknown command: /help lists them"));
     }
 
     #[test]

@@ -46,10 +46,9 @@ pub(super) fn sockets(listen: Option<SocketAddr>) -> Finding {
         (Err(error), Ok(())) => {
             Finding::Warn(format!("UDP works on ::1 only, 127.0.0.1 fails ({error}): {}", loopback::advice()))
         }
-        (Err(error), Err(_)) => Finding::Fail(format!(
-            "UDP does not work on this machine's own addresses ({error}): {}",
-            loopback::advice()
-        )),
+        (Err(error), Err(_)) => {
+            Finding::Fail(format!("UDP does not work on loopback ({error}): {}", loopback::advice()))
+        }
     }
 }
 
@@ -61,9 +60,9 @@ pub(super) fn buffers() -> Finding {
         socket.recv_buffer_size()
     };
     match granted() {
-        Err(error) => Finding::Warn(format!("cannot tell how much is buffered for UDP: {error}")),
+        Err(error) => Finding::Warn(format!("cannot read the UDP buffer size: {error}")),
         Ok(granted) if granted >= BUFFER_WANTED => {
-            Finding::Ok(format!("{} KiB are buffered for UDP", granted >> 10))
+            Finding::Ok(format!("the UDP buffer is {} KiB", granted >> 10))
         }
         Ok(granted) => {
             let advice = if cfg!(target_os = "linux") {
@@ -72,7 +71,7 @@ pub(super) fn buffers() -> Finding {
                 "raise the system's limit for UDP socket buffers"
             };
             let text = format!(
-                "only {} KiB are buffered for UDP, {} are asked for: bursts may lose packets; {advice}",
+                "the UDP buffer is only {} KiB of {} KiB requested: bursts may lose packets; {advice}",
                 granted >> 10,
                 BUFFER_WANTED >> 10
             );
@@ -125,10 +124,10 @@ pub(super) fn multicast() -> Finding {
     });
     let tried = addresses.map(loops).reduce(|one, other| one.or(other));
     match tried.unwrap_or_else(|| loops(Ipv4Addr::UNSPECIFIED)) {
-        Ok(()) => Finding::Ok("multicast works on this machine: nodes of the LAN can find each other".into()),
+        Ok(()) => Finding::Ok("multicast works on this machine: nodes on the LAN can find each other".into()),
         Err(error) => Finding::Warn(format!(
-            "multicast does not work ({error}): --resolver lan finds nobody; use static:ADDR or service:ADDR, \
-             or allow UDP port 5353"
+            "multicast does not work ({error}): --resolver lan finds no nodes; use static:ADDR or \
+             service:ADDR, or allow UDP port 5353"
         )),
     }
 }
@@ -136,14 +135,16 @@ pub(super) fn multicast() -> Finding {
 /// Whether the clock can be right: epochs come from it.
 pub(super) fn clock() -> Finding {
     let Ok(now) = SystemTime::now().duration_since(UNIX_EPOCH) else {
-        return Finding::Fail("the clock is before 1970: set it, for example by NTP".into());
+        return Finding::Fail("the clock is before 1970: set it, for example with NTP".into());
     };
     if now < CLOCK_MIN {
-        Finding::Fail("the clock is before 2025: set it, or others refuse this node as an old one".into())
+        Finding::Fail(
+            "the clock is before 2025: set it, or members may reject this node's epoch as stale".into(),
+        )
     } else if now > CLOCK_MAX {
-        Finding::Fail("the clock is after 2100: set it before joining, epochs never go back".into())
+        Finding::Fail("the clock is after 2100: set it before joining, because epochs never decrease".into())
     } else {
-        Finding::Ok("the clock is plausible; members need not agree on the time".into())
+        Finding::Ok("the clock is plausible; members do not need synchronized clocks".into())
     }
 }
 
@@ -163,7 +164,7 @@ pub(super) fn secret(path: &Path) -> Finding {
             Finding::Ok(format!("{shown} is readable by its owner only, or a mounted secret"))
         }
         Ok(None) => {
-            Finding::Ok(format!("{shown} can be read; who else may read it is not checked on this system"))
+            Finding::Ok(format!("{shown} is readable; its permissions are not checked on this platform"))
         }
     }
 }
@@ -181,7 +182,8 @@ pub(super) async fn resolver(uri: &str) -> Finding {
         Ok(ResolverUri::Service(addresses)) => {
             if addresses.iter().any(|address| address.proof.is_none()) {
                 return Finding::Warn(format!(
-                    "{uri}: without NODEKEY@ anyone can pretend to be the directory; `resolver serve` prints its key"
+                    "{uri}: without NODEKEY@ anyone can impersonate the directory; `resolver serve` prints \
+                     its key"
                 ));
             }
             addresses.iter().map(|address| address.host.to_string()).collect()
@@ -203,7 +205,7 @@ pub(super) async fn resolver(uri: &str) -> Finding {
     unknown.sort();
     if unknown.is_empty() {
         Finding::Ok(format!(
-            "{} is well-formed and its hosts are known; UDP tells no more without joining",
+            "{} is well-formed and its hosts resolve; reachability is checked only by joining",
             shortened(uri)
         ))
     } else {

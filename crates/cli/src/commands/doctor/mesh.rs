@@ -79,14 +79,14 @@ async fn examined(mesh: &Mesh, patience: Duration) -> Vec<Finding> {
     findings.extend(seen);
     if !explained && resolvers.iter().all(looks_for_nobody) {
         let text = format!(
-            "nobody came within {}: others have to know this node's address",
+            "no node connected within {}: other nodes must dial this node's address",
             duration_text(patience)
         );
         findings.push(Finding::Warn(text));
     } else if !explained {
         let named = resolvers.iter().map(|resolver| resolver.found.filter(|_| resolver.error.is_none()));
         let (patience, why) = (duration_text(patience), why_alone(named.max().flatten()));
-        findings.push(Finding::Fail(format!("nobody answered within {patience}: {why}")));
+        findings.push(Finding::Fail(format!("no member answered within {patience}: {why}")));
     }
     findings
 }
@@ -122,16 +122,14 @@ async fn unreached(mesh: &Mesh, patience: Duration) -> Option<Finding> {
 const fn why_alone(named: Option<usize>) -> &'static str {
     match named {
         None => {
-            "no resolver was of use, see above; where one did not answer, check that it is running, its address, \
-             and that UDP to it is allowed"
+            "every resolver failed, see above; check that each is running, that its address is correct, and \
+             that UDP to it is allowed"
         }
         Some(0) => {
-            "no resolver knows anybody else of this mesh; is another node running, with the same name, \
-             the same --resolver, and a password if this one has one?"
+            "no resolver knows another node of this mesh; is one running with the same mesh name, \
+             --resolver and kind of credential?"
         }
-        Some(_) => {
-            "is a node of this mesh running at one of the places above, and is UDP allowed between the two?"
-        }
+        Some(_) => "is a node of this mesh running at one of the addresses found, and is UDP to it allowed?",
     }
 }
 
@@ -139,15 +137,15 @@ const fn why_alone(named: Option<usize>) -> &'static str {
 fn asked(resolver: &ResolverInfo) -> Finding {
     let name = &resolver.resolver;
     if looks_for_nobody(resolver) {
-        return Finding::Ok("none: nobody is looked for".into());
+        return Finding::Ok("none: discovery is disabled".into());
     }
     match (&resolver.error, resolver.found) {
         (Some(error), _) if error.starts_with(name) => Finding::Warn(error.clone()),
         (Some(error), _) => Finding::Warn(format!("{name}: {error}")),
         (None, None) => Finding::Warn(format!("{name} has not answered yet")),
-        (None, Some(0)) => Finding::Warn(format!("{name} answers, and knows nobody else of this mesh")),
-        (None, Some(1)) => Finding::Ok(format!("{name} named one place to dial")),
-        (None, Some(found)) => Finding::Ok(format!("{name} named {found} places to dial")),
+        (None, Some(0)) => Finding::Warn(format!("{name} answers, but knows no other node of this mesh")),
+        (None, Some(1)) => Finding::Ok(format!("{name} returned 1 candidate")),
+        (None, Some(found)) => Finding::Ok(format!("{name} returned {found} candidates")),
     }
 }
 
@@ -172,10 +170,10 @@ async fn watch(mesh: &Mesh, mut deadline: Instant) -> Vec<Finding> {
             MeshEvent::Refused { reason: Refusal::BadCredential, .. } => {
                 wrong_password = true;
                 deadline = deadline.min(Instant::now() + REFUSED_GRACE);
-                Finding::Fail(format!("{event}: use the password of the others"))
+                Finding::Fail(format!("{event}: use the same password as the other members"))
             }
             MeshEvent::Refused { reason: Refusal::UnknownMesh, .. } => {
-                Finding::Fail(format!("{}: check the name, too", explained(&event)))
+                Finding::Fail(format!("{}: also check the mesh name", explained(&event)))
             }
             // What keeps this node out is found: no place or port does.
             MeshEvent::Refused {
@@ -189,7 +187,7 @@ async fn watch(mesh: &Mesh, mut deadline: Instant) -> Vec<Finding> {
             MeshEvent::Refused { reason: Refusal::Oneself, .. } => continue,
             MeshEvent::Refused { .. } => Finding::Warn(event.to_string()),
             MeshEvent::Unreachable { .. } => {
-                Finding::Warn(format!("{event}: is it running there, and is UDP allowed between the two?"))
+                Finding::Warn(format!("{event}: is it running, and is UDP to it allowed?"))
             }
             _ => continue,
         };

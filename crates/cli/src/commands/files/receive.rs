@@ -44,7 +44,7 @@ pub(crate) async fn receive(
         () = after(args.timeout) => match args.count {
             Some(count) => {
                 let waited = duration_text(args.timeout.unwrap_or_default());
-                Err(Failure::runtime(format!("{} of {count} files came within {waited}", tally.taken)))
+                Err(Failure::runtime(format!("received {} of {count} files within {waited}", tally.taken)))
             }
             None => tally.check(),
         },
@@ -100,7 +100,7 @@ impl Tally {
 
 fn interrupted(taken: u64, count: u64) -> Failure {
     Failure::runtime(format!(
-        "interrupted: {taken} of {count} files came; the same command goes on with what is left"
+        "interrupted: received {taken} of {count} files; run the same command to resume"
     ))
 }
 
@@ -140,12 +140,12 @@ async fn take(
             }
             ContentEvent::Failed { info, why } => {
                 drop(fetched.remove(&bar_key(&info)));
-                bars.tell(&format!("{} is not taken: {why}", label(&info)));
+                bars.tell(&format!("{} is declined: {why}", label(&info)));
             }
             _ => {}
         }
     }
-    Err(Failure::runtime("the mesh was left"))
+    Err(Failure::runtime("left the mesh"))
 }
 
 fn bar_key(info: &Info) -> ([u8; 32], String) {

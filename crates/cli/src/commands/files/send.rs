@@ -55,7 +55,7 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
         sent = give((&mesh, contents), &paths, args.to.as_deref(), args.count, &mut deliveries) => sent,
         () = after(args.timeout) => {
             let waited = args.timeout.unwrap_or_default();
-            if mesh.is_online() { Err(Failure::runtime(format!("not given within {}", duration_text(waited)))) }
+            if mesh.is_online() { Err(Failure::runtime(format!("not delivered within {}", duration_text(waited)))) }
             else { Err(nobody(&mesh, waited, None).await) }
         }
         () = stop.requested() => Err(Failure::runtime("interrupted")),
@@ -148,7 +148,7 @@ async fn give(
                 }
                 first_offer.get_or_insert_with(Instant::now);
             }
-            event = contents.next() => match event.ok_or_else(|| Failure::runtime("the mesh was left"))? {
+            event = contents.next() => match event.ok_or_else(|| Failure::runtime("left the mesh"))? {
                 ContentEvent::Failed { info, why } => {
                     return Err(Failure::runtime(format!("{}: {why}", label(&info))));
                 }
@@ -160,10 +160,10 @@ async fn give(
                 event => {
                     last_stall = None;
                     if let ContentEvent::Declined { info, member, why } = &event {
-                        bars.tell(&format!("{} does not take {}: {why}", name(mesh, *member).await, label(info)));
+                        bars.tell(&format!("{} declined {}: {why}", name(mesh, *member).await, label(info)));
                     }
                     if let Some(member) = deliveries.note(&event, Instant::now()) {
-                        bars.tell(&format!("{} fetches {it}", name(mesh, member).await));
+                        bars.tell(&format!("{} is fetching {it}", name(mesh, member).await));
                     }
                 }
             },
@@ -212,9 +212,9 @@ fn describe(source: &Source) -> Vec<String> {
 
 fn unanswered(paths: &[PathBuf]) -> String {
     let folders =
-        if paths.iter().any(|path| path.is_dir()) { " Version 0.1.0 takes no folders." } else { "" };
+        if paths.iter().any(|path| path.is_dir()) { " Version 0.1.0 does not accept folders." } else { "" };
     format!(
-        "nobody fetches {} yet: is `receive-files` running with the same --channel?{folders}",
+        "no member is fetching {} yet: is `receive-files` running with the same --channel?{folders}",
         pronoun(paths)
     )
 }

@@ -164,7 +164,7 @@ fn check(written: Written) -> Result<Command, String> {
             };
             let count = count.unwrap_or(false);
             if count && !matches!(lane, PublishLane::Reliable { .. }) {
-                return Err("count is for reliable messages".into());
+                return Err("count applies only to reliable messages".into());
             }
             let (channel, payload) = (name(channel)?, body(payload, payload_base64)?);
             Command::Publish(Publish { channel, payload, lane, count })
@@ -176,7 +176,7 @@ fn check(written: Written) -> Result<Command, String> {
                 (None, true) => Some(History::Latest),
             };
             if channel == ALL && begin.is_some() {
-                return Err("history is that of one channel: name it instead of \"*\"".into());
+                return Err("history needs one channel: name it instead of \"*\"".into());
             }
             Command::Subscribe(name_or_all(channel)?, begin)
         }

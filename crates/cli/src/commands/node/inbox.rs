@@ -156,7 +156,7 @@ impl Chosen {
 
 fn add(channels: &mut BTreeSet<String>, channel: &str) -> Result<(), String> {
     if channels.len() >= CHANNELS_MAX && !channels.contains(channel) {
-        return Err(format!("{CHANNELS_MAX} channels are named one by one, which is the limit: use \"*\""));
+        return Err(format!("{CHANNELS_MAX} channels are subscribed by name, which is the limit: use \"*\""));
     }
     channels.insert(channel.to_owned());
     Ok(())

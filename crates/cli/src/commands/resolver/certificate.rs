@@ -65,7 +65,7 @@ impl Certificate {
             if std::mem::replace(&mut seen, stamps.clone()) != stamps {
                 match files.show(server) {
                     Ok(name) => tracing::info!(name = name.as_str(), "the certificate was replaced"),
-                    Err(error) => tracing::warn!("{error}; the one of before is still shown"),
+                    Err(error) => tracing::warn!("{error}; the previous certificate stays in use"),
                 }
             }
         }

@@ -30,25 +30,25 @@ const fn number(
 /// All there are. A name is never given to something else: others have dashboards.
 #[rustfmt::skip] // A table.
 const NUMBERS: &[Number] = &[
-    number("clients", "peerchannel_directory_clients", |m| m.clients, "Clients connected: those that ask at the moment"),
-    number("registrations", "peerchannel_directory_registrations", |m| m.registrations, "Registrations there are"),
-    number("meshes", "peerchannel_directory_meshes", |m| m.meshes, "Meshes that have some"),
+    number("clients", "peerchannel_directory_clients", |m| m.clients, "Connected clients"),
+    number("registrations", "peerchannel_directory_registrations", |m| m.registrations, "Current registrations"),
+    number("meshes", "peerchannel_directory_meshes", |m| m.meshes, "Meshes with at least one registration"),
     number("connections", "peerchannel_directory_connections_total", |m| m.connections, "Connections served"),
-    number("connections_refused", "peerchannel_directory_connections_refused_total", |m| m.connections_refused, "Connections turned away: too many in all, or of one client"),
-    number("registers", "peerchannel_directory_registers_total", |m| m.registers, "Requests to register"),
-    number("refreshes", "peerchannel_directory_refreshes_total", |m| m.refreshes, "Requests to refresh"),
-    number("updates", "peerchannel_directory_updates_total", |m| m.updates, "Requests to update"),
-    number("unregisters", "peerchannel_directory_unregisters_total", |m| m.unregisters, "Requests to unregister"),
-    number("resolves", "peerchannel_directory_resolves_total", |m| m.resolves, "Requests to resolve"),
-    number("settings", "peerchannel_directory_settings_total", |m| m.settings, "Requests for the settings"),
+    number("connections_refused", "peerchannel_directory_connections_refused_total", |m| m.connections_refused, "Connections refused by the total or per-client limit"),
+    number("registers", "peerchannel_directory_registers_total", |m| m.registers, "Register requests"),
+    number("refreshes", "peerchannel_directory_refreshes_total", |m| m.refreshes, "Refresh requests"),
+    number("updates", "peerchannel_directory_updates_total", |m| m.updates, "Update requests"),
+    number("unregisters", "peerchannel_directory_unregisters_total", |m| m.unregisters, "Unregister requests"),
+    number("resolves", "peerchannel_directory_resolves_total", |m| m.resolves, "Resolve requests"),
+    number("settings", "peerchannel_directory_settings_total", |m| m.settings, "Settings requests"),
     number("quota_refusals", "peerchannel_directory_quota_refusals_total", |m| m.quota_refusals, "Requests refused by a quota, or because the mesh is not served"),
-    number("throttled", "peerchannel_directory_throttled_total", |m| m.throttled, "Requests refused because a client asked too often"),
-    number("violations", "peerchannel_directory_violations_total", |m| m.violations, "Clients disconnected for what the protocol does not allow"),
-    number("expired", "peerchannel_directory_expired_total", |m| m.expired, "Registrations whose lease ended"),
-    number("commits", "peerchannel_directory_commits_total", |m| m.commits, "Commits of the store"),
-    number("commits_failed", "peerchannel_directory_commits_failed_total", |m| m.commits_failed, "Commits that failed"),
+    number("throttled", "peerchannel_directory_throttled_total", |m| m.throttled, "Requests refused by the rate limit"),
+    number("violations", "peerchannel_directory_violations_total", |m| m.violations, "Clients disconnected for a protocol violation"),
+    number("expired", "peerchannel_directory_expired_total", |m| m.expired, "Registrations that expired"),
+    number("commits", "peerchannel_directory_commits_total", |m| m.commits, "Store commits"),
+    number("commits_failed", "peerchannel_directory_commits_failed_total", |m| m.commits_failed, "Failed store commits"),
     number("changes_committed", "peerchannel_directory_changes_committed_total", |m| m.changes_committed, "Changes stored"),
-    number("relay_clients", "peerchannel_relay_clients", |m| m.relay.clients, "Sessions with the relay"),
+    number("relay_clients", "peerchannel_relay_clients", |m| m.relay.clients, "Current relay sessions"),
     number("relay_clients_refused", "peerchannel_relay_clients_refused_total", |m| m.relay.clients_refused, "Relay sessions refused: too many, or for a mesh that is not served"),
     number("relay_offers", "peerchannel_relay_offers_total", |m| m.relay.offers, "Hole punching offers and answers forwarded"),
     number("relay_packets", "peerchannel_relay_packets_total", |m| m.relay.packets, "Datagrams relayed"),
@@ -67,7 +67,7 @@ pub(super) fn reported(metrics: &Metrics, as_json: bool) -> String {
     let some = NUMBERS.iter().filter(|number| (number.read)(metrics) > 0);
     let shown: Vec<String> =
         some.map(|number| format!("{} {}", number.name.replace('_', " "), (number.read)(metrics))).collect();
-    if shown.is_empty() { "nobody came yet".to_owned() } else { shown.join(", ") }
+    if shown.is_empty() { "no activity yet".to_owned() } else { shown.join(", ") }
 }
 
 /// Keeps the recorder of this process told, for as long as it is awaited.
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn people_read_the_numbers_that_say_something() {
         let mut metrics = Metrics::default();
-        assert_eq!(reported(&metrics, false), "nobody came yet");
+        assert_eq!(reported(&metrics, false), "no activity yet");
         (metrics.registrations, metrics.commits_failed) = (2, 1);
         assert_eq!(reported(&metrics, false), "registrations 2, commits failed 1");
         assert!(reported(&metrics, true).contains("\"resolves\":0"));

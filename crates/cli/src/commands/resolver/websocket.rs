@@ -31,7 +31,7 @@ pub(super) async fn listen(server: &mut Server, args: &ServeArgs) -> Result<(), 
 
 fn identity(args: &ServeArgs) -> Result<TlsIdentity, Failure> {
     let Some(certificate) = &args.relay_cert else {
-        let unexpected = |why: String| Failure::runtime(format!("cannot make a TLS certificate: {why}"));
+        let unexpected = |why: String| Failure::runtime(format!("cannot create a TLS certificate: {why}"));
         let made = rcgen::generate_simple_self_signed(["peerchannel.invalid".to_owned()])
             .map_err(|error| unexpected(error.to_string()))?;
         return TlsIdentity::from_pem(made.cert.der(), made.signing_key.serialized_der())

@@ -39,7 +39,7 @@ impl Place {
         let describe = |selection| format!("{selection} of mesh {:?}", mesh.to_lowercase());
         let of: Vec<String> = selections.iter().map(describe).collect();
         let fault = |why: String| {
-            Failure::runtime(format!("--cursor {}: {why}; remove the file to begin anew", file.display()))
+            Failure::runtime(format!("--cursor {}: {why}; remove the file to start over", file.display()))
         };
         let kept = match File::open(&file)
             .and_then(|file| Text::read(file, FILE_BYTES_MAX.saturating_mul(of.len())))
@@ -115,7 +115,7 @@ fn parse(text: &str, of: &[String]) -> Result<Vec<Option<Cursor>>, String> {
     let others: Vec<&str> = lines.iter().copied().skip(1).step_by(2).collect();
     if !others.is_empty() && others != of {
         return Err(format!(
-            "it holds a place in {}, not in {}",
+            "it holds a position in {}, not in {}",
             printable(&others.join(", ")),
             of.join(", ")
         ));
@@ -123,7 +123,7 @@ fn parse(text: &str, of: &[String]) -> Result<Vec<Option<Cursor>>, String> {
     // A file may also be a bare cursor, as the library prints it.
     let cursors: Vec<_> = lines.iter().step_by(2).map(cursor).collect::<Result<_, _>>()?;
     if cursors.len() != of.len() {
-        return Err(format!("it does not hold one place for each of {}", of.join(", ")));
+        return Err(format!("it does not hold one position for each of {}", of.join(", ")));
     }
     Ok(cursors)
 }

@@ -81,7 +81,10 @@ fn a_missing_or_wrong_passphrase_is_named() {
         bench.refuse(&format!("{options} --key-password-file absent"), &["absent: cannot read it"]);
     }
     bench.refuse("--ca root.pem --cert cut.p12 --key-password-file pass", &["cut.p12", "damaged"]);
-    bench.refuse("--ca root.pem --cert chain.pem --key hub.key", &["hub.key", "not that of the certificate"]);
+    bench.refuse(
+        "--ca root.pem --cert chain.pem --key hub.key",
+        &["hub.key", "does not match the certificate"],
+    );
     bench.run("node m --json --resolver none --ca root.pem --cert chain.pem").expect(2, &["--key FILE"]);
     assert!(bench.succeed("cert show both.pem").contains("CN=ann"));
 }

@@ -17,7 +17,7 @@ fn the_sender_learns_that_a_member_rejects_a_folder_after_downloading_it() {
     let root = many_files(&place, 1025);
     let args = ["receive-files", "m", "--name", "bob", "--max-size", "1MB", "--dir", &folder(&place, "bob")];
     let _bob = at_open("bob", &first.addr(), &args);
-    let refusal = "bob does not take many/: it exceeds that member's size limit";
+    let refusal = "bob declined many/: it exceeds that member's size limit";
     let direct = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "20s"]);
     run(direct, "", GIVEN).expect(1, &[refusal, "declined by bob: 0 of 1 members have it"]);
 
@@ -38,7 +38,7 @@ fn two_receivers_with_one_dir_both_report_the_complete_folder() {
     let mut sender = give(&first.addr(), root.as_ref(), "2");
     for mut receiver in receivers {
         assert!(receiver.wait_end(GIVEN).0.success(), "{}", receiver.stderr());
-        assert!(!receiver.stderr().contains("is not taken"), "{}", receiver.stderr());
+        assert!(!receiver.stderr().contains("is declined"), "{}", receiver.stderr());
         assert_eq!(fs::read_dir(format!("{inbox}/many")).unwrap().count(), 300);
     }
     assert!(sender.wait_end(GIVEN).0.success(), "{}", sender.stderr());
@@ -65,9 +65,9 @@ fn a_folder_that_does_not_fit_twice_is_declined_and_its_download_kept() {
     let mut bob = Proc::start_unread("bob", mounted);
     bob.expect_text();
     let send = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "20s"]);
-    run(send, "", GIVEN).expect(1, &["bob does not take big/: that member's disk is full"]);
-    bob.wait_stderr("is not taken", GIVEN);
-    assert_eq!(bob.stderr().matches("is not taken").count(), 1, "{}", bob.stderr());
+    run(send, "", GIVEN).expect(1, &["bob declined big/: that member's disk is full"]);
+    bob.wait_stderr("is declined", GIVEN);
+    assert_eq!(bob.stderr().matches("is declined").count(), 1, "{}", bob.stderr());
     let part = super::part(&format!("/proc/{}/root{inbox}", bob.pid())).unwrap();
     assert!(fs::read(&part).unwrap().ends_with(&vec![1; 2 << 20]) && part.with_extension("notes").exists());
 }

@@ -49,7 +49,7 @@ const PASS_PAUSE: Duration = Duration::from_millis(10);
 
 /// As many questions wait for their answers as may: this number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("{0} questions wait for their answer, which is the limit: ask about the last message only")]
+#[error("{0} delivery queries are pending, which is the limit: query only the last message")]
 pub struct TooManyCounts(pub usize);
 
 /// A query of the application: how many members have a message?

@@ -137,8 +137,8 @@ impl CheckedChoice {
             Self::Uri(uri @ ResolverUri::Service(addresses))
                 if !has_authorities && addresses.iter().any(named) =>
             {
-                let why = "what stands before the @ is no node key, which has 64 hex digits. A directory is \
-                           known by a name only where the mesh has authorities for certificates"
+                let why = "the text before the @ is not a node key of 64 hex digits; a directory can be \
+                     identified by name only in a mesh with certificates"
                     .to_owned();
                 Err(JoinError::Resolver { resolver: uri.to_string(), why })
             }
@@ -201,7 +201,7 @@ impl CheckedChoice {
                 dht
             }
             other => {
-                let why = "this program was built without it, see the features of the crate `peerchannel`"
+                let why = "this program was built without it: see the features of the `peerchannel` crate"
                     .to_owned();
                 return Err(JoinError::Resolver { resolver: other.to_string(), why });
             }

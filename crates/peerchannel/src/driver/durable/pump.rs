@@ -138,7 +138,7 @@ impl Pump {
 
     /// Keeps a message that this run cannot publish, for one with other limits.
     async fn postpone(&self, id: u64, entry: &OutboxEntry, error: &Rejection) {
-        tracing::warn!(channel = %entry.channel, %error, "a message stays in the outbox for a run with other limits");
+        tracing::warn!(channel = %entry.channel, %error, "a message exceeds the current limits and stays in the outbox");
         self.outbox.finish(id, entry.cost(), Fate::Postponed);
         // Another message is about to get its number.
         let _ = self.outbox.writer().submit(|changes| changes.mark_outbox(id, None)).synced().await;
