@@ -1,12 +1,12 @@
 //! Serverless multiparty messaging: named meshes, channels, exactly-once delivery in order.
 //!
-//! A **node** joins a **mesh** by its name and password. There is no server: nodes find each
-//! other on the local network, by an invitation, or by a directory, and keep links to a few
-//! **neighbors**. What one member publishes in a **channel** reaches every other member
-//! exactly once and in the publisher's order, or the member is told exactly what it missed.
+//! A **node** joins a **mesh** by its name and password. There is no server: nodes find each other on the
+//! local network, through a ticket, or through a directory, and keep links to a few **neighbors**. What one
+//! member publishes in a **channel** reaches every other member exactly once and in the publisher's order,
+//! or the member gets a report of exactly what it missed.
 //!
-//! This example runs: two nodes in one process, which find each other by an address. Between
-//! machines of one network leave the `listen` and `resolver` lines out.
+//! This example runs two nodes in one process, which find each other by address. For machines on one LAN,
+//! omit the `listen` and `resolver` lines.
 //!
 //! ```
 //! use peerchannel::{Mesh, Result};
@@ -30,55 +30,53 @@
 //! # }
 //! ```
 //!
-//! # What there is
-//! * [`Mesh::join`] returns [`Join`]: options, then `.await`. Every option has a good default,
-//!   except that a credential must be chosen. Joining works without a network: the node goes
-//!   on looking, and [`Mesh::events`] tells how that goes.
+//! # Overview
+//! * [`Mesh::join`] returns a [`Join`] builder: set options, then `.await` it. Only the credential has no
+//!   default. Joining works without a network: the node keeps searching, and [`Mesh::events`] reports its
+//!   progress.
 //! * [`Channel`]: [`publish`](Channel::publish) and [`subscribe`](Channel::subscribe).
-//!   [`Published::committed`] waits until the message survives this node,
-//!   [`Published::delivered`] tells how many members have it. Messages for nearby nodes only ([`publish_within`](Channel::publish_within)) and values that are worth
-//!   something only now ([`publish_volatile`](Channel::publish_volatile)) have lanes of their
-//!   own. [`Mesh::channel_of`] is for protobuf messages.
-//! * [`Subscription::history`](Subscribed::history): a subscription may begin with the last
-//!   messages, or go on where an earlier one ended, in another life of the program too.
+//!   [`Published::committed`] waits until the message survives this node, and [`Published::delivered`]
+//!   counts the members that have it. Hop-limited messages ([`publish_within`](Channel::publish_within)) and
+//!   short-lived values ([`publish_volatile`](Channel::publish_volatile)) have their own lanes.
+//!   [`Mesh::channel_of`] is for protobuf messages.
+//! * [`Subscription::history`](Subscribed::history): a subscription can start with the last messages, or
+//!   resume where an earlier one ended, even in a previous run of the program.
 //! * [`Mesh::subscribe_matching`] takes a pattern with MQTT's wildcards, such as `sensors/#`.
 //! * [`Join::store`] makes a member an archive, whose history survives restarts, and gives it an outbox.
 //!   [`Published::stored`] waits until a message is on disk.
-//! * [`Mesh::send_direct`] reaches one member alone. [`Channel::request`] asks one and returns its
-//!   reply, [`request_any`](Channel::request_any) whoever answers first, and
-//!   [`request_all`](Channel::request_all) everybody.
+//! * [`Mesh::send_direct`] sends to one member. [`Channel::request`] sends a request to one member and
+//!   returns its reply, [`request_any`](Channel::request_any) returns the first reply of any member, and
+//!   [`request_all`](Channel::request_all) the replies of all.
 //! * [`service`]: contracts in `.proto` files as typed proxies and handlers.
-//! * [`Mesh::members`] tells who is there, with a text or bytes that each member says of
-//!   itself ([`Mesh::set_metadata`]); [`Mesh::suspend`] takes a break without leaving.
-//!   [`Contacts`] are names of one's own for those one knows.
+//! * [`Mesh::members`] lists the members with their metadata ([`Mesh::set_metadata`]), and [`Mesh::suspend`]
+//!   disconnects without leaving. [`Contacts`] are local names for node ids.
 //! * [`Node`] joins several meshes over one port and one identity.
-//! * A [`Filter`] decides what this node delivers and passes on, for the mesh and for a
-//!   [channel](Channel::set_filter); a [`Resolver`](resolver::Resolver) of one's own finds nodes where only the program can look.
+//! * A [`Filter`] decides what this node delivers and forwards, for the mesh or for a
+//!   [channel](Channel::set_filter). A custom [`Resolver`](resolver::Resolver) adds another way to discover
+//!   nodes.
 //!
-//! # What to rely on
-//! * **Loss is visible.** A subscription yields [`Incoming::Gap`] for messages that no longer
-//!   exist anywhere near, and [`Incoming::Lagged`] for those it was too slow to take. Where the node
-//!   cannot name the messages, it yields [`Incoming::Incomplete`].
-//! * **Committed means a member that stays has it.** Await [`Published::committed`] or
+//! # Guarantees
+//! * **Loss is visible.** A subscription yields [`Incoming::Gap`] for messages that can no longer be
+//!   recovered, and [`Incoming::Lagged`] for those it was too slow to read. Where the node cannot name the
+//!   messages, it yields [`Incoming::Incomplete`].
+//! * **Committed means a long-running member has it.** Await [`Published::committed`] or
 //!   [`Mesh::leave_within`] before a short-lived program exits.
-//! * **Nobody waits for a slow reader or neighbor.** Each queue is bounded in bytes: between
-//!   nodes the slow one is served later, between the mesh and the program the oldest items go,
-//!   unless the subscription is [`lossless`](Subscription::lossless).
-//!   Only [`publish`](Channel::publish) waits, while members that keep up have not yet taken
-//!   what this node published before: whoever takes 64 KiB/s misses nothing.
-//! * **Members are proven.** Every link is encrypted and both its ends know the password, or have a
-//!   certificate ([`Join::certificate`]), or both; every message carries its author's signature. A
-//!   wrong password is refused, and gives nothing away that could be tried offline.
+//! * **A slow reader or neighbor does not block the mesh.** Each queue is bounded in bytes. A slow node is
+//!   served later, and a slow subscription loses its oldest items unless it is
+//!   [`lossless`](Subscription::lossless). Only [`publish`](Channel::publish) waits, while members that keep
+//!   up are too far behind: a member that reads 64 KiB/s misses nothing.
+//! * **Members are authenticated.** Every link is encrypted, and both its ends prove the password, a
+//!   certificate ([`Join::certificate`]), or both. Every message carries its publisher's signature. A wrong
+//!   password is refused, and the handshake allows no offline guessing.
 //! * **NATs need no setup.** With a directory service or one reachable member, nodes behind NATs link by
 //!   hole punching, and through a relay where that fails. [`Mesh::status`] shows each link's [`Path`].
-//! * **Handles end things.** Meshes, channels and subscriptions are handles; with the last one
-//!   all tasks of the mesh end. [`Mesh::leave`] says goodbye first, within 2 s.
+//! * **Handles own the mesh.** Meshes, channels and subscriptions are handles, and dropping the last one
+//!   ends all tasks of the mesh. [`Mesh::leave`] leaves gracefully, within 2 s.
 //!
-//! # What is beneath
-//! One task per mesh, the *driver*, owns a pure state machine (`peerchannel-mesh`) that makes
-//! every decision about neighbors and messages. The driver gives it facts, carries out its
-//! orders over QUIC (`peerchannel-transport`, `peerchannel-security`, `peerchannel-resolver`),
-//! and never awaits a neighbor.
+//! # Architecture
+//! One task per mesh, the *driver*, owns a pure state machine (`peerchannel-mesh`) that makes every decision
+//! about neighbors and messages. The driver feeds it inputs, executes its outputs over QUIC
+//! (`peerchannel-transport`, `peerchannel-security`, `peerchannel-resolver`), and never awaits a neighbor.
 
 // The layers, lowest first. Each imports only those before it, which `cargo xtask tidy` checks.
 mod types;
@@ -136,7 +134,7 @@ pub use peerchannel_wire::{
 };
 pub use prost;
 
-/// Resolvers: finding the first addresses of a mesh, and writing one's own way of doing that.
+/// Resolvers, which find the first addresses of a mesh, and the trait for writing a custom one.
 pub mod resolver {
     pub use peerchannel_resolver::{
         BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError, ResolverUri,

@@ -21,10 +21,9 @@ use crate::types::{Incomplete, Left, PublishError, StreamError};
 
 /// A named path inside a mesh. Cheap to clone; counts as a handle of the mesh.
 ///
-/// Channels need no set-up: whoever publishes or subscribes under a name uses it. Names are
-/// 1 to 127 bytes of UTF-8, case-sensitive. A channel of a name that cannot be used fails at
-/// every publish, and its subscriptions yield the cause as [`Incomplete`] and end.
-/// [`Mesh::try_channel`](crate::Mesh::try_channel) checks the name first.
+/// Channels need no setup: a channel exists as soon as it is published or subscribed to. Names are 1 to 127
+/// bytes of UTF-8, case-sensitive. If the name is invalid, every publish fails, and subscriptions yield the
+/// cause as [`Incomplete`] and end. [`Mesh::try_channel`](crate::Mesh::try_channel) checks the name first.
 #[derive(Clone)]
 pub struct Channel {
     driver: DriverHandle,
@@ -38,12 +37,11 @@ impl Channel {
         Self { driver, name, largest: usize::MAX }
     }
 
-    /// Limits the messages of this handle to so many bytes each: it publishes no larger ones, and
-    /// its subscriptions report each larger one as a [`Gap`](crate::Gap) instead of yielding it
-    /// (of volatile and local messages, which may get lost anyway, larger ones are left out). Other
-    /// handles of the channel are not concerned. Default:
-    /// [`max_message`](crate::MeshConfig::max_message) for what is published,
-    /// [`hold_back_bytes`](crate::MeshConfig::hold_back_bytes) for what is taken.
+    /// Sets the maximum message size of this handle, in bytes. It publishes no larger messages, and its
+    /// subscriptions report each larger one as a [`Gap`](crate::Gap) (larger volatile and local messages,
+    /// which are best effort, are skipped). Other handles of the channel are not affected. Default:
+    /// [`max_message`](crate::MeshConfig::max_message) for publishing,
+    /// [`hold_back_bytes`](crate::MeshConfig::hold_back_bytes) for receiving.
     ///
     /// ```no_run
     /// # async fn example(mesh: peerchannel::Mesh) {
@@ -87,18 +85,18 @@ impl Channel {
         TypedChannel::new(self)
     }
 
-    /// The output half: a handle that can publish, and neither subscribe nor take streams. For the
-    /// other half take a [`subscription`](Self::subscribe): it cannot publish.
+    /// Returns the send-only half: a handle that can publish, but not subscribe or accept streams. The
+    /// receive-only half is a [`subscription`](Self::subscribe).
     #[must_use]
     pub fn publisher(&self) -> Publisher {
         Publisher::new(self.clone())
     }
 
-    /// Sets the propagation filter of this channel, for all of this node. It decides as that of the
-    /// mesh does ([`Mesh::set_filter`](crate::Mesh::set_filter)), beside which it has its say: a message
-    /// is delivered here only if both say so, and passed on only if both say so.
+    /// Sets this channel's propagation filter for the whole node. It works like the mesh's filter
+    /// ([`Mesh::set_filter`](crate::Mesh::set_filter)), and both apply: a message is delivered here only if
+    /// both allow it, and forwarded only if both allow it.
     ///
-    /// Returns when it is in use.
+    /// Returns once it is in effect.
     ///
     /// ```no_run
     /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
@@ -114,7 +112,7 @@ impl Channel {
     /// # }
     /// ```
     ///
-    /// Cancel safe: it is done or not begun.
+    /// Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`Left`].
@@ -122,9 +120,9 @@ impl Channel {
         self.replace_filter(Some(Box::new(filter))).await
     }
 
-    /// Removes the propagation filter of this channel; that of the mesh stays.
+    /// Removes this channel's propagation filter; the mesh's filter stays.
     ///
-    /// Cancel safe: it is done or not begun.
+    /// Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`Left`].
@@ -140,11 +138,12 @@ impl Channel {
         }
     }
 
-    /// Sets how what this node publishes in the channel stands to what it publishes in others, from the
-    /// next message on. [`Priority::Background`] waits for all else, here and on every link to its
-    /// readers, but for messages above 32 KiB, with which it shares a lane: a backup does not delay the chat beside it. Each origin says so of its own messages.
+    /// Sets the priority of this node's messages in the channel relative to its other channels, from the
+    /// next message on. [`Priority::Background`] yields to all other traffic, here and on every link to the
+    /// subscribers, except to messages above 32 KiB, with which it shares a lane. A backup thus does not
+    /// delay a chat. Each publisher sets the priority of its own messages.
     ///
-    /// Returns when it is in use.
+    /// Returns once it is in effect.
     ///
     /// ```no_run
     /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
@@ -155,7 +154,7 @@ impl Channel {
     /// # }
     /// ```
     ///
-    /// Cancel safe: it is done or not begun.
+    /// Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`Left`].
@@ -183,32 +182,32 @@ impl Channel {
     /// The channel's name.
     ///
     /// # Errors
-    /// [`NameError`] if the name that was given cannot be used.
+    /// [`NameError`] if the name is invalid.
     pub const fn name(&self) -> Result<&ChannelName, &NameError> {
         self.name.as_ref()
     }
 
-    /// Publishes a message to every member of the mesh: each gets it exactly once and in the
-    /// order of this node, or is told exactly what it missed.
+    /// Publishes a message to every member of the mesh. Each receives it exactly once and in this node's
+    /// order, or gets a report of exactly what it missed.
     ///
-    /// Returns when the message is *accepted*: numbered, retained, on its way. Waits while
-    /// members that keep up have not taken enough of what was published before: those are the
-    /// ones that take 64 KiB/s, wherever they are in the mesh. Callers that wait are served in
-    /// their order. Without a neighbor yet, messages are held for the first
-    /// one, up to `held_alone_bytes`; or, with a [store](crate::Join::store), synced to its outbox.
+    /// Returns when the message is *accepted*: numbered, retained and queued for sending. It applies
+    /// backpressure, waiting while members that keep up (those that read 64 KiB/s, anywhere in the mesh) are
+    /// too far behind. Waiting callers are served in order. While there is no neighbor, messages are held
+    /// for the first one, up to `held_alone_bytes`, or with a [store](crate::Join::store) synced to its
+    /// outbox.
     ///
-    /// Cancel safe: a message whose future is dropped before it returned either was accepted
-    /// or is not published at all.
+    /// Cancel safe: if the future is dropped, the message was either accepted or is not published at all.
     ///
     /// # Errors
-    /// [`PublishError`]; a message over the limit names it.
+    /// [`PublishError`]; for an oversized message it gives the limit.
     pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: Bytes::new() };
         let accepted = self.order(payload.into(), lane, WhenBusy::Wait).await?;
         Ok(Published::new(accepted, &self.driver))
     }
 
-    /// Like [`publish`](Self::publish), but fails at once where that would wait. Cancel safe, as that.
+    /// Like [`publish`](Self::publish), but fails immediately instead of waiting. Cancel safe in the same
+    /// way.
     ///
     /// # Errors
     /// [`PublishError::Rejected`] with `Busy` where `publish` would wait.
@@ -218,13 +217,13 @@ impl Channel {
         Ok(Published::new(accepted, &self.driver))
     }
 
-    /// Publishes the value of a key: a message like any other, and members remember the last one
-    /// of each key for those who come later and ask for [`History::Latest`](crate::History::Latest).
-    /// An empty payload deletes the value.
+    /// Publishes the value of a key. It is an ordinary message, but members also keep the last one of each
+    /// key for late joiners that ask for [`History::Latest`](crate::History::Latest). An empty payload
+    /// deletes the value.
     ///
-    /// Of two members that set the same key the one with the later publish time wins. Keys have 1 to
-    /// 64 bytes; an empty one is none. Values take at most an eighth of what members retain of the
-    /// mesh (8 MiB by default): beyond, those that did not change for longest are forgotten.
+    /// If two members set the same key, the later publish time wins. Keys have 1 to 64 bytes; an empty key
+    /// means no key. Values use at most an eighth of the mesh's retention (8 MiB by default), beyond which
+    /// the least recently changed are evicted.
     ///
     /// ```no_run
     /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
@@ -254,11 +253,11 @@ impl Channel {
         Ok(Published::new(accepted, &self.driver))
     }
 
-    /// Publishes a message to the nodes within `hops` links only; 0 is this node alone (which
-    /// it reaches with echo on), 64 the most. Best effort: not numbered among the reliable
-    /// ones, not repaired. At most 32 KiB.
+    /// Publishes a message only to the nodes within `hops` links, at most 64. With 0 it reaches only this
+    /// node, if echo is on. Best effort: the message is outside the reliable sequence and is not repaired.
+    /// At most 32 KiB.
     ///
-    /// Cancel safe: a message whose future is dropped was sent, or is not.
+    /// Cancel safe: if the future is dropped, the message was either sent or is not sent at all.
     ///
     /// # Errors
     /// [`PublishError`].
@@ -271,10 +270,10 @@ impl Channel {
         Ok(Sent::new(&accepted))
     }
 
-    /// Publishes a value that is only worth something now, as a cursor or a meter reading:
-    /// at most once, unordered, never queued; of one key only the latest is delivered. It is
-    /// forwarded for at most a second. Must fit into a datagram, about 1 KiB; keys have at
-    /// most 64 bytes. Cancel safe: a value whose future is dropped was sent, or is not.
+    /// Publishes a short-lived value, such as a pointer position or a meter reading: at most once, unordered
+    /// and never queued. Only the latest value of a key is delivered, and it is forwarded for at most a
+    /// second. It must fit into a datagram, about 1 KiB; keys have at most 64 bytes. Cancel safe: if the
+    /// future is dropped, the value was either sent or is not sent at all.
     ///
     /// # Errors
     /// [`PublishError::DatagramTooLarge`] names the limit.
@@ -286,9 +285,9 @@ impl Channel {
         self.publish_volatile_for(VOLATILE_LIFETIME, key, payload).await
     }
 
-    /// Like [`publish_volatile`](Self::publish_volatile) with a lifetime of one's own.
+    /// Like [`publish_volatile`](Self::publish_volatile), with a custom lifetime.
     ///
-    /// Cancel safe, as that.
+    /// Cancel safe in the same way.
     ///
     /// # Errors
     /// [`PublishError::DatagramTooLarge`] names the limit.
@@ -303,11 +302,10 @@ impl Channel {
         Ok(Sent::new(&accepted))
     }
 
-    /// Subscribes to the channel: from here on every message of it, in its author's order.
-    /// What came within a second of the join and nobody heard goes to the first subscription
-    /// that would have.
+    /// Subscribes to the channel: yields every message from now on, in its publisher's order. Messages that
+    /// arrived within a second of the join and had no subscriber go to the first matching subscription.
     ///
-    /// [`Subscription::history`] lets it begin earlier.
+    /// Use [`Subscription::history`] to start earlier.
     pub fn subscribe(&self) -> Subscription {
         let registry = self.driver.registry();
         let receiver = match &self.name {
@@ -317,13 +315,12 @@ impl Channel {
         Subscription::new(receiver, self.driver.clone(), self.name.clone().map(Channels::named))
     }
 
-    /// Opens a stream of bytes to one member: for a file, a call, a protocol of the application's
-    /// own. Returns when the member's application has it, from its [`streams`](Self::streams) of
-    /// this channel.
+    /// Opens a byte stream to one member, for a file, a call or a custom protocol. Returns once the member's
+    /// application has accepted it from its [`streams`](Self::streams) of this channel.
     ///
-    /// It uses the connection there is, else one made for it; a member behind a router is asked to let
-    /// this node in, which takes a second and some round trips through the mesh. At most 32 links and streams share
-    /// a connection.
+    /// It uses the existing connection, or opens one. Reaching a member behind a NAT needs an introduction,
+    /// which takes a second and a few round trips through the mesh. At most 32 links and streams share a
+    /// connection.
     ///
     /// Cancel safe: a stream that was opened meanwhile is closed.
     ///
@@ -345,8 +342,8 @@ impl Channel {
         stream::open(approach(&self.driver.weak_commands(), member).await?, &channel).await
     }
 
-    /// Takes the streams that others open to this node in this channel. Nobody can open one
-    /// before; a later call takes over from an earlier one.
+    /// Accepts the streams that other members open to this node in this channel. Until this is called, they
+    /// are refused. A later call replaces an earlier one.
     pub fn streams(&self) -> Streams {
         let opened = match &self.name {
             Ok(name) => self.driver.listeners().accept_streams(name),
@@ -355,17 +352,17 @@ impl Channel {
         Streams::new(opened, self.driver.clone())
     }
 
-    /// Asks one member, and returns its reply: at most 1 MiB each way, within 10 s unless
-    /// [`within`](Request::within) says otherwise.
+    /// Sends a request to one member and returns its reply: at most 1 MiB each way, with a timeout of 10 s
+    /// unless [`within`](Request::within) sets another.
     ///
-    /// The member's application must take [`requests`](Self::requests) of this channel. It is reached
-    /// as by [`open_stream`](Self::open_stream), and asked by this node at most 8 times at once: others
-    /// wait for their turn. Dropping the future cancels the request, and whoever answers is told.
+    /// The member's application must accept [`requests`](Self::requests) in this channel. It is reached as
+    /// by [`open_stream`](Self::open_stream). This node has at most 8 requests in flight per member; further
+    /// ones wait. Dropping the future cancels the request and notifies the responder.
     ///
     /// # Errors
     /// [`RequestError`](crate::RequestError); its
-    /// [`may_have_arrived`](crate::RequestError::may_have_arrived) says whether to be careful with
-    /// asking again.
+    /// [`may_have_arrived`](crate::RequestError::may_have_arrived) tells whether a retry could repeat the
+    /// request's effect.
     ///
     /// ```no_run
     /// # async fn example(mesh: peerchannel::Mesh, bob: peerchannel::NodeId) -> peerchannel::Result<()> {
@@ -391,9 +388,9 @@ impl Channel {
         Request::new(member, self.question(payload))
     }
 
-    /// Asks the members that are known here, one after the other in random order, until one replies:
-    /// for what each of them can answer. The next is asked when one fails or is silent for a quarter
-    /// of the time, so that several may have handled the request.
+    /// Sends a request to the known members, one after the other in random order, until one replies. Use it
+    /// for requests that any member can answer. The next member is tried when one fails or is silent for a
+    /// quarter of the timeout, so several may handle the request.
     ///
     /// # Errors
     /// [`RequestError`](crate::RequestError): the most informative one, if all fail.
@@ -401,12 +398,12 @@ impl Channel {
         RequestAny::new(self.question(payload))
     }
 
-    /// Asks every other member that is known here, 32 at a time, and returns who replied what and who
-    /// failed; with a [`quorum`](RequestAll::quorum) as soon as so many replied. Each of them is
-    /// reached for it: of hundreds, better ask by a message.
+    /// Sends a request to every other known member, 32 at a time, and returns the replies and failures. With
+    /// a [`quorum`](RequestAll::quorum) it returns as soon as that many have replied. It needs a connection
+    /// to each member, so with hundreds of members prefer publishing a message.
     ///
     /// # Errors
-    /// [`RequestError`](crate::RequestError): there is no quorum, or the mesh was left.
+    /// [`RequestError`](crate::RequestError): the quorum was not reached, or this node left the mesh.
     pub fn request_all(&self, payload: impl Into<Bytes>) -> RequestAll {
         RequestAll::new(self.question(payload))
     }
@@ -415,8 +412,8 @@ impl Channel {
         Question::new(self.clone(), payload.into())
     }
 
-    /// Takes the requests of others in this channel. Nobody answers them before; a later call takes
-    /// over from an earlier one. See [`request`](Self::request) for an example.
+    /// Accepts other members' requests in this channel. Until this is called, they are refused. A later call
+    /// replaces an earlier one. See [`request`](Self::request) for an example.
     pub fn requests(&self) -> Requests {
         let arrived = match &self.name {
             Ok(name) => self.driver.listeners().accept_requests(name),

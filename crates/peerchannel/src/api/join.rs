@@ -21,14 +21,14 @@ use crate::driver::{self, CertificateFiles, CheckedChoice, ResolverChoice, Secre
 use crate::net::LocalNode;
 use crate::types::{Config, JoinError, StoreOptions};
 
-/// How to join a mesh: options, then `.await`.
+/// A builder for joining a mesh: set options, then `.await` it.
 ///
-/// [`password`](Self::password), [`certificate`](Self::certificate), both of these, or
-/// [`open`](Self::open) must be chosen; everything else has a good default. The join succeeds without any other node: it goes on looking for
-/// the mesh until it is left, and [`MeshEvent`](crate::MeshEvent)s say how that goes.
+/// Choose [`password`](Self::password), [`certificate`](Self::certificate), both, or [`open`](Self::open);
+/// every other option has a default. The join succeeds even if no other node is found: the node keeps
+/// searching until it leaves, and reports its progress as [`MeshEvent`](crate::MeshEvent)s.
 ///
 /// # Errors
-/// Awaiting it fails with [`JoinError`]: an option is missing, wrong or does not fit the others, or the
+/// Awaiting it fails with [`JoinError`] if an option is missing, invalid or in conflict with another, or the
 /// node cannot start.
 ///
 /// # Example
@@ -91,34 +91,34 @@ impl Join {
         }
     }
 
-    /// Uses the mesh's name as it is written, as release 0.1.0 does. Default: a name that is not
-    /// [normalized](MeshName::normalized) is, unless a ticket, the node's stored state or a lookup of 4 s
-    /// (14 s with the DHT) shows that it is in use as written.
+    /// Uses the mesh name verbatim, as release 0.1.0 does. Default: the name is
+    /// [normalized](MeshName::normalized), unless a ticket, the node's stored state or a lookup of 4 s (14 s
+    /// with the DHT) shows that it is in use as written.
     pub fn literal_name(mut self) -> Self {
         self.literal_name = true;
         self
     }
 
-    /// The mesh's password, normalized by RFC 8265 and not trimmed. Nodes with another one are refused, and
-    /// refuse this one; nothing about it can be tried offline. Below 40 bits of estimated strength it
-    /// is not accepted: use six random words. Default: none.
+    /// The mesh password, normalized by RFC 8265 and not trimmed. Nodes with different passwords refuse each
+    /// other, and the handshake allows no offline guessing. A password with an estimated strength below 40
+    /// bits is rejected: use six random words. Default: none.
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.password = Some(Zeroizing::new(password.into()));
         self
     }
 
-    /// Accepts a password that is easy to guess: for demos and closed networks. Not together
-    /// with the DHT, where guesses could be tried without asking a member.
+    /// Accepts a password that is easy to guess, for demos and closed networks. It cannot be combined with
+    /// the DHT, which would allow offline guessing. Default: such a password is rejected.
     pub fn allow_weak_password(mut self) -> Self {
         self.allow_weak_password = true;
         self
     }
 
-    /// A mesh for those who have a certificate of its authorities. The name that this node shows is
-    /// the certificate's, and everybody sees the verified name of everybody else.
+    /// Joins a mesh that requires a certificate from one of its CAs. This node's name is taken from its
+    /// certificate, and all members see each other's verified names.
     ///
-    /// Together with [`password`](Self::password) both are needed. Each of the three (a password,
-    /// certificates, both) is another mesh of the name. Default: none.
+    /// Combined with [`password`](Self::password), both are required. A password, certificates and both give
+    /// three separate meshes of the same name. Default: none.
     ///
     /// ```no_run
     /// # async fn example() -> peerchannel::Result<()> {
@@ -134,12 +134,12 @@ impl Join {
         self
     }
 
-    /// Admits only those who have the mesh's credential and for whom the function says `true`: it is
-    /// asked when a node wants to link to this one, and when this one wants to link to another.
-    /// Others may admit whom this node declines. So without certificates messages still come from
-    /// there, by way of others; with certificates nothing of whom this node declines is taken.
+    /// Admits only nodes that have the mesh's credential and for which the function returns `true`. It is
+    /// called for both incoming and outgoing links. Other members may admit a node that this one declines.
+    /// Without certificates, that node's messages then still arrive through them; with certificates, they
+    /// are rejected too.
     ///
-    /// It is asked on the way of each admission: be quick. If it panics, that is a no.
+    /// It is called during each admission, so it must be fast. A panic counts as `false`.
     ///
     /// ```no_run
     /// # async fn example(files: peerchannel::CertificateFiles) -> peerchannel::Result<()> {
@@ -155,8 +155,8 @@ impl Join {
         self
     }
 
-    /// A mesh without a credential: whoever knows its name is a member. It is another mesh
-    /// than one of the same name with a password.
+    /// Joins a mesh without a credential: anyone who knows its name can join. It is separate from a password
+    /// mesh of the same name.
     pub fn open(mut self) -> Self {
         self.open = true;
         self
@@ -175,55 +175,53 @@ impl Join {
         self.of_node("state_folder")
     }
 
-    /// An identity that the program keeps itself. Its epochs follow the clock: after a restart
-    /// with a clock that was set back, it rejoins above the known epoch. Default: a new one for each
-    /// process.
+    /// An identity that the program stores itself. Its epochs follow the clock: after a restart with a clock
+    /// that was set back, it rejoins above the known epoch. Default: a new one for each process.
     pub fn identity_key(mut self, identity: Identity) -> Self {
         self.options = self.options.identity_key(identity);
         self.of_node("identity_key")
     }
 
-    /// A [`Ticket`] or its text: it says where nodes of the mesh can be found, and which mesh is meant. The
-    /// mesh's credential is still needed, unless the ticket was made
-    /// [to admit](Mesh::admit_by_ticket). May be given repeatedly. Default: none.
+    /// A [`Ticket`] or its text, which names the mesh and some of its nodes. The mesh's credential is still
+    /// needed, unless the ticket was made [to admit](Mesh::admit_by_ticket). May be given repeatedly.
+    /// Default: none.
     pub fn ticket(mut self, ticket: impl Into<String>) -> Self {
         self.resolvers.push(ResolverChoice::Ticket(ticket.into()));
         self
     }
 
     /// Where to look for other nodes, as a [`ResolverUri`](crate::resolver::ResolverUri) or its text: `lan`,
-    /// `static:ADDR[,ADDR...]`, `ticket:TICKET`,
-    /// `service:[NODEKEY@|NAME@]ADDR[,...]`, or `none` for a first node whose address others know; with
-    /// the cargo features of these names also `dns:NAME[:PORT][@SERVER]` and `dht[:ADDR,...]`, the
-    /// BitTorrent DHT. May be given repeatedly: all are asked. The default is `lan`, or only the
-    /// tickets where some were given.
+    /// `static:ADDR[,ADDR...]`, `ticket:TICKET`, `service:[NODEKEY@|NAME@]ADDR[,...]`, or `none` for a first
+    /// node whose address is known; with the cargo features of these names also `dns:NAME[:PORT][@SERVER]`
+    /// and `dht[:ADDR,...]`, the BitTorrent DHT. May be given repeatedly, and all are queried. The default
+    /// is `lan`, or only the tickets if any were given.
     pub fn resolver(mut self, uri: impl Into<String>) -> Self {
         self.resolvers.push(ResolverChoice::Uri(uri.into()));
         self
     }
 
-    /// A resolver of one's own. May be given repeatedly, and together with others. Default: none.
+    /// A custom resolver. May be given repeatedly, and combined with others. Default: none.
     pub fn custom_resolver(mut self, resolver: impl Resolver) -> Self {
         self.resolvers.push(ResolverChoice::Custom(Arc::new(resolver)));
         self
     }
 
-    /// Where to listen, as `127.0.0.1:4000`; port 0 is any. Default: any port of all
-    /// interfaces.
+    /// The UDP address to listen on, such as `127.0.0.1:4000`; port 0 picks a free port. Default: a free
+    /// port on all interfaces.
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.options = self.options.listen(address);
         self.of_node("listen")
     }
 
-    /// A socket to use in place of one of the system's: a proxy, a tunnel, a simulated network.
-    /// See [`NodeOptions::socket`]. Default: the system's.
+    /// A custom socket instead of the operating system's, such as a proxy, a tunnel or a simulated network.
+    /// See [`NodeOptions::socket`]. Default: a UDP socket.
     pub fn socket(mut self, socket: impl DatagramSocket) -> Self {
         self.options = self.options.socket(socket);
         self.of_node("socket")
     }
 
-    /// An address under which others can dial this node: for a forwarded port. May be given
-    /// repeatedly. Default: those of its interfaces.
+    /// An address to advertise to other nodes, such as a forwarded port. May be given repeatedly. Default:
+    /// the interface addresses.
     pub fn advertise(mut self, address: SocketAddr) -> Self {
         self.options = self.options.advertise(address);
         self.of_node("advertise")
@@ -254,29 +252,28 @@ impl Join {
         self.of_node("port_mapping")
     }
 
-    /// The name this node shows to people: at most 64 bytes of UTF-8, not unique. Default:
-    /// none, and the first digits of its id are shown.
+    /// This node's display name: at most 64 bytes of UTF-8, not necessarily unique. Default: none, and the
+    /// first digits of its id are shown.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
         self
     }
 
-    /// The propagation filter: decides about every message, once, whether it is delivered
-    /// here and whether it is passed on. It runs on the path of every message: be quick.
-    /// Default: all are delivered and passed on.
+    /// The propagation filter, which decides once per message whether it is delivered here and whether it is
+    /// forwarded. It runs for every message, so it must be fast. Default: all are delivered and forwarded.
     pub fn filter(mut self, filter: impl Filter + 'static) -> Self {
         self.filter = Some(Box::new(filter));
         self
     }
 
-    /// How the node behaves in this mesh. Default: [`Config::default`].
+    /// The node's configuration for this mesh. Default: [`Config::default`].
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
     }
 
-    /// Whether own messages are delivered back to this node. Default: as the configuration
-    /// says, which is no.
+    /// Whether this node's messages are also delivered to its own subscriptions. Default: as in the
+    /// configuration, where it is off.
     pub fn echo(mut self, echo: bool) -> Self {
         self.echo = Some(echo);
         self

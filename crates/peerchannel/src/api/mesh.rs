@@ -25,19 +25,18 @@ use crate::types::{
     MeshStats, MetadataError, NetworkReport, ReloadError, RevokeError, Status,
 };
 
-/// A joined mesh: this node is a member until it leaves.
+/// A joined mesh, of which this node is a member until it leaves.
 ///
-/// Cheap to clone. Dropping the last handle (channels and subscriptions count) leaves
-/// abruptly, as a crash would: the others find out by themselves. [`leave`](Self::leave) says
-/// goodbye.
+/// Cheap to clone. Dropping the last handle (including channels and subscriptions) leaves abruptly, which
+/// other members detect as a crash. [`leave`](Self::leave) leaves gracefully.
 #[derive(Clone)]
 pub struct Mesh {
     driver: DriverHandle,
 }
 
 impl Mesh {
-    /// Joins a mesh by its name with a node of its own; see [`Join`] for the options. At
-    /// least one credential option is needed.
+    /// Joins a mesh by name on a new node; see [`Join`] for the options. At least one credential option is
+    /// needed.
     ///
     /// ```no_run
     /// # async fn example() -> peerchannel::Result<()> {
@@ -67,16 +66,16 @@ impl Mesh {
         Self { driver }
     }
 
-    /// A channel of this mesh, by its name: 1 to 127 bytes of UTF-8, case-sensitive. Nothing
-    /// is sent and nothing needs to exist. With a name that cannot be used every publish
-    /// fails and says so; [`try_channel`](Self::try_channel) is for names from outside the
-    /// program. Subscribers and listeners match the name in any Unicode normalization form.
+    /// Returns a channel of this mesh by name: 1 to 127 bytes of UTF-8, case-sensitive. Nothing is sent, and
+    /// the channel need not exist. With an invalid name every publish fails, so use
+    /// [`try_channel`](Self::try_channel) for names from outside the program. Subscribers and listeners
+    /// match the name in any Unicode normalization form.
     #[must_use]
     pub fn channel(&self, name: impl AsRef<str>) -> Channel {
         Channel::new(self.driver.clone(), ChannelName::new(name.as_ref()))
     }
 
-    /// A channel of this mesh, its name checked.
+    /// Returns a channel of this mesh after validating its name.
     ///
     /// # Errors
     /// [`NameError`] says what is wrong with the name.
@@ -142,8 +141,7 @@ impl Mesh {
         self.driver.durable().usage().await
     }
 
-    /// Subscribes to what happens in the mesh. The first subscription begins with the join,
-    /// later ones with the call.
+    /// Subscribes to the mesh's events. The first subscription starts at the join, later ones at the call.
     pub fn events(&self) -> Events {
         Events::new(self.driver.registry().events(), self.driver.clone(), Ok(Channels::All))
     }
@@ -153,26 +151,26 @@ impl Mesh {
         Directs::new(self.driver.registry().directs(), self.driver.clone(), Ok(Channels::All))
     }
 
-    /// Sends a message of at most 32 KiB to one member alone and waits until its node
-    /// acknowledged it. A member behind a router is asked to let this node in,
-    /// through the mesh. Dropping the future does not take the message back.
+    /// Sends a message of at most 32 KiB to one member, and waits until its node has acknowledged it. A
+    /// member behind a NAT is reached by an introduction through the mesh. Dropping the future does not
+    /// recall the message.
     ///
     /// # Errors
-    /// [`DirectError`] says whether it may have arrived all the same.
+    /// [`DirectError`] tells whether it may have arrived anyway.
     pub async fn send_direct(&self, to: NodeId, payload: impl Into<Bytes> + Send) -> Result<(), DirectError> {
         let (reply, answer) = oneshot::channel();
         self.driver.command(Command::Direct { to, payload: payload.into(), reply }).await?;
         answer.await.map_err(|_| Left)?
     }
 
-    /// Sets the propagation filter: it decides about every message, once, whether it is
-    /// delivered here and whether it is passed on. Without one, both. A channel may have one of its
-    /// own beside it ([`Channel::set_filter`]).
+    /// Sets the propagation filter, which decides once per message whether it is delivered here and whether
+    /// it is forwarded. Without a filter, all are both. A channel may have an additional filter
+    /// ([`Channel::set_filter`]).
     ///
-    /// Returns when it is in use: it judges whatever is published after that. It runs while the mesh
-    /// waits for it, publishers too: it must not publish itself, nor wait for somebody who does.
+    /// Returns once the filter is in effect for everything published later. The filter blocks the mesh and
+    /// its publishers while it runs, so it must not publish or wait for a task that does.
     ///
-    /// Cancel safe: it is done or not begun.
+    /// Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`Left`].
@@ -180,7 +178,7 @@ impl Mesh {
         self.driver.replace_filter(None, Some(Box::new(filter))).await
     }
 
-    /// Removes the propagation filter. Cancel safe: it is done or not begun.
+    /// Removes the propagation filter. Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`Left`].
@@ -188,9 +186,9 @@ impl Mesh {
         self.driver.replace_filter(None, None).await
     }
 
-    /// Asks the resolvers and tries to have one more link, as after a change of network.
+    /// Queries the resolvers and tries to add a link, as after a network change.
     ///
-    /// Cancel safe: it is done or not begun.
+    /// Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`Left`].
@@ -198,16 +196,16 @@ impl Mesh {
         self.driver.command(Command::Refresh).await
     }
 
-    /// Reads the files with certificates now, rather than within the next 2 s: see
-    /// [`CertificateFiles`](crate::CertificateFiles). Without effect in a mesh that has none.
+    /// Reloads the certificate files now rather than within the next 2 s:
+    /// see [`CertificateFiles`](crate::CertificateFiles). Has no effect in a mesh without certificates.
     ///
-    /// When it returns, no member whose certificate the files revoke is admitted any more. Those
-    /// that are linked are expelled right after.
+    /// Once it returns, members that the files revoke are no longer admitted. Those that are linked are
+    /// expelled right afterwards.
     ///
-    /// Dropping the future may leave them to be read within the 2 s.
+    /// Dropping the future may leave the reload to the next check, within 2 s.
     ///
     /// # Errors
-    /// [`ReloadError`]; what was read before still counts.
+    /// [`ReloadError`]; the previous contents stay in effect.
     pub async fn reload_certificates(&self) -> Result<(), ReloadError> {
         match self.driver.ask(Command::Reloader).await? {
             Some(reloader) => Ok(reloader.reload().await?),
@@ -215,18 +213,17 @@ impl Mesh {
         }
     }
 
-    /// Has nothing to do with a node for a while: its links end at once, this node does not dial it and
-    /// refuses it when it dials, and nothing it publishes is delivered here. A ban that there is lasts
-    /// that long from now on.
+    /// Bans a node for a period: its links close at once, this node neither dials nor accepts it, and its
+    /// messages are not delivered here. An existing ban restarts with the new period.
     ///
-    /// That is this node's own affair. The node stays a member, is told that it was banned, and the
-    /// others hear its messages, by way of this node too; what to do with it is up to each. It may
-    /// come back with a new identity as long as it has the mesh's credential: to keep somebody out,
-    /// [change the password](Self::change_password) or revoke the certificate.
+    /// A ban is local to this node. The banned node stays a member and is notified, and other members still
+    /// receive its messages, also through this node. It can return with a new identity as long as it has the
+    /// mesh's credential: to exclude it, [change the password](Self::change_password) or revoke its
+    /// certificate.
     ///
-    /// A ban ends with the join: who leaves and joins again begins without any.
+    /// Bans end when this node leaves the mesh.
     ///
-    /// Cancel safe: it is done or not begun.
+    /// Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`BanError`], and nothing changes. At most 1024 nodes are banned at a time.
@@ -234,7 +231,7 @@ impl Mesh {
         Ok(self.driver.ask(|reply| Command::Ban { node, lasts, reply }).await??)
     }
 
-    /// Ends a ban. Says whether there was one. Cancel safe: it is done or not begun.
+    /// Lifts a ban, and returns whether there was one. Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`Left`].
@@ -242,7 +239,7 @@ impl Mesh {
         self.driver.ask(|reply| Command::Unban { node, reply }).await
     }
 
-    /// Whom this node has banned. Cancel safe.
+    /// Lists the nodes that this node has banned. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].
@@ -250,16 +247,14 @@ impl Mesh {
         self.driver.ask(Command::Bans).await
     }
 
-    /// Changes the mesh's password without leaving the mesh. Every member does so for itself, within
-    /// `overlap` of the first: until that is over this node proves the new password and accepts
-    /// the former one beside it. Then every node it has a link to must prove the new one, and loses
-    /// its links if it does not.
+    /// Changes the mesh password without leaving the mesh. Every member must do so within `overlap` of the
+    /// first. During the overlap this node uses the new password and also accepts the previous one.
+    /// Afterwards every linked node must prove the new one, or loses its links.
     ///
-    /// A second change within the overlap ends the first: the password before the last two counts
-    /// no more.
+    /// A second change during the overlap ends the first: only the last two passwords are accepted.
     ///
-    /// With the password there is already, the former one ends after `overlap`, if that is sooner than was
-    /// said before: at once with zero, for when somebody has to go now.
+    /// Called with the current password, it shortens the overlap to `overlap` if that ends sooner. Zero ends
+    /// it at once, to expel a member immediately.
     ///
     /// Takes about 0.2 s. Dropping the future before that changes nothing.
     ///
@@ -282,15 +277,14 @@ impl Mesh {
         Ok(self.driver.ask(|reply| Command::ChangePassword { password, overlap, reply }).await?)
     }
 
-    /// Takes a break from the mesh without leaving it: says goodbye to every neighbor and looks
-    /// for none until [`resume`](Self::resume). The others keep this node as a member that is
-    /// suspended. What is published meanwhile is held, within a limit. Without effect if the
-    /// node is suspended already.
+    /// Suspends this node without leaving the mesh: it disconnects from every neighbor and looks for none
+    /// until [`resume`](Self::resume). Other members list it as suspended. Messages published meanwhile are
+    /// held, up to a limit. Has no effect if the node is already suspended.
     ///
-    /// Returns when the break is ordered; [`MeshEvent::Offline`](crate::MeshEvent::Offline)
-    /// tells when the last link is closed, if the node was online.
+    /// Returns once suspending has begun. If the node was online,
+    /// [`MeshEvent::Offline`](crate::MeshEvent::Offline) follows when the last link is closed.
     ///
-    /// Cancel safe: it is done or not begun.
+    /// Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`Left`].
@@ -298,12 +292,12 @@ impl Mesh {
         self.driver.command(Command::Suspend).await
     }
 
-    /// Ends a break. What the others published meanwhile is recovered as far as somebody still
-    /// has it, and the rest is reported as gaps. Without effect if the node is not suspended.
+    /// Resumes a suspended node. Messages published meanwhile are recovered if a member still retains them,
+    /// and reported as gaps otherwise. Has no effect if the node is not suspended.
     ///
-    /// Returns when that is ordered; [`wait_online`](Self::wait_online) waits for a neighbor.
+    /// Returns once resuming has begun; [`wait_online`](Self::wait_online) waits for a neighbor.
     ///
-    /// Cancel safe: it is done or not begun.
+    /// Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`Left`].
@@ -311,13 +305,12 @@ impl Mesh {
         self.driver.command(Command::Resume).await
     }
 
-    /// Says something of this node to every member, in place of what was said before: a role,
-    /// a presence text, a version. At most 512 bytes, which every member keeps; members of the
-    /// first release do not see it. Changes within a tenth of a second are one; if there are
-    /// more than one a second, they may take seconds to spread.
+    /// Replaces this node's metadata, such as a role, a presence text or a version. It is limited to 512
+    /// bytes, because every member stores it; members of the first release do not see it. Changes within
+    /// 100 ms are coalesced, and more than one a second may take seconds to spread.
     ///
-    /// The others are told by [`MeshEvent::MemberChanged`](crate::MeshEvent::MemberChanged),
-    /// and find it in [`members`](Self::members). Cancel safe: it is done or not begun.
+    /// Other members get [`MeshEvent::MemberChanged`](crate::MeshEvent::MemberChanged), and find it in
+    /// [`members`](Self::members). Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`MetadataError`], and nothing changes.
@@ -326,10 +319,10 @@ impl Mesh {
         Ok(self.driver.ask(|reply| Command::SetMetadata { metadata, reply }).await??)
     }
 
-    /// Who takes part, as far as this node knows, itself included; with those that recently
-    /// left or failed. In a mesh of more members than `members_max` a sample:
-    /// [`size`](Self::size) says so. Right after joining it is this node alone;
-    /// [`wait_members`](Self::wait_members) waits for the others. Cancel safe.
+    /// Lists the members that this node knows, including itself and those that recently left or failed.
+    /// Above `members_max` members the list is a sample, which [`size`](Self::size) reports. Right after
+    /// joining it holds only this node; [`wait_members`](Self::wait_members) waits for the others.
+    /// Cancel safe.
     ///
     /// # Errors
     /// [`Left`].
@@ -337,7 +330,7 @@ impl Mesh {
         self.driver.ask(Command::Members).await
     }
 
-    /// How many members the mesh has, and whether [`members`](Self::members) tells of each.
+    /// The number of members, and whether [`members`](Self::members) lists all of them.
     ///
     /// Cancel safe.
     ///
@@ -347,7 +340,7 @@ impl Mesh {
         self.driver.ask(Command::Size).await
     }
 
-    /// How this node stands in the mesh: links, addresses, resolvers. Cancel safe.
+    /// This node's links, addresses and resolvers. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].
@@ -364,7 +357,7 @@ impl Mesh {
         Ok(self.driver.ask(Command::ProbeNetwork).await?.run().await)
     }
 
-    /// What was counted since the mesh was joined. Cancel safe.
+    /// The counters since the mesh was joined. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].
@@ -386,8 +379,8 @@ impl Mesh {
         self.driver.wait_for(|readiness| readiness.online).await
     }
 
-    /// Waits until a neighbor told this node who takes part, and says it: the
-    /// [`members`](Self::members) at that moment. Cancel safe.
+    /// Waits until a neighbor has sent its member list, and returns the [`members`](Self::members) at that
+    /// moment. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].
@@ -396,31 +389,30 @@ impl Mesh {
         self.members().await
     }
 
-    /// A ticket: a text with this mesh's name and addresses of nodes in it, signed by this
-    /// node. It says where the mesh is, not what the password is. It ends after `lifetime`;
-    /// without one, never. Cancel safe.
+    /// Creates a ticket: a string with the mesh name and the addresses of some nodes, signed by this node.
+    /// It does not contain the password. It expires after `lifetime`, or never without one. Cancel safe.
     ///
     /// # Errors
-    /// [`InviteError`] if nobody could be dialed.
+    /// [`InviteError`] if no node has a dialable address.
     pub async fn invite(&self, lifetime: Option<Duration>) -> Result<String, InviteError> {
         let invitation = Invitation::Find(lifetime);
         self.driver.ask(|reply| Command::Invite { invitation, reply }).await?
     }
 
-    /// A ticket that lets newcomers into a mesh with a password who do not know that:
-    /// [`Join::ticket`] is all they need. Whoever has the text can use it until `lifetime` is over, at
-    /// most 30 days, or until it is [revoked](Self::revoke_ticket).
+    /// Creates a ticket that admits newcomers to a password mesh without the password: they need only
+    /// [`Join::ticket`]. Anyone who has the text can use it until `lifetime` is over, at most 30 days, or
+    /// until it is [revoked](Self::revoke_ticket).
     ///
-    /// With a number of `uses`, at most 1000, it admits so many nodes, each any number of times. This
-    /// node counts them, so that it alone admits by the ticket, and only until it leaves. Without one,
-    /// any member does.
+    /// With `uses`, at most 1000, it admits that many nodes, each any number of times. This node counts
+    /// them, so only this node accepts the ticket, and only until it leaves. Without `uses`, every member
+    /// accepts it.
     ///
-    /// Who has joined is a member like any other, and can invite others.
+    /// A node that joins by ticket is a full member, and can invite others.
     ///
-    /// Cancel safe: it is done or not begun.
+    /// Cancel safe: it takes full effect or none.
     ///
     /// # Errors
-    /// [`InviteError`]; among others where the mesh has no password, or asks for certificates.
+    /// [`InviteError`], for example if the mesh has no password or requires certificates.
     pub async fn admit_by_ticket(
         &self,
         lifetime: Duration,
@@ -430,9 +422,9 @@ impl Mesh {
         self.driver.ask(|reply| Command::Invite { invitation, reply }).await?
     }
 
-    /// Takes a ticket back that admits. All members are told, whoever made it; one that is cut off
-    /// from the others may admit by it until it hears of that, or the ticket ends. Whoever joined by
-    /// it is a member, and stays one. Cancel safe: it is done or not begun.
+    /// Revokes an admitting ticket, whichever member created it. All members are notified; a partitioned
+    /// member may accept the ticket until it learns of the revocation or the ticket expires. Nodes that have
+    /// joined with it stay members. Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`RevokeError`].
@@ -440,7 +432,7 @@ impl Mesh {
         self.revoke(&ticket.parse()?).await
     }
 
-    /// Like [`revoke_ticket`](Self::revoke_ticket), for a ticket that is parsed already. Cancel safe.
+    /// Like [`revoke_ticket`](Self::revoke_ticket), for a ticket that is already parsed. Cancel safe.
     ///
     /// # Errors
     /// [`RevokeError`].
@@ -450,21 +442,21 @@ impl Mesh {
         Ok(self.driver.ask(|reply| Command::Revoke { revocation, reply }).await?)
     }
 
-    /// Leaves the mesh within 2 s. Up to one second (`leave_timeout`) goes to finding a custodian for
-    /// this node's messages and those in its custody; [`events`](Self::events) name what none took.
-    /// Every handle, channel and subscription ends with it. Leaving twice does no harm. Dropping the
-    /// future does not stop the leaving.
+    /// Leaves the mesh within 2 s. Up to one second (`leave_timeout`) goes to finding a custodian for this
+    /// node's messages and those in its custody; [`events`](Self::events) report those that no custodian
+    /// took. Every handle, channel and subscription ends with it. Leaving twice is harmless. Dropping the
+    /// future does not cancel leaving.
     pub async fn leave(&self) {
         // A mesh that is left already has nobody to take the command.
         let _ = self.driver.command(Command::Leave(None)).await;
         self.driver.stopped().await;
     }
 
-    /// Like [`leave`](Self::leave), but looks for a custodian for up to `timeout`, even if no other
-    /// member is known, and returns the outcome. Dropping the future does not stop the leaving.
+    /// Like [`leave`](Self::leave), but looks for a custodian for up to `timeout`, even if no other member
+    /// is known, and returns the outcome. Dropping the future does not cancel leaving.
     ///
     /// # Errors
-    /// [`LeaveError`] if no custodian took some messages. The mesh is left all the same.
+    /// [`LeaveError`] if no custodian took some messages. The node has left regardless.
     pub async fn leave_within(&self, timeout: Duration) -> Result<(), LeaveError> {
         let _ = self.driver.command(Command::Leave(Some(timeout.min(peerchannel_mesh::TIME_MAX)))).await;
         self.driver.stopped().await;
@@ -477,7 +469,7 @@ impl Mesh {
         &self.driver.info().mesh_name
     }
 
-    /// The mesh's id: of its name and its kind of credential.
+    /// The mesh id, derived from its name and its kind of credential.
     #[must_use]
     pub fn mesh_id(&self) -> MeshId {
         self.driver.info().mesh
@@ -489,19 +481,19 @@ impl Mesh {
         self.driver.info().node
     }
 
-    /// The name this node shows in the mesh.
+    /// This node's display name.
     #[must_use]
     pub fn name(&self) -> &MemberName {
         &self.driver.info().name
     }
 
-    /// This node's join of the mesh. It rises with [`MeshEvent::Rejoined`](crate::MeshEvent::Rejoined).
+    /// The epoch of this node's join. It increases with [`MeshEvent::Rejoined`](crate::MeshEvent::Rejoined).
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         *self.driver.info().epoch.borrow()
     }
 
-    /// The UDP address this node listens at.
+    /// The UDP address this node listens on.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.driver.info().local_address

@@ -19,7 +19,7 @@ use crate::types::StartError;
 /// that nobody answers, too, and a process that is told to end does so within 2 s.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How to start a [`Node`]: options, then [`start`](Self::start).
+/// A builder for a [`Node`]: set options, then call [`start`](Self::start).
 #[derive(Debug, Default)]
 #[must_use = "options do nothing until `start`"]
 pub struct NodeOptions {
@@ -44,32 +44,32 @@ enum IdentityChoice {
 }
 
 impl NodeOptions {
-    /// The defaults: any port of all interfaces, a new identity.
+    /// The defaults: a free port on all interfaces, and a new identity.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Where to listen; port 0 is any. Default: any port of all interfaces.
+    /// The UDP address to listen on; port 0 picks a free port. Default: a free port on all interfaces.
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.listen = Some(address);
         self
     }
 
-    /// A socket to use in place of one of the system's: a proxy, a tunnel, a simulated network.
-    /// `listen` has no meaning then. Others are told the socket's own address unless
-    /// [`advertise`](Self::advertise) gives one. Default: the system's.
+    /// A custom socket instead of the operating system's, such as a proxy, a tunnel or a simulated network.
+    /// `listen` is then ignored. The socket's own address is advertised unless
+    /// [`advertise`](Self::advertise) gives one. Default: a UDP socket.
     ///
     /// Such a node uses no relays.
     ///
-    /// All of a node follows tokio's clock, so that under `tokio::time::pause` a whole mesh
-    /// runs in virtual time; only the dates of epochs and messages are the machine's.
+    /// The whole node follows tokio's clock, so under `tokio::time::pause` a mesh runs in virtual time. Only
+    /// epochs and publish times use the system clock.
     pub fn socket(mut self, socket: impl DatagramSocket) -> Self {
         self.socket = Some(Arc::new(socket));
         self
     }
 
-    /// An address under which others can dial the node: for a forwarded port. May be given
-    /// repeatedly. Default: those of its interfaces.
+    /// An address to advertise to other nodes, such as a forwarded port. May be given repeatedly. Default:
+    /// the interface addresses.
     pub fn advertise(mut self, address: SocketAddr) -> Self {
         self.advertise.push(address);
         self
@@ -82,26 +82,24 @@ impl NodeOptions {
         self
     }
 
-    /// The folder for what a node with an [identity file](Self::identity) remembers over a restart: its
-    /// epochs, the addresses of members, and a lock. It is created if it is missing. Default: beside the
-    /// identity file, or nowhere if that is read-only.
+    /// The folder for what a node with an [identity file](Self::identity) keeps across restarts: its epochs,
+    /// the addresses of members, and a lock. It is created if it is missing. Default: beside the identity
+    /// file, or nowhere if that is read-only.
     pub fn state_folder(mut self, folder: impl Into<PathBuf>) -> Self {
         self.state_folder = Some(folder.into());
         self
     }
 
-    /// An identity that the program keeps itself. Its epochs follow the clock: after a restart
-    /// with a clock that was set back, it rejoins above the known epoch. Default: a new one for each
-    /// process.
+    /// An identity that the program stores itself. Its epochs follow the clock: after a restart with a clock
+    /// that was set back, it rejoins above the known epoch. Default: a new one for each process.
     pub fn identity_key(mut self, identity: Identity) -> Self {
         self.identity = IdentityChoice::Key(identity);
         self
     }
 
-    /// The optional features this node offers to others; default all that this release knows.
-    /// A node that offers fewer behaves towards everybody as an earlier release would:
-    /// [`Features::NONE`] is the first. For rolling a new release out, or back, in two steps,
-    /// and for testing that. Bits this release does not know are not offered.
+    /// The optional protocol features that this node offers; default: all that this release supports. A node
+    /// that offers fewer behaves like an earlier release, and [`Features::NONE`] like the first. Use it for
+    /// a two-step rolling upgrade or rollback, and to test one. Unknown bits are not offered.
     pub fn offer(mut self, features: Features) -> Self {
         self.withheld = !features;
         self
@@ -120,15 +118,15 @@ impl NodeOptions {
         self
     }
 
-    /// Whether to ask the router to forward this node's port, by PCP, NAT-PMP or UPnP. That opens the port
-    /// to the Internet. Default: no.
+    /// Whether to ask the NAT gateway to forward this node's port, by PCP, NAT-PMP or UPnP. That opens the
+    /// port to the Internet. Default: no.
     #[cfg(feature = "port-mapping")]
     pub fn port_mapping(mut self, maps: bool) -> Self {
         self.maps_port = maps;
         self
     }
 
-    /// Binds the port and starts the node. It takes part in no mesh yet.
+    /// Binds the port and starts the node, without joining a mesh.
     ///
     /// Must be called within a tokio runtime. Dropping the future starts nothing.
     ///
@@ -183,11 +181,11 @@ impl NodeOptions {
     }
 }
 
-/// A node: one UDP port and one identity. It joins any number of meshes, whose connections
-/// are shared where two nodes have several meshes in common.
+/// A node: one UDP port and one identity. It can join any number of meshes, and two nodes share one
+/// connection for all meshes they have in common.
 ///
-/// [`Mesh::join`](crate::Mesh::join) makes one for a single mesh. Cheap to clone; the port
-/// closes with the last handle and the last mesh.
+/// [`Mesh::join`](crate::Mesh::join) creates one for a single mesh. Cheap to clone; the port closes with the
+/// last handle and the last mesh.
 #[derive(Clone)]
 pub struct Node {
     pub(super) local: LocalNode,
@@ -207,7 +205,7 @@ impl Node {
         NodeOptions::new()
     }
 
-    /// Joins a mesh by its name over this node; see [`Join`] for the options.
+    /// Joins a mesh by name on this node; see [`Join`] for the options.
     pub fn join(&self, name: impl Into<String>) -> Join {
         Join::new(name.into(), Some(self.local.clone()))
     }
@@ -218,17 +216,16 @@ impl Node {
         self.local.state().id
     }
 
-    /// The UDP address it listens at.
+    /// The UDP address that the node listens on.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.local.state().local_address
     }
 
-    /// Closes every connection and the port, and waits until that is done: a fraction of a
-    /// second.
-    /// Leave the meshes first: to their other members this looks like a crash.
+    /// Closes every connection and the port, which takes a fraction of a second. Leave the meshes first, or
+    /// their other members see a crash.
     ///
-    /// Dropping the future leaves the rest to the drop of the last handle.
+    /// Dropping the future defers the rest until the last handle is dropped.
     pub async fn close(&self) {
         self.local.close().await;
     }

@@ -18,7 +18,7 @@ use crate::types::{CommitError, DeliveryError, Left, Reached, StoredError};
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Published {
-    /// This node's join.
+    /// This node's epoch.
     pub epoch: Epoch,
     /// The message's number in the channel; zero if the propagation filter kept it on this
     /// node, or if it waits in the [outbox](crate::Join::store) and has no number yet.
@@ -44,13 +44,13 @@ impl Published {
         }
     }
 
-    /// Waits until the message is *committed*: a custodian, which is another member that stays
-    /// ([`Join::role`](crate::Join::role)), has it, so this node may exit. While there is none this
-    /// keeps waiting; add a timeout if needed. Returns at once for a message that the propagation
-    /// filter kept on this node. Cancel safe.
+    /// Waits until the message is *committed*: a custodian, which is another long-running member
+    /// ([`Join::role`](crate::Join::role)), has it, so this node may exit. While there is none this keeps
+    /// waiting; add a timeout if needed. Returns at once for a message that the propagation filter kept on
+    /// this node. Cancel safe.
     ///
     /// # Errors
-    /// [`CommitError::Left`] if the mesh was left before.
+    /// [`CommitError::Left`] if this node left the mesh first.
     pub async fn committed(&self) -> Result<(), CommitError> {
         let sent = self.accepted.sent().await.map_err(|Left| CommitError::Left)?;
         let Some(mut commitment) = sent.commitment.clone() else { return Ok(()) };
@@ -60,7 +60,7 @@ impl Published {
         }
     }
 
-    /// Waits until every member has the message, at most 10 s, and tells how many do.
+    /// Waits up to 10 s until every member has the message, and returns how many do.
     ///
     /// ```no_run
     /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
@@ -70,9 +70,9 @@ impl Published {
     /// # }
     /// ```
     ///
-    /// The members are asked, which costs each some 90 bytes: of many messages in a row the last
-    /// one is worth asking about, as every member has them in order. See
-    /// [`delivered_within`](Self::delivered_within). Cancel safe.
+    /// This queries the members, at a cost of about 90 bytes each. Members have messages in order, so for a
+    /// series it is enough to ask about the last. See [`delivered_within`](Self::delivered_within).
+    /// Cancel safe.
     ///
     /// # Errors
     /// [`DeliveryError`].
@@ -80,11 +80,11 @@ impl Published {
         self.delivered_within(DELIVERED_WITHIN).await
     }
 
-    /// Like [`delivered`](Self::delivered) with a time limit of one's own. With none at all it
-    /// does not wait even for the first answers.
+    /// Like [`delivered`](Self::delivered), with a custom timeout. With zero it does not wait even for the
+    /// first answers.
     ///
-    /// A member has the message when its node does, whether a program there reads it or not. While
-    /// this node has no neighbor the message is held for the first one, and this waits. Cancel safe.
+    /// A member has the message when its node does, whether or not the application has read it. While this
+    /// node has no neighbor the message is held for the first one, and this waits. Cancel safe.
     ///
     /// # Errors
     /// [`DeliveryError`].
@@ -141,11 +141,11 @@ impl fmt::Debug for Published {
     }
 }
 
-/// A message sent outside the reliable sequence: nothing more will be known about it.
+/// A message sent outside the reliable sequence. Its delivery is not tracked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Sent {
-    /// This node's join.
+    /// This node's epoch.
     pub epoch: Epoch,
     /// The message's number in the channel and lane.
     pub sequence: Sequence,

@@ -9,10 +9,9 @@ use super::channel::Channel;
 use super::published::{Published, Sent};
 use crate::types::PublishError;
 
-/// A handle of a channel that can publish and nothing else. Cheap to clone; counts as a handle of
-/// the mesh.
+/// A send-only handle of a channel. Cheap to clone; counts as a handle of the mesh.
 ///
-/// Made by [`Channel::publisher`]. Its counterpart, which can only listen, is a
+/// Created by [`Channel::publisher`]. Its receive-only counterpart is a
 /// [`Subscription`](crate::Subscription).
 #[derive(Debug, Clone)]
 pub struct Publisher {
@@ -27,7 +26,7 @@ impl Publisher {
     /// The channel's name.
     ///
     /// # Errors
-    /// [`NameError`] if the name that was given cannot be used.
+    /// [`NameError`] if the name is invalid.
     pub const fn name(&self) -> Result<&ChannelName, &NameError> {
         self.channel.name()
     }

@@ -23,8 +23,8 @@ impl Streams {
         Self { opened, _driver: driver }
     }
 
-    /// Waits for the next stream; `None` when the mesh was left, or the channel's
-    /// streams were asked for again. Cancel safe.
+    /// Waits for the next stream; `None` once this node has left the mesh, or a later listener has replaced
+    /// this one. Cancel safe.
     pub async fn next(&mut self) -> Option<MemberStream> {
         self.opened.recv().await
     }

@@ -15,13 +15,12 @@ use crate::driver::{Begun, Command, DriverHandle};
 use crate::platform::wall_ms;
 use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
 
-/// Items of one mesh as they come: messages, events or direct messages.
+/// A subscription to the messages, events or direct messages of one mesh.
 ///
-/// It yields what comes after it was made, and `None` once the mesh was left and everything
-/// was read. It holds at most what [`Config`](crate::Config) says; whoever reads too slowly
-/// loses the oldest items and is told how many (`Lagged`), unless it is
-/// [`lossless`](Subscription::lossless). A subscription counts as a handle
-/// of the mesh: the mesh is not left while it lives.
+/// It yields what arrives after it was created, and `None` once this node has left the mesh and everything
+/// was read. Its queue is bounded by [`Config`](crate::Config): a slow reader loses the oldest items and
+/// gets their count (`Lagged`), unless the subscription is [`lossless`](Subscription::lossless). A
+/// subscription counts as a handle of the mesh, and so keeps the node in it.
 #[must_use = "a subscription that is dropped receives nothing"]
 pub struct Subscribed<T> {
     receiver: QueueReceiver<T>,
@@ -36,7 +35,7 @@ pub struct Subscribed<T> {
 /// A subscription to messages.
 pub type Subscription = Subscribed<Incoming>;
 
-/// A subscription to what happens in the mesh.
+/// A subscription to the mesh's events.
 pub type Events = Subscribed<MeshEvent>;
 
 /// A subscription to direct messages.
@@ -66,14 +65,14 @@ impl<T> Subscribed<T> {
         Self { receiver, driver, channels, progress: None }
     }
 
-    /// Waits for the next item; `None` when the mesh was left and everything was read.
+    /// Waits for the next item; `None` once this node has left the mesh and everything was read.
     ///
     /// Cancel safe: dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<T> {
         poll_fn(|context| self.poll(Some(context))).await
     }
 
-    /// The next item if one is there now.
+    /// Returns the next item if one is ready.
     pub fn try_next(&mut self) -> Option<T> {
         match self.poll(None) {
             Poll::Ready(next) => next,
@@ -132,10 +131,10 @@ impl<T> Subscribed<T> {
 impl Subscribed<Incoming> {
     /// Applies backpressure instead of dropping messages when the reader is slow.
     ///
-    /// What does not fit into the queue is read back from this node's retention, in order. Publishers
-    /// wait for the reader as they do for a slow member: while it takes `min_rate` (64 KiB/s), and for
-    /// `slow_after` (10 s) if it stalls. After that they go on, and messages that leave retention
-    /// unread are reported as a [`Gap`](crate::Gap).
+    /// What does not fit into the queue is read back from this node's retention, in order. Publishers wait
+    /// for the reader as they do for a slow member: while it reads `min_rate` (64 KiB/s), and for
+    /// `slow_after` (10 s) if it stalls. After that they continue, and messages that leave retention unread
+    /// are reported as a [`Gap`](crate::Gap).
     ///
     /// Retention holds no best-effort messages: 4 MiB of them can wait, the rest is `Lagged`. Nor does
     /// it hold messages that this node's filter does not propagate, which become gaps.
@@ -154,7 +153,7 @@ impl Subscribed<Incoming> {
         self
     }
 
-    /// Takes no new messages: the subscription yields those that arrived so far, then ends.
+    /// Accepts no new messages: the subscription yields those that arrived so far, then ends.
     ///
     /// Drain a lossless subscription this way before leaving the mesh, which frees retention.
     pub fn close(&mut self) {
@@ -164,9 +163,8 @@ impl Subscribed<Incoming> {
         }
     }
 
-    /// Lets a subscription to a channel or a pattern begin earlier: with its last messages, with those of a
-    /// while, or after those that an earlier subscription read, in another life of the program
-    /// too.
+    /// Starts a subscription to a channel or a pattern in the past: with the last messages, with those of a
+    /// period, or after those that an earlier subscription read, even in a previous run of the program.
     ///
     /// ```no_run
     /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
@@ -192,30 +190,27 @@ impl Subscribed<Incoming> {
     /// streams are merged by publish time where one source has them all. Latest values come in the order
     /// of channel and key. The limits below do not apply then.
     ///
-    /// Otherwise history is what this node and its neighbors still retain: the youngest 64 MiB of the mesh,
-    /// of which a subscription begins with at most half of
-    /// [`subscription_bytes`](crate::Config::subscription_bytes), each message counting 256 bytes
-    /// beyond its own (fewer than 32,768 by default). Its messages say so
-    /// ([`Message::history`](crate::Message::history)); this node's own are among them, unless it
-    /// goes on from a cursor and has echo off. They come first, in the order of their publish
-    /// times and never against that of an author; then, without a hole and without a duplicate,
-    /// what is published from now on. As a rule that takes some round trips, and up to 30 s where
-    /// neighbors are slow, or 5 min while a long one keeps coming;
-    /// before this node found a neighbor, nothing is yielded. If the request is not answered, or the
-    /// subscription ends first, it yields [`Incoming::Incomplete`].
-    /// History and what is published meanwhile share the subscription's queue: beyond its bytes or its
-    /// [`subscription_items`](crate::Config::subscription_items) the oldest are a lag, unless the
-    /// subscription is [`lossless`](Self::lossless).
+    /// Otherwise history is what this node and its neighbors still retain: the newest 64 MiB of the mesh. A
+    /// subscription starts with at most half of [`subscription_bytes`](crate::Config::subscription_bytes),
+    /// each message counting 256 bytes extra (fewer than 32,768 messages by default). These messages are
+    /// marked ([`Message::history`](crate::Message::history)). They include this node's own, unless it
+    /// resumes from a cursor with echo off. They come first, in order of publish time but never against a
+    /// publisher's own order, followed by live messages without a gap or duplicate. That usually takes a few
+    /// round trips, up to 30 s with slow neighbors, or 5 min while a long history keeps arriving. Nothing is
+    /// yielded until this node has a neighbor. If the request is not answered, or the subscription ends
+    /// first, it yields [`Incoming::Incomplete`]. History and live messages share the subscription's queue:
+    /// beyond its bytes or its [`subscription_items`](crate::Config::subscription_items) the oldest are
+    /// dropped as `Lagged`, unless the subscription is [`lossless`](Self::lossless).
     ///
     /// With [`History::Latest`] it begins with the latest value of each key
     /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages:
     /// of the 8,192 keys that changed last, and with a gap for those that do not fit.
     ///
-    /// What lies before the first message is no gap. After a cursor each message that is not to
-    /// be had any more is reported by [`Incoming::Gap`].
+    /// Messages before the first one are not a gap. After a cursor, each message that is no longer available
+    /// is reported by [`Incoming::Gap`].
     ///
-    /// What the subscription holds already is dropped: it is history by now. Dropping the future
-    /// drops the subscription.
+    /// Messages already queued in the subscription are dropped, since they are part of the history. Dropping
+    /// the future drops the subscription.
     ///
     /// # Errors
     /// [`HistoryError`].
@@ -245,14 +240,14 @@ impl Subscribed<Incoming> {
         Ok(Self { receiver, driver, channels: Ok(channels), progress: Some(Box::new(progress)) })
     }
 
-    /// How far it was read: what to store to go on from here by [`History::From`].
+    /// The read position, which can be stored to resume from it with [`History::From`].
     ///
-    /// Whoever stores it together with the effects of the messages, in one transaction, has the
-    /// effect of each message exactly once; whoever stores it after them, at least once.
+    /// Storing it in one transaction with the effects of the messages gives exactly-once processing; storing
+    /// it after them gives at-least-once.
     ///
-    /// `None` for a subscription that did not begin with [`history`](Self::history), or waits for
-    /// it; `History::Last(0)` begins with none and has a cursor. With [`History::Latest`] there is none
-    /// until the last of these values was read: who stops before that begins with all of them again.
+    /// `None` for a subscription that did not start with [`history`](Self::history), or is still waiting for
+    /// it; `History::Last(0)` starts with no messages and has a cursor. With [`History::Latest`] there is
+    /// none until the last value was read, so a program that stops earlier starts again with all of them.
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         let progress = self.progress.as_ref()?;

@@ -17,8 +17,8 @@ use crate::types::{Gap, HistoryError, Incoming, Incomplete, Message, PublishErro
 
 /// A channel whose messages are of one type: protobuf, or what another [`Codec`] converts.
 ///
-/// What other members publish there is not under this node's control: a message that is not a
-/// `T` comes as [`TypedIncoming::Invalid`].
+/// Other members can publish anything there, so a message that is not a `T` is yielded as
+/// [`TypedIncoming::Invalid`].
 pub struct TypedChannel<T, C = Protobuf> {
     channel: Channel,
     of: PhantomData<fn() -> (T, C)>,
@@ -34,7 +34,7 @@ impl<T, C: Codec<T>> TypedChannel<T, C> {
     /// Publishes a message; see [`Channel::publish`].
     ///
     /// # Errors
-    /// [`PublishError`]; a message over the limit names it.
+    /// [`PublishError`]; for an oversized message it gives the limit.
     pub async fn publish(&self, message: &T) -> Result<Published, PublishError> {
         let payload = C::encode(message).map_err(|error| PublishError::Encode(error.to_string()))?;
         self.channel.publish(payload).await
@@ -45,7 +45,7 @@ impl<T, C: Codec<T>> TypedChannel<T, C> {
         TypedSubscription { subscription: self.channel.subscribe(), of: PhantomData }
     }
 
-    /// The channel beneath, of bytes.
+    /// The underlying channel of bytes.
     #[must_use]
     pub const fn untyped(&self) -> &Channel {
         &self.channel
@@ -72,19 +72,19 @@ pub enum TypedIncoming<T, E = prost::DecodeError> {
     Message {
         /// The decoded body.
         body: T,
-        /// The message it came in: who, when, which number.
+        /// The raw message, with its publisher, time and sequence.
         message: Message,
     },
     /// A message that is not a `T`.
     Invalid {
-        /// The message as it came.
+        /// The raw message.
         message: Message,
         /// What is wrong with its body.
         error: E,
     },
-    /// Messages that will never come.
+    /// Messages that will never be delivered.
     Gap(Gap),
-    /// This subscription was read too slowly: so many of its oldest items were dropped.
+    /// This subscription was read too slowly, and this many of its oldest items were dropped.
     Lagged(u64),
     /// Messages may be missing that no gap names.
     Incomplete(Incomplete),
@@ -98,7 +98,7 @@ pub struct TypedSubscription<T, C = Protobuf> {
 }
 
 impl<T, C: Codec<T>> TypedSubscription<T, C> {
-    /// Waits for the next item; `None` when the mesh was left and everything was read.
+    /// Waits for the next item; `None` once this node has left the mesh and everything was read.
     ///
     /// Cancel safe: dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<TypedIncoming<T, C::Error>> {
@@ -110,12 +110,12 @@ impl<T, C: Codec<T>> TypedSubscription<T, C> {
         Self { subscription: self.subscription.lossless(), of: PhantomData }
     }
 
-    /// Takes no new messages; see [`Subscription::close`].
+    /// Accepts no new messages; see [`Subscription::close`].
     pub fn close(&mut self) {
         self.subscription.close();
     }
 
-    /// Lets it begin earlier; see [`Subscription::history`].
+    /// Starts the subscription in the past; see [`Subscription::history`].
     ///
     /// # Errors
     /// [`HistoryError`].
@@ -123,7 +123,7 @@ impl<T, C: Codec<T>> TypedSubscription<T, C> {
         Ok(Self { subscription: self.subscription.history(history).await?, of: PhantomData })
     }
 
-    /// How far it was read; see [`Subscription::cursor`].
+    /// The read position; see [`Subscription::cursor`].
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         self.subscription.cursor()

@@ -19,8 +19,7 @@ use super::store::StoredError;
 
 /// Any error of this crate, for `fn main() -> peerchannel::Result<()>`.
 ///
-/// `Debug` prints the text for people as well, because that is what Rust prints when `main`
-/// returns an error.
+/// `Debug` prints the same text as `Display`, because Rust uses it when `main` returns an error.
 #[derive(Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -45,13 +44,13 @@ pub enum Error {
     /// Sending a direct message.
     #[error(transparent)]
     Direct(#[from] DirectError),
-    /// Asking another member.
+    /// Sending a request.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// Saying something of this member.
+    /// Setting this member's metadata.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    /// Making a ticket.
+    /// Creating a ticket.
     #[error(transparent)]
     Invite(#[from] InviteError),
     /// Banning a node.
@@ -60,19 +59,19 @@ pub enum Error {
     /// Changing the mesh's password.
     #[error(transparent)]
     ChangePassword(#[from] ChangePasswordError),
-    /// Taking a ticket back.
+    /// Revoking a ticket.
     #[error(transparent)]
     Revoke(#[from] RevokeError),
-    /// Reading the files with certificates anew.
+    /// Reloading the certificate files.
     #[error(transparent)]
     Reload(#[from] ReloadError),
-    /// A name that cannot be used.
+    /// An invalid name.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
-    /// The program's own input and output, so that one `Result` serves it all.
+    /// The program's own I/O, so that one `Result` type is enough.
     #[error(transparent)]
     Io(#[from] std::io::Error),
     /// Leaving with messages that no custodian took.
@@ -84,7 +83,7 @@ pub enum Error {
     /// Using the message store.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A pattern that cannot be used.
+    /// An invalid pattern.
     #[error(transparent)]
     Pattern(#[from] PatternError),
 }
@@ -104,16 +103,16 @@ impl fmt::Debug for Error {
 /// `std::result::Result` with this crate's [`enum@Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The mesh was left, or its last handle dropped: nothing can be asked of it any more.
+/// This node has left the mesh, or its last handle was dropped, so no further calls succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("this node has left the mesh: join it again")]
 pub struct Left;
 
-/// Why a mesh was not joined. Nothing was left behind: it may be tried again.
+/// Why a mesh was not joined. Nothing is left behind, so the join can be retried.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// No way of admission was chosen.
+    /// No credential was chosen.
     #[error(
         "joining {mesh:?} needs a credential: give a password (`.password(..)`), a certificate \
          (`.certificate(..)`) or both, or choose a mesh that anyone can join by name (`.open()`); a ticket \
@@ -123,16 +122,16 @@ pub enum JoinError {
         /// The mesh's name.
         mesh: String,
     },
-    /// `open` was asked for, and another credential too.
+    /// Both `open` and a credential were chosen.
     #[error("a mesh either has a credential or is open, not both: remove `.open()` or the credential")]
     TwoCredentials,
-    /// The files with certificates cannot be used.
+    /// The certificate files cannot be used.
     #[error(transparent)]
     Certificate(#[from] CertificateFileError),
     /// The certificate cannot be used for this node.
     #[error("the certificate cannot be used: {0}")]
     Delegation(#[from] CertificateError),
-    /// Another name was asked for than the certificate has.
+    /// The given name differs from the name in the certificate.
     #[error(
         "the certificate is for {certified:?}, not for {asked:?}: a member's name must match its certificate"
     )]
@@ -145,31 +144,31 @@ pub enum JoinError {
     /// The password is empty, too long or too easy to guess.
     #[error(transparent)]
     Password(#[from] PasswordError),
-    /// A weak password was allowed, and a resolver that writes in public chosen.
+    /// A weak password was allowed together with a resolver whose records are public.
     #[error(
         "the DHT needs a strong password, because its public records allow offline guessing: use six random \
          words, or another resolver"
     )]
     WeakPasswordInPublic,
-    /// Only a ticket was given, and a resolver that needs the password.
+    /// Only a ticket was given, but a resolver needs the password.
     #[error("a DHT lookup needs the password: join with the ticket and without this resolver")]
     TicketInPublic,
     /// Not enough memory to stretch the password.
     #[error(transparent)]
     Stretch(#[from] StretchError),
-    /// The mesh's or the member's name cannot be used.
+    /// The mesh name or member name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The configuration cannot work.
+    /// The configuration is invalid.
     #[error("invalid configuration: {0}")]
     Config(#[from] ConfigError),
-    /// A text that is not a ticket.
+    /// The text is not a valid ticket.
     #[error("the ticket cannot be used: {0}")]
     Ticket(#[from] ParseTicketError),
     /// A ticket with a signature that is not its inviter's.
     #[error("the ticket was not signed by the inviter it names: ask for a new one")]
     TicketForged,
-    /// A ticket that has ended.
+    /// The ticket has expired.
     #[error("the ticket has expired by this machine's clock: ask for a new one, or set the clock")]
     TicketExpired,
     /// A ticket of another mesh.
@@ -180,24 +179,24 @@ pub enum JoinError {
         /// The mesh to be joined.
         mesh: String,
     },
-    /// A resolver that does not exist, or with an address that is none.
+    /// An unknown resolver, or one with an invalid address.
     #[error("resolver {resolver:?}: {why}")]
     Resolver {
         /// The resolver, as it was given.
         resolver: String,
-        /// What is wrong with it, and what is possible.
+        /// What is wrong with it, and the valid forms.
         why: String,
     },
     /// The node could not be started.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The node takes part in this mesh already.
+    /// The node has already joined this mesh.
     #[error("this node has already joined the mesh {mesh:?}: use that handle, or leave it first")]
     AlreadyJoined {
         /// The mesh's name.
         mesh: String,
     },
-    /// An option that belongs to the node was given to a join over an existing node.
+    /// A node option was given to a join on an existing node.
     #[error("{option} is a node option: set it on `NodeOptions`, not on `join`")]
     OptionOfNode {
         /// The option.
@@ -208,14 +207,14 @@ pub enum JoinError {
     Store(#[from] StoreError),
 }
 
-/// Why a node was not started. Nothing was left behind: it may be tried again.
+/// Why a node was not started. Nothing is left behind, so starting can be retried.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The UDP port could not be had.
+    /// The UDP port could not be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// An address to advertise that nobody could dial.
+    /// An address to advertise is not dialable.
     #[error("{0} cannot be advertised: it needs a port and the address of one host")]
     Advertise(SocketAddr),
     /// The identity file could not be used.
@@ -226,11 +225,11 @@ pub enum StartError {
     Io(#[from] std::io::Error),
 }
 
-/// Why a message was not published. Nothing was changed: it may be tried again.
+/// Why a message was not published. Nothing was changed, so publishing can be retried.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// The channel's name cannot be used.
+    /// The channel name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
     /// The mesh did not accept the message; the source says why.
@@ -243,10 +242,10 @@ pub enum PublishError {
     DatagramTooLarge {
         /// Its encoded size in bytes.
         size: usize,
-        /// The smallest limit of the present links in bytes.
+        /// The smallest limit of the current links in bytes.
         limit: usize,
     },
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
     /// There is no neighbor, and the message could not be written to the outbox.
@@ -267,7 +266,7 @@ pub enum PublishError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CommitError {
-    /// The mesh was left before a member that stays acknowledged the message.
+    /// This node left the mesh before a custodian acknowledged the message.
     #[error("left the mesh before a custodian acknowledged the message: it may be lost")]
     Left,
 }
@@ -289,10 +288,10 @@ pub enum HistoryError {
         /// The subscription's.
         channel: String,
     },
-    /// The channel's name cannot be used.
+    /// The channel name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
@@ -301,22 +300,22 @@ pub enum HistoryError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DeliveryError {
-    /// Too many such questions wait for their answer.
+    /// Too many such queries are pending.
     #[error(transparent)]
     TooMany(#[from] peerchannel_mesh::TooManyCounts),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
-/// Why a direct message did not arrive for certain.
+/// Why a direct message was not confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DirectError {
     /// The source says why.
     #[error(transparent)]
     Failed(#[from] peerchannel_mesh::DirectError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
@@ -325,25 +324,25 @@ pub enum DirectError {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StreamError {
-    /// The channel's name cannot be used.
+    /// The channel name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The mesh knows why nobody needs to be asked.
+    /// The member is known to be unavailable, so it was not dialed.
     #[error(transparent)]
     Absent(#[from] peerchannel_mesh::DirectError),
-    /// It could not be reached; the text says how that ended.
+    /// It could not be reached; the text gives the cause.
     #[error("the member cannot be reached: {0}")]
     Unreachable(String),
-    /// Its application takes no streams.
+    /// Its application accepts no streams.
     #[error("the member's application accepts no streams in this channel: it must call `Channel::streams`")]
     NotTaken,
-    /// Too many streams wait for its application.
+    /// Its application has too many pending streams.
     #[error("the member's application has too many pending streams: try again later")]
     Busy,
-    /// Its release, or this node's settings, know no streams.
+    /// Its release, or this node's settings, do not support streams.
     #[error("the member's release does not support byte streams, or one of the two nodes has disabled them")]
     Unsupported,
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
@@ -352,7 +351,7 @@ pub enum StreamError {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// The channel's name cannot be used.
+    /// The channel name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
     /// Over the limit.
@@ -369,10 +368,10 @@ pub enum RequestError {
     /// No other member is known here.
     #[error("no other member is known: `Mesh::wait_members` waits for them")]
     Nobody,
-    /// It could not be reached; the text says how that ended.
+    /// It could not be reached; the text gives the cause.
     #[error("the member cannot be reached: {0}")]
     Unreachable(String),
-    /// Its release, or the settings of one of the two nodes, know no requests.
+    /// Its release, or the settings of one of the two nodes, do not support requests.
     #[error(
         "the member's release does not support requests, or one of the two nodes has disabled byte streams"
     )]
@@ -380,40 +379,39 @@ pub enum RequestError {
     /// Its application answers no requests in this channel.
     #[error("the member's application answers no requests in this channel: it must call `Channel::requests`")]
     NotTaken,
-    /// Its application has as many requests as it takes.
+    /// Its application has too many pending requests.
     #[error("the member is handling too many requests: try again later")]
     Busy,
-    /// It was lost before the reply was here.
+    /// The member was lost before its reply arrived.
     #[error("lost the member or the connection to it: {0}; it may have handled the request")]
     Gone(String),
-    /// The time is over.
+    /// The timeout expired.
     #[error("no reply within {} s; the request may have been handled", .0.as_secs_f32())]
     TimedOut(Duration),
     /// Its application dropped the request.
     #[error("the member's application dropped the request without an answer")]
     Unanswered,
-    /// Its application says that it cannot answer.
+    /// Its application failed the request.
     #[error("the member's application reports: {}", Printable(.0))]
     Failed(String),
     /// The reply is not of the expected type.
     #[error("the reply cannot be decoded: {0}")]
     Invalid(prost::DecodeError),
-    /// Fewer members than wanted replied in time.
+    /// The quorum was not reached in time.
     #[error("{replied} members replied, but the quorum is {quorum}")]
     NoQuorum {
-        /// How many did until it was certain.
+        /// How many members had replied by then.
         replied: usize,
-        /// How many were wanted.
+        /// How many replies were required.
         quorum: usize,
     },
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
 impl RequestError {
-    /// Whether another application may have had the request all the same. If not, asking again does
-    /// nothing twice.
+    /// Whether the member's application may have received the request anyway. If not, it is safe to retry.
     #[must_use]
     pub const fn may_have_arrived(&self) -> bool {
         matches!(
@@ -454,7 +452,7 @@ pub enum ReplyError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// Whoever asked does not wait any more, or is gone.
+    /// The requester has cancelled the request or disconnected.
     #[error("the requester is no longer waiting for the reply: {0}")]
     Gone(#[from] std::io::Error),
 }
@@ -466,7 +464,7 @@ pub enum MetadataError {
     /// It is too long.
     #[error(transparent)]
     TooLong(#[from] MetadataTooLong),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
@@ -478,12 +476,12 @@ pub enum BanError {
     /// The source says why.
     #[error(transparent)]
     Rejected(#[from] peerchannel_mesh::BanError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
-/// Why the mesh's password was not changed. The one of before still counts.
+/// Why the mesh password was not changed. The previous one stays in effect.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ChangePasswordError {
@@ -499,12 +497,12 @@ pub enum ChangePasswordError {
     /// The runtime is shut down.
     #[error("deriving the key from the password was interrupted: {0}")]
     Interrupted(#[from] std::io::Error),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
-/// Why files with certificates cannot be used.
+/// Why certificate files cannot be used.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum CertificateFileError {
@@ -516,7 +514,7 @@ pub enum CertificateFileError {
         /// Why.
         error: std::io::Error,
     },
-    /// What is in a file is not what belongs there.
+    /// A file has invalid contents.
     #[error("{path}: {error}")]
     Unusable {
         /// The file.
@@ -524,7 +522,7 @@ pub enum CertificateFileError {
         /// What is wrong with it.
         error: CertificateError,
     },
-    /// The certificate was replaced by one for somebody else.
+    /// The certificate was replaced by one for a different name.
     #[error(
         "{path}: it is for {found:?}, and this node joined as {joined:?}: leave the mesh and join it again"
     )]
@@ -548,44 +546,44 @@ impl CertificateFileError {
     }
 }
 
-/// Why the files with certificates were not read anew. What was read before still counts.
+/// Why the certificate files were not reloaded. Their previous contents stay in effect.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ReloadError {
     /// A file cannot be used.
     #[error(transparent)]
     Files(#[from] CertificateFileError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
-/// Why a ticket was not taken back.
+/// Why a ticket was not revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RevokeError {
-    /// The text is no ticket.
+    /// The text is not a valid ticket.
     #[error(transparent)]
     Ticket(#[from] ParseTicketError),
-    /// It says where the mesh is and no more.
+    /// The ticket only locates the mesh, and grants no admission.
     #[error("this ticket only locates the mesh and grants no admission: there is nothing to revoke")]
     AdmitsNobody,
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
-/// Why a ticket cannot be made.
+/// Why a ticket cannot be created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum InviteError {
     /// The source says why.
     #[error(transparent)]
     Ticket(#[from] TicketError),
-    /// It cannot admit anybody.
+    /// An admitting ticket cannot be created; the source says why.
     #[error(transparent)]
     Grant(#[from] GrantError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }

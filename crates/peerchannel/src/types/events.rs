@@ -14,11 +14,11 @@ use super::message::{Author, Printable};
 use super::refusal::{CertificateRefusal, Refusal};
 use super::status::MeshSize;
 
-/// Something that happened in a mesh. `Display` is one line for people.
+/// An event in a mesh. `Display` gives one human-readable line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MeshEvent {
-    /// The first neighbor is up: what is published reaches someone.
+    /// The first neighbor is up, so published messages reach another node.
     Online,
     /// The last neighbor is gone. The node keeps trying to find one.
     Offline,
@@ -29,48 +29,45 @@ pub enum MeshEvent {
         /// Its remote address.
         address: SocketAddr,
     },
-    /// A neighbor is one no longer. Often that is no loss: a node gives up links that it has too
-    /// many of, and goes on as a member.
+    /// A link to a neighbor closed. This is often harmless: nodes close surplus links and remain members.
     NeighborDown {
         /// The node.
         node: NodeId,
         /// Why; [`neighbor_loss_text`] says it in words.
         reason: NeighborLoss,
     },
-    /// A member joined, or came back: with a new epoch, or with the same if it was only out of reach.
-    /// The latter is told 10 s after its [`MemberDown`](Self::MemberDown) at the earliest.
+    /// A member joined or came back: with a new epoch, or with the same one if it was only unreachable. The
+    /// latter is reported 10 s after its [`MemberDown`](Self::MemberDown) at the earliest.
     ///
-    /// In a mesh of more than `members_max` members the node keeps a sample of them, and is told
-    /// of these only. What the sample drops or takes in because the mesh grew or shrank is told
-    /// neither here nor by `MemberDown`: [`Mesh::members`](crate::Mesh::members) has it. For
-    /// five minutes after the sample widened, those that join in what it added are not told
-    /// here either.
+    /// Above `members_max` members the node keeps a sample, and events cover only that. Members that enter
+    /// or leave the sample because the mesh grew or shrank cause neither this event nor `MemberDown`, but
+    /// [`Mesh::members`](crate::Mesh::members) reflects them. For five minutes after the sample widens,
+    /// joins in the added part are not reported either.
     MemberUp {
         /// The node.
         node: NodeId,
-        /// The name it shows; may be empty.
+        /// Its display name; may be empty.
         name: MemberName,
-        /// Its join.
+        /// Its epoch.
         epoch: Epoch,
-        /// Whether it takes a break; nothing else is told of one that did before this node came.
+        /// Whether it is suspended. A member that suspended before this node joined causes no other event.
         suspended: bool,
-        /// What its application says of it; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
+        /// Its metadata; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
         metadata: Bytes,
     },
-    /// A member says something new of itself: its name, its metadata, its addresses; or it takes
-    /// or ends a break.
+    /// A member changed its name, metadata or addresses, or suspended or resumed.
     MemberChanged {
         /// The node.
         node: NodeId,
-        /// The name it shows now.
+        /// Its current display name.
         name: MemberName,
-        /// Whether it takes a break.
+        /// Whether it is suspended.
         suspended: bool,
-        /// What its application says of it; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
+        /// Its metadata; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
         metadata: Bytes,
     },
-    /// [`Mesh::members`](crate::Mesh::members) is up to date from here on: the first neighbor
-    /// told of the members it knows. Once in a join.
+    /// The first neighbor has sent its member list, so [`Mesh::members`](crate::Mesh::members) is up to date
+    /// from now on. Reported once per join.
     MembersKnown {
         /// How many there are.
         size: MeshSize,
@@ -79,13 +76,13 @@ pub enum MeshEvent {
     MemberDown {
         /// The node.
         node: NodeId,
-        /// The name it showed.
+        /// Its last display name.
         name: MemberName,
-        /// Whether it said goodbye.
+        /// Whether it left, failed or was expelled.
         reason: MemberLoss,
     },
-    /// The mesh was left, and no custodian acknowledged these of this node's messages: they are lost
-    /// unless somebody received them without saying so. One event per channel, the last.
+    /// This node left the mesh, and no custodian acknowledged these messages of its own. They are lost
+    /// unless a member received them without acknowledging. One event per channel, at the end.
     Uncommitted {
         /// The channel.
         channel: ChannelName,
@@ -111,31 +108,30 @@ pub enum MeshEvent {
         address: SocketAddr,
         /// Why.
         reason: Refusal,
-        /// How many others were turned away since the last such event: they are reported at
-        /// most once a second, so that strangers cannot drown other events.
+        /// How many others were turned away since the last such event: they are reported at most once a
+        /// second, so that outsiders cannot flood the events.
         others: u64,
     },
-    /// This node let somebody in by a ticket in place of the password.
+    /// This node admitted a newcomer by a ticket instead of the password.
     AdmittedByTicket {
         /// The newcomer.
         node: NodeId,
         /// How many more the ticket admits; `None`: any number.
         left: Option<u32>,
     },
-    /// A ticket that this node made for a number of nodes was taken back: it admits nobody any more.
+    /// A limited-use ticket that this node created was revoked.
     TicketRevoked,
-    /// Nobody answered at an address this node was told to try. It goes on trying: told once,
-    /// and again when something else happens there, or when the mesh was found or lost since.
+    /// An address that this node was given does not answer, and is retried. Reported once, and again if the
+    /// outcome or the online state changes.
     Unreachable {
         /// The node, where known.
         node: Option<NodeId>,
         /// Where it was tried last, where known.
         address: Option<SocketAddr>,
-        /// What the network said.
+        /// The network error.
         detail: String,
     },
-    /// A resolver does not answer. It is asked again; told once until it answers, or until
-    /// somebody else answers in its place.
+    /// A resolver does not answer, and is retried. Reported once until it or a fallback answers.
     ResolverFailed {
         /// The resolver, as it was given.
         resolver: String,
@@ -147,30 +143,29 @@ pub enum MeshEvent {
         /// The resolver, as it was given.
         resolver: String,
     },
-    /// This node did not run for a while: the machine slept, or the process was stopped. It
-    /// looks for neighbors that gave it up meanwhile.
+    /// This node did not run for a while: the machine slept, or the process was stopped. It looks for
+    /// neighbors that dropped it meanwhile.
     Paused {
         /// For how long, as far as it can tell: at least 2 s. The stop of a process is underestimated by up
         /// to 1 s, or by more while the node is suspended.
         lasted: Duration,
     },
-    /// The machine has other addresses than before, or has had none for 5 s, and the node sees to
-    /// its links. Told at most every 5 s.
+    /// The machine's addresses changed, or it has had none for 5 s, and the node checks its links. Reported
+    /// at most every 5 s.
     NetworkChanged {
-        /// Where others are told to dial it now. Empty while the machine has no address that
-        /// they could: the mesh still knows the last ones.
+        /// The addresses now advertised. Empty while the machine has no dialable address; the mesh then
+        /// keeps the last ones.
         addresses: Vec<SocketAddr>,
     },
-    /// After a change of the network: the machine no longer has the address this node was told to
-    /// listen at. Nobody reaches it, and it reaches nobody, until the address comes back. A node
-    /// that listens at all interfaces follows the network instead.
+    /// After a network change, the machine no longer has this node's listen address. The node is cut off
+    /// until the address returns. A node that listens on all interfaces follows the change instead.
     ListenAddressLost {
-        /// Where it listens.
+        /// The listen address.
         address: SocketAddr,
     },
-    /// A member's certificate was revoked, or has ended: it is a member no more, whatever links
-    /// and messages it had. [`MemberDown`](Self::MemberDown) and, where there was a link,
-    /// [`NeighborDown`](Self::NeighborDown) follow.
+    /// A member's certificate was revoked or has expired, so it is no longer a member, whatever links and
+    /// messages it had. [`MemberDown`](Self::MemberDown) follows, and [`NeighborDown`](Self::NeighborDown)
+    /// if there was a link.
     Expelled {
         /// The node.
         node: NodeId,
@@ -179,18 +174,18 @@ pub enum MeshEvent {
         /// Why.
         reason: CertificateRefusal,
     },
-    /// This node proves another password from now on, and accepts the former one beside it for so
-    /// long: see [`Mesh::change_password`](crate::Mesh::change_password).
+    /// This node now uses a new password, and also accepts the previous one during the overlap:
+    /// see [`Mesh::change_password`](crate::Mesh::change_password).
     PasswordChanged {
         /// How long both are accepted.
         overlap: Duration,
     },
-    /// The former password is not accepted any more. Whoever does not prove the new one loses its
-    /// links: a [`NeighborDown`](Self::NeighborDown) for each.
+    /// The previous password is no longer accepted. Nodes that do not prove the new one lose their links,
+    /// with a [`NeighborDown`](Self::NeighborDown) for each.
     FormerPasswordEnded,
-    /// The files with certificates changed, and what is in them counts from now on.
+    /// The certificate files changed, and their new contents are in effect.
     CertificatesReloaded,
-    /// The files with certificates changed, and cannot be used: what was read before still counts.
+    /// The certificate files changed and cannot be used, so their previous contents stay in effect.
     CertificatesUnusable {
         /// Which file, and what is wrong with it.
         error: String,
@@ -201,22 +196,23 @@ pub enum MeshEvent {
         /// The file.
         file: PathBuf,
     },
-    /// The propagation filter panicked; the message in hand went nowhere ([`Verdict::None`](crate::Verdict::None)).
+    /// The propagation filter panicked, and the message was dropped
+    /// ([`Verdict::None`](crate::Verdict::None)).
     FilterPanicked,
-    /// Something could not be kept because a limit was reached; counted in the statistics.
+    /// An item was dropped because a limit was reached; this is counted in the statistics.
     Overloaded(&'static str),
     /// This node has left the mesh. The last event.
     Left,
-    /// This subscription was read too slowly: so many of its oldest events were dropped.
+    /// This subscription was read too slowly, and this many of its oldest events were dropped.
     Lagged(u64),
-    /// The mesh was left, and no other custodian took these messages from this node. Members that
-    /// lack them may never get them. The last member of a mesh reports all that it had in custody.
+    /// This node left the mesh, and no other custodian took these messages. Members that lack them may never
+    /// get them. The last member of a mesh reports all that it had in custody.
     HandoffFailed {
         /// The channel.
         channel: ChannelName,
         /// Their publisher.
         from: NodeId,
-        /// The publisher's join.
+        /// The publisher's epoch.
         epoch: Epoch,
         /// The first of them.
         first: Sequence,
@@ -247,7 +243,7 @@ pub enum MeshEvent {
         /// The cause.
         error: String,
     },
-    /// The message store is written again, and fetches what it missed.
+    /// The message store is writable again, and fetches what it missed.
     StoreRecovered,
 }
 

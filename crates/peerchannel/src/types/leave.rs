@@ -3,7 +3,7 @@
 use peerchannel_wire::Sequence;
 use thiserror::Error;
 
-/// The mesh was left, but no custodian took some messages. Members that lack them may never get them.
+/// The node left, but no custodian took some messages. Members that lack them may never get them.
 ///
 /// [`MeshEvent::Uncommitted`](crate::MeshEvent::Uncommitted) and
 /// [`MeshEvent::HandoffFailed`](crate::MeshEvent::HandoffFailed) name the messages.

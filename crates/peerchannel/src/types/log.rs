@@ -13,7 +13,7 @@ use super::events::MeshEvent;
 use super::log_target;
 
 impl MeshEvent {
-    /// The event in a word: the field `event` of the log. It never changes.
+    /// The event's stable name, as in the log's `event` field.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {

@@ -10,7 +10,7 @@ use peerchannel_wire::{ChannelName, Epoch, MemberName, NodeId, Sequence, StreamI
 
 use super::incomplete::Incomplete;
 
-/// By which way a message came.
+/// The kind of delivery by which a message arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
     /// In order, exactly once or reported as a gap.
@@ -34,30 +34,30 @@ impl fmt::Display for Lane {
 
 /// One message of a channel.
 ///
-/// `Display` is for people: `ann: hello`, with control characters shown as escapes, so that
-/// no member can paint on another's terminal.
+/// `Display` is human-readable: `ann: hello`, with control characters escaped so that no member can
+/// manipulate another's terminal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Message {
     /// The channel it was published in.
     pub channel: ChannelName,
-    /// The node that published it. Proven by its signature where the mesh has origin
-    /// authentication on (the default).
+    /// The node that published it. Authenticated by its signature if the mesh has origin authentication on
+    /// (the default).
     pub from: NodeId,
-    /// The name that node shows; not unique; empty while it is not known here.
+    /// That node's display name; not unique, and empty while it is not known here.
     pub name: MemberName,
-    /// The author's join. A later join of the same node has a higher epoch.
+    /// The publisher's epoch. A later join of the same node has a higher epoch.
     pub epoch: Epoch,
-    /// Its number in (author, epoch, channel) and lane, from 1 without holes. Zero for an own
-    /// message that the propagation filter kept on this node.
+    /// Its number in (publisher, epoch, channel) and lane, from 1 without holes. Zero for an own message
+    /// that the propagation filter kept on this node.
     pub sequence: Sequence,
-    /// By which way it came.
+    /// The lane on which it arrived.
     pub lane: Lane,
     /// Links it travelled; 0 for own messages.
     pub hops: u32,
     /// Links it could still have travelled, for [`Lane::Local`].
     pub hops_left: Option<u32>,
-    /// The author's wall clock: advisory, never used for order.
+    /// The publisher's wall clock: advisory, never used for order.
     pub published: SystemTime,
     /// The key it was published with; empty if there was none.
     pub key: Bytes,
@@ -112,17 +112,17 @@ impl fmt::Display for Message {
     }
 }
 
-/// Messages of one author that will never be delivered here: exactly these.
+/// Exactly which messages of one publisher will never be delivered here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gap {
     /// The channel.
     pub channel: ChannelName,
-    /// The author.
+    /// The publisher.
     pub from: NodeId,
-    /// The name that node shows; empty while it is not known here.
+    /// That node's display name; empty while it is not known here.
     pub name: MemberName,
-    /// The author's join.
+    /// The publisher's epoch.
     pub epoch: Epoch,
     /// The first missing one.
     pub first: Sequence,
@@ -130,7 +130,7 @@ pub struct Gap {
     pub last: Sequence,
     /// Why.
     pub reason: GapReason,
-    /// They are missing from what the subscription began with, as [`Message::history`] says of a message.
+    /// They are missing from the subscription's history; compare [`Message::history`].
     pub history: bool,
     // Only a neighbor's list says that they exist: no cursor moves for them.
     pub(crate) hearsay: bool,
@@ -181,9 +181,9 @@ impl fmt::Display for Gap {
 pub enum Incoming {
     /// A message.
     Message(Message),
-    /// Messages that will never come.
+    /// Messages that will never be delivered.
     Gap(Gap),
-    /// This subscription was read too slowly: so many of its oldest items were dropped.
+    /// This subscription was read too slowly, and this many of its oldest items were dropped.
     Lagged(u64),
     /// Messages may be missing that no gap names.
     Incomplete(Incomplete),
@@ -211,13 +211,13 @@ impl fmt::Display for Incoming {
     }
 }
 
-/// A message to this member alone.
+/// A direct message to this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Direct {
     /// The member that sent it: the authenticated other end of the link it came by.
     pub from: NodeId,
-    /// The name that node shows; empty while it is not known here.
+    /// That node's display name; empty while it is not known here.
     pub name: MemberName,
     /// The body.
     pub payload: Bytes,
@@ -229,7 +229,7 @@ pub struct Direct {
 pub enum IncomingDirect {
     /// A direct message.
     Direct(Direct),
-    /// This subscription was read too slowly: so many of its oldest items were dropped.
+    /// This subscription was read too slowly, and this many of its oldest items were dropped.
     Lagged(u64),
 }
 
@@ -266,11 +266,11 @@ impl fmt::Display for Author<'_> {
     }
 }
 
-/// Text of a stranger, for a terminal: control characters and those that turn the writing direction are
-/// shown as escapes, so that nobody can move the cursor or write what looks like another's words.
+/// Untrusted text, escaped for a terminal. Control characters and bidirectional overrides are shown as
+/// escapes, so that the text cannot move the cursor or impersonate another member.
 ///
-/// [`Message`], [`Incoming`], [`MeshEvent`](crate::MeshEvent) and errors print themselves like that; this is
-/// for a part of them.
+/// [`Message`], [`Incoming`], [`MeshEvent`](crate::MeshEvent) and errors already print this way; use this
+/// type for their fields.
 ///
 /// ```
 /// use peerchannel::Printable;

@@ -5,19 +5,19 @@ use std::fmt;
 use peerchannel_security::{CertificateFault, RefusedBy};
 use peerchannel_wire::{AdmissionRefusal, NodeId, RefuseReason};
 
-/// Why one node did not take another.
+/// Why one node refused another.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The password is wrong, or someone sits between the two nodes.
+    /// The password is wrong, or there is a man in the middle.
     BadCredential,
     /// The dialed node does not know a mesh of this name with this kind of credential.
     UnknownMesh,
-    /// Too many admissions at once, or too many failures from that network.
+    /// Too many admissions at once, or too many failures from that subnet.
     Busy,
     /// The two nodes have no protocol version in common.
     Version,
-    /// Something was sent that does not belong there.
+    /// An unexpected or invalid frame was received.
     Malformed,
     /// Admission took too long.
     TimedOut,
@@ -28,12 +28,12 @@ pub enum Refusal {
         /// It is this node's own.
         own: bool,
     },
-    /// The credential is right, and the application of one of the two said no: see
-    /// [`Join::admit_if`](crate::Join::admit_if).
+    /// The credential is right, and the application of one of the two declined:
+    /// see [`Join::admit_if`](crate::Join::admit_if).
     Declined,
     /// One of the two did not accept the ticket of the other.
     Ticket(TicketRefusal),
-    /// One of the two has banned the other for a while: see [`Mesh::ban`](crate::Mesh::ban).
+    /// One of the two has temporarily banned the other: see [`Mesh::ban`](crate::Mesh::ban).
     Banned {
         /// It was this node.
         own: bool,
@@ -42,16 +42,16 @@ pub enum Refusal {
     WrongNode(NodeId),
     /// The dialed node is this node itself, or has a copy of its key.
     Oneself,
-    /// The dialed node has as many neighbors as it may have.
+    /// The dialed node has reached its neighbor limit.
     NodeBusy,
-    /// There is a link between the two nodes already.
+    /// The two nodes are already linked.
     DuplicateNeighbor,
-    /// A later join of this node is known there: a node with the same key runs elsewhere, or
-    /// this machine's clock was set back.
+    /// The dialed node knows a later epoch of this node: a node with the same key runs elsewhere, or this
+    /// machine's clock was set back.
     StaleEpoch,
     /// The dialed node is leaving.
     LeavingMesh,
-    /// Anything else, in words.
+    /// Any other reason, as text.
     Other(String),
 }
 
@@ -59,13 +59,13 @@ pub enum Refusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TicketRefusal {
-    /// It has ended.
+    /// It has expired.
     Expired,
-    /// A member took it back.
+    /// A member revoked it.
     Revoked,
-    /// It has admitted as many as it was for, or its inviter has left the mesh since.
+    /// It has reached its number of uses, or its inviter has left the mesh.
     UsedUp,
-    /// Only its inviter admits by it.
+    /// Only its inviter accepts it.
     Elsewhere,
 }
 
@@ -84,13 +84,13 @@ impl fmt::Display for TicketRefusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CertificateRefusal {
-    /// No authority of the mesh issued it.
+    /// No CA of the mesh issued it.
     UnknownIssuer,
-    /// It has ended.
+    /// It has expired.
     Expired,
-    /// It begins later, or a clock is wrong.
+    /// It is not valid yet, or a clock is wrong.
     NotYetValid,
-    /// Its authority took it back.
+    /// Its CA revoked it.
     Revoked,
     /// It is not for members, not for this name, or not for this node.
     Unfit,

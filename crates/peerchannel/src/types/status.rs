@@ -17,19 +17,19 @@ use super::network::RelayInfo;
 pub struct MemberInfo {
     /// The node.
     pub node: NodeId,
-    /// The name it shows; may be empty.
+    /// Its display name; may be empty.
     pub name: MemberName,
-    /// Whether it is there.
+    /// Whether it is alive, has left or has failed.
     pub status: MemberStatus,
-    /// Its latest join known here.
+    /// Its latest epoch known here.
     pub epoch: Epoch,
-    /// Where it says it can be dialed.
+    /// Its advertised addresses.
     pub addresses: Vec<SocketAddr>,
-    /// The relays through which it says it can be reached.
+    /// Its advertised relays.
     pub relays: Vec<SocketAddr>,
-    /// It takes a break: a member without links that comes back or leaves.
+    /// It is suspended: a member without links, until it resumes or leaves.
     pub suspended: bool,
-    /// What its application says of it; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
+    /// Its metadata; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
     pub metadata: Bytes,
     /// It is this node.
     pub own: bool,
@@ -47,14 +47,14 @@ pub struct NeighborInfo {
     pub address: SocketAddr,
     /// Whether the link is direct, punched or relayed.
     pub path: Path,
-    /// The link's round-trip time: the least of the latest few measured.
+    /// The link's round-trip time: the minimum of the latest few samples.
     pub rtt: Duration,
     /// Whether the link is far: to a node drawn at random, as half of the links of a large mesh
     /// are. The others are near: to the nodes with the shortest round trips.
     pub far: bool,
-    /// Messages it brought first.
+    /// Messages that it delivered first.
     pub useful: u64,
-    /// Messages it brought that were here already.
+    /// Duplicate messages that it delivered.
     pub duplicates: u64,
 }
 
@@ -62,7 +62,7 @@ pub struct NeighborInfo {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct MeshSize {
-    /// Members that take part, this node included.
+    /// Active members, including this node.
     pub members: usize,
     /// Whether this node knows each of them. If not, it knows a sample of them, and the number
     /// is an estimate: within 15 % in nineteen of twenty cases.
@@ -77,12 +77,11 @@ pub struct ResolverInfo {
     pub resolver: String,
     /// What went wrong the last time; `None` while it answers.
     pub error: Option<String>,
-    /// How many nodes of the mesh it named the last time it was asked; `None` before its first
-    /// answer.
+    /// How many nodes its last lookup returned; `None` before its first answer.
     pub found: Option<usize>,
 }
 
-/// How a node stands in its mesh.
+/// A node's state in its mesh.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
@@ -90,50 +89,50 @@ pub struct Status {
     pub mesh: MeshName,
     /// This node.
     pub node: NodeId,
-    /// The name this node shows.
+    /// This node's display name.
     pub name: MemberName,
-    /// This node's join.
+    /// This node's epoch.
     pub epoch: Epoch,
     /// Whether it has a neighbor.
     pub online: bool,
-    /// Whether it takes a break; see [`Mesh::suspend`](crate::Mesh::suspend).
+    /// Whether it is suspended; see [`Mesh::suspend`](crate::Mesh::suspend).
     pub suspended: bool,
     /// How many members there are.
     pub size: MeshSize,
-    /// The UDP address its node listens at.
+    /// The UDP address that the node listens on.
     pub local_address: SocketAddr,
-    /// Where others are told to dial it.
+    /// Its advertised addresses.
     pub advertised: Vec<SocketAddr>,
     /// Its neighbors.
     pub neighbors: Vec<NeighborInfo>,
     /// Its resolvers.
     pub resolvers: Vec<ResolverInfo>,
-    /// The other nodes that the resolvers named in the last lookup. Some may have crashed since.
+    /// The other nodes that the resolvers returned in the last lookup. Some may have crashed since.
     pub resolved: Vec<NodeId>,
     /// The relays through which others can reach it.
     pub relays: Vec<RelayInfo>,
-    /// The address that the router forwards to it, if port mapping is on and succeeded.
+    /// The address that the NAT gateway forwards to it, if port mapping is on and succeeded.
     pub mapped: Option<SocketAddr>,
 }
 
-/// What was counted since the mesh was joined, and a few present sizes.
+/// Counters since the mesh was joined, and a few gauges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct MeshStats {
-    /// What the mesh counts: members, deliveries, duplicates, repairs, retention.
+    /// The mesh's counters: members, deliveries, duplicates, repairs and retention.
     pub mesh: Stats,
-    /// Bytes received on the links of this mesh, framing included, QUIC's own apart.
+    /// Bytes received on the links of this mesh, including framing but not QUIC overhead.
     pub bytes_in: u64,
-    /// Bytes handed to the links of this mesh, framing included, QUIC's own apart.
+    /// Bytes sent on the links of this mesh, including framing but not QUIC overhead.
     pub bytes_out: u64,
-    /// Bytes waiting in the queues of the links now.
+    /// Bytes in the links' send queues.
     pub queue_bytes: u64,
     /// Volatile messages not sent because they did not fit into a datagram or none could be
     /// sent at that moment.
     pub datagrams_dropped: u64,
     /// Panics of the propagation filter.
     pub filter_panics: u64,
-    /// Requests of others refused as too many; see [`Channel::requests`](crate::Channel::requests).
+    /// Incoming requests refused as too many; see [`Channel::requests`](crate::Channel::requests).
     pub requests_refused: u64,
 }
 
@@ -143,7 +142,7 @@ pub struct MeshStats {
 pub struct Ban {
     /// The node.
     pub node: NodeId,
-    /// For how long yet.
+    /// The remaining time.
     pub left: Duration,
 }
 
@@ -154,8 +153,8 @@ pub struct Reached {
     /// Members whose nodes have it, the publisher not counted: never more than really do, if all
     /// of them are honest. Zero while the message is not committed.
     pub members: usize,
-    /// Members that should, the publisher not counted: those that take part since before it was
-    /// asked for. An estimate in a mesh of more than `members_max`.
+    /// Members that should have it, not counting the publisher: those that have been active since before the
+    /// query. An estimate in a mesh of more than `members_max`.
     pub of: usize,
 }
 

@@ -44,7 +44,7 @@ impl StoreOptions {
         Self::at(Place::Folder(folder.as_ref().to_owned()))
     }
 
-    /// A store on a disk of the program's own, such as a [`SimulatedDisk`](crate::SimulatedDisk).
+    /// A store on a custom disk, such as a [`SimulatedDisk`](crate::SimulatedDisk).
     pub fn on_disk(disk: impl Disk) -> Self {
         Self::at(Place::Disk(Arc::new(disk)))
     }
@@ -68,7 +68,7 @@ impl StoreOptions {
         self
     }
 
-    /// The most bytes in the outbox, where each message counts 256 beyond its own. Default: 1 GiB.
+    /// The outbox's limit in bytes, where each message counts 256 bytes extra. Default: 1 GiB.
     pub const fn outbox_bytes(mut self, bytes: u64) -> Self {
         self.outbox_bytes = bytes;
         self
@@ -92,7 +92,7 @@ impl StoreOptions {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StoredError {
-    /// The time is over.
+    /// The timeout expired.
     #[error("{stored} of {wanted} archives have confirmed the message: {}", shortfall(*.archives, *.wanted, .failure.as_deref()))]
     #[non_exhaustive]
     TimedOut {
@@ -111,7 +111,7 @@ pub enum StoredError {
     /// The propagation filter kept the message on this node.
     #[error("the propagation filter kept the message on this node, so no archive gets it")]
     Filtered,
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }

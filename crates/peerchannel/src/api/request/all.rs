@@ -13,23 +13,23 @@ use crate::types::RequestError;
 /// Members asked at a time: each may need a connection of its own (a guess).
 const AT_ONCE: usize = 32;
 
-/// A request to all members: options, then `.await`, which returns their [`Replies`].
+/// A request to all members: set options, then `.await` their [`Replies`].
 ///
-/// Made by [`Channel::request_all`](crate::Channel::request_all). Dropping the future cancels it.
+/// Created by [`Channel::request_all`](crate::Channel::request_all). Dropping the future cancels it.
 #[must_use = "a request is sent when it is awaited"]
 pub struct RequestAll<T = Bytes> {
     question: Question<T>,
     quorum: Option<usize>,
 }
 
-/// What became of a request to all members: each of them is in one of the two lists, unless a quorum
-/// was there before it answered.
+/// The outcome of a request to all members. Each member is in one of the two lists, unless the quorum was
+/// reached before it answered.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Replies<T = Bytes> {
-    /// Who answered, the fastest first.
+    /// The replies, fastest first.
     pub replies: Vec<Reply<T>>,
-    /// Who did not, and why.
+    /// The members that did not reply, each with the cause.
     pub failures: Vec<(NodeId, RequestError)>,
 }
 
@@ -38,15 +38,15 @@ impl<T> RequestAll<T> {
         Self { question, quorum: None }
     }
 
-    /// How long it may take in all; default 10 s.
+    /// The overall timeout; default 10 s.
     pub const fn within(mut self, within: Duration) -> Self {
         self.question.within = within;
         self
     }
 
-    /// How many replies are enough: it then returns at once and cancels the others, and fails with
-    /// [`RequestError::NoQuorum`] as soon as they are not to be had any more. Without a quorum it
-    /// waits for everybody and does not fail because some do not answer.
+    /// How many replies are enough. The request then returns at once and cancels the rest, or fails with
+    /// [`RequestError::NoQuorum`] as soon as that many can no longer be reached. Default: no quorum, so it
+    /// waits for all members and does not fail if some do not answer.
     pub const fn quorum(mut self, quorum: usize) -> Self {
         self.quorum = Some(quorum);
         self

@@ -13,9 +13,9 @@ use crate::types::RequestError;
 /// silent must not use it up (a guess).
 const PATIENCE: u32 = 4;
 
-/// A request to any member: options, then `.await`, which returns the first reply and who gave it.
+/// A request to any member: set options, then `.await` the first reply and its sender.
 ///
-/// Made by [`Channel::request_any`](crate::Channel::request_any). Dropping the future cancels it.
+/// Created by [`Channel::request_any`](crate::Channel::request_any). Dropping the future cancels it.
 #[must_use = "a request is sent when it is awaited"]
 pub struct RequestAny<T = Bytes> {
     question: Question<T>,
@@ -26,7 +26,7 @@ impl<T> RequestAny<T> {
         Self { question }
     }
 
-    /// How long it may take in all; default 10 s.
+    /// The overall timeout; default 10 s.
     pub const fn within(mut self, within: Duration) -> Self {
         self.question.within = within;
         self

@@ -14,26 +14,26 @@ use crate::driver::DriverHandle;
 use crate::net::{Arrived, MemberStream, Permit, REQUEST_MAX, exchange};
 use crate::types::ReplyError;
 
-/// A request of another member. Whoever asked waits until it is answered or dropped.
+/// A request from another member. The requester waits until it is answered or dropped.
 #[must_use = "whoever asked is told that nobody answers when it is dropped"]
 pub struct IncomingRequest {
-    /// The member that asks, proved by its key.
+    /// The requester, authenticated by its key.
     pub from: NodeId,
-    /// The name that node shows; empty while it is not known here.
+    /// That node's display name; empty while it is not known here.
     pub name: MemberName,
-    /// What it asks.
+    /// The request's payload.
     pub payload: Bytes,
     stream: MemberStream,
     _permit: Permit,
 }
 
 impl IncomingRequest {
-    /// Answers, with at most 1 MiB ([`REQUEST_MAX`]), and returns when the other node has the reply.
+    /// Sends a reply of at most 1 MiB ([`REQUEST_MAX`]), and returns once the requester's node has it.
     ///
-    /// Dropping the future before it is sent tells whoever asked that there is no reply.
+    /// Dropping the future before it is sent tells the requester that there is no reply.
     ///
     /// # Errors
-    /// [`ReplyError`]. Whoever asked is told of a reply that is too large.
+    /// [`ReplyError`]. If the reply is too large, the requester is notified.
     pub async fn reply(mut self, reply: impl Into<Bytes> + Send) -> Result<(), ReplyError> {
         let reply = reply.into();
         if reply.len() > REQUEST_MAX {
@@ -44,10 +44,10 @@ impl IncomingRequest {
         Ok(exchange::reply(&mut self.stream, Ok(&reply)).await?)
     }
 
-    /// Says that there is no reply, and why: a text that the other application gets as
-    /// [`RequestError::Failed`](crate::RequestError::Failed), at most 1 KiB of it.
+    /// Fails the request with a reason, of which the requester gets up to 1 KiB as
+    /// [`RequestError::Failed`](crate::RequestError::Failed).
     ///
-    /// Dropping the future before it is sent tells whoever asked that there is no reply.
+    /// Dropping the future before it is sent tells the requester that there is no reply.
     ///
     /// # Errors
     /// [`ReplyError::Gone`].
@@ -55,7 +55,7 @@ impl IncomingRequest {
         Ok(exchange::reply(&mut self.stream, Err(reason.as_ref())).await?)
     }
 
-    /// Waits until whoever asked does not wait any more: it gave up, or is gone. Cancel safe.
+    /// Waits until the requester has cancelled the request or disconnected. Cancel safe.
     pub async fn cancelled(&mut self) {
         // It says nothing more as long as it waits.
         let _ = self.stream.read_u8().await;
@@ -83,11 +83,11 @@ impl Requests {
         Self { arrived, driver }
     }
 
-    /// Waits for the next request; `None` when the mesh was left, or the channel's requests were
-    /// asked for again. Cancel safe.
+    /// Waits for the next request; `None` once this node has left the mesh, or a later listener has replaced
+    /// this one. Cancel safe.
     ///
-    /// Up to 64 with 32 MiB may wait here or be answered at a time, of one member 16 with 16 MiB; whoever
-    /// asks beyond that is told that this node is busy.
+    /// Up to 64 requests with 32 MiB may be pending at a time, and 16 with 16 MiB per member. Further ones
+    /// are refused as busy.
     pub async fn next(&mut self) -> Option<IncomingRequest> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }

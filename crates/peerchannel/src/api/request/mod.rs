@@ -38,7 +38,7 @@ type Asking<T> = std::pin::Pin<Box<dyn Future<Output = Result<T, RequestError>> 
 /// What a reply is made of its bytes.
 pub(crate) type Read<T> = fn(Bytes) -> Result<T, prost::DecodeError>;
 
-/// Who answered, and what.
+/// A reply and its sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reply<T = Bytes> {
@@ -48,9 +48,9 @@ pub struct Reply<T = Bytes> {
     pub body: T,
 }
 
-/// A request to one member: options, then `.await`, which returns the reply.
+/// A request to one member: set options, then `.await` the reply.
 ///
-/// Made by [`Channel::request`]. Dropping the future cancels the request: whoever answers it is told.
+/// Created by [`Channel::request`]. Dropping the future cancels the request and notifies the responder.
 #[must_use = "a request is sent when it is awaited"]
 pub struct Request<T = Bytes> {
     member: NodeId,
@@ -62,7 +62,7 @@ impl<T> Request<T> {
         Self { member, question }
     }
 
-    /// How long it may take in all; default 10 s.
+    /// The overall timeout; default 10 s.
     pub const fn within(mut self, within: Duration) -> Self {
         self.question.within = within;
         self
