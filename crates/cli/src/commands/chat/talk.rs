@@ -16,7 +16,7 @@ use crate::unsent::unsent;
 
 /// Each line fits beside the list of members on a terminal of 80 columns.
 pub(super) const HELP: &str = "\
-/who             list members and addresses (or /members)
+/who             list the members (also /members)
 /msg NAME TEXT   send a direct message to one member
 /send FILE       offer a file to all members
 /away [TEXT]     set your status to away
@@ -27,7 +27,7 @@ pub(super) const HELP: &str = "\
 /unban NAME      lift a ban; /ban alone lists the bans
 /status          links, addresses, resolvers, counters
 /quit            leave (also Ctrl-C or end of input)
-//text           send a message that begins with a slash";
+//text           send text that begins with a slash";
 
 /// How long a ticket of `/admit` is good for.
 const ADMIT_TIME: Duration = Duration::from_secs(60 * 60);
