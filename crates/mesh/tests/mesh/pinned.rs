@@ -2,6 +2,12 @@
 //!
 //! A commit that only restructures code leaves the hashes alone. One that changes behavior updates
 //! them from the failure message and says why.
+//!
+//! To cover all core integration tests, record the hashes at both commits and compare the sorted files:
+//!
+//! ```text
+//! PEERCHANNEL_TRANSCRIPTS=$PWD/before.txt cargo test --workspace --test mesh -- --skip effort
+//! ```
 
 use std::time::Duration;
 

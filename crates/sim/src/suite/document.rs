@@ -49,7 +49,7 @@ pub fn document(page: &Page) -> String {
          <!-- Written by `cargo xtask sim suite`. Do not edit: the words come from crates/sim/scenarios \
          and crates/sim/suite.toml. -->\n\n\
          The nodes are the production state machine, the network between them is modelled, the time is \
-         virtual: docs/testing.md says how, and how to read these tables.\n\
+         virtual: crates/sim/README.md explains the model and these tables.\n\
          `mean`, `p99` and `worst` are over the seeds of a line; with fewer than 100 of them the p99 is \
          the worst.\n",
     );

@@ -14,7 +14,7 @@ use peerchannel_sim::scenario::Overrides;
 #[command(after_help = "\
 A run is repeated exactly by the same scenario, nodes and seed. --debug (before all other options) runs \
 the debug build, whose assertions are on.
-docs/testing.md says how to read the tables, crates/sim/scenarios has the scenarios.")]
+crates/sim/README.md explains the tables, crates/sim/scenarios has the scenarios.")]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
