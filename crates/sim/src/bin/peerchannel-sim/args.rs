@@ -6,19 +6,18 @@ use std::time::Duration;
 use clap::{Args as Group, Parser, Subcommand};
 use peerchannel_sim::scenario::Overrides;
 
-/// Runs thousands of nodes in virtual time through what meshes have to endure, and says whether
-/// they held.
+/// Simulates thousands of nodes in virtual time under faults, and checks invariants and targets.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask sim", bin_name = "cargo xtask sim", args_conflicts_with_subcommands = true)]
 #[command(arg_required_else_help = true)]
 #[command(after_help = "\
-A run is repeated exactly by the same scenario, nodes and seed. --debug (before all other options) runs \
+The same scenario, node count and seed reproduce a run exactly. --debug (before all other options) runs \
 the debug build, whose assertions are on.
 crates/sim/README.md explains the tables, crates/sim/scenarios has the scenarios.")]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
-    /// List the scenarios, a line each.
+    /// List the scenarios, one per line.
     #[arg(long, exclusive = true)]
     pub(crate) list: bool,
     #[command(flatten)]
@@ -27,10 +26,9 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run the whole table and write target/sim/report.md. What was run before with the same code is
-    /// not run again.
+    /// Run the whole suite and write target/sim/report.md. Results of unchanged code are reused.
     Suite(SuiteOptions),
-    /// Run one seed and print its outcome as JSON: what the others are made of.
+    /// Run one seed and print its outcome as JSON; the other commands use this.
     #[command(hide = true)]
     One(OneOptions),
 }
@@ -45,7 +43,7 @@ pub(crate) struct Single {
     /// The seed, or the first one.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
-    /// How many seeds, one after another from the first.
+    /// Number of consecutive seeds.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub(crate) seeds: u64,
     /// Compare with a report that --json wrote earlier.
@@ -54,10 +52,10 @@ pub(crate) struct Single {
     /// Write the report as JSON; - for stdout instead of the table.
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
-    /// Draw the first seed that failed, or else the first.
+    /// Plot the first seed that failed, or else the first.
     #[arg(long, value_name = "FILE")]
     pub(crate) svg: Option<PathBuf>,
-    /// Seeds at a time.
+    /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = WORKERS, value_parser = workers)]
     pub(crate) jobs: usize,
 }
@@ -87,22 +85,22 @@ impl Changes {
 
 #[derive(Debug, Group)]
 pub(crate) struct SuiteOptions {
-    /// At most 300 nodes and 2 seeds, not for the record: written to target/sim/quick.md.
+    /// A quick check with at most 300 nodes and 2 seeds, written to target/sim/quick.md.
     #[arg(long)]
     pub(crate) quick: bool,
     /// Only these rows, by the names of their scenarios.
     #[arg(long, value_delimiter = ',', num_args = 1..)]
     pub(crate) rows: Vec<String>,
-    /// Forget what was run before.
+    /// Discard cached results.
     #[arg(long)]
     pub(crate) fresh: bool,
-    /// Begin no run after so many minutes; the same command continues.
+    /// Start no run after this many minutes; the same command resumes.
     #[arg(long, default_value_t = 90.0, value_name = "MINUTES")]
     pub(crate) budget: f64,
-    /// Runs at a time.
+    /// Number of runs in parallel.
     #[arg(long, default_value_t = WORKERS, value_parser = workers)]
     pub(crate) jobs: usize,
-    /// Where finished runs are kept.
+    /// The folder for cached results.
     #[arg(long, env = "PEERCHANNEL_SIM_STORE", default_value = "target/sim", value_name = "FOLDER")]
     pub(crate) store: PathBuf,
 }
@@ -114,7 +112,7 @@ pub(crate) struct OneOptions {
     pub(crate) changes: Changes,
     #[arg(long)]
     pub(crate) seed: u64,
-    /// Refuse if the scenario is no longer what it was when this was started.
+    /// Fail if the scenario has changed since this run was started.
     #[arg(long)]
     pub(crate) key: Option<String>,
 }
