@@ -122,8 +122,8 @@ async fn unreached(mesh: &Mesh, patience: Duration) -> Option<Finding> {
 const fn why_alone(named: Option<usize>) -> &'static str {
     match named {
         None => {
-            "every resolver failed, see above; check that each is running, that its address is correct, and \
-             that UDP to it is allowed"
+            "no resolver returned a result, see above; check that each is running, that its address is \
+             correct, and that UDP to it is allowed"
         }
         Some(0) => {
             "no resolver knows another node of this mesh; is one running with the same mesh name, \
