@@ -19,8 +19,7 @@ use super::store::StoredError;
 
 /// Any error of this crate, for `fn main() -> peerchannel::Result<()>`.
 ///
-/// `Debug` prints the text for people as well, because that is what Rust prints when `main`
-/// returns an error.
+/// `Debug` prints the same text as `Display`, because Rust uses it when `main` returns an error.
 #[derive(Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -45,13 +44,13 @@ pub enum Error {
     /// Sending a direct message.
     #[error(transparent)]
     Direct(#[from] DirectError),
-    /// Asking another member.
+    /// Sending a request.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// Saying something of this member.
+    /// Setting this member's metadata.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    /// Making a ticket.
+    /// Creating a ticket.
     #[error(transparent)]
     Invite(#[from] InviteError),
     /// Banning a node.
@@ -60,19 +59,19 @@ pub enum Error {
     /// Changing the mesh's password.
     #[error(transparent)]
     ChangePassword(#[from] ChangePasswordError),
-    /// Taking a ticket back.
+    /// Revoking a ticket.
     #[error(transparent)]
     Revoke(#[from] RevokeError),
-    /// Reading the files with certificates anew.
+    /// Reloading the certificate files.
     #[error(transparent)]
     Reload(#[from] ReloadError),
-    /// A name that cannot be used.
+    /// An invalid name.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
-    /// The program's own input and output, so that one `Result` serves it all.
+    /// The program's own I/O, so that one `Result` type is enough.
     #[error(transparent)]
     Io(#[from] std::io::Error),
     /// Leaving with messages that no custodian took.
@@ -84,7 +83,7 @@ pub enum Error {
     /// Using the message store.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A pattern that cannot be used.
+    /// An invalid pattern.
     #[error(transparent)]
     Pattern(#[from] PatternError),
 }
@@ -104,37 +103,37 @@ impl fmt::Debug for Error {
 /// `std::result::Result` with this crate's [`enum@Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The mesh was left, or its last handle dropped: nothing can be asked of it any more.
+/// This node has left the mesh, or its last handle was dropped, so no further calls succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("the mesh was left: join it again")]
+#[error("this node has left the mesh: join it again")]
 pub struct Left;
 
-/// Why a mesh was not joined. Nothing was left behind: it may be tried again.
+/// Why a mesh was not joined. Nothing is left behind, so the join can be retried.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// No way of admission was chosen.
+    /// No credential was chosen.
     #[error(
         "joining {mesh:?} needs a credential: give a password (`.password(..)`), a certificate \
-         (`.certificate(..)`) or both, or ask for a mesh that anyone may join by name (`.open()`); \
-         a ticket (`.ticket(..)`) says where to find the mesh and still needs one of these, unless it was made to admit"
+         (`.certificate(..)`) or both, or choose a mesh that anyone can join by name (`.open()`); a ticket \
+         (`.ticket(..)`) only locates the mesh, unless it is an admitting ticket"
     )]
     NoCredential {
         /// The mesh's name.
         mesh: String,
     },
-    /// `open` was asked for, and another credential too.
-    #[error("a mesh asks for a credential or is open, not both: remove `.open()`, or the others")]
+    /// Both `open` and a credential were chosen.
+    #[error("a mesh either has a credential or is open, not both: remove `.open()` or the credential")]
     TwoCredentials,
-    /// The files with certificates cannot be used.
+    /// The certificate files cannot be used.
     #[error(transparent)]
     Certificate(#[from] CertificateFileError),
     /// The certificate cannot be used for this node.
     #[error("the certificate cannot be used: {0}")]
     Delegation(#[from] CertificateError),
-    /// Another name was asked for than the certificate has.
+    /// The given name differs from the name in the certificate.
     #[error(
-        "the certificate is for {certified:?}, not for {asked:?}: the name in such a mesh is the certificate's"
+        "the certificate is for {certified:?}, not for {asked:?}: a member's name must match its certificate"
     )]
     NameOfCertificate {
         /// The name in the certificate.
@@ -145,31 +144,31 @@ pub enum JoinError {
     /// The password is empty, too long or too easy to guess.
     #[error(transparent)]
     Password(#[from] PasswordError),
-    /// A weak password was allowed, and a resolver that writes in public chosen.
+    /// A weak password was allowed together with a resolver whose records are public.
     #[error(
-        "the DHT is no place for a weak password, since everybody can try guesses against what is \
-         written there: use six random words, or another resolver"
+        "the DHT needs a strong password, because its public records allow offline guessing: use six random \
+         words, or another resolver"
     )]
     WeakPasswordInPublic,
-    /// Only a ticket was given, and a resolver that needs the password.
-    #[error("the DHT can be asked only by those who know the password: join by the ticket without it")]
+    /// Only a ticket was given, but a resolver needs the password.
+    #[error("a DHT lookup needs the password: join with the ticket and without this resolver")]
     TicketInPublic,
     /// Not enough memory to stretch the password.
     #[error(transparent)]
     Stretch(#[from] StretchError),
-    /// The mesh's or the member's name cannot be used.
+    /// The mesh name or member name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The configuration cannot work.
-    #[error("the configuration cannot work: {0}")]
+    /// The configuration is invalid.
+    #[error("invalid configuration: {0}")]
     Config(#[from] ConfigError),
-    /// A text that is not a ticket.
+    /// The text is not a valid ticket.
     #[error("the ticket cannot be used: {0}")]
     Ticket(#[from] ParseTicketError),
     /// A ticket with a signature that is not its inviter's.
     #[error("the ticket was not signed by the inviter it names: ask for a new one")]
     TicketForged,
-    /// A ticket that has ended.
+    /// The ticket has expired.
     #[error("the ticket has expired by this machine's clock: ask for a new one, or set the clock")]
     TicketExpired,
     /// A ticket of another mesh.
@@ -180,25 +179,25 @@ pub enum JoinError {
         /// The mesh to be joined.
         mesh: String,
     },
-    /// A resolver that does not exist, or with an address that is none.
+    /// An unknown resolver, or one with an invalid address.
     #[error("resolver {resolver:?}: {why}")]
     Resolver {
         /// The resolver, as it was given.
         resolver: String,
-        /// What is wrong with it, and what is possible.
+        /// What is wrong with it, and the valid forms.
         why: String,
     },
     /// The node could not be started.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The node takes part in this mesh already.
-    #[error("this node takes part in the mesh {mesh:?} already: use that handle, or leave it first")]
+    /// The node has already joined this mesh.
+    #[error("this node has already joined the mesh {mesh:?}: use that handle, or leave it first")]
     AlreadyJoined {
         /// The mesh's name.
         mesh: String,
     },
-    /// An option that belongs to the node was given to a join over an existing node.
-    #[error("{option} belongs to the node: give it to `NodeOptions`, not to `join`")]
+    /// A node option was given to a join on an existing node.
+    #[error("{option} is a node option: set it on `NodeOptions`, not on `join`")]
     OptionOfNode {
         /// The option.
         option: &'static str,
@@ -208,14 +207,14 @@ pub enum JoinError {
     Store(#[from] StoreError),
 }
 
-/// Why a node was not started. Nothing was left behind: it may be tried again.
+/// Why a node was not started. Nothing is left behind, so starting can be retried.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The UDP port could not be had.
+    /// The UDP port could not be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// An address to advertise that nobody could dial.
+    /// An address to advertise is not dialable.
     #[error("{0} cannot be advertised: it needs a port and the address of one host")]
     Advertise(SocketAddr),
     /// The identity file could not be used.
@@ -226,25 +225,27 @@ pub enum StartError {
     Io(#[from] std::io::Error),
 }
 
-/// Why a message was not published. Nothing was changed: it may be tried again.
+/// Why a message was not published. Nothing was changed, so publishing can be retried.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// The channel's name cannot be used.
+    /// The channel name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
     /// The mesh did not accept the message; the source says why.
     #[error(transparent)]
     Rejected(#[from] peerchannel_mesh::PublishError),
     /// A volatile message that does not fit into one datagram of every link.
-    #[error("the volatile message has {size} bytes encoded, a datagram holds {limit} here: send less")]
+    #[error(
+        "the volatile message has {size} bytes encoded, but a datagram on this path holds {limit}: send less"
+    )]
     DatagramTooLarge {
         /// Its encoded size in bytes.
         size: usize,
-        /// The smallest limit of the present links in bytes.
+        /// The smallest limit of the current links in bytes.
         limit: usize,
     },
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
     /// There is no neighbor, and the message could not be written to the outbox.
@@ -265,8 +266,8 @@ pub enum PublishError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CommitError {
-    /// The mesh was left before a member that stays acknowledged the message.
-    #[error("the mesh was left before a member that stays acknowledged the message: it may be lost")]
+    /// This node left the mesh before a custodian acknowledged the message.
+    #[error("left the mesh before a custodian acknowledged the message: it may be lost")]
     Left,
 }
 
@@ -280,17 +281,17 @@ pub enum HistoryError {
     )]
     AllChannels,
     /// The cursor is of another channel.
-    #[error("the cursor is of the channel {cursor:?}, not of {channel:?}: use that one's")]
+    #[error("the cursor is for the channel {cursor:?}, not {channel:?}: use a cursor from that channel")]
     OtherChannel {
         /// The cursor's channel.
         cursor: String,
         /// The subscription's.
         channel: String,
     },
-    /// The channel's name cannot be used.
+    /// The channel name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
@@ -299,22 +300,22 @@ pub enum HistoryError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DeliveryError {
-    /// Too many such questions wait for their answer.
+    /// Too many such queries are pending.
     #[error(transparent)]
     TooMany(#[from] peerchannel_mesh::TooManyCounts),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
-/// Why a direct message did not arrive for certain.
+/// Why a direct message was not confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DirectError {
     /// The source says why.
     #[error(transparent)]
     Failed(#[from] peerchannel_mesh::DirectError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
@@ -323,25 +324,25 @@ pub enum DirectError {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StreamError {
-    /// The channel's name cannot be used.
+    /// The channel name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The mesh knows why nobody needs to be asked.
+    /// The member is known to be unavailable, so it was not dialed.
     #[error(transparent)]
     Absent(#[from] peerchannel_mesh::DirectError),
-    /// It could not be reached; the text says how that ended.
+    /// It could not be reached; the text gives the cause.
     #[error("the member cannot be reached: {0}")]
     Unreachable(String),
-    /// Its application takes no streams.
-    #[error("the member's application takes no streams in this channel: it must call `Channel::streams`")]
+    /// Its application accepts no streams.
+    #[error("the member's application accepts no streams in this channel: it must call `Channel::streams`")]
     NotTaken,
-    /// Too many streams wait for its application.
-    #[error("too many streams wait for the member's application: try again later")]
+    /// Its application has too many pending streams.
+    #[error("the member's application has too many pending streams: try again later")]
     Busy,
-    /// Its release, or this node's settings, know no streams.
-    #[error("the member's release has no streams, or one of the two nodes withholds them")]
+    /// Its release, or this node's settings, do not support streams.
+    #[error("the member's release does not support byte streams, or one of the two nodes has disabled them")]
     Unsupported,
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
@@ -350,11 +351,11 @@ pub enum StreamError {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// The channel's name cannot be used.
+    /// The channel name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
     /// Over the limit.
-    #[error("the request has {size} bytes, {limit} are possible: use a byte stream (`Channel::open_stream`)")]
+    #[error("the request has {size} bytes, the limit is {limit}: use a byte stream (`Channel::open_stream`)")]
     TooLarge {
         /// Its size in bytes.
         size: usize,
@@ -367,49 +368,50 @@ pub enum RequestError {
     /// No other member is known here.
     #[error("no other member is known: `Mesh::wait_members` waits for them")]
     Nobody,
-    /// It could not be reached; the text says how that ended.
+    /// It could not be reached; the text gives the cause.
     #[error("the member cannot be reached: {0}")]
     Unreachable(String),
-    /// Its release, or the settings of one of the two nodes, know no requests.
-    #[error("the member's release has no requests, or one of the two nodes withholds byte streams")]
+    /// Its release, or the settings of one of the two nodes, do not support requests.
+    #[error(
+        "the member's release does not support requests, or one of the two nodes has disabled byte streams"
+    )]
     Unsupported,
     /// Its application answers no requests in this channel.
     #[error("the member's application answers no requests in this channel: it must call `Channel::requests`")]
     NotTaken,
-    /// Its application has as many requests as it takes.
-    #[error("the member answers too many requests already: try again later")]
+    /// Its application has too many pending requests.
+    #[error("the member is handling too many requests: try again later")]
     Busy,
-    /// It was lost before the reply was here.
-    #[error("the member is gone, or the connection to it: {0}; it may have handled the request")]
+    /// The member was lost before its reply arrived.
+    #[error("lost the member or the connection to it: {0}; it may have handled the request")]
     Gone(String),
-    /// The time is over.
+    /// The timeout expired.
     #[error("no reply within {} s; the request may have been handled", .0.as_secs_f32())]
     TimedOut(Duration),
     /// Its application dropped the request.
     #[error("the member's application dropped the request without an answer")]
     Unanswered,
-    /// Its application says that it cannot answer.
-    #[error("the member's application says: {}", Printable(.0))]
+    /// Its application failed the request.
+    #[error("the member's application reports: {}", Printable(.0))]
     Failed(String),
     /// The reply is not of the expected type.
-    #[error("the reply cannot be read: {0}")]
+    #[error("the reply cannot be decoded: {0}")]
     Invalid(prost::DecodeError),
-    /// Fewer members than wanted replied in time.
-    #[error("{replied} members replied, {quorum} were wanted")]
+    /// The quorum was not reached in time.
+    #[error("{replied} members replied, but the quorum is {quorum}")]
     NoQuorum {
-        /// How many did until it was certain.
+        /// How many members had replied by then.
         replied: usize,
-        /// How many were wanted.
+        /// How many replies were required.
         quorum: usize,
     },
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
 impl RequestError {
-    /// Whether another application may have had the request all the same. If not, asking again does
-    /// nothing twice.
+    /// Whether the member's application may have received the request anyway. If not, it is safe to retry.
     #[must_use]
     pub const fn may_have_arrived(&self) -> bool {
         matches!(
@@ -443,15 +445,15 @@ impl From<StreamError> for RequestError {
 #[non_exhaustive]
 pub enum ReplyError {
     /// Over the limit.
-    #[error("the reply has {size} bytes, {limit} are possible: offer a byte stream (`Channel::streams`)")]
+    #[error("the reply has {size} bytes, the limit is {limit}: offer a byte stream (`Channel::streams`)")]
     TooLarge {
         /// Its size in bytes.
         size: usize,
         /// The limit in bytes.
         limit: usize,
     },
-    /// Whoever asked does not wait any more, or is gone.
-    #[error("nobody waits for the reply any more: {0}")]
+    /// The requester has cancelled the request or disconnected.
+    #[error("the requester is no longer waiting for the reply: {0}")]
     Gone(#[from] std::io::Error),
 }
 
@@ -462,7 +464,7 @@ pub enum MetadataError {
     /// It is too long.
     #[error(transparent)]
     TooLong(#[from] MetadataTooLong),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
@@ -474,17 +476,17 @@ pub enum BanError {
     /// The source says why.
     #[error(transparent)]
     Rejected(#[from] peerchannel_mesh::BanError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
-/// Why the mesh's password was not changed. The one of before still counts.
+/// Why the mesh password was not changed. The previous one stays in effect.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ChangePasswordError {
     /// The mesh has none.
-    #[error("this mesh has no password: a mesh of the same name with one would be another mesh")]
+    #[error("this mesh has no password, and adding one would make it a different mesh")]
     NoPassword,
     /// The password is empty, too long or too easy to guess.
     #[error(transparent)]
@@ -493,14 +495,14 @@ pub enum ChangePasswordError {
     #[error(transparent)]
     Stretch(#[from] StretchError),
     /// The runtime is shut down.
-    #[error("stretching the password was interrupted: {0}")]
+    #[error("deriving the key from the password was interrupted: {0}")]
     Interrupted(#[from] std::io::Error),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
-/// Why files with certificates cannot be used.
+/// Why certificate files cannot be used.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum CertificateFileError {
@@ -512,7 +514,7 @@ pub enum CertificateFileError {
         /// Why.
         error: std::io::Error,
     },
-    /// What is in a file is not what belongs there.
+    /// A file has invalid contents.
     #[error("{path}: {error}")]
     Unusable {
         /// The file.
@@ -520,7 +522,7 @@ pub enum CertificateFileError {
         /// What is wrong with it.
         error: CertificateError,
     },
-    /// The certificate was replaced by one for somebody else.
+    /// The certificate was replaced by one for a different name.
     #[error(
         "{path}: it is for {found:?}, and this node joined as {joined:?}: leave the mesh and join it again"
     )]
@@ -544,44 +546,44 @@ impl CertificateFileError {
     }
 }
 
-/// Why the files with certificates were not read anew. What was read before still counts.
+/// Why the certificate files were not reloaded. Their previous contents stay in effect.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ReloadError {
     /// A file cannot be used.
     #[error(transparent)]
     Files(#[from] CertificateFileError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
-/// Why a ticket was not taken back.
+/// Why a ticket was not revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RevokeError {
-    /// The text is no ticket.
+    /// The text is not a valid ticket.
     #[error(transparent)]
     Ticket(#[from] ParseTicketError),
-    /// It says where the mesh is and no more.
-    #[error("this ticket admits nobody, it only says where the mesh is: there is nothing to take back")]
+    /// The ticket only locates the mesh, and grants no admission.
+    #[error("this ticket only locates the mesh and grants no admission: there is nothing to revoke")]
     AdmitsNobody,
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
-/// Why a ticket cannot be made.
+/// Why a ticket cannot be created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum InviteError {
     /// The source says why.
     #[error(transparent)]
     Ticket(#[from] TicketError),
-    /// It cannot admit anybody.
+    /// An admitting ticket cannot be created; the source says why.
     #[error(transparent)]
     Grant(#[from] GrantError),
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }

@@ -3,14 +3,12 @@
 use peerchannel_wire::Sequence;
 use thiserror::Error;
 
-/// The mesh was left, but no custodian took some messages. Members that lack them may never get them.
+/// The node left, but no custodian took some messages. Members that lack them may never get them.
 ///
 /// [`MeshEvent::Uncommitted`](crate::MeshEvent::Uncommitted) and
 /// [`MeshEvent::HandoffFailed`](crate::MeshEvent::HandoffFailed) name the messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Error)]
-#[error(
-    "no member that stays took {uncommitted} of this node's messages and {not_handed_off} in its custody"
-)]
+#[error("no custodian took over {uncommitted} of this node's messages and {not_handed_off} in its custody")]
 #[non_exhaustive]
 pub struct LeaveError {
     /// Own messages that were never committed.

@@ -5,19 +5,19 @@ use std::fmt;
 use peerchannel_security::{CertificateFault, RefusedBy};
 use peerchannel_wire::{AdmissionRefusal, NodeId, RefuseReason};
 
-/// Why one node did not take another.
+/// Why one node refused another.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The password is wrong, or someone sits between the two nodes.
+    /// The password is wrong, or there is a man in the middle.
     BadCredential,
     /// The dialed node does not know a mesh of this name with this kind of credential.
     UnknownMesh,
-    /// Too many admissions at once, or too many failures from that network.
+    /// Too many admissions at once, or too many failures from that subnet.
     Busy,
     /// The two nodes have no protocol version in common.
     Version,
-    /// Something was sent that does not belong there.
+    /// An unexpected or invalid frame was received.
     Malformed,
     /// Admission took too long.
     TimedOut,
@@ -28,12 +28,12 @@ pub enum Refusal {
         /// It is this node's own.
         own: bool,
     },
-    /// The credential is right, and the application of one of the two said no: see
-    /// [`Join::admit_if`](crate::Join::admit_if).
+    /// The credential is right, and the application of one of the two declined:
+    /// see [`Join::admit_if`](crate::Join::admit_if).
     Declined,
     /// One of the two did not accept the ticket of the other.
     Ticket(TicketRefusal),
-    /// One of the two has banned the other for a while: see [`Mesh::ban`](crate::Mesh::ban).
+    /// One of the two has temporarily banned the other: see [`Mesh::ban`](crate::Mesh::ban).
     Banned {
         /// It was this node.
         own: bool,
@@ -42,16 +42,16 @@ pub enum Refusal {
     WrongNode(NodeId),
     /// The dialed node is this node itself, or has a copy of its key.
     Oneself,
-    /// The dialed node has as many neighbors as it may have.
+    /// The dialed node has reached its neighbor limit.
     NodeBusy,
-    /// There is a link between the two nodes already.
+    /// The two nodes are already linked.
     DuplicateNeighbor,
-    /// A later join of this node is known there: a node with the same key runs elsewhere, or
-    /// this machine's clock was set back.
+    /// The dialed node knows a later epoch of this node: a node with the same key runs elsewhere, or this
+    /// machine's clock was set back.
     StaleEpoch,
     /// The dialed node is leaving.
     LeavingMesh,
-    /// Anything else, in words.
+    /// Any other reason, as text.
     Other(String),
 }
 
@@ -59,13 +59,13 @@ pub enum Refusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TicketRefusal {
-    /// It has ended.
+    /// It has expired.
     Expired,
-    /// A member took it back.
+    /// A member revoked it.
     Revoked,
-    /// It has admitted as many as it was for, or its inviter has left the mesh since.
+    /// It has reached its number of uses, or its inviter has left the mesh.
     UsedUp,
-    /// Only its inviter admits by it.
+    /// Only its inviter accepts it.
     Elsewhere,
 }
 
@@ -75,7 +75,7 @@ impl fmt::Display for TicketRefusal {
             Self::Expired => "the ticket has expired: ask for a new one",
             Self::Revoked => "the ticket was revoked",
             Self::UsedUp => "the ticket was used up, or its inviter has left the mesh: ask for a new one",
-            Self::Elsewhere => "only the member that made the ticket admits by it",
+            Self::Elsewhere => "only the member that issued the ticket accepts it",
         })
     }
 }
@@ -84,13 +84,13 @@ impl fmt::Display for TicketRefusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CertificateRefusal {
-    /// No authority of the mesh issued it.
+    /// No CA of the mesh issued it.
     UnknownIssuer,
-    /// It has ended.
+    /// It has expired.
     Expired,
-    /// It begins later, or a clock is wrong.
+    /// It is not valid yet, or a clock is wrong.
     NotYetValid,
-    /// Its authority took it back.
+    /// Its CA revoked it.
     Revoked,
     /// It is not for members, not for this name, or not for this node.
     Unfit,
@@ -120,12 +120,12 @@ impl From<&CertificateFault> for CertificateRefusal {
 impl fmt::Display for CertificateRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::UnknownIssuer => "was issued by no authority of this mesh",
+            Self::UnknownIssuer => "was not issued by a CA of this mesh",
             Self::Expired => "has expired",
             Self::NotYetValid => "is not valid yet: check the clocks",
             Self::Revoked => "was revoked",
-            Self::Declined => "is not admitted by the application",
-            Self::Unfit => "is not for members, not for this name, or not for this node",
+            Self::Declined => "was declined by the application",
+            Self::Unfit => "is not valid for members, for this name, or for this node",
         })
     }
 }
@@ -185,22 +185,22 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::BadCredential => "bad credential: the passwords differ",
-            Self::UnknownMesh => "no mesh of this name with this kind of credential there",
+            Self::UnknownMesh => "it has no mesh with this name and kind of credential",
             Self::Busy => "busy: too many admissions at once",
-            Self::Version => "no protocol version in common: one of the two is too old",
+            Self::Version => "no common protocol version: one of the two nodes is too old",
             Self::Malformed => "a malformed frame during admission",
-            Self::TimedOut => "admission took too long",
-            Self::Declined => "the application of one of the two nodes does not want the other",
+            Self::TimedOut => "admission timed out",
+            Self::Declined => "declined by the application on one of the two nodes",
             Self::Certificate { reason, own: true } => return write!(f, "this node's certificate {reason}"),
             Self::Certificate { reason, own: false } => return write!(f, "its certificate {reason}"),
             Self::Ticket(refusal) => return refusal.fmt(f),
             Self::Banned { own: true } => "this node has banned it",
-            Self::Banned { own: false } => "it has banned this node for a while",
+            Self::Banned { own: false } => "it has temporarily banned this node",
             Self::WrongNode(node) => return write!(f, "another node answered: {}", node.short()),
             Self::Oneself => "that is this node itself, or one with a copy of its key",
-            Self::NodeBusy => "it has as many neighbors as it may have",
-            Self::DuplicateNeighbor => "there is a link to it already",
-            Self::StaleEpoch => "a later join of this node is known there",
+            Self::NodeBusy => "it has reached its neighbor limit",
+            Self::DuplicateNeighbor => "it is already a neighbor",
+            Self::StaleEpoch => "it knows a later epoch of this node",
             Self::LeavingMesh => "it is leaving the mesh",
             Self::Other(text) => text,
         })
