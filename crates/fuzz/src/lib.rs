@@ -16,6 +16,7 @@ mod admission;
 mod certificates;
 mod core;
 pub mod corpus;
+mod diagnostics;
 mod directory;
 mod dns;
 mod endpoint;
@@ -91,6 +92,13 @@ impl Target {
             length_max: 4096,
             run: replay::run,
             seeds: replay::seeds,
+        },
+        Self {
+            name: "diagnostics",
+            about: "diagnostics reports of members",
+            length_max: 1024,
+            run: diagnostics::run,
+            seeds: diagnostics::seeds,
         },
         Self {
             name: "relay",

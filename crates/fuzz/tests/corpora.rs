@@ -88,6 +88,11 @@ fn replay_sessions() {
 }
 
 #[test]
+fn diagnostics() {
+    replay("diagnostics", 5000);
+}
+
+#[test]
 fn dns() {
     replay("dns", 100);
 }
@@ -107,6 +112,7 @@ fn every_target_is_replayed() {
         "core",
         "directory",
         "replay",
+        "diagnostics",
         "relay",
         "dns",
         "endpoint",

@@ -62,6 +62,7 @@ mod control;
 mod cursor;
 mod data;
 mod dht;
+mod diagnostics;
 mod digest;
 mod epoch_notice;
 mod error;
@@ -110,6 +111,7 @@ pub use data::{
     decode_volatile, encode_datagram, split_datagram,
 };
 pub use dht::{DhtEntry, DhtSlot};
+pub use diagnostics::{Diagnostics, DiagnosticsReply, LinkDiagnostics, PathKind};
 pub use digest::{DigestContent, DigestRange, Fingerprint};
 pub use epoch_notice::{EpochNotice, JoinState};
 pub use error::DecodeError;

@@ -203,3 +203,12 @@ pub const REPLAY_REPLY_MAX: usize = MESSAGE_MAX + BATCH_OVERHEAD_MAX;
 
 /// Longest reason for a failed replay session, in bytes: a few lines for a person.
 pub const REPLAY_FAILURE_MAX: usize = 1024;
+
+/// Most links in a diagnostics report: twice the highest neighbor limit.
+pub const DIAGNOSTICS_LINKS_MAX: usize = 128;
+
+/// Longest diagnostics reply, in bytes: the longest report fits twice, which leaves room for new fields.
+pub const DIAGNOSTICS_REPLY_MAX: usize = 32 * 1024;
+
+/// Longest software version in a diagnostics report, in bytes: a semantic version with a commit fits.
+pub const DIAGNOSTICS_VERSION_MAX: usize = 64;

@@ -1232,6 +1232,123 @@ pub struct DhtEntry {
     #[prost(uint32, tag = "2")]
     pub written_min: u32,
 }
+/// The answer to one request. Every frame on the stream is one of these, with a length prefix.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DiagnosticsReply {
+    #[prost(oneof = "diagnostics_reply::Kind", tags = "1, 2, 3")]
+    pub kind: ::core::option::Option<diagnostics_reply::Kind>,
+}
+/// Nested message and enum types in `DiagnosticsReply`.
+pub mod diagnostics_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Report(super::DiagnosticsReport),
+        /// The member has diagnostics turned off.
+        #[prost(bool, tag = "2")]
+        Disabled(bool),
+        /// The member serves too many sessions.
+        #[prost(bool, tag = "3")]
+        Busy(bool),
+    }
+}
+/// Counters run from the join. Message counts are of all channels together.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DiagnosticsReport {
+    /// The version of the software, at most 64 bytes.
+    #[prost(string, tag = "1")]
+    pub version: ::prost::alloc::string::String,
+    /// Time since the join on a monotonic clock, from which readers compute rates.
+    #[prost(uint64, tag = "2")]
+    pub uptime_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub published: u64,
+    #[prost(uint64, tag = "4")]
+    pub delivered: u64,
+    /// Messages reported to the application as lost.
+    #[prost(uint64, tag = "5")]
+    pub gaps: u64,
+    /// Messages that its open subscriptions dropped because they were read too slowly.
+    #[prost(uint64, tag = "6")]
+    pub dropped: u64,
+    /// Bytes that wait in its subscriptions.
+    #[prost(uint64, tag = "7")]
+    pub backlog_bytes: u64,
+    /// A subscription's queue is more than half full.
+    #[prost(bool, tag = "8")]
+    pub backlogged: bool,
+    #[prost(uint64, tag = "9")]
+    pub retained_bytes: u64,
+    #[prost(uint64, tag = "10")]
+    pub bytes_in: u64,
+    #[prost(uint64, tag = "11")]
+    pub bytes_out: u64,
+    /// At most 128.
+    #[prost(message, repeated, tag = "12")]
+    pub links: ::prost::alloc::vec::Vec<DiagnosticsLink>,
+}
+/// Counters run from the opening of the link.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiagnosticsLink {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub neighbor: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub rtt_us: u64,
+    #[prost(enumeration = "diagnostics_link::Path", tag = "3")]
+    pub path: i32,
+    #[prost(uint64, tag = "4")]
+    pub bytes_in: u64,
+    #[prost(uint64, tag = "5")]
+    pub bytes_out: u64,
+    /// Bytes that wait to be sent.
+    #[prost(uint64, tag = "6")]
+    pub queue_bytes: u64,
+    /// A send queue is above its high-water mark.
+    #[prost(bool, tag = "7")]
+    pub congested: bool,
+}
+/// Nested message and enum types in `DiagnosticsLink`.
+pub mod diagnostics_link {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Path {
+        Direct = 0,
+        Punched = 1,
+        Relayed = 2,
+    }
+    impl Path {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Direct => "PATH_DIRECT",
+                Self::Punched => "PATH_PUNCHED",
+                Self::Relayed => "PATH_RELAYED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PATH_DIRECT" => Some(Self::Direct),
+                "PATH_PUNCHED" => Some(Self::Punched),
+                "PATH_RELAYED" => Some(Self::Relayed),
+                _ => None,
+            }
+        }
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Extension {
     #[prost(oneof = "extension::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 10, 11")]
