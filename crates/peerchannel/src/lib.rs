@@ -98,20 +98,20 @@ pub use api::Cbor;
 #[cfg(feature = "json")]
 pub use api::Json;
 pub use api::{
-    Channel, Codec, Directs, Events, IncomingRequest, Join, Mesh, Node, NodeOptions, Protobuf, Published,
-    Publisher, Replies, Reply, Request, RequestAll, RequestAny, Requests, Sent, Streams, Subscribed,
-    Subscription, TypedChannel, TypedIncoming, TypedSubscription,
+    Channel, Codec, Directs, Events, IncomingRequest, Inspector, Join, Mesh, Node, NodeOptions, Protobuf,
+    Published, Publisher, Replies, Reply, Request, RequestAll, RequestAny, Requests, Sent, Streams,
+    Subscribed, Subscription, TypedChannel, TypedIncoming, TypedSubscription,
 };
 pub use driver::CertificateFiles;
 pub use net::{MemberStream, REQUEST_MAX};
 pub use platform::{Contacts, ContactsError};
 pub use types::{
     Ban, BanError, CertificateFileError, CertificateRefusal, ChangePasswordError, CommitError, Config,
-    DeliveryError, Direct, DirectError, Error, Gap, HistoryError, Incoming, IncomingDirect, Incomplete,
-    InviteError, JoinError, Lane, LeaveError, Left, MemberInfo, MeshEvent, MeshSize, MeshStats, Message,
-    MetadataError, NeighborInfo, NetworkReport, PathReport, Printable, PublishError, Reached, Refusal,
-    RelayInfo, ReloadError, ReplyError, RequestError, ResolverInfo, Result, RevokeError, StartError, Status,
-    StoreOptions, StoredError, StreamError, TicketRefusal, neighbor_loss_text,
+    DeliveryError, DiagnosticsError, Direct, DirectError, Error, Gap, HistoryError, Incoming, IncomingDirect,
+    Incomplete, InviteError, JoinError, Lane, LeaveError, Left, MemberInfo, MeshEvent, MeshSize, MeshStats,
+    Message, MetadataError, NeighborInfo, NetworkReport, PathReport, Printable, PublishError, Reached,
+    Refusal, RelayInfo, ReloadError, ReplyError, RequestError, ResolverInfo, Result, RevokeError, StartError,
+    Status, StoreOptions, StoredError, StreamError, TicketRefusal, neighbor_loss_text,
 };
 
 pub use bytes::Bytes;
@@ -128,9 +128,9 @@ pub use peerchannel_security::{
 pub use peerchannel_store::{Disk, Limits, SimulatedDisk, StoreError, Usage as StoreUsage};
 pub use peerchannel_transport::{BindError, CongestionControl, DatagramSocket, Path};
 pub use peerchannel_wire::{
-    ChannelName, ChannelPattern, Channels, Cursor, DisconnectReason, Epoch, Features, MemberName,
-    MemberStatus, MeshId, MeshName, NameError, NodeId, ParseCursorError, ParseNodeIdError, ParseTicketError,
-    PatternError, Sequence, Ticket, TicketError,
+    ChannelName, ChannelPattern, Channels, Cursor, Diagnostics, DisconnectReason, Epoch, Features,
+    LinkDiagnostics, MemberName, MemberStatus, MeshId, MeshName, NameError, NodeId, ParseCursorError,
+    ParseNodeIdError, ParseTicketError, PathKind, PatternError, Sequence, Ticket, TicketError,
 };
 pub use prost;
 

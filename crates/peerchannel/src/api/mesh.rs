@@ -16,6 +16,7 @@ use peerchannel_wire::{
 use tokio::sync::oneshot;
 
 use super::channel::Channel;
+use super::inspector::Inspector;
 use super::join::Join;
 use super::subscription::{Directs, Events, Subscription};
 use super::typed::TypedChannel;
@@ -363,6 +364,12 @@ impl Mesh {
     /// [`Left`].
     pub async fn stats(&self) -> Result<MeshStats, Left> {
         self.driver.ask(Command::Stats).await
+    }
+
+    /// A reader of a member's links and counters; the member may be this node. Nothing is sent yet.
+    #[must_use]
+    pub fn inspect(&self, member: NodeId) -> Inspector {
+        Inspector::new(self.driver.clone(), member)
     }
 
     /// Whether this node has a neighbor.

@@ -10,6 +10,7 @@
 
 mod channel;
 mod codec;
+mod inspector;
 mod join;
 mod mesh;
 mod node;
@@ -27,6 +28,7 @@ pub use self::codec::Cbor;
 #[cfg(feature = "json")]
 pub use self::codec::Json;
 pub use self::codec::{Codec, Protobuf};
+pub use self::inspector::Inspector;
 pub use self::join::Join;
 pub use self::mesh::Mesh;
 pub use self::node::{Node, NodeOptions};

@@ -8,7 +8,7 @@ use peerchannel_wire::{Sequence, StreamId, StreamRange};
 use super::arrivals::Arrivals;
 use super::backlog::{Backlog, all_gone};
 use super::items::Messages;
-use super::queue::{QueueSender, Queued};
+use super::queue::{Load, QueueSender, Queued};
 use crate::types::Incoming;
 
 /// What the registry delivers into.
@@ -70,6 +70,10 @@ impl Feed {
             self.backlog = Backlog::default();
             self.queue.caught_up();
         }
+    }
+
+    pub(crate) fn load(&self) -> Load {
+        self.queue.load()
     }
 
     /// See [`Backlog::positions`].

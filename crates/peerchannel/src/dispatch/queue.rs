@@ -63,12 +63,34 @@ impl QueueLimits {
     }
 }
 
+/// How far readers are behind.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Load {
+    /// Bytes that wait.
+    pub(crate) bytes: usize,
+    /// Items dropped so far.
+    pub(crate) dropped: u64,
+    /// A queue is more than half full.
+    pub(crate) half_full: bool,
+}
+
+impl Load {
+    pub(crate) const fn plus(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes.saturating_add(other.bytes),
+            dropped: self.dropped.saturating_add(other.dropped),
+            half_full: self.half_full || other.half_full,
+        }
+    }
+}
+
 /// A queue's two ends.
 pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueReceiver<T>) {
     let state = State {
         items: Items::default(),
         bytes: 0,
         missed: 0,
+        dropped: 0,
         held: false,
         beginning: 0,
         closed: false,
@@ -92,6 +114,8 @@ struct State<T> {
     bytes: usize,
     // Dropped since the reader was last told.
     missed: u64,
+    // Dropped in all.
+    dropped: u64,
     // Something comes before what is in it: nothing is read until then.
     held: bool,
     // How many of the first items are those that it began with.
@@ -169,6 +193,15 @@ impl<T: Queued> QueueSender<T> {
         !state.closed && state.has_room(self.limits)
     }
 
+    pub(crate) fn load(&self) -> Load {
+        let state = lock(&self.shared);
+        if state.closed {
+            return Load::default();
+        }
+        let half_full = state.items.len() > self.limits.entries / 2 || state.bytes > self.limits.bytes / 2;
+        Load { bytes: state.bytes, dropped: state.dropped, half_full }
+    }
+
     /// Changes an open queue and wakes its reader.
     fn update<R>(&self, change: impl FnOnce(&mut State<T>) -> R) -> Option<R> {
         Self::change(lock(&self.shared), change)
@@ -222,6 +255,7 @@ impl<T: Queued> State<T> {
                 self.beginning = self.beginning.saturating_sub(1);
                 // A gap is as long as others say.
                 self.missed = self.missed.saturating_add(oldest.stands_for());
+                self.dropped = self.dropped.saturating_add(oldest.stands_for());
             }
         }
     }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::arrivals::Arrivals;
 use super::feed::{Feed, Sink};
 use super::items::Messages;
-use super::queue::{Beginning, QueueLimits, QueueReceiver, QueueSender, Queued as _, queue};
+use super::queue::{Beginning, Load, QueueLimits, QueueReceiver, QueueSender, Queued as _, queue};
 use crate::types::{Incoming, IncomingDirect, Incomplete, MeshEvent, Refusal};
 
 /// Events of the first subscription that may wait: those of a program that never asks for
@@ -263,6 +263,11 @@ impl Registry {
         if before != after {
             self.interest_may_differ();
         }
+    }
+
+    /// How far the message subscriptions are behind, together.
+    pub(crate) fn load(&self) -> Load {
+        self.lock().feeds().map(|feed| feed.load()).fold(Load::default(), Load::plus)
     }
 
     pub(crate) fn event(&self, event: MeshEvent) {

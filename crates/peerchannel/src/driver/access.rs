@@ -73,7 +73,7 @@ impl Driver {
         let Some(PasswordChange::Overlaps(end)) = &mut self.password_change else { return };
         if let Some(sooner) = Instant::now().checked_add(overlap).filter(|sooner| *sooner < *end) {
             *end = sooner;
-            tracing::info!(mesh = %self.info.mesh_name, ?overlap, "the former password ends sooner");
+            tracing::info!(mesh = %self.info.mesh_name, ?overlap, "the overlap of the previous password was shortened");
             self.registry.event(MeshEvent::PasswordChanged { overlap });
         }
     }

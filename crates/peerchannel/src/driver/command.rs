@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_mesh::{BanError, Filter, History, MetadataTooLong, Priority, Reader};
 use peerchannel_security::StretchedPassword;
-use peerchannel_wire::{ChannelName, Channels, NodeId, Revocation, Sequence};
+use peerchannel_wire::{ChannelName, Channels, Diagnostics, NodeId, Revocation, Sequence};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::certificate_files::Reloader;
@@ -89,6 +89,8 @@ pub(crate) enum Command {
     Reloader(oneshot::Sender<Option<Arc<Reloader>>>),
     /// What was counted?
     Stats(oneshot::Sender<MeshStats>),
+    /// Report links and counters.
+    Diagnostics(oneshot::Sender<Diagnostics>),
 }
 
 /// Asks the driver without keeping the mesh joined while the answer is awaited.

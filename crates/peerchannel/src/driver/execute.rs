@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use peerchannel_mesh::Time;
 use peerchannel_transport::Path;
-use peerchannel_wire::RelayAddress;
+use peerchannel_wire::{Diagnostics, RelayAddress};
 
 use super::command::Command;
 use super::filter::Guarded;
@@ -108,6 +109,9 @@ impl Driver {
             Command::Stats(reply) => {
                 let _ = reply.send(self.stats());
             }
+            Command::Diagnostics(reply) => {
+                let _ = reply.send(self.diagnostics());
+            }
             Command::Revoke { revocation, reply } => {
                 self.core.with(|core, now| core.revoke(now, revocation));
                 let _ = reply.send(());
@@ -189,6 +193,26 @@ impl Driver {
             relays: self.reachability.relays(),
             mapped: self.reachability.mapped(),
         }
+    }
+
+    fn diagnostics(&self) -> Diagnostics {
+        let (stats, load) = (self.stats(), self.registry.load());
+        let neighbors: Vec<_> = self.core.with(|core, _| core.neighbors().collect());
+        let mut report = Diagnostics::default();
+        env!("CARGO_PKG_VERSION").clone_into(&mut report.version);
+        report.uptime = self.core.clock().now().since(Time::ZERO);
+        report.published = stats.mesh.published;
+        report.delivered = stats.mesh.delivered;
+        report.gaps = stats.mesh.gaps;
+        report.dropped = load.dropped;
+        report.backlog_bytes = load.bytes as u64;
+        report.backlogged = load.half_full;
+        report.retained_bytes = stats.mesh.retained_bytes;
+        report.bytes_in = stats.bytes_in;
+        report.bytes_out = stats.bytes_out;
+        report.links =
+            neighbors.iter().map(|neighbor| self.links.diagnostics(neighbor.node, neighbor.rtt)).collect();
+        report
     }
 
     pub(super) fn stats(&self) -> MeshStats {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use peerchannel_mesh::{Farewell, Input, Lane as CoreLane, LinkId, LinkLoss};
 use peerchannel_transport::{
@@ -10,8 +11,8 @@ use peerchannel_transport::{
 };
 use peerchannel_wire::limits::{CHANNEL_NAME_MAX, POSITIONS_MAX};
 use peerchannel_wire::{
-    ControlFrame, DataFrame, EncodedFrame, LaneDecoder, LaneEncoder, LinkNumber, NodeId, Position,
-    decode_volatile, encode_datagram,
+    ControlFrame, DataFrame, EncodedFrame, LaneDecoder, LaneEncoder, LinkDiagnostics, LinkNumber, NodeId,
+    PathKind, Position, decode_volatile, encode_datagram,
 };
 use tokio::sync::mpsc;
 
@@ -205,8 +206,25 @@ impl Links {
     }
 
     pub(super) fn queue_bytes(&self) -> u64 {
-        let of = |entry: &Entry| Lane::ALL.iter().map(|lane| entry.link.queued_bytes(*lane)).sum::<usize>();
-        self.entries.values().map(|entry| of(entry) as u64).sum()
+        self.entries.values().map(Entry::queue_bytes).sum()
+    }
+
+    /// All links to a neighbor as one: there may be a second for direct messages.
+    pub(super) fn diagnostics(&self, neighbor: NodeId, rtt: Duration) -> LinkDiagnostics {
+        let path = match self.path_to(neighbor) {
+            Some(Path::Punched) => PathKind::Punched,
+            Some(Path::Relayed { .. }) => PathKind::Relayed,
+            _ => PathKind::Direct,
+        };
+        let mut report = LinkDiagnostics::new(neighbor, rtt, path);
+        for entry in self.entries.values().filter(|entry| entry.link.connection().peer() == neighbor) {
+            let traffic = entry.link.stats();
+            report.bytes_in += traffic.bytes_received;
+            report.bytes_out += traffic.bytes_sent;
+            report.queue_bytes += entry.queue_bytes();
+            report.congested |= entry.high.contains(&true);
+        }
+        report
     }
 }
 
@@ -230,6 +248,10 @@ impl Entry {
             let frame = ControlFrame::Ack(std::mem::take(&mut self.acks));
             self.push(id, Lane::Control, frame.encode().into(), inputs);
         }
+    }
+
+    fn queue_bytes(&self) -> u64 {
+        Lane::ALL.iter().map(|lane| self.link.queued_bytes(*lane) as u64).sum()
     }
 
     fn is_high(&self, lane: CoreLane) -> bool {

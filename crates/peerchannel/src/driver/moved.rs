@@ -47,7 +47,7 @@ impl Driver {
             (state.local_address, state.owns_port)
         };
         if owns_port && addresses::is_lost(address, &addresses::of_machine()) {
-            tracing::warn!(%address, mesh = %self.info.mesh_name, "the address this node listens at is gone");
+            tracing::warn!(%address, mesh = %self.info.mesh_name, "the listen address is no longer available");
             self.registry.event(MeshEvent::ListenAddressLost { address });
         }
         self.feed(Input::NetworkChanged);

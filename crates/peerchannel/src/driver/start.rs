@@ -15,6 +15,7 @@ use zeroize::Zeroizing;
 use super::anchors::Anchors;
 use super::certificate_files::{CertificateFiles, Delegate, Loaded};
 use super::certificates::Certificates;
+use super::command::{Command, ask};
 use super::discovery::{CheckedChoice, Discovery, Local};
 use super::durable::{self, Durable};
 use super::filter::Guarded;
@@ -31,7 +32,7 @@ use super::shared::SharedCore;
 use super::unanswered::Unanswered;
 use super::{COMMANDS_MAX, Driver, INBOX_MAX};
 use crate::dispatch::{QueueLimits, Registry};
-use crate::net::{Listeners, LocalNode, MeshEntry, Relays, Reservation};
+use crate::net::{Builtin, Listeners, LocalNode, MeshEntry, Relays, Reservation, diagnostics};
 use crate::platform::{Clock, addresses, blocking, wall_ms};
 use crate::types::{Config, JoinError, StartError, StoreOptions};
 
@@ -209,7 +210,14 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         listeners: listeners.clone(),
         relays,
     });
-    let sessions = listeners.accept_replay();
+    let sessions = listeners.accept_builtin(Builtin::Replay);
+    let report = plan.config.diagnostics.then(|| commands_in.downgrade()).map(|driver| {
+        move || {
+            let driver = driver.clone();
+            async move { ask(&driver, Command::Diagnostics).await }
+        }
+    });
+    let diagnostics = diagnostics::serve(listeners.accept_builtin(Builtin::Diagnostics), report);
     if !plan.dials_only {
         discovery.register(state.id, &addresses, &span);
         reservation.open(entry.clone());
@@ -284,7 +292,10 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         leaving: None,
         left: false,
     };
-    span.in_scope(|| driver.spawn_background(replay::serve(durable, sessions)));
+    span.in_scope(|| {
+        driver.spawn_background(replay::serve(durable, sessions));
+        driver.spawn_background(diagnostics);
+    });
     tracing::info!(parent: &span, event = "joined", epoch = epoch.get(), "joined");
     // Ends with the last handle or by leaving; ends everything it owns before.
     tokio::spawn(driver.run(network).instrument(span));

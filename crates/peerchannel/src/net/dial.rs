@@ -63,7 +63,7 @@ impl fmt::Display for DialError {
             DialFailure::Unacceptable { reason } => {
                 write!(f, "{}", Refusal::of_admission(*reason, RefusedBy::Us))
             }
-            _ => f.write_str("another node answers there"),
+            _ => f.write_str("a different node answers at that address"),
         }
     }
 }

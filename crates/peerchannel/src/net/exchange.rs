@@ -76,7 +76,7 @@ pub(crate) async fn ask(
     let body = read(&mut stream, limit).await.map_err(gone)?;
     // Whoever answers waits until all has come, the end too: closing before it says that we gave up.
     if stream.read(&mut answer).await.map_err(gone)? > 0 {
-        return Err(RequestError::Gone("more came than the reply".into()));
+        return Err(RequestError::Gone("unexpected data after the reply".into()));
     }
     if replied { Ok(body) } else { Err(RequestError::Failed(String::from_utf8_lossy(&body).into_owned())) }
 }

@@ -19,8 +19,22 @@ use crate::dispatch::Registry;
 /// as busy. An opened stream holds up to its receive window, 1 MiB.
 const WAITING_MAX: usize = 16;
 
-/// The channel that replay sessions are opened in. Release 0.1.0 refuses it like any without a listener.
-pub(crate) const REPLAY_CHANNEL: &str = "$peerchannel/replay";
+/// The streams that a node serves by itself. Release 0.1.0 refuses them like any without a listener.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Builtin {
+    Replay,
+    Diagnostics,
+}
+
+impl Builtin {
+    /// The channel that they are opened in.
+    pub(crate) const fn channel(self) -> &'static str {
+        match self {
+            Self::Replay => "$peerchannel/replay",
+            Self::Diagnostics => "$peerchannel/diagnostics",
+        }
+    }
+}
 
 /// The stream and request listeners of one mesh.
 pub(crate) struct Listeners {
@@ -37,7 +51,7 @@ struct Tables {
     // Both by the normalized name.
     streams: HashMap<ChannelName, StreamListener>,
     requests: HashMap<ChannelName, RequestListener>,
-    replay: Option<StreamListener>,
+    builtin: HashMap<&'static str, StreamListener>,
 }
 
 impl Listeners {
@@ -57,10 +71,10 @@ impl Listeners {
         streams
     }
 
-    /// Accepts replay sessions. The node serves them by itself, so this makes it no custodian.
-    pub(crate) fn accept_replay(&self) -> mpsc::Receiver<MemberStream> {
+    /// Accepts streams that the node serves by itself, which does not make it a custodian.
+    pub(crate) fn accept_builtin(&self, kind: Builtin) -> mpsc::Receiver<MemberStream> {
         let (listener, streams) = mpsc::channel(WAITING_MAX);
-        self.lock().replay = Some(listener);
+        self.lock().builtin.insert(kind.channel(), listener);
         streams
     }
 
@@ -89,11 +103,7 @@ impl Listeners {
 
     pub(super) fn stream_listener(&self, channel: &ChannelName) -> Option<StreamListener> {
         let tables = self.lock();
-        if channel.as_str() == REPLAY_CHANNEL {
-            tables.replay.clone()
-        } else {
-            tables.streams.get(&channel.normalized()).cloned()
-        }
+        tables.builtin.get(channel.as_str()).or_else(|| tables.streams.get(&channel.normalized())).cloned()
     }
 
     pub(super) fn request_listener(&self, channel: &ChannelName) -> Option<RequestListener> {

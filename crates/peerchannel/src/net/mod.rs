@@ -12,6 +12,7 @@
 
 mod admit;
 mod clones;
+pub(crate) mod diagnostics;
 mod dial;
 pub(crate) mod exchange;
 mod inbox;
@@ -32,7 +33,7 @@ pub use self::stream::MemberStream;
 
 pub(crate) use self::dial::{AdmittedStream, DialError, PeerRoute, dial};
 pub(crate) use self::inbox::{Arrival, LinkEvent, Opened};
-pub(crate) use self::listeners::{Arrived, Listeners, REPLAY_CHANNEL};
+pub(crate) use self::listeners::{Arrived, Builtin, Listeners};
 pub(crate) use self::nat::Exposure;
 pub(crate) use self::node::LocalNode;
 pub(crate) use self::opener::{Proof, prove};

@@ -114,7 +114,7 @@ async fn try_admission(
     // The peer's limit of streams may be reached: then it is busy.
     let opened = timeout(OPEN_TIMEOUT, connection.open_control()).await;
     let mut control = opened
-        .map_err(|_| Ended::Lost("it takes no more control streams".to_owned()))?
+        .map_err(|_| Ended::Lost("it accepts no more control streams".to_owned()))?
         .map_err(|lost| Ended::Lost(lost.to_string()))?;
     let mut opener = start(node, admission, &control, want);
     // A peer whose flow control lets nothing through must not keep the dial either.
@@ -124,7 +124,7 @@ async fn try_admission(
             match output {
                 Output::Send(frame) => timeout_at(send_until, control.send(frame.encode()))
                     .await
-                    .map_err(|_| Ended::Lost("it takes nothing of the admission".to_owned()))??,
+                    .map_err(|_| Ended::Lost("it does not read the admission handshake".to_owned()))??,
                 Output::Admitted(admitted) => return Ok((control, admitted.features)),
                 Output::Refused(refused) => {
                     // What we said last is still delivered, without anyone waiting for it.
@@ -145,7 +145,7 @@ async fn try_admission(
         match received.map(|body| body.map(AdmissionFrame::decode)) {
             Ok(Some(Ok(frame))) => opener.handle(&frame),
             Ok(Some(Err(_))) | Err(StreamError::Frame(_)) => opener.handle_malformed(),
-            Ok(None) => return Err(Ended::Lost("it ended the admission without a word".to_owned())),
+            Ok(None) => return Err(Ended::Lost("it closed the stream during admission".to_owned())),
             Err(error) => return Err(error.into()),
         }
     }

@@ -15,6 +15,9 @@ pub struct Config {
     pub subscription_bytes: usize,
     /// Items that may wait in one subscription. Default 65 536 (a guess).
     pub subscription_items: usize,
+    /// Whether this node answers other members' requests for [diagnostics](crate::Mesh::inspect): its links,
+    /// counters and version, but no channel names or messages. Default `true`.
+    pub diagnostics: bool,
 }
 
 impl Default for Config {
@@ -23,6 +26,7 @@ impl Default for Config {
             mesh: peerchannel_mesh::Config::default(),
             subscription_bytes: 16 << 20,
             subscription_items: 65_536,
+            diagnostics: true,
         }
     }
 }

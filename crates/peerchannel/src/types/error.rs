@@ -86,6 +86,9 @@ pub enum Error {
     /// An invalid pattern.
     #[error(transparent)]
     Pattern(#[from] PatternError),
+    /// Asking a member for diagnostics.
+    #[error(transparent)]
+    Diagnostics(#[from] super::DiagnosticsError),
 }
 
 impl fmt::Debug for Error {

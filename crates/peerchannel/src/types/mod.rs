@@ -4,6 +4,7 @@
 //! I/O other than logging, and does not use tokio.
 
 mod config;
+mod diagnostics;
 mod error;
 mod events;
 mod incomplete;
@@ -17,6 +18,7 @@ mod status;
 mod store;
 
 pub use self::config::Config;
+pub use self::diagnostics::DiagnosticsError;
 pub use self::error::{
     BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DirectError, Error,
     HistoryError, InviteError, JoinError, Left, MetadataError, PublishError, ReloadError, ReplyError,

@@ -6,6 +6,7 @@ mod chat;
 #[cfg(all(feature = "json", feature = "cbor"))]
 mod codecs;
 mod common;
+mod diagnostics;
 mod durable;
 mod epochs;
 mod fullstack;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::driver::approach::approach;
 use crate::driver::host::Host;
-use crate::net::{MemberStream, REPLAY_CHANNEL, stream};
+use crate::net::{Builtin, MemberStream, stream};
 use crate::types::{Left, Printable, StreamError};
 
 /// How long a write may make no progress. A reader that stalls for longer opens a new session.
@@ -54,7 +54,7 @@ pub(crate) async fn connect(
     member: NodeId,
     request: &ReplayRequest,
 ) -> Result<MemberStream, SessionError> {
-    let channel = ChannelName::new(REPLAY_CHANNEL).map_err(StreamError::from)?;
+    let channel = ChannelName::new(Builtin::Replay.channel()).map_err(StreamError::from)?;
     let mut stream = stream::open(approach(&host.commands, member).await?, &channel).await?;
     write_frames(&mut stream, &request.encode()).await?;
     Ok(stream)

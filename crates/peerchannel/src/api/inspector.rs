@@ -1,0 +1,75 @@
+//! Reading the diagnostics of one member.
+
+use std::fmt;
+use std::time::Duration;
+
+use peerchannel_wire::{Diagnostics, NodeId};
+use tokio::time::timeout;
+
+use crate::driver::{Command, DriverHandle, approach};
+use crate::net::diagnostics::Session;
+use crate::types::DiagnosticsError;
+
+/// How long a report may take, including the dial: hole punching takes some seconds.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Reads the [`Diagnostics`] of one member; made by [`Mesh::inspect`](crate::Mesh::inspect).
+///
+/// It keeps a stream to the member open between reports, so polling costs one round trip. The member
+/// answers at most four times a second on each stream. Like every handle, it keeps the mesh joined.
+///
+/// ```no_run
+/// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+/// for member in mesh.wait_members().await? {
+///     match mesh.inspect(member.node).report().await {
+///         Ok(report) => println!("{}: {} links", member.node.short(), report.links.len()),
+///         Err(error) => println!("{}: {error}", member.node.short()),
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+pub struct Inspector {
+    driver: DriverHandle,
+    member: NodeId,
+    // Taken out for each request, so that a cancelled one leaves no reply behind for the next.
+    session: Option<Session>,
+}
+
+impl Inspector {
+    pub(super) const fn new(driver: DriverHandle, member: NodeId) -> Self {
+        Self { driver, member, session: None }
+    }
+
+    /// Asks for a report and waits for up to 10 s. Cancel safe.
+    ///
+    /// # Errors
+    /// [`DiagnosticsError`]. The inspector stays usable, and the next call connects again.
+    pub async fn report(&mut self) -> Result<Diagnostics, DiagnosticsError> {
+        if self.member == self.driver.info().node {
+            return Ok(self.driver.ask(Command::Diagnostics).await?);
+        }
+        let timed_out = |_| DiagnosticsError::Unreachable("timed out".to_owned());
+        timeout(TIMEOUT, self.request()).await.map_err(timed_out)?
+    }
+
+    async fn request(&mut self) -> Result<Diagnostics, DiagnosticsError> {
+        // Members end sessions after a while, so an error on an old one says nothing about the member.
+        if let Some(mut session) = self.session.take()
+            && let Ok(report) = session.request().await
+        {
+            self.session = Some(session);
+            return Ok(report);
+        }
+        let mut session = Session::open(approach(&self.driver.weak_commands(), self.member).await?).await?;
+        let report = session.request().await?;
+        self.session = Some(session);
+        Ok(report)
+    }
+}
+
+impl fmt::Debug for Inspector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Inspector({})", self.member.short())
+    }
+}
