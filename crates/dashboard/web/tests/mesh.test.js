@@ -1,0 +1,169 @@
+// The page of `peerchannel dashboard`, watching a mesh of separate processes on loopback.
+
+import assert from "node:assert/strict";
+import { after, before, beforeEach, test } from "node:test";
+import { DashboardPage } from "./dashboard-page.js";
+import { Command, eventually, launchBrowser } from "./harness.js";
+
+let browser;
+const commands = [];
+const stopCommands = () => Promise.all(commands.splice(0).map((command) => command.kill()));
+
+before(async () => (browser = await launchBrowser()));
+// Not `afterEach`: that would stop the server while its page is still open and logging errors.
+beforeEach(stopCommands);
+after(() => Promise.all([browser?.close(), stopCommands()]));
+
+/** Starts a mesh of one node, `ann`, and a dashboard, and opens its page. */
+async function open(t, options) {
+  let resolver = "none";
+  function start(subcommand, ...args) {
+    const command = new Command(
+      subcommand,
+      "test",
+      "--listen",
+      "127.0.0.1:0",
+      "--resolver",
+      resolver,
+      ...args,
+    );
+    commands.push(command);
+    return command;
+  }
+  async function startNode(name, ...args) {
+    const command = start("node", "--json", `--name=${name}`, ...args);
+    const { node, addr } = JSON.parse(await command.firstLine());
+    return { command, node, addr };
+  }
+
+  const ann = await startNode("ann");
+  resolver = `static:${ann.addr}`;
+  const server = start("dashboard");
+  const dashboard = await DashboardPage.open(t, browser, await server.firstLine(), options);
+  await dashboard.fullyConnected(2);
+  return { dashboard, page: dashboard.page, server, ann, start, startNode };
+}
+
+test("a killed process is reported as failed, and disappears from table and graph", async (t) => {
+  const { dashboard, page, startNode } = await open(t);
+  const bob = await startNode("bob");
+  await dashboard.fullyConnected(3);
+  await dashboard.shows("#graph-labels .text", "bob");
+  assert.equal(await page.locator("#demo").isVisible(), false);
+
+  await bob.command.kill();
+  await eventually(async () => {
+    assert.deepEqual((await dashboard.members())[0], {
+      node: bob.node,
+      name: "bob",
+      state: "failed",
+      links: 0,
+    });
+    assert.ok(
+      (await dashboard.graph()).nodes.find(({ id }) => id === bob.node).classes.includes("failed"),
+    );
+  });
+  await dashboard.shows("#events-rows .body", "bob failed");
+  const survivors = await dashboard.fullyConnected(2);
+  assert.ok(survivors.every(({ node }) => node !== bob.node));
+  assert.doesNotMatch(await page.locator("#graph-labels").textContent(), /bob/);
+});
+
+test("a message published from the page reaches a subscriber; a refused one is kept", async (t) => {
+  const { dashboard, page, start } = await open(t, { expected: /status of 4\d\d/ });
+  const subscriber = start("subscribe", "--channel", "chat", "--json");
+  await dashboard.fullyConnected(3);
+  const box = page.getByLabel("Message to publish");
+
+  await dashboard.publish("c".repeat(200), "dinner is ready");
+  await dashboard.shows("#publish-status.bad", /channel/i);
+  assert.equal(await box.inputValue(), "dinner is ready");
+
+  await dashboard.publish("chat", "dinner is ready");
+  const { channel, payload } = JSON.parse(await subscriber.firstLine());
+  assert.deepEqual({ channel, payload }, { channel: "chat", payload: "dinner is ready" });
+  await dashboard.shows("#tail-rows .payload", "dinner is ready");
+  await eventually(async () => assert.equal(await box.inputValue(), ""));
+});
+
+test("the tail can be paused and limited to a channel", async (t) => {
+  const { dashboard, page, ann } = await open(t);
+  const payloads = () => page.locator("#tail-rows .payload").allTextContents();
+  ann.command.send({ cmd: "publish", channel: "red", payload: "one" });
+  await dashboard.shows("#tail-rows .payload", "one");
+
+  await page.getByRole("button", { name: "Pause" }).click();
+  ann.command.send({ cmd: "publish", channel: "blue", payload: "two" });
+  await dashboard.shows("#channels-rows button", "blue");
+  assert.deepEqual(await payloads(), ["one"]);
+  await page.getByRole("button", { name: "Resume" }).click();
+  await eventually(async () => assert.deepEqual(await payloads(), ["one", "two"]));
+
+  await page.getByLabel("Channel to show").selectOption("blue");
+  assert.deepEqual(await payloads(), ["two"]);
+});
+
+test("markup in names, channels and payloads stays text", async (t) => {
+  const name = "<img src=x onerror=alert(1)>";
+  const channel = '"><b>channel</b>';
+  const payload = "<script>alert(2)</script><u>&amp;</u>";
+  const { dashboard, page, startNode } = await open(t);
+  const eve = await startNode(name);
+  const proto = await startNode("__proto__");
+  await dashboard.fullyConnected(4);
+  eve.command.send({ cmd: "publish", channel, payload });
+  proto.command.send({ cmd: "publish", channel: "__proto__", payload: "constructor" });
+  const injected = () => page.locator("main :is(img, b, u, script)").count();
+
+  for (const selector of ["#members-rows button", "#graph-labels .text", "#tail-rows .from"]) {
+    await dashboard.shows(selector, name);
+    await dashboard.shows(selector, "__proto__");
+  }
+  for (const selector of ["#channels-rows button", "#tail-channel option", "#tail-rows .channel"]) {
+    await dashboard.shows(selector, channel);
+    await dashboard.shows(selector, "__proto__");
+  }
+  await dashboard.shows("#tail-rows .payload", payload);
+  await dashboard.shows("#events-rows .body", `${name} joined`);
+
+  await dashboard.pointAt(eve.node);
+  await dashboard.shows("#graph-tip div", name);
+  assert.equal(await injected(), 0);
+  await page.locator("#chart .u-over").hover();
+  await dashboard.shows("#chart-tip .text", channel);
+  await dashboard.row(eve.node).click();
+  await dashboard.shows("#details-name", name);
+  await dashboard.row(proto.node).click();
+  await dashboard.shows("#details-links button", name);
+  assert.equal(await injected(), 0);
+});
+
+test("a node with diagnostics turned off shows no data", async (t) => {
+  const { dashboard, startNode } = await open(t);
+  const { node } = await startNode("shy", "--no-diagnostics");
+  await dashboard.shows(`tr[data-node="${node}"] .state`, "no data");
+  await dashboard.shows("#graph-labels .label", "shyno data");
+  await dashboard.row(node).click();
+  await dashboard.shows("#details-reason", "No data: its diagnostics are turned off.");
+});
+
+test("the page reconnects, and says when it is offline, stale or without a server", async (t) => {
+  const { dashboard, page, server, ann } = await open(t, {
+    expected: /net::ERR_/,
+    prepare: (opening) => opening.route("**/api/updates", (route) => route.abort(), { times: 1 }),
+  });
+  await dashboard.shows("#connection", "Live");
+  ann.command.send({ cmd: "leave" });
+  await dashboard.shows("#banners strong", "Offline.");
+
+  server.signal("SIGSTOP");
+  await dashboard.shows("#banners strong", "The data is stale.");
+  server.signal("SIGCONT");
+  await dashboard.shows("#connection", "Live");
+
+  await server.kill();
+  await dashboard.shows("#banners strong", "The dashboard server is gone.");
+  await dashboard.publish("chat", "anyone?");
+  await dashboard.shows("#publish-status", "The dashboard server did not answer.");
+  assert.equal(await page.getByLabel("Message to publish").inputValue(), "anyone?");
+});

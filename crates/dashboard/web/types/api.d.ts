@@ -1,0 +1,117 @@
+// The JSON that the dashboard server sends. Every string but ids and enums comes from other
+// members of the mesh, and is untrusted.
+
+/** One event of `api/updates`, sent every second. */
+interface Update {
+  /** Unix time in ms. */
+  time: number;
+  demo: boolean;
+  topology: Topology;
+  /** At most 256, by name. */
+  channels: Channel[];
+  /** Messages/s in channels beyond those. */
+  other_channels_rate: number;
+  /** Messages that the dashboard read too slowly to count. */
+  dropped: number;
+  /** New events, oldest first. The first update of a connection repeats the last 200. */
+  events: MeshEvent[];
+  /** Like `events`, but a sample: at most 20 per channel and 200 in all. */
+  messages: Message[];
+}
+
+interface Topology {
+  mesh: string;
+  /** The id of the dashboard's own member. */
+  observer: string;
+  size: number;
+  /** If false, `members` is a sample of at most 512 and `size` is an estimate. */
+  complete: boolean;
+  partitions: number;
+  members: Member[];
+  links: Link[];
+}
+
+interface Member {
+  /** 64 hex digits. */
+  node: string;
+  /** May be empty, and is not unique. */
+  name: string;
+  /** Members that failed or left stay for 5 s, without links. */
+  status: "alive" | "suspended" | "failed" | "left";
+  archive: boolean;
+  addresses: string[];
+  /** 0 is the observer's partition; null if unknown. */
+  partition: number | null;
+  data: "ok" | "pending" | "unsupported" | "disabled" | "unreachable";
+  /** Why the member counts as slow. */
+  slow: string | null;
+  /** Null unless `data` is "ok". */
+  diagnostics: Diagnostics | null;
+}
+
+interface Diagnostics {
+  version: string;
+  published: number;
+  delivered: number;
+  gaps: number;
+  dropped: number;
+  backlog_bytes: number;
+  queue_bytes: number;
+  retained_bytes: number;
+  /** Per second; null until two reports have arrived. */
+  rates: { published: number; delivered: number; bytes_in: number; bytes_out: number } | null;
+}
+
+interface Link {
+  a: string;
+  b: string;
+  rtt_ms: number;
+  path: "direct" | "punched" | "relayed";
+  /** Bytes/s. */
+  a_to_b: number | null;
+  b_to_a: number | null;
+  queue_bytes: number;
+  congested: boolean;
+}
+
+interface Channel {
+  name: string;
+  rate: number;
+  byte_rate: number;
+  /** Totals since the dashboard started; `gaps` counts lost messages. */
+  messages: number;
+  gaps: number;
+  publishers: number;
+}
+
+interface MeshEvent {
+  id: number;
+  time: number;
+  kind:
+    | "joined"
+    | "left"
+    | "failed"
+    | "partitioned"
+    | "healed"
+    | "slow"
+    | "gap"
+    | "offline"
+    | "online"
+    | "notice";
+  node: string | null;
+  text: string;
+}
+
+interface Message {
+  id: number;
+  time: number;
+  channel: string;
+  from: string;
+  name: string;
+  key: string;
+  size: number;
+  /** The first 512 bytes; hex digits if `binary`. */
+  text: string;
+  binary: boolean;
+  truncated: boolean;
+}
