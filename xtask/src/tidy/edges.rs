@@ -109,8 +109,19 @@ const TABLE: &[Allowed] = &[
         never: &["quinn"],
     },
     Allowed {
+        package: "peerchannel-dashboard",
+        normal: &["peerchannel"],
+        dev: &["peerchannel-simnet"],
+        never: &["quinn"],
+    },
+    Allowed {
         package: "peerchannel-cli",
-        normal: &["peerchannel", "peerchannel-content", "peerchannel-resolver-service"],
+        normal: &[
+            "peerchannel",
+            "peerchannel-content",
+            "peerchannel-dashboard",
+            "peerchannel-resolver-service",
+        ],
         // A raw client that misbehaves, or one of a directory alone, needs what an application has
         // no use for.
         dev: &[

@@ -1,0 +1,91 @@
+//! The files of the page, embedded as they are in `web/`.
+
+/// One file.
+pub(crate) struct Asset {
+    /// Below `web/`.
+    file: &'static str,
+    pub(crate) body: &'static [u8],
+}
+
+macro_rules! assets {
+    ($($file:literal,)*) => {
+        &[$(Asset { file: $file, body: include_bytes!(concat!("../web/", $file)) },)*]
+    };
+}
+
+pub(crate) const ASSETS: &[Asset] = assets![
+    "src/banners.js",
+    "src/base.css",
+    "src/channels.js",
+    "src/chart.js",
+    "src/demo.js",
+    "src/details.js",
+    "src/dom.js",
+    "src/events.js",
+    "src/format.js",
+    "src/graph-labels.js",
+    "src/graph-style.js",
+    "src/graph-tip.js",
+    "src/graph-viewport.js",
+    "src/graph.css",
+    "src/graph.js",
+    "src/header.js",
+    "src/icon.svg",
+    "src/idle-frames.js",
+    "src/index.html",
+    "src/keyed-list.js",
+    "src/label-placer.js",
+    "src/layout.js",
+    "src/log.js",
+    "src/main.js",
+    "src/members.js",
+    "src/mesh.js",
+    "src/panels.css",
+    "src/publish.js",
+    "src/rate-history.js",
+    "src/scheduler.js",
+    "src/server.js",
+    "src/slow-members.js",
+    "src/tail.js",
+    "src/theme.js",
+    "vendor/cytoscape.LICENSE",
+    "vendor/cytoscape.min.js",
+    "vendor/uPlot.LICENSE",
+    "vendor/uPlot.iife.min.js",
+    "vendor/uPlot.min.css",
+];
+
+impl Asset {
+    /// Its path below the token.
+    pub(crate) fn url_path(&self) -> &'static str {
+        match self.file.trim_start_matches("src/") {
+            "index.html" => "",
+            path => path,
+        }
+    }
+
+    pub(crate) fn media_type(&self) -> &'static str {
+        match self.file.rsplit('.').next() {
+            Some("html") => "text/html; charset=utf-8",
+            Some("css") => "text/css; charset=utf-8",
+            Some("js") => "text/javascript; charset=utf-8",
+            Some("svg") => "image/svg+xml",
+            _ => "text/plain; charset=utf-8",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_file_of_the_page_is_embedded() {
+        for folder in ["src", "vendor"] {
+            for entry in std::fs::read_dir(format!("{}/web/{folder}", env!("CARGO_MANIFEST_DIR"))).unwrap() {
+                let file = format!("{folder}/{}", entry.unwrap().file_name().display());
+                assert!(ASSETS.iter().any(|asset| asset.file == file), "add {file} to ASSETS");
+            }
+        }
+    }
+}

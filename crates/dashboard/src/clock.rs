@@ -1,0 +1,14 @@
+//! Timestamps and rates as the page shows them.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Milliseconds since 1970.
+pub(crate) fn unix_ms() -> u64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A rate, to one decimal.
+pub(crate) fn per_second(count: u64, elapsed: Duration) -> f64 {
+    (count as f64 / elapsed.as_secs_f64().max(0.001) * 10.0).round() / 10.0
+}

@@ -1,0 +1,74 @@
+//! A topology in Graphviz's DOT language.
+
+use peerchannel::{PathKind, Printable};
+
+use crate::topology::{Link, Member, ReportState, Topology};
+
+impl Topology {
+    /// An undirected Graphviz graph. Nodes are named by their ids, and names appear only as literal text in
+    /// labels. Relayed links are dashed, punched ones dotted, and so are members without a report.
+    #[must_use]
+    pub fn to_dot(&self) -> String {
+        let mut lines = vec![
+            "graph mesh {".to_owned(),
+            format!("  graph [label={}, overlap=false];", label(&[self.mesh.as_str()])),
+            "  node [shape=box];".to_owned(),
+        ];
+        lines.extend(self.members.iter().map(node));
+        lines.extend(self.links.iter().map(edge));
+        lines.join("\n") + "\n}"
+    }
+}
+
+fn node(member: &Member) -> String {
+    let name = member.label();
+    let attributes = match member.data {
+        ReportState::Ok => format!("label={}", label(&[&name])),
+        _ => format!("label={}, style=dotted", label(&[&name, "no data"])),
+    };
+    format!("  \"{}\" [{attributes}];", member.node)
+}
+
+fn edge(link: &Link) -> String {
+    let style = match link.path {
+        PathKind::Direct => "solid",
+        PathKind::Punched => "dotted",
+        PathKind::Relayed => "dashed",
+    };
+    format!("  \"{}\" -- \"{}\" [label=\"{:.1} ms\", style={style}];", link.a, link.b, link.rtt_ms)
+}
+
+/// A quoted label. Graphviz expands backslash sequences such as `\N` and HTML entities in it.
+fn label(lines: &[&str]) -> String {
+    let escape = |line: &&str| {
+        Printable(line).to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('&', "&amp;")
+    };
+    format!("\"{}\"", lines.iter().map(escape).collect::<Vec<_>>().join("\\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::tests::{node, topology};
+
+    #[test]
+    fn a_label_cannot_end_its_string_or_use_an_escape() {
+        assert_eq!(label(&[r#"a"]; b [\N &lt; \"#]), r#""a\"]; b [\\N &amp;lt; \\""#);
+        assert_eq!(label(&["\u{202e}", "x"]), r#""\\u{202e}\nx""#);
+    }
+
+    #[test]
+    fn members_and_links_are_drawn() {
+        let mut topology = topology(2, &[1], &[(0, 1)]);
+        topology.links[0].path = PathKind::Relayed;
+        let dot = topology.to_dot().replace(&node(0).to_string(), "A").replace(&node(1).to_string(), "B");
+        let expected = r#"graph mesh {
+  graph [label="m", overlap=false];
+  node [shape=box];
+  "A" [label="n0"];
+  "B" [label="n1\nno data", style=dotted];
+  "A" -- "B" [label="1.5 ms", style=dashed];
+}"#;
+        assert_eq!(dot, expected);
+    }
+}

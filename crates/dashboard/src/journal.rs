@@ -1,0 +1,232 @@
+//! The event log of the page: joins, failures, partitions, slow members and losses.
+//!
+//! A partition shows in two ways. The observer may reach all members and find their links
+//! disconnected. More often it is on one side, and sees the members of the other fail together.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use peerchannel::{Epoch, MemberInfo, MemberLoss, MeshEvent, NodeId, Printable};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::clock::unix_ms;
+use crate::topology::{Topology, label};
+
+/// Events that are kept for a page that connects.
+const EVENTS_MAX: usize = 200;
+
+/// Failures or returns count as one incident until there has been none for this long.
+const BURST_GAP: Duration = Duration::from_secs(4);
+
+/// Most joins that are remembered, to tell a member that was cut off from one that restarted.
+const EPOCHS_MAX: usize = 4096;
+
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Event {
+    pub(crate) id: u64,
+    time: u64,
+    pub(crate) kind: Kind,
+    node: Option<String>,
+    pub(crate) text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Kind {
+    Joined,
+    Left,
+    Failed,
+    Partitioned,
+    Healed,
+    Slow,
+    Gap,
+    Offline,
+    Online,
+    Notice,
+}
+
+pub(crate) struct Journal {
+    events: VecDeque<Event>,
+    // Until the first member table has arrived, a new member is not one that has just joined.
+    members_known: bool,
+    // Each member's join, and whether it has failed in it.
+    epochs: BTreeMap<NodeId, (Epoch, bool)>,
+    failures: Burst,
+    returns: Burst,
+    // The number of partitions as logged, and in the last topology.
+    partitions: (usize, usize),
+    // Whether each member was slow in the last topology, and its count of lost messages.
+    members: BTreeMap<NodeId, (bool, Option<u64>)>,
+}
+
+impl Journal {
+    /// `members` is the member table, read after subscribing to events.
+    pub(crate) fn new(members: &[MemberInfo]) -> Self {
+        Self {
+            events: VecDeque::new(),
+            members_known: members.len() > 1,
+            epochs: members
+                .iter()
+                .take(EPOCHS_MAX)
+                .map(|member| (member.node, (member.epoch, false)))
+                .collect(),
+            failures: Burst::default(),
+            returns: Burst::default(),
+            partitions: (1, 1),
+            members: BTreeMap::new(),
+        }
+    }
+
+    /// The most recent events, oldest first.
+    pub(crate) fn events(&self) -> Vec<Event> {
+        self.events.iter().cloned().collect()
+    }
+
+    pub(crate) fn mesh_event(&mut self, now: Instant, event: &MeshEvent) {
+        match event {
+            MeshEvent::MemberUp { node, name, epoch, .. } => {
+                let name = label(name, *node);
+                match self.epochs.insert(*node, (*epoch, false)).filter(|(known, _)| known == epoch) {
+                    Some((_, true)) => {
+                        self.returns.add(now);
+                        self.log(Kind::Joined, Some(*node), &format!("{name} is reachable again"));
+                    }
+                    None if self.members_known => {
+                        self.log(Kind::Joined, Some(*node), &format!("{name} joined"));
+                    }
+                    _ => {}
+                }
+                if self.epochs.len() > EPOCHS_MAX {
+                    self.epochs.pop_first();
+                }
+            }
+            MeshEvent::MemberDown { node, name, reason } => {
+                let (kind, what) = match reason {
+                    MemberLoss::Failed => (Kind::Failed, "failed"),
+                    MemberLoss::Left => (Kind::Left, "left"),
+                    MemberLoss::Expelled => (Kind::Left, "was expelled"),
+                };
+                if kind == Kind::Failed {
+                    self.failures.add(now);
+                    self.epochs.entry(*node).and_modify(|(_, failed)| *failed = true);
+                } else {
+                    self.epochs.remove(node);
+                }
+                self.log(kind, Some(*node), &format!("{} {what}", label(name, *node)));
+            }
+            MeshEvent::MembersKnown { size } => {
+                self.members_known = true;
+                self.log(Kind::Notice, None, &format!("the mesh has {} members", size.members));
+            }
+            MeshEvent::Online => self.log(Kind::Online, None, "the dashboard is connected to the mesh"),
+            MeshEvent::Offline => self.log(Kind::Offline, None, "the dashboard has lost its last neighbor"),
+            MeshEvent::Refused { .. }
+            | MeshEvent::ResolverFailed { .. }
+            | MeshEvent::ResolverRecovered { .. }
+            | MeshEvent::IdentityConflict { .. }
+            | MeshEvent::Paused { .. }
+            | MeshEvent::Lagged(_) => self.log(Kind::Notice, None, &event.to_string()),
+            _ => {}
+        }
+    }
+
+    /// Messages that the dashboard itself will never get.
+    pub(crate) fn loss(&mut self, publisher: Option<NodeId>, text: &str) {
+        self.log(Kind::Gap, publisher, text);
+    }
+
+    /// Logs what has changed since the last topology.
+    pub(crate) fn topology(&mut self, now: Instant, topology: &Topology) {
+        if let Some(count) = self.failures.end(now) {
+            let text = format!("{count} members failed together: a network partition, or a common cause");
+            self.log(Kind::Partitioned, None, &text);
+        }
+        if let Some(count) = self.returns.end(now) {
+            self.log(Kind::Healed, None, &format!("a partition healed: {count} members are back"));
+        }
+        // Reports are taken at different moments, so a count has to hold for two topologies.
+        let (logged, last) = self.partitions;
+        let confirmed = if topology.partitions == last { last } else { logged };
+        self.partitions = (confirmed, topology.partitions);
+        match confirmed {
+            _ if confirmed == logged => {}
+            1 => self.log(Kind::Healed, None, "the mesh is connected again"),
+            count => self.log(Kind::Partitioned, None, &format!("the mesh is split into {count} partitions")),
+        }
+
+        let before = std::mem::take(&mut self.members);
+        for member in &topology.members {
+            let (was_slow, had_lost) = before.get(&member.node).copied().unwrap_or_default();
+            let lost = member.diagnostics.as_ref().map(|counters| counters.gaps).or(had_lost);
+            self.members.insert(member.node, (member.slow.is_some(), lost));
+            if let Some(why) = member.slow.filter(|_| !was_slow) {
+                self.log(Kind::Slow, Some(member.node), &format!("{} is slow: {why}", member.label()));
+            }
+            let more = lost.zip(had_lost).map_or(0, |(lost, had_lost)| lost.saturating_sub(had_lost));
+            if more > 0 && member.node != topology.observer {
+                let plural = if more == 1 { "" } else { "s" };
+                self.log(
+                    Kind::Gap,
+                    Some(member.node),
+                    &format!("{} lost {more} message{plural}", member.label()),
+                );
+            }
+        }
+    }
+
+    fn log(&mut self, kind: Kind, node: Option<NodeId>, text: &str) {
+        let id = self.events.back().map_or(1, |last| last.id + 1);
+        if self.events.len() == EVENTS_MAX {
+            self.events.pop_front();
+        }
+        let (node, text) = (node.map(|node| node.to_string()), Printable(text).to_string());
+        self.events.push_back(Event { id, time: unix_ms(), kind, node, text });
+    }
+}
+
+/// Events that follow each other closely: how many, and the time of the last.
+#[derive(Default)]
+struct Burst(Option<(usize, Instant)>);
+
+impl Burst {
+    fn add(&mut self, now: Instant) {
+        self.0 = Some((self.0.map_or(1, |(count, _)| count + 1), now));
+    }
+
+    /// The size of a burst of several events that has just ended.
+    fn end(&mut self, now: Instant) -> Option<usize> {
+        let (count, _) = self.0.take_if(|(_, last)| now.duration_since(*last) >= BURST_GAP)?;
+        (count > 1).then_some(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::tests::topology;
+
+    fn texts(topologies: &[&Topology]) -> Vec<String> {
+        let mut journal = Journal::new(&[]);
+        topologies.iter().for_each(|topology| journal.topology(Instant::now(), topology));
+        journal.events().into_iter().map(|event| event.text).collect()
+    }
+
+    #[test]
+    fn a_split_is_logged_once_it_has_lasted() {
+        let (whole, split) = (&topology(2, &[], &[(0, 1)]), &topology(2, &[], &[]));
+        assert_eq!(texts(&[whole, split, whole, whole]), [""; 0]);
+        assert_eq!(
+            texts(&[split, split, split, whole, whole, whole]),
+            ["the mesh is split into 2 partitions", "the mesh is connected again"]
+        );
+    }
+
+    #[test]
+    fn only_the_newest_events_are_kept() {
+        let mut journal = Journal::new(&[]);
+        (0..1000).for_each(|_| journal.mesh_event(Instant::now(), &MeshEvent::Online));
+        let ids: Vec<u64> = journal.events().iter().map(|event| event.id).collect();
+        assert_eq!(ids, (801..=1000).collect::<Vec<_>>());
+    }
+}

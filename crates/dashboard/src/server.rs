@@ -1,0 +1,211 @@
+//! The HTTP server: the page's files, its stream of updates, and its actions.
+
+use std::fmt;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::extract::rejection::JsonRejection;
+use axum::http::{StatusCode, header};
+use axum::response::sse::{Event, Sse};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router, middleware};
+use peerchannel::{Mesh, NodeId};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::time::timeout;
+
+use crate::assets::ASSETS;
+use crate::failure::Failure;
+use crate::guard::{Token, guard};
+use crate::monitor::{Seen, Update, monitor};
+
+/// Most pages that receive updates at once. Each costs one serialization a second.
+const PAGES_MAX: usize = 32;
+
+/// How long a publish from the page waits for room in the mesh, and then for a member to confirm it.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A web server on loopback that shows one mesh. Whoever has its [URL](Self::url) can read every message and
+/// publish.
+pub struct Dashboard {
+    listener: TcpListener,
+    address: SocketAddr,
+    token: Token,
+    demo: Option<mpsc::Sender<DemoRequest>>,
+}
+
+/// A click on one of the [demo controls](Dashboard::demo_controls).
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct DemoRequest {
+    /// What to do.
+    pub action: DemoAction,
+    /// Takes the outcome. The page shows the text of an error.
+    pub reply: oneshot::Sender<Result<(), String>>,
+}
+
+/// What a demo control asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DemoAction {
+    /// Stop this node as a crash would.
+    Kill(NodeId),
+    /// Start one more node.
+    Add,
+}
+
+impl Dashboard {
+    /// Listens on a TCP port of 127.0.0.1; 0 is any free one. Cancel safe.
+    ///
+    /// # Errors
+    /// The port cannot be bound.
+    pub async fn bind(port: u16) -> io::Result<Self> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+        Ok(Self { address: listener.local_addr()?, listener, token: Token::generate(), demo: None })
+    }
+
+    /// The page's URL, which contains a new secret token.
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("http://{}/{}/", self.address, self.token.as_str())
+    }
+
+    /// Adds buttons that kill and add nodes, for a program that runs those nodes and serves these requests.
+    pub fn demo_controls(&mut self) -> mpsc::Receiver<DemoRequest> {
+        // Further requests wait in their connections.
+        let (sender, requests) = mpsc::channel(1);
+        self.demo = Some(sender);
+        requests
+    }
+
+    /// Serves the page until the mesh is left. Dropping the future stops the polling and closes the port.
+    ///
+    /// It subscribes to all channels. Join as [`Role::Transient`](peerchannel::Role::Transient), so that no
+    /// message counts as delivered because the dashboard has it, and with [echo](peerchannel::Join::echo),
+    /// so that messages published from the page show in it.
+    ///
+    /// # Errors
+    /// The listening socket fails.
+    pub async fn serve(self, mesh: Mesh) -> io::Result<()> {
+        let (sender, updates) = watch::channel(None);
+        let pages = Arc::new(Semaphore::new(PAGES_MAX));
+        let shared = Arc::new(Shared { mesh: mesh.clone(), updates, pages, demo: self.demo });
+        tokio::select! {
+            _left = monitor(mesh, sender) => Ok(()),
+            result = axum::serve(self.listener, router(self.token, shared)).into_future() => result,
+        }
+    }
+}
+
+impl fmt::Debug for Dashboard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Dashboard({})", self.address)
+    }
+}
+
+struct Shared {
+    mesh: Mesh,
+    updates: watch::Receiver<Option<Arc<Update>>>,
+    pages: Arc<Semaphore>,
+    demo: Option<mpsc::Sender<DemoRequest>>,
+}
+
+fn router(token: Token, shared: Arc<Shared>) -> Router {
+    let base = format!("/{}/", token.as_str());
+    let path = |rest: &str| format!("{base}{rest}");
+    let mut router = Router::new()
+        .route(base.trim_end_matches('/'), get(Redirect::temporary(&base)))
+        .route(&path("api/updates"), get(updates))
+        .route(&path("api/topology"), get(topology))
+        .route(&path("api/publish"), post(publish))
+        .route(&path("api/demo/kill"), post(kill))
+        .route(&path("api/demo/add"), post(add));
+    for asset in ASSETS {
+        router = router
+            .route(&path(asset.url_path()), get(([(header::CONTENT_TYPE, asset.media_type())], asset.body)));
+    }
+    router
+        .fallback(async || Failure::new(StatusCode::NOT_FOUND, "there is no such page"))
+        .layer(middleware::from_fn_with_state(token, guard))
+        .with_state(shared)
+}
+
+/// Server-sent events. A page that reads slowly skips updates.
+async fn updates(State(shared): State<Arc<Shared>>) -> Result<impl IntoResponse, Failure> {
+    let permit = shared.pages.clone().try_acquire_owned();
+    let permit =
+        permit.map_err(|_| Failure::new(StatusCode::TOO_MANY_REQUESTS, "too many pages are open"))?;
+    let (mut updates, demo) = (shared.updates.clone(), shared.demo.is_some());
+    updates.mark_changed();
+    let state = (updates, Seen::default(), permit);
+    Ok(Sse::new(futures_util::stream::unfold(state, move |(mut updates, mut seen, permit)| async move {
+        updates.changed().await.ok()?;
+        let update = updates.wait_for(Option::is_some).await.ok()?.clone()?;
+        let event = update.json_after(&mut seen, demo).map(|json| Event::default().data(json));
+        Some((event, (updates, seen, permit)))
+    })))
+}
+
+async fn topology(State(shared): State<Arc<Shared>>) -> Result<Response, Failure> {
+    let update =
+        shared.updates.clone().wait_for(Option::is_some).await.ok().and_then(|update| update.clone());
+    Ok(Json(&update.ok_or_else(Failure::stopping)?.topology).into_response())
+}
+
+#[derive(Deserialize)]
+struct Publish {
+    channel: String,
+    text: String,
+}
+
+async fn publish(
+    State(shared): State<Arc<Shared>>,
+    request: Result<Json<Publish>, JsonRejection>,
+) -> Result<Json<Value>, Failure> {
+    let Json(Publish { channel, text }) = request?;
+    let invalid = |error| Failure::new(StatusCode::BAD_REQUEST, format!("invalid channel: {error}"));
+    let channel = shared.mesh.try_channel(&channel).map_err(invalid)?;
+    let published = match timeout(PUBLISH_TIMEOUT, channel.publish(text)).await {
+        Ok(Ok(published)) => published,
+        Ok(Err(error)) => return Err(Failure::new(StatusCode::UNPROCESSABLE_ENTITY, error)),
+        Err(_) => {
+            return Err(Failure::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "not published: the mesh is congested",
+            ));
+        }
+    };
+    let confirmed = matches!(timeout(PUBLISH_TIMEOUT, published.committed()).await, Ok(Ok(())));
+    Ok(Json(json!({ "confirmed": confirmed })))
+}
+
+#[derive(Deserialize)]
+struct Kill {
+    node: String,
+}
+
+async fn kill(
+    State(shared): State<Arc<Shared>>,
+    request: Result<Json<Kill>, JsonRejection>,
+) -> Result<Json<Value>, Failure> {
+    let node = request?.node.parse().map_err(|error| Failure::new(StatusCode::BAD_REQUEST, error))?;
+    control_demo(&shared, DemoAction::Kill(node)).await
+}
+
+async fn add(State(shared): State<Arc<Shared>>) -> Result<Json<Value>, Failure> {
+    control_demo(&shared, DemoAction::Add).await
+}
+
+async fn control_demo(shared: &Shared, action: DemoAction) -> Result<Json<Value>, Failure> {
+    let demo =
+        shared.demo.as_ref().ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, "this is not a demo"))?;
+    let (reply, outcome) = oneshot::channel();
+    demo.send(DemoRequest { action, reply }).await.map_err(|_| Failure::stopping())?;
+    let outcome = outcome.await.map_err(|_| Failure::stopping())?;
+    outcome.map(|()| Json(json!({}))).map_err(|why| Failure::new(StatusCode::CONFLICT, why))
+}

@@ -1,0 +1,211 @@
+//! Collecting a [`Topology`]: which members are polled, and how their reports are combined.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use peerchannel::{Left, LinkDiagnostics, MemberInfo, MemberStatus, Mesh, NodeId};
+use tokio::time::{Instant, sleep};
+
+use crate::poll::{INTERVAL, Poll};
+use crate::readings::Readings;
+use crate::topology::{Link, Member, MemberState, ReportState, Topology};
+
+/// Most members that are polled. Each needs a connection, of which a node has 1,024.
+const MEMBERS_MAX: usize = 512;
+
+/// The pause between the first requests to different members, so that their handshakes do not all
+/// compete for the processor.
+const STAGGER: Duration = Duration::from_millis(10);
+
+/// How long a departure, or a sign of slowness, stays visible.
+const LINGER: Duration = Duration::from_secs(5);
+
+impl Topology {
+    /// Polls every member until it has reported twice, which gives rates, or until `timeout`. That takes
+    /// a little over a second if all answer. Wait for [the members](Mesh::wait_members) first. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn of(mesh: &Mesh, timeout: Duration) -> Result<Self, Left> {
+        let (mut survey, began) = (Survey::new(mesh.clone()), Instant::now());
+        survey.refresh().await?;
+        while !survey.is_settled() && began.elapsed() < timeout {
+            sleep(INTERVAL / 10).await;
+        }
+        let mut topology = survey.refresh().await?;
+        topology.members.retain(|member| !matches!(member.status, MemberState::Failed | MemberState::Left));
+        Ok(topology)
+    }
+}
+
+/// The members that are shown, with a task that polls each.
+pub(crate) struct Survey {
+    mesh: Mesh,
+    members: BTreeMap<NodeId, Watched>,
+}
+
+struct Watched {
+    info: MemberInfo,
+    // `None` while it is suspended or gone.
+    poll: Option<Poll>,
+    last_alive: Instant,
+    slow: Option<(Instant, &'static str)>,
+}
+
+impl Survey {
+    pub(crate) const fn new(mesh: Mesh) -> Self {
+        Self { mesh, members: BTreeMap::new() }
+    }
+
+    /// Follows the member table, and combines the reports that have arrived. Cancel safe.
+    pub(crate) async fn refresh(&mut self) -> Result<Topology, Left> {
+        let (table, size) = (self.mesh.members().await?, self.mesh.size().await?);
+        let now = Instant::now();
+        let all_watched = self.follow(now, table);
+        let readings: BTreeMap<NodeId, Readings> = self
+            .members
+            .iter()
+            .filter_map(|(node, watched)| Some((*node, watched.poll.as_ref()?.readings())))
+            .collect();
+        let Links { links, to_unknown, congested_towards } = Links::combine(now, &readings);
+        let member = |watched: &mut Watched| {
+            let congested = congested_towards.contains(&watched.info.node);
+            watched.member(now, readings.get(&watched.info.node), congested)
+        };
+        let mut topology = Topology {
+            mesh: self.mesh.mesh_name().clone(),
+            observer: self.mesh.node_id(),
+            size: size.members,
+            complete: size.complete && all_watched,
+            partitions: 1,
+            members: self.members.values_mut().map(member).collect(),
+            links: links.into_values().collect(),
+        };
+        topology.find_partitions(to_unknown);
+        Ok(topology)
+    }
+
+    fn is_settled(&self) -> bool {
+        self.members.values().filter_map(|watched| watched.poll.as_ref()).all(Poll::is_settled)
+    }
+
+    /// Returns whether there was room for every member.
+    fn follow(&mut self, now: Instant, mut table: Vec<MemberInfo>) -> bool {
+        table.sort_by_key(|info| !info.own);
+        let (mut before, mut all_watched) = (std::mem::take(&mut self.members), true);
+        let (mut room, mut delay) = (MEMBERS_MAX - before.len(), Duration::ZERO);
+        for info in table {
+            let alive = info.status == MemberStatus::Alive;
+            let mut watched = match before.remove(&info.node) {
+                Some(watched) if alive || now.duration_since(watched.last_alive) <= LINGER => watched,
+                None if alive && room > 0 => {
+                    room -= 1;
+                    Watched { info: info.clone(), poll: None, last_alive: now, slow: None }
+                }
+                _ => {
+                    all_watched &= !alive;
+                    continue;
+                }
+            };
+            let reachable = alive && !info.suspended;
+            // A restarted member may have been upgraded or reconfigured.
+            if !reachable || info.epoch != watched.info.epoch {
+                watched.poll = None;
+            }
+            if reachable && watched.poll.is_none() {
+                watched.poll = Some(Poll::start(self.mesh.inspect(info.node), delay));
+                delay += STAGGER;
+            }
+            if alive {
+                watched.last_alive = now;
+            }
+            self.members.insert(info.node, Watched { info, ..watched });
+        }
+        all_watched
+    }
+}
+
+impl Watched {
+    fn member(&mut self, now: Instant, readings: Option<&Readings>, congested: bool) -> Member {
+        let slowness = readings.and_then(|readings| readings.slowness(now));
+        if let Some(why) = slowness.or_else(|| congested.then_some("a neighbor's queue to it is full")) {
+            self.slow = Some((now, why));
+        }
+        self.slow = self.slow.filter(|(at, _)| readings.is_some() && now.duration_since(*at) <= LINGER);
+        let info = &self.info;
+        Member {
+            node: info.node,
+            name: info.name.clone(),
+            status: match info.status {
+                MemberStatus::Alive if info.suspended => MemberState::Suspended,
+                MemberStatus::Alive => MemberState::Alive,
+                MemberStatus::Failed => MemberState::Failed,
+                MemberStatus::Left => MemberState::Left,
+            },
+            archive: info.archive,
+            addresses: info.addresses.clone(),
+            partition: None,
+            data: readings.map_or(ReportState::Unreachable, |readings| readings.state(now)),
+            slow: self.slow.map(|(_, why)| why),
+            diagnostics: readings.and_then(|readings| readings.counters(now)),
+        }
+    }
+}
+
+/// The links in all fresh reports.
+#[derive(Default)]
+struct Links {
+    links: BTreeMap<(NodeId, NodeId), Link>,
+    /// Members with a link to a node that is not polled.
+    to_unknown: BTreeSet<NodeId>,
+    congested_towards: BTreeSet<NodeId>,
+}
+
+impl Links {
+    fn combine(now: Instant, all: &BTreeMap<NodeId, Readings>) -> Self {
+        let mut links = Self::default();
+        for (node, readings) in all {
+            for link in readings.report(now).into_iter().flat_map(|report| &report.links) {
+                if !all.contains_key(&link.neighbor) {
+                    links.to_unknown.insert(*node);
+                } else if link.neighbor != *node {
+                    links.add(*node, link, readings.link_rates(link));
+                }
+            }
+        }
+        links
+    }
+
+    fn add(
+        &mut self,
+        reporter: NodeId,
+        seen: &LinkDiagnostics,
+        (sent, received): (Option<f64>, Option<f64>),
+    ) {
+        if seen.congested {
+            self.congested_towards.insert(seen.neighbor);
+        }
+        let ((a, a_to_b), (b, b_to_a)) = if reporter < seen.neighbor {
+            ((reporter, sent), (seen.neighbor, received))
+        } else {
+            ((seen.neighbor, received), (reporter, sent))
+        };
+        let rtt_ms = seen.rtt.as_micros() as f64 / 1000.0;
+        let LinkDiagnostics { path, queue_bytes, congested, .. } = *seen;
+        match self.links.entry((a, b)) {
+            Entry::Vacant(entry) => {
+                entry.insert(Link { a, b, rtt_ms, path, a_to_b, b_to_a, queue_bytes, congested });
+            }
+            Entry::Occupied(entry) => {
+                let link = entry.into_mut();
+                link.rtt_ms = link.rtt_ms.min(rtt_ms);
+                link.path = link.path.max(path);
+                link.a_to_b = link.a_to_b.or(a_to_b);
+                link.b_to_a = link.b_to_a.or(b_to_a);
+                link.queue_bytes = link.queue_bytes.saturating_add(queue_bytes);
+                link.congested |= congested;
+            }
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! The members and links of a mesh at one moment. Serialized, these types are the JSON of
+//! `peerchannel topology` (docs/dashboard.md).
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::net::SocketAddr;
+
+use peerchannel::{MemberName, MeshName, NodeId, PathKind};
+use serde::{Serialize, Serializer};
+
+/// The members and links of a mesh, as one member has collected them.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Topology {
+    /// The mesh.
+    #[serde(serialize_with = "text")]
+    pub mesh: MeshName,
+    /// The member that collected this.
+    #[serde(serialize_with = "text")]
+    pub observer: NodeId,
+    /// How many members the mesh has; an estimate for a very large one.
+    pub size: usize,
+    /// Whether `members` has all of them. It has at most 512.
+    pub complete: bool,
+    /// How many groups of reporting members have no link between them; normally 1.
+    pub partitions: usize,
+    /// The members, by node id.
+    pub members: Vec<Member>,
+    /// The links that at least one end reports, by their ends.
+    pub links: Vec<Link>,
+}
+
+/// One member.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Member {
+    /// Its id.
+    #[serde(serialize_with = "text")]
+    pub node: NodeId,
+    /// Its name, which may be empty and need not be unique.
+    #[serde(serialize_with = "text")]
+    pub name: MemberName,
+    /// Whether it is still a member.
+    pub status: MemberState,
+    /// Whether it stores messages on disk.
+    pub archive: bool,
+    /// The addresses that it advertises.
+    pub addresses: Vec<SocketAddr>,
+    /// The index of its partition, where the observer's is 0; `None` without a report.
+    pub partition: Option<usize>,
+    /// Whether it reports.
+    pub data: ReportState,
+    /// Why it counts as slow, if it has within the last 5 s.
+    pub slow: Option<&'static str>,
+    /// Its latest report, if `data` is [`ReportState::Ok`].
+    pub diagnostics: Option<Counters>,
+}
+
+/// A member's state in the observer's member table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum MemberState {
+    /// It is a member.
+    Alive,
+    /// It is a member that has closed its links for a while.
+    Suspended,
+    /// It crashed or is cut off.
+    Failed,
+    /// It left.
+    Left,
+}
+
+/// Whether a member answers diagnostics requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum ReportState {
+    /// It does.
+    Ok,
+    /// The first request is under way.
+    Pending,
+    /// It runs a release without diagnostics.
+    Unsupported,
+    /// It has turned them off.
+    Disabled,
+    /// It has not answered for some seconds.
+    Unreachable,
+}
+
+/// What a member reports; [`peerchannel::Diagnostics`] defines the counters.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Counters {
+    /// The version of its software.
+    pub version: String,
+    /// Messages that it published.
+    pub published: u64,
+    /// Messages that it delivered.
+    pub delivered: u64,
+    /// Messages that it reported as lost.
+    pub gaps: u64,
+    /// Messages that its application read too slowly to get.
+    pub dropped: u64,
+    /// Bytes that wait for its application.
+    pub backlog_bytes: u64,
+    /// Bytes that wait for its links.
+    pub queue_bytes: u64,
+    /// Bytes that it retains for others.
+    pub retained_bytes: u64,
+    /// Between its last two reports.
+    pub rates: Option<Rates>,
+}
+
+/// A member's traffic.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Rates {
+    /// Messages published per second.
+    pub published: f64,
+    /// Messages delivered per second.
+    pub delivered: f64,
+    /// Bytes received per second.
+    pub bytes_in: f64,
+    /// Bytes sent per second.
+    pub bytes_out: f64,
+}
+
+/// A link between two members.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Link {
+    /// The end with the lower id.
+    #[serde(serialize_with = "text")]
+    pub a: NodeId,
+    /// The other end.
+    #[serde(serialize_with = "text")]
+    pub b: NodeId,
+    /// The round-trip time in ms: the lower of what its ends measure.
+    pub rtt_ms: f64,
+    /// How packets travel.
+    #[serde(serialize_with = "path_name")]
+    pub path: PathKind,
+    /// Bytes per second from `a` to `b`; `None` until an end has reported the link twice.
+    pub a_to_b: Option<f64>,
+    /// Bytes per second in the other direction.
+    pub b_to_a: Option<f64>,
+    /// Bytes that wait to be sent, at both ends together.
+    pub queue_bytes: u64,
+    /// Whether a send queue at either end is above its high-water mark.
+    pub congested: bool,
+}
+
+impl Member {
+    /// Its name, or its short id if it has none. Untrusted text.
+    #[must_use]
+    pub fn label(&self) -> String {
+        label(&self.name, self.node)
+    }
+}
+
+pub(crate) fn label(name: &MemberName, node: NodeId) -> String {
+    if name.as_str().is_empty() { node.short() } else { name.as_str().to_owned() }
+}
+
+impl Topology {
+    /// Numbers the partitions.
+    ///
+    /// Links between members that do not report are unknown, so all of those count as connected to each
+    /// other. A partition is then only shown when it is certain.
+    pub(crate) fn find_partitions(&mut self, linked_to_unknown: impl IntoIterator<Item = NodeId>) {
+        let reports = |member: &Member| member.data == ReportState::Ok && member.status == MemberState::Alive;
+        // `None` stands for all members that do not report.
+        let mut adjacent: BTreeMap<Option<NodeId>, Vec<Option<NodeId>>> = self
+            .members
+            .iter()
+            .filter(|member| reports(member))
+            .map(|member| (Some(member.node), Vec::new()))
+            .collect();
+        let vertex = |node| Some(node).filter(|node| adjacent.contains_key(&Some(*node)));
+        let mut edges: Vec<_> = self.links.iter().map(|link| (vertex(link.a), vertex(link.b))).collect();
+        edges.extend(linked_to_unknown.into_iter().map(|node| (vertex(node), None)));
+        let starts: Vec<_> =
+            vertex(self.observer).into_iter().chain(adjacent.keys().flatten().copied()).collect();
+        for (a, b) in edges {
+            adjacent.entry(a).or_default().push(b);
+            adjacent.entry(b).or_default().push(a);
+        }
+
+        let (mut partition_of, mut count) = (BTreeMap::new(), 0);
+        for start in starts {
+            let is_new = !partition_of.contains_key(&Some(start));
+            let mut unvisited = vec![Some(start)];
+            while let Some(vertex) = unvisited.pop() {
+                if let Some(neighbors) = adjacent.remove(&vertex) {
+                    partition_of.insert(vertex, count);
+                    unvisited.extend(neighbors);
+                }
+            }
+            count += usize::from(is_new);
+        }
+        self.partitions = count.max(1);
+        for member in &mut self.members {
+            member.partition = partition_of.get(&Some(member.node)).copied();
+        }
+    }
+}
+
+pub(crate) fn text<S: Serializer>(value: &impl Display, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(value)
+}
+
+fn path_name<S: Serializer>(path: &PathKind, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(path.name())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn node(number: u8) -> NodeId {
+        NodeId::from_bytes([number; 32])
+    }
+
+    /// Members 0 to `count - 1`, of which 0 observes and `silent` do not report.
+    pub(crate) fn topology(count: u8, silent: &[u8], links: &[(u8, u8)]) -> Topology {
+        let member = |number| Member {
+            node: node(number),
+            name: MemberName::new(&format!("n{number}")).unwrap(),
+            status: MemberState::Alive,
+            archive: false,
+            addresses: Vec::new(),
+            partition: None,
+            data: if silent.contains(&number) { ReportState::Unsupported } else { ReportState::Ok },
+            slow: None,
+            diagnostics: None,
+        };
+        let link = |&(a, b): &(u8, u8)| Link {
+            a: node(a),
+            b: node(b),
+            rtt_ms: 1.5,
+            path: PathKind::Direct,
+            a_to_b: None,
+            b_to_a: None,
+            queue_bytes: 0,
+            congested: false,
+        };
+        let mut topology = Topology {
+            mesh: MeshName::new("m").unwrap(),
+            observer: node(0),
+            size: count.into(),
+            complete: true,
+            partitions: 0,
+            members: (0..count).map(member).collect(),
+            links: links.iter().map(link).collect(),
+        };
+        topology.find_partitions([]);
+        topology
+    }
+
+    fn partitions(topology: &Topology) -> (usize, Vec<Option<usize>>) {
+        (topology.partitions, topology.members.iter().map(|member| member.partition).collect())
+    }
+
+    #[test]
+    fn groups_without_a_link_between_them_are_partitions() {
+        assert_eq!(partitions(&topology(3, &[], &[(0, 2), (1, 2)])), (1, vec![Some(0); 3]));
+        let split = topology(5, &[], &[(0, 3), (1, 2)]);
+        assert_eq!(partitions(&split), (3, [0, 1, 1, 0, 2].map(Some).to_vec()));
+    }
+
+    #[test]
+    fn members_that_do_not_report_may_be_the_bridge() {
+        let bridged = topology(4, &[1, 2], &[(0, 1), (2, 3)]);
+        assert_eq!(partitions(&bridged), (1, vec![Some(0), None, None, Some(0)]));
+        assert_eq!(topology(3, &[1], &[(0, 1)]).partitions, 2);
+
+        let mut sampled = topology(2, &[], &[]);
+        sampled.find_partitions([node(0), node(1)]);
+        assert_eq!(sampled.partitions, 1);
+    }
+}

@@ -1,0 +1,138 @@
+//! The server as a browser, or another user of the machine, reaches it.
+#![allow(clippy::unwrap_used)] // Helpers of tests.
+
+use std::time::Duration;
+
+use peerchannel::{Incoming, Join, Mesh, Role};
+use peerchannel_dashboard::{Dashboard, DemoAction};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+const JSON: &str = "Content-Type: application/json\r\n";
+
+struct Server {
+    host: String,
+    token: String,
+    mesh: Mesh,
+}
+
+fn join() -> Join {
+    Mesh::join("m").open().listen("127.0.0.1:0".parse().unwrap())
+}
+
+impl Server {
+    async fn start(dashboard: Dashboard) -> Self {
+        let url = dashboard.url();
+        let (host, token) =
+            url.strip_prefix("http://").unwrap().trim_end_matches('/').split_once('/').unwrap();
+        let mesh = join().resolver("none").role(Role::Transient).await.unwrap();
+        tokio::spawn(dashboard.serve(mesh.clone()));
+        Self { host: host.to_owned(), token: token.to_owned(), mesh }
+    }
+
+    /// `TOKEN` and `HOST` stand for the right ones.
+    async fn send(&self, request: &str, headers: &str, body: &str) -> TcpStream {
+        let head =
+            format!("{request} HTTP/1.1\r\n{headers}Connection: close\r\nContent-Length: {}", body.len());
+        let head = head.replace("TOKEN", &self.token).replace("HOST", &self.host);
+        let mut stream = TcpStream::connect(&self.host).await.unwrap();
+        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+        stream
+    }
+
+    async fn response(&self, request: &str, headers: &str, body: &str) -> (u16, String) {
+        let (mut stream, mut response) = (self.send(request, headers, body).await, String::new());
+        timeout(Duration::from_secs(60), stream.read_to_string(&mut response)).await.unwrap().unwrap();
+        (response[9..12].parse().unwrap(), response)
+    }
+
+    async fn post(&self, path: &str, body: &str) -> (u16, String) {
+        self.response(&format!("POST /TOKEN/{path}"), &format!("Host: HOST\r\n{JSON}"), body).await
+    }
+}
+
+#[tokio::test]
+async fn the_token_the_host_and_the_origin_are_checked_on_every_path() {
+    let server = Server::start(Dashboard::bind(0).await.unwrap()).await;
+    assert!(server.host.starts_with("127.0.0.1:") && server.token.len() == 32);
+    let cases = [
+        ("GET /TOKEN/", "Host: HOST\r\n", 200),
+        ("GET /TOKEN", "Host: HOST\r\n", 307),
+        ("GET /TOKEN/api/topology", "Host: localhost:9000\r\nOrigin: http://localhost:9000\r\n", 200),
+        ("GET /TOKEN/../Cargo.toml", "Host: HOST\r\n", 404),
+        ("GET /", "Host: HOST\r\n", 403),
+        ("GET /api/topology", "Host: HOST\r\n", 403),
+        ("GET /TOKEN0/", "Host: HOST\r\n", 403),
+        ("GET /00000000000000000000000000000000/api/updates", "Host: HOST\r\n", 403),
+        ("GET /TOKEN/", "", 403),
+        ("GET /TOKEN/", "Host: rebound.example\r\n", 403),
+        ("GET /TOKEN/", "Host: localhost.example\r\n", 403),
+        ("GET /TOKEN/", "Host: rebound.example@localhost\r\n", 403),
+        ("GET /TOKEN/api/updates", "Host: HOST\r\nOrigin: http://127.0.0.1:1\r\n", 403),
+        ("POST /TOKEN/api/publish", "Host: HOST\r\nOrigin: null\r\n", 403),
+        ("POST /TOKEN/api/publish", "Host: HOST\r\nOrigin: https://other.example\r\n", 403),
+        ("POST /TOKEN/api/publish", "Host: HOST\r\nContent-Type: text/plain\r\n", 415),
+        ("POST /TOKEN/api/demo/add", "Host: HOST\r\n", 404),
+    ];
+    for (request, headers, expected) in cases {
+        let (status, response) = server.response(request, headers, "").await;
+        assert_eq!(status, expected, "{request} with {headers}: {response}");
+        assert!(response.contains("content-security-policy: default-src 'none'"), "{response}");
+        assert!(status != 403 || !response.contains(&server.token), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn a_publish_is_confirmed_by_a_member_and_bad_input_is_explained() {
+    let server = Server::start(Dashboard::bind(0).await.unwrap()).await;
+    let ann = join().resolver(format!("static:{}", server.mesh.local_address())).await.unwrap();
+    let mut inbox = ann.channel("c").subscribe();
+    ann.wait_members().await.unwrap();
+
+    let (status, response) = server.post("api/publish", r#"{"channel":"c","text":"<b>é"}"#).await;
+    assert!(status == 200 && response.ends_with(r#"{"confirmed":true}"#), "{response}");
+    assert_eq!(inbox.next().await.and_then(Incoming::message).unwrap().text(), "<b>é");
+
+    let too_large = format!(r#"{{"channel":"c","text":"{}"}}"#, "x".repeat(1_100_000));
+    for (body, expected, cause) in [
+        (r#"{"channel":"","text":"x"}"#, 400, "invalid channel"),
+        (r#"{"channel":"c"}"#, 422, "missing field `text`"),
+        (&too_large, 422, "1048576"),
+    ] {
+        let (status, response) = server.post("api/publish", body).await;
+        assert!(status == expected && response.contains(cause), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn updates_stream_to_a_bounded_number_of_pages() {
+    let server = Server::start(Dashboard::bind(0).await.unwrap()).await;
+    let mut pages = Vec::new();
+    for _ in 0..32 {
+        let mut page =
+            BufReader::new(server.send("GET /TOKEN/api/updates", "Host: HOST\r\n", "").await).lines();
+        while !page.next_line().await.unwrap().unwrap().starts_with(r#"data: {"time":"#) {}
+        pages.push(page);
+    }
+    assert_eq!(server.response("GET /TOKEN/api/updates", "Host: HOST\r\n", "").await.0, 429);
+}
+
+#[tokio::test]
+async fn demo_controls_reach_the_program() {
+    let mut dashboard = Dashboard::bind(0).await.unwrap();
+    let mut requests = dashboard.demo_controls();
+    let server = Server::start(dashboard).await;
+    let node = server.mesh.node_id();
+    tokio::spawn(async move {
+        while let Some(request) = requests.recv().await {
+            let outcome =
+                if request.action == DemoAction::Kill(node) { Err("not this one".into()) } else { Ok(()) };
+            request.reply.send(outcome).unwrap();
+        }
+    });
+    assert_eq!(server.post("api/demo/add", "{}").await.0, 200);
+    assert_eq!(server.post("api/demo/kill", r#"{"node":"ann"}"#).await.0, 400);
+    let (status, response) = server.post("api/demo/kill", &format!(r#"{{"node":"{node}"}}"#)).await;
+    assert!(status == 409 && response.contains("not this one"), "{response}");
+}
