@@ -101,13 +101,13 @@ fn named_tests(files: &[Source]) -> Result<Vec<Finding>, String> {
 
 fn report(findings: &[Finding], files: usize) -> Result<(), String> {
     if findings.is_empty() {
-        println!("tidy: {files} files, nothing to say");
+        println!("tidy: {files} files, no findings");
         return Ok(());
     }
     for finding in findings {
         eprintln!("{finding}");
     }
-    Err(format!("tidy: {} to put right", findings.len()))
+    Err(format!("tidy: {} to fix", findings.len()))
 }
 
 /// Folders of the root that hold nothing of ours.

@@ -4,6 +4,7 @@
 //! the three are laid over each other is in [`layers`].
 
 mod cert;
+mod dashboard;
 mod directory;
 mod duration;
 mod files;
@@ -23,6 +24,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 
 pub(crate) use cert::{CaArgs, CertCommand, IssueArgs, RevokeArgs};
+pub(crate) use dashboard::{DashboardArgs, TopologyArgs};
 pub(crate) use directory::{ResolverCommand, ServeArgs, Shape};
 pub(crate) use duration::{duration_text, duration_value, parse_duration, parse_size, parse_truth};
 pub(crate) use files::{ReceiveFilesArgs, SendFileArgs};
@@ -35,7 +37,10 @@ pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use store::ArchiveArgs;
 
 /// Most nodes of a demo: each has its own port, keys and 64 MiB for a moment while it joins.
-const DEMO_NODES_MAX: i64 = 32;
+pub(crate) const DEMO_NODES_MAX: u16 = 32;
+
+/// Most nodes of a demo with a dashboard, which starts a few at a time.
+pub(crate) const LIVE_DEMO_NODES_MAX: u16 = 256;
 
 const ABOUT: &str = "Serverless multiparty messaging: named meshes, ordered exactly-once delivery, \
 password security, over QUIC";
@@ -95,6 +100,10 @@ pub(crate) enum Command {
     Members(MembersArgs),
     /// Show a node's links, addresses, resolvers and counters
     Status(StatusArgs),
+    /// Print the members of a mesh and the links between them
+    Topology(TopologyArgs),
+    /// Serve a live web page of a mesh
+    Dashboard(DashboardArgs),
     /// Create or revoke a ticket that locates the mesh or admits newcomers
     Invite(InviteArgs),
     /// Run the directory service
@@ -139,12 +148,18 @@ Add one of these lines to the shell's startup file:
 received every message of the others exactly once and in order."
 )]
 pub(crate) struct DemoArgs {
-    /// Number of nodes, 2 to 32
-    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(2..=DEMO_NODES_MAX))]
+    /// Number of nodes, 2 to 32, or to 256 with --dashboard
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(2..=i64::from(LIVE_DEMO_NODES_MAX)))]
     pub(crate) nodes: u16,
     /// Messages per node in the load phase; default: 250 with eight nodes, fewer with more
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) messages: Option<u32>,
+    /// Keep the mesh running until Ctrl-C, with a web page where you can kill nodes and watch it heal
+    #[arg(long, conflicts_with = "messages")]
+    pub(crate) dashboard: bool,
+    /// TCP port of the page; default: any free port
+    #[arg(long, value_name = "PORT", requires = "dashboard")]
+    pub(crate) port: Option<u16>,
 }
 
 /// `chat`.

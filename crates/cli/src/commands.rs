@@ -4,6 +4,7 @@ mod archive;
 mod cert;
 mod chat;
 mod config;
+mod dashboard;
 mod demo;
 mod doctor;
 mod files;
@@ -17,6 +18,7 @@ mod reply;
 mod request;
 mod resolver;
 mod subscribe;
+mod topology;
 
 use std::time::Duration;
 
@@ -52,6 +54,8 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Node(args) => node::run(args, settings, stop).await,
         Command::Members(args) => look::members(args, settings, stop).await,
         Command::Status(args) => look::status(args, settings, stop).await,
+        Command::Topology(args) => topology::run(args, settings, stop).await,
+        Command::Dashboard(args) => dashboard::run(args, settings, stop).await,
         Command::Invite(args) => invite::run(args, settings, stop).await,
         Command::Resolver(ResolverCommand::Serve(args)) => resolver::serve(args, settings, stop).await,
         Command::Key(KeyCommand::New { file }) => key::new(&file),

@@ -218,6 +218,7 @@ pub(crate) fn config(options: &MeshOptions) -> Config {
     }
     mesh.echo = options.echo.unwrap_or(mesh.echo);
     mesh.origin_auth = options.no_origin_auth.map_or(mesh.origin_auth, |no| !no);
+    config.diagnostics = options.no_diagnostics != Some(true);
     tuning::apply(&options.tuning, &mut config);
     config
 }

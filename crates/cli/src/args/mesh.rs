@@ -45,6 +45,9 @@ pub(crate) struct MeshOptions {
     /// Do not relay for members behind NATs; reachable nodes do by default
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) no_relay: Option<bool>,
+    /// Do not report this node's links and counters to other members' dashboards
+    #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) no_diagnostics: Option<bool>,
     /// Congestion control algorithm: loss-tolerant (default), cubic or bbr
     #[arg(long, value_name = "ALGORITHM", help_heading = MESH, hide_possible_values = true)]
     pub(crate) congestion_control: Option<Congestion>,
@@ -283,6 +286,7 @@ impl MeshOptions {
             resolver: list(self.resolver, lower.resolver),
             port_mapping: self.port_mapping.or(lower.port_mapping),
             no_relay: self.no_relay.or(lower.no_relay),
+            no_diagnostics: self.no_diagnostics.or(lower.no_diagnostics),
             congestion_control: self.congestion_control.or(lower.congestion_control),
             password_overlap: self.password_overlap.or(lower.password_overlap),
             allow_weak_password: self.allow_weak_password.or(lower.allow_weak_password),
@@ -311,6 +315,7 @@ impl MeshOptions {
             resolver: vec!["lan".to_owned()],
             port_mapping: Some(false),
             no_relay: Some(false),
+            no_diagnostics: Some(!config.diagnostics),
             literal_name: Some(false),
             congestion_control: Some(Congestion::LossTolerant),
             password_overlap: Some(crate::password_file::OVERLAP),

@@ -6,6 +6,7 @@
 
 mod checks;
 mod figures;
+mod live;
 mod payload;
 
 use std::io::{IsTerminal as _, Write as _};
@@ -19,7 +20,7 @@ use tokio::time::{sleep, timeout_at};
 use self::checks::{Progress, Receiver, Verdict, Want};
 use self::figures::{Figures, grouped, millis};
 use self::payload::{Clock, Phase};
-use crate::args::DemoArgs;
+use crate::args::{DEMO_NODES_MAX, DemoArgs};
 use crate::commands::key::random_passphrase;
 use crate::failure::{Failure, with_causes};
 use crate::loopback;
@@ -66,11 +67,17 @@ const NAMES: [&str; 12] =
 
 /// Runs the demo. The error says what was not as promised.
 pub(super) async fn run(args: &DemoArgs, mut stop: Stop) -> Result<(), Failure> {
+    if args.nodes > DEMO_NODES_MAX && !args.dashboard {
+        return Err(Failure::usage(format!("--nodes must be 2 to {DEMO_NODES_MAX} without --dashboard")));
+    }
     // Without it the demo would look for its own nodes until the time is over.
     loopback::echo_v4().map_err(|error| {
         let advice = loopback::advice();
         Failure::runtime(format!("UDP does not work on 127.0.0.1 ({error}), which the demo needs: {advice}"))
     })?;
+    if args.dashboard {
+        return live::run(args, stop).await;
+    }
     let time = TIME_LIMIT + TIME_PER_NODE * u32::from(args.nodes);
     let limit = tokio::time::Instant::now() + time;
     tokio::select! {

@@ -94,7 +94,11 @@ pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop
 }
 
 /// Joins, waits for a link and for the news that come with it. `None` if it was told to stop.
-async fn look(args: LookArgs, settings: &Settings, stop: &mut Stop) -> Result<Option<Mesh>, Failure> {
+pub(super) async fn look(
+    args: LookArgs,
+    settings: &Settings,
+    stop: &mut Stop,
+) -> Result<Option<Mesh>, Failure> {
     let Some(mesh) = session::visit(args.mesh.as_deref(), args.options, settings, stop).await? else {
         return Ok(None);
     };

@@ -47,6 +47,18 @@ both_directions!(
 #[cfg(target_os = "linux")]
 both_directions!(default_resolver_finds_a_subscriber);
 
+#[test]
+#[ignore = "needs the old binary: run `cargo xtask compat mesh`"]
+fn an_old_node_is_in_the_topology_without_data() {
+    let old = Build::Old.node("old", "none");
+    let topology = Build::New.open("topology m --json", &seed(&old));
+    let ran = run(topology, "", ONLINE);
+    ran.expect(0, &[]);
+    let topology: Value = serde_json::from_str(&ran.stdout).unwrap();
+    assert_eq!(crate::topology::member(&topology, "old")["data"], "unsupported");
+    assert_eq!(topology["links"].as_array().unwrap().len(), 1);
+}
+
 fn nodes_exchange_messages(first: Build, second: Build) {
     let ann = first.node("ann", "none");
     let resolver = seed(&ann);

@@ -46,4 +46,5 @@ mod saved_files;
 #[cfg(unix)]
 mod shared_store;
 mod tickets;
+mod topology;
 mod upgrade;

@@ -1,0 +1,51 @@
+//! The options of `dashboard` and `topology`.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use super::{MeshOptions, parse_duration};
+
+/// `dashboard`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Joins the mesh and prints the URL of a page on 127.0.0.1. The URL contains a secret token: whoever has it can
+read all channels and publish. From another machine, forward the port: ssh -L 8080:127.0.0.1:8080 HOST
+
+Example:
+  peerchannel dashboard kitchen --password-file kitchen.pass")]
+pub(crate) struct DashboardArgs {
+    /// Mesh name or ticket; optional with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
+    /// TCP port of the page; default: any free port
+    #[arg(long, value_name = "PORT")]
+    pub(crate) port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}
+
+/// `topology`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Joins the mesh briefly and asks every member for its links. The output includes this node.
+
+Examples:
+  peerchannel topology kitchen --password-file kitchen.pass --dot | neato -Tsvg > kitchen.svg
+  peerchannel topology kitchen --password-file kitchen.pass --json | jq .partitions")]
+pub(crate) struct TopologyArgs {
+    /// Mesh name or ticket; optional with --ticket-file
+    #[arg(required_unless_present = "ticket_file")]
+    pub(crate) mesh: Option<String>,
+    /// How long to wait for the first neighbor, and then for the members' reports
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    pub(crate) timeout: Duration,
+    /// Print a Graphviz graph
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) dot: bool,
+    /// Print one JSON object
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) options: MeshOptions,
+}

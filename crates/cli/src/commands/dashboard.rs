@@ -1,0 +1,63 @@
+//! `dashboard`: a member that serves a live web page of the mesh.
+
+use std::time::Duration;
+
+use peerchannel::Mesh;
+use peerchannel_dashboard::Dashboard;
+
+use crate::args::{DashboardArgs, MeshOptions, Settings};
+use crate::failure::Failure;
+use crate::output::{say, tell};
+use crate::session;
+use crate::signals::Stop;
+use crate::watch::watch;
+
+/// The name that the dashboard's member shows unless it is given one.
+pub(super) const NAME: &str = "dashboard";
+
+/// How long leaving waits for a member to take unconfirmed messages.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Runs until a signal, or until the mesh refuses the credential.
+pub(super) async fn run(args: DashboardArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    let dashboard = bind(args.port).await?;
+    let options = MeshOptions { echo: Some(true), ..named(NAME, args.options, settings) };
+    let Some(mesh) = session::visit(args.mesh.as_deref(), options, settings, &mut stop).await? else {
+        return Ok(());
+    };
+    let events = mesh.events();
+    let result = tokio::select! {
+        () = stop.requested() => Ok(()),
+        failure = watch(&mesh, events, None) => Err(failure),
+        result = serve(dashboard, mesh.clone()) => result,
+    };
+    // Messages from the page may be waiting for a member.
+    let left = mesh.leave_within(LEAVE_TIMEOUT).await;
+    result?;
+    left.map_err(|error| Failure::runtime(error.to_string()))
+}
+
+/// Gives a node a default name, unless it has one or a certificate, which names it.
+pub(super) fn named(name: &str, mut options: MeshOptions, settings: &Settings) -> MeshOptions {
+    let complete = settings.complete(options.clone());
+    if complete.name.is_none() && complete.cert.is_none() {
+        options.name = Some(name.to_owned());
+    }
+    options
+}
+
+pub(super) async fn bind(port: Option<u16>) -> Result<Dashboard, Failure> {
+    let port = port.unwrap_or(0);
+    Dashboard::bind(port).await.map_err(|error| {
+        Failure::runtime(format!(
+            "cannot listen on TCP port {port} of 127.0.0.1: {error}; choose another --port"
+        ))
+    })
+}
+
+/// Prints the URL, alone on stdout, and serves the page.
+pub(super) async fn serve(dashboard: Dashboard, mesh: Mesh) -> Result<(), Failure> {
+    tell("Open this URL in a browser; Ctrl-C stops. Whoever has it can read all channels and publish.");
+    say(&dashboard.url())?;
+    dashboard.serve(mesh).await.map_err(|error| Failure::runtime(format!("the web server failed: {error}")))
+}

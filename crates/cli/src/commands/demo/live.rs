@@ -1,0 +1,133 @@
+//! `demo --dashboard`: a mesh with some traffic that runs until it is stopped.
+//!
+//! The dashboard's member is one of the nodes and the seed of the others. Each other node lives in a task,
+//! and killing it aborts that task, which drops its socket without a goodbye.
+
+use std::collections::HashMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use peerchannel::{Join, Mesh, NodeId, Role};
+use peerchannel_dashboard::{DemoAction, DemoRequest};
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+
+use super::{MESH, name};
+use crate::args::{DemoArgs, LIVE_DEMO_NODES_MAX};
+use crate::commands::dashboard;
+use crate::commands::key::random_passphrase;
+use crate::failure::Failure;
+use crate::signals::Stop;
+
+/// Messages a second of all nodes together, on average: enough to see, and cheap with 256 nodes.
+const RATE: f64 = 12.0;
+
+const REMARKS: [&str; 4] = ["the kettle is on", "deploying the new build", "all green here", "back in five"];
+
+pub(super) async fn run(args: &DemoArgs, mut stop: Stop) -> Result<(), Failure> {
+    let mut page = dashboard::bind(args.port).await?;
+    let requests = page.demo_controls();
+    let password = random_passphrase();
+    let observer =
+        join(&password).name(dashboard::NAME).resolver("none").role(Role::Transient).echo(true).await?;
+    let nodes = Nodes {
+        password,
+        seed: observer.local_address(),
+        pause: Duration::from_secs_f64(f64::from(args.nodes - 1) / RATE),
+        started: 0,
+        running: HashMap::new(),
+        tasks: JoinSet::new(),
+    };
+    tokio::select! {
+        () = stop.requested() => Ok(()),
+        result = dashboard::serve(page, observer) => result,
+        result = nodes.run(args.nodes - 1, requests) => result,
+    }
+}
+
+fn join(password: &str) -> Join {
+    Mesh::join(MESH).password(password).listen((Ipv4Addr::LOCALHOST, 0).into())
+}
+
+/// The nodes other than the dashboard's.
+struct Nodes {
+    password: String,
+    seed: SocketAddr,
+    // Between two messages of one node.
+    pause: Duration,
+    started: usize,
+    running: HashMap<NodeId, AbortHandle>,
+    tasks: JoinSet<()>,
+}
+
+impl Nodes {
+    /// Starts nodes one at a time, because each stretches the password, and serves the page's buttons.
+    async fn run(
+        mut self,
+        mut unstarted: u16,
+        mut requests: mpsc::Receiver<DemoRequest>,
+    ) -> Result<(), Failure> {
+        loop {
+            let request = match requests.try_recv() {
+                Ok(request) => request,
+                Err(_) if unstarted > 0 => {
+                    unstarted -= 1;
+                    self.start().await?;
+                    continue;
+                }
+                Err(_) => match requests.recv().await {
+                    Some(request) => request,
+                    None => return Ok(()),
+                },
+            };
+            let outcome = match request.action {
+                DemoAction::Kill(node) => self.kill(node),
+                DemoAction::Add
+                    if self.running.len() + usize::from(unstarted) + 1 >= LIVE_DEMO_NODES_MAX.into() =>
+                {
+                    Err(format!("a demo has at most {LIVE_DEMO_NODES_MAX} nodes"))
+                }
+                DemoAction::Add => self.start().await.map_err(|failure| failure.to_string()),
+            };
+            // The page may have been closed.
+            let _ = request.reply.send(outcome);
+        }
+    }
+
+    async fn start(&mut self) -> Result<(), Failure> {
+        let join = join(&self.password).name(name(self.started)).resolver(format!("static:{}", self.seed));
+        let mesh = join.await?;
+        self.running.insert(mesh.node_id(), self.tasks.spawn(chatter(mesh, self.pause)));
+        self.started += 1;
+        Ok(())
+    }
+
+    fn kill(&mut self, node: NodeId) -> Result<(), String> {
+        self.running.remove(&node).ok_or("that is not a running node of the demo")?.abort();
+        while self.tasks.try_join_next().is_some() {}
+        Ok(())
+    }
+}
+
+/// Reads all channels, and publishes made-up readings, jobs and remarks.
+async fn chatter(mesh: Mesh, pause: Duration) {
+    let mut inbox = mesh.subscribe_all();
+    let mut ticks = interval_at(Instant::now() + pause.mul_f64(rand::random()), pause);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            incoming = inbox.next() => if incoming.is_none() { return },
+            _ = ticks.tick() => {
+                let (channel, text) = match rand::random_range(0..20) {
+                    0 => ("chat", REMARKS[rand::random_range(..REMARKS.len())].to_owned()),
+                    1..=4 => ("jobs", format!(r#"{{"job":{},"state":"done"}}"#, rand::random::<u16>())),
+                    5..=10 => ("sensors/humidity", format!("{} %", rand::random_range(40..60))),
+                    _ => ("sensors/temperature", format!("{:.1} °C", rand::random_range(19.0..23.0))),
+                };
+                // A node whose peers were all killed runs out of room; it then skips messages.
+                let _ = mesh.channel(channel).try_publish(text).await;
+            }
+        }
+    }
+}

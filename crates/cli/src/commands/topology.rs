@@ -1,0 +1,83 @@
+//! `topology`: the members of a mesh and their links, as text, DOT or JSON.
+
+use peerchannel_dashboard::{Link, Member, MemberState, ReportState, Topology};
+
+use super::dashboard::named;
+use super::look::look;
+use crate::args::{LookArgs, Settings, TopologyArgs};
+use crate::failure::Failure;
+use crate::output::say;
+use crate::printable::printable;
+use crate::session;
+use crate::signals::Stop;
+
+pub(super) async fn run(args: TopologyArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
+    let TopologyArgs { mesh, timeout, dot, json, options } = args;
+    let args = LookArgs { mesh, timeout, json, options: named("topology", options, settings) };
+    let Some(mesh) = look(args, settings, &mut stop).await? else { return Err(Failure::Interrupted) };
+    let topology = tokio::select! {
+        topology = Topology::of(&mesh, timeout) => topology.map_err(Failure::from),
+        () = stop.requested() => Err(Failure::Interrupted),
+    };
+    session::leave(&mesh).await;
+    let topology = topology?;
+    if json {
+        say(&serde_json::to_string(&topology).map_err(|error| Failure::runtime(error.to_string()))?)
+    } else if dot {
+        say(&topology.to_dot())
+    } else {
+        say(&text(&topology))
+    }
+}
+
+/// Each member by name, with its links below it.
+fn text(topology: &Topology) -> String {
+    let mut members: Vec<&Member> = topology.members.iter().collect();
+    members.sort_by_cached_key(|member| member.label());
+    let mut lines = Vec::new();
+    for member in &members {
+        lines.push(format!(
+            "{} {}{}",
+            member.node.short(),
+            printable(member.name.as_str()),
+            notes(topology, member)
+        ));
+        let links: Vec<&Link> =
+            topology.links.iter().filter(|link| [link.a, link.b].contains(&member.node)).collect();
+        for neighbor in members.iter().filter(|other| other.node != member.node) {
+            let Some(link) = links.iter().find(|link| [link.a, link.b].contains(&neighbor.node)) else {
+                continue;
+            };
+            let (path, name) = (link.path.name(), printable(&neighbor.label()));
+            lines.push(format!("  {:>8.1} ms  {path:<7}  {name}", link.rtt_ms));
+        }
+    }
+    let mut summary = format!(
+        "members: {}, links: {}, partitions: {}",
+        members.len(),
+        topology.links.len(),
+        topology.partitions
+    );
+    if !topology.complete {
+        summary += &format!(" (a sample of about {} members)", topology.size);
+    }
+    lines.push(summary);
+    lines.join("\n")
+}
+
+fn notes(topology: &Topology, member: &Member) -> String {
+    let data = match member.data {
+        _ if member.status == MemberState::Suspended => Some("suspended"),
+        ReportState::Ok => None,
+        ReportState::Unsupported => Some("no data: older release"),
+        ReportState::Disabled => Some("no data: diagnostics are off"),
+        _ => Some("no data: not answering"),
+    };
+    let notes = [
+        (member.node == topology.observer).then(|| "this node".to_owned()),
+        data.map(str::to_owned),
+        member.slow.map(|why| format!("slow: {why}")),
+        member.partition.filter(|_| topology.partitions > 1).map(|index| format!("partition {index}")),
+    ];
+    notes.into_iter().flatten().map(|note| format!(" ({note})")).collect()
+}
