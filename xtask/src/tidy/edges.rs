@@ -88,6 +88,7 @@ const TABLE: &[Allowed] = &[
     },
     // An application like others: what it needs, all of them get from the facade.
     Allowed { package: "peerchannel-content", normal: &["peerchannel"], dev: &[], never: &["quinn"] },
+    Allowed { package: "peerchannel-python", normal: &["peerchannel"], dev: &[], never: &["quinn"] },
     // Runs in build scripts: what it makes is text about the facade, tested with the facade.
     Allowed { package: "peerchannel-build", normal: &[], dev: &["peerchannel"], never: &["quinn"] },
     Allowed {

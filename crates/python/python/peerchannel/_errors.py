@@ -1,0 +1,71 @@
+"""The exceptions. An invalid argument raises the built-in `ValueError` or `TypeError` instead."""
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from ._values import Loss
+
+
+class Error(Exception):
+    """The base of this package's exceptions."""
+
+
+class JoinError(Error):
+    """The mesh was not joined: a credential, resolver, file, address or setting is unusable."""
+
+
+class PublishError(Error):
+    """The message was not published, for example because it is too large."""
+
+
+class DirectError(Error):
+    """A direct message was not acknowledged."""
+
+
+class TicketError(Error):
+    """A ticket could not be made or revoked."""
+
+
+class StoreError(Error):
+    """The message store failed."""
+
+
+class TimedOut(Error, TimeoutError):
+    """A `timeout` expired."""
+
+
+class Closed(Error):
+    """The mesh was left, the subscription has ended, or the request is already answered."""
+
+
+class ForkError(Error):
+    """The object was inherited through `fork`. A child process must join by itself."""
+
+
+class RequestError(Error):
+    """A request got no reply."""
+
+    reason: str
+    """One of "nobody", "not_served", "failed", "unanswered", "timed_out", "busy", "absent",
+    "unreachable", "gone", "unsupported", "no_quorum" and "other"."""
+
+    may_have_arrived: bool
+    """If false, no application saw the request, and it is safe to repeat."""
+
+
+class RequestTimedOut(RequestError, TimedOut):
+    """No reply arrived in time. The request may have been handled."""
+
+
+class LeaveError(Error):
+    """The mesh was left before another member acknowledged all of this node's messages."""
+
+    uncommitted: int
+    """How many messages may be lost."""
+
+
+class MessagesLost(Error):
+    """`Subscription.messages` met a loss report. The subscription is still usable."""
+
+    report: "Loss"
+    """What is missing."""

@@ -1,0 +1,100 @@
+"""The structured arguments of `join`."""
+
+from collections.abc import Sequence
+from dataclasses import KW_ONLY, dataclass
+from datetime import timedelta
+from os import PathLike
+from typing import TypeAlias, TypedDict
+
+Path: TypeAlias = str | PathLike[str]
+
+Seconds: TypeAlias = float | timedelta
+
+Payload: TypeAlias = bytes | bytearray | memoryview | str
+"""Text is sent as UTF-8."""
+
+
+@dataclass(frozen=True)
+class Certificate:
+    """The X.509 files of a member, in PEM, DER or PKCS#12. Changes take effect within 2 s."""
+
+    ca: Path
+    """The certificates of the mesh's authorities."""
+    cert: Path
+    """This member's certificate. Its name is the one that others see."""
+    key: Path | None = None
+    """The private key, unless `cert` holds it."""
+    _: KW_ONLY
+    key_password_file: Path | None = None
+    """The passphrase of an encrypted key or PKCS#12 file."""
+    crl: Path | Sequence[Path] = ()
+    """Revocation lists."""
+
+
+@dataclass(frozen=True)
+class Keep:
+    """Archives the channels that match a pattern, within limits that they share."""
+
+    pattern: str
+    _: KW_ONLY
+    max_bytes: int | None = None
+    """The default is 10 GiB."""
+    max_age: Seconds | None = None
+
+
+@dataclass(frozen=True)
+class Store:
+    """Messages on disk: an archive that serves history, and an outbox for unsent messages."""
+
+    path: Path
+    """A folder, which is created if it is missing and locked while in use."""
+    _: KW_ONLY
+    keep: Keep | Sequence[Keep] = ()
+    """What to archive; the first match applies. The default is every channel."""
+    outbox_only: bool = False
+    """Archive nothing."""
+    outbox_bytes: int | None = None
+    """The outbox's limit. The default is 1 GiB."""
+
+
+class Config(TypedDict, total=False):
+    """Limits and tuning, named as in the Rust library. The defaults suit most meshes."""
+
+    subscription_bytes: int
+    """Bytes that may wait in one subscription. Default 16 MiB."""
+    subscription_items: int
+    """Items that may wait in one subscription. Default 65,536."""
+    max_message: int
+    """The largest payload that this node publishes. Default 1 MiB."""
+    origin_auth: bool
+    """Whether messages are signed and verified. All members must agree. Default true."""
+    neighbors_low: int
+    """Links below which repair starts at once. Default 6."""
+    neighbors_target: int
+    """Links to aim for. Default 8."""
+    neighbors_high: int
+    """Links above which new ones are refused. Default 12."""
+    dialable_high: int
+    """The same for a node that others can dial. Default 32."""
+    retention_bytes: int
+    """Bytes of messages kept in memory for repair and history. Default 64 MiB."""
+    hold_back_bytes: int
+    """Bytes of messages that may wait for an earlier one. Default 16 MiB."""
+    publish_window_bytes: int
+    """Unacknowledged bytes above which `publish` waits. Default 8 MiB."""
+    held_alone_bytes: int
+    """Bytes that may be published before there is a neighbor. Default 4 MiB."""
+    streams_max: int
+    """Pairs of publisher and channel that the node follows. Default 65,536."""
+    members_max: int
+    """Members above which the node knows only a sample. Default 10,000."""
+    min_rate: int
+    """Bytes per second that a member must take for publishers to wait for it. Default 64 KiB."""
+    slow_after: Seconds
+    """How long publishers wait for a stalled member. Default 10 s."""
+    connect_timeout: Seconds
+    """How long a new link may take. Default 10 s."""
+    resolve_interval: Seconds
+    """How often a connected node asks its resolvers. Default 5 min."""
+    repair_limit: Seconds
+    """How long missing messages are sought before they become a gap. Default 30 s."""

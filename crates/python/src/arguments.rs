@@ -1,0 +1,138 @@
+//! Python arguments as the library's types.
+
+use std::time::Duration;
+
+use peerchannel::{Bytes, NodeId};
+use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyMemoryView, PySequence, PyString};
+
+/// The bytes of a buffer, or a `str` as UTF-8.
+#[derive(Default)]
+pub(crate) struct Payload(pub(crate) Bytes);
+
+impl FromPyObject<'_, '_> for Payload {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        if let Ok(bytes) = object.cast::<PyBytes>() {
+            return Ok(Self(Bytes::copy_from_slice(bytes.as_bytes())));
+        }
+        if let Ok(text) = object.cast::<PyString>() {
+            return Ok(Self(Bytes::copy_from_slice(text.to_str()?.as_bytes())));
+        }
+        let Ok(buffer) = PyMemoryView::from(&object) else {
+            let found = object.get_type().name()?;
+            return Err(PyTypeError::new_err(format!("expected str or a bytes-like object, not {found}")));
+        };
+        buffer.call_method0("tobytes")?.extract()
+    }
+}
+
+/// A number of seconds, or a `timedelta`.
+#[derive(Clone, Copy)]
+pub(crate) struct Seconds(pub(crate) Duration);
+
+impl Seconds {
+    /// Stands for anything longer, `math.inf` included, so that adding it to the time cannot overflow.
+    const MAX: Duration = Duration::from_hours(100 * 365 * 24);
+}
+
+impl FromPyObject<'_, '_> for Seconds {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        let seconds: f64 = match object.extract() {
+            Ok(seconds) => seconds,
+            Err(error) => object.call_method0("total_seconds").map_err(|_| error)?.extract()?,
+        };
+        if seconds.is_nan() || seconds < 0.0 {
+            return Err(PyValueError::new_err(format!("a duration must be 0 s or more, not {seconds}")));
+        }
+        Ok(Self(Duration::from_secs_f64(seconds.min(Self::MAX.as_secs_f64()))))
+    }
+}
+
+/// An integer that is not negative. PyO3's own conversion raises `OverflowError`.
+#[derive(Clone, Copy)]
+pub(crate) struct Count<T>(pub(crate) T);
+
+impl<T: TryFrom<i128>> FromPyObject<'_, '_> for Count<T> {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        let number: i128 = object.extract()?;
+        T::try_from(number).map(Self).map_err(|_| PyValueError::new_err(format!("{number} is out of range")))
+    }
+}
+
+/// A node id, or a `Member`.
+#[derive(Clone, Copy)]
+pub(crate) struct Recipient(pub(crate) NodeId);
+
+impl FromPyObject<'_, '_> for Recipient {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        let text: String = object.getattr_opt("node_id")?.unwrap_or_else(|| object.to_owned()).extract()?;
+        text.parse().map(Self).map_err(|error| {
+            PyValueError::new_err(format!("{text:?} is not a node id or an entry of members(): {error}"))
+        })
+    }
+}
+
+/// Keyword arguments that the Python layer passes on as a dictionary.
+pub(crate) struct Options<'py>(pub(crate) Bound<'py, PyDict>);
+
+impl<'py> Options<'py> {
+    /// `None` if the option is missing or `None`.
+    pub(crate) fn get<T: FromPyObjectOwned<'py>>(&self, name: &str) -> PyResult<Option<T>> {
+        self.0.get_item(name)?.map_or(Ok(None), |value| named(name, &value))
+    }
+
+    pub(crate) fn required<T: FromPyObjectOwned<'py>>(&self, name: &str) -> PyResult<T> {
+        named(name, &self.0.as_any().get_item(name)?)
+    }
+
+    pub(crate) fn flag(&self, name: &str) -> PyResult<bool> {
+        Ok(self.get(name)?.unwrap_or(false))
+    }
+
+    /// An option that takes one value or a sequence of them.
+    pub(crate) fn list<T: FromPyObjectOwned<'py>>(&self, name: &str) -> PyResult<Vec<T>> {
+        match self.get::<Bound<'py, PyAny>>(name)? {
+            Some(many) if many.cast::<PySequence>().is_ok() && !many.is_instance_of::<PyString>() => {
+                named(name, &many)
+            }
+            Some(one) => Ok(vec![named(name, &one)?]),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// The fields of an option that is a dataclass.
+    pub(crate) fn fields(&self, name: &str, class: &str) -> PyResult<Option<Self>> {
+        let value = self.get::<Bound<'py, PyAny>>(name)?;
+        value.map(|value| Self::of_dataclass(name, &value, class)).transpose()
+    }
+
+    pub(crate) fn of_dataclass(name: &str, value: &Bound<'py, PyAny>, class: &str) -> PyResult<Self> {
+        if !value.is_instance(&value.py().import("peerchannel._options")?.getattr(class)?)? {
+            let found = value.get_type().name()?;
+            return Err(PyTypeError::new_err(format!("{name}: expected peerchannel.{class}, not {found}")));
+        }
+        Ok(Self(value.getattr("__dict__")?.cast_into()?))
+    }
+}
+
+/// Converts one option, and names it in the error.
+pub(crate) fn named<'py, T: FromPyObjectOwned<'py>>(name: &str, value: &Bound<'py, PyAny>) -> PyResult<T> {
+    value.extract().map_err(|error: T::Error| {
+        let (error, py): (PyErr, _) = (error.into(), value.py());
+        let message = format!("{name}: {}", error.value(py));
+        if error.is_instance_of::<PyTypeError>(py) {
+            PyTypeError::new_err(message)
+        } else {
+            PyValueError::new_err(message)
+        }
+    })
+}

@@ -1,0 +1,177 @@
+//! A channel, and the receipt for a published message.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use peerchannel::{Bytes, ChannelName, PublishError, PublishRejection};
+use pyo3::IntoPyObjectExt as _;
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+
+use crate::arguments::{Count, Options, Payload, Recipient, Seconds};
+use crate::failure::Failure;
+use crate::mesh::Joined;
+use crate::pending::{Pending, within};
+use crate::receiver::{Receiver, Source};
+use crate::request;
+use crate::runtime::{Local, Runtime};
+
+/// How long `publish` waits for a first neighbor when it can hold no more: the default time to connect.
+const NEIGHBOR_WAIT: Duration = Duration::from_secs(10);
+
+/// A channel of a mesh.
+#[pyclass(frozen, module = "peerchannel._native")]
+pub(crate) struct Channel(Local<Arc<Shared>>);
+
+struct Shared {
+    joined: Arc<Joined>,
+    channel: peerchannel::Channel,
+    name: ChannelName,
+}
+
+impl Shared {
+    /// A script fills the buffer for the first neighbor sooner than a link comes up, so that is waited for.
+    async fn publish(&self, key: Bytes, payload: Bytes) -> Result<peerchannel::Published, PublishError> {
+        let attempt = || self.channel.publish_keyed(key.clone(), payload.clone());
+        match attempt().await {
+            Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => {}
+            result => return result,
+        }
+        // The second attempt reports why there is still no room.
+        let _ = tokio::time::timeout(NEIGHBOR_WAIT, self.joined.mesh.wait_online()).await;
+        attempt().await
+    }
+}
+
+impl Channel {
+    pub(crate) fn new(
+        runtime: &'static Runtime,
+        joined: Arc<Joined>,
+        channel: peerchannel::Channel,
+    ) -> Result<Self, Failure> {
+        let name = channel.name().map_err(Failure::invalid)?.clone();
+        Ok(Self(Local::new(runtime, Arc::new(Shared { joined, channel, name }))))
+    }
+}
+
+#[pymethods]
+impl Channel {
+    /// Returns a `Published` if the message is accepted at once, and otherwise a `Pending` for one.
+    fn publish<'py>(
+        &self,
+        py: Python<'py>,
+        payload: Payload,
+        key: Option<Payload>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let (shared, runtime) = (self.0.get()?.clone(), self.0.runtime());
+        let mut publishing = Box::pin(async move {
+            let published = Arc::new(shared.publish(key.unwrap_or_default().0, payload.0).await?);
+            shared.joined.ledger.record(&shared.name, &published);
+            Ok::<_, Failure>(Published::new(runtime, published))
+        });
+        let first = {
+            let _context = runtime.enter();
+            publishing.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+        };
+        match first {
+            Poll::Ready(published) => published?.into_bound_py_any(py),
+            Poll::Pending => {
+                let limited = within(timeout, "the message was not accepted", publishing);
+                Pending::spawn(runtime, limited).into_bound_py_any(py)
+            }
+        }
+    }
+
+    fn publish_volatile(&self, payload: Payload, key: Option<Payload>) -> PyResult<Pending> {
+        let shared = self.0.get()?.clone();
+        Ok(Pending::inline(self.0.runtime(), async move {
+            shared.channel.publish_volatile(key.unwrap_or_default().0, payload.0).await?;
+            Ok(())
+        }))
+    }
+
+    fn subscribe<'py>(&self, py: Python<'py>, options: Bound<'_, PyDict>) -> PyResult<Bound<'py, PyAny>> {
+        Receiver::subscribe(py, self.0.runtime(), self.0.get()?.channel.subscribe(), &Options(options))
+    }
+
+    fn request(&self, payload: Payload, to: Option<Recipient>, timeout: Seconds) -> PyResult<Pending> {
+        let shared = self.0.get()?.clone();
+        Ok(Pending::spawn(self.0.runtime(), async move {
+            let (channel, rest) = (&shared.channel, request::find_members(&shared.joined, timeout.0).await?);
+            let reply = match to {
+                Some(Recipient(from)) => channel
+                    .request(from, payload.0)
+                    .within(rest)
+                    .await
+                    .map(|body| request::Reply { from, body }),
+                None => channel.request_any(payload.0).within(rest).await.map(request::Reply::from),
+            };
+            reply.map_err(|error| request::of_whole_timeout(error, timeout.0).into())
+        }))
+    }
+
+    fn request_all(
+        &self,
+        payload: Payload,
+        quorum: Option<Count<usize>>,
+        timeout: Seconds,
+    ) -> PyResult<Pending> {
+        let shared = self.0.get()?.clone();
+        Ok(Pending::spawn(self.0.runtime(), async move {
+            let rest = request::find_members(&shared.joined, timeout.0).await?;
+            let request = shared.channel.request_all(payload.0).within(rest);
+            Ok(match quorum {
+                Some(Count(quorum)) => request.quorum(quorum).await?,
+                None => request.await?,
+            })
+        }))
+    }
+
+    fn requests(&self) -> PyResult<Receiver> {
+        Ok(Receiver::new(self.0.runtime(), Source::Requests(self.0.get()?.channel.requests())))
+    }
+}
+
+/// The receipt for an accepted message.
+#[pyclass(frozen, module = "peerchannel._native")]
+pub(crate) struct Published {
+    message: Local<Arc<peerchannel::Published>>,
+    #[pyo3(get)]
+    epoch: u64,
+    #[pyo3(get)]
+    sequence: u64,
+}
+
+impl Published {
+    fn new(runtime: &'static Runtime, message: Arc<peerchannel::Published>) -> Self {
+        let (epoch, sequence) = (message.epoch.get(), message.sequence.get());
+        Self { message: Local::new(runtime, message), epoch, sequence }
+    }
+}
+
+#[pymethods]
+impl Published {
+    fn committed(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
+        let message = self.message.get()?.clone();
+        Ok(Pending::inline(self.message.runtime(), async move {
+            within(timeout, "no member acknowledged the message", message.committed()).await
+        }))
+    }
+
+    fn delivered(&self, timeout: Seconds) -> PyResult<Pending> {
+        let message = self.message.get()?.clone();
+        Ok(Pending::spawn(
+            self.message.runtime(),
+            async move { Ok(message.delivered_within(timeout.0).await?) },
+        ))
+    }
+
+    fn stored(&self, copies: Count<usize>, timeout: Option<Seconds>) -> PyResult<Pending> {
+        let (message, limit) = (self.message.get()?.clone(), timeout.map_or(Duration::MAX, |limit| limit.0));
+        Ok(Pending::spawn(self.message.runtime(), async move {
+            Ok(message.stored_within(copies.0, limit).await?)
+        }))
+    }
+}

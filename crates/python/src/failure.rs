@@ -1,0 +1,161 @@
+//! Errors on their way from any thread to the exception classes of `peerchannel._errors`.
+
+use std::fmt::Display;
+use std::sync::OnceLock;
+use std::thread::{self, ThreadId};
+
+use peerchannel::{
+    CommitError, DeliveryError, DirectError, DirectFailure, HistoryError, InviteError, JoinError, Left,
+    MetadataError, PublishError, PublishRejection, RevokeError, StoreError, StoredError,
+};
+use pyo3::exceptions::{PySystemExit, PyValueError};
+use pyo3::prelude::*;
+
+/// The thread that runs the interpreter's exit handlers, once it does.
+static EXITING: OnceLock<ThreadId> = OnceLock::new();
+
+/// An exception that can be made without the GIL.
+#[derive(Debug)]
+pub(crate) enum Failure {
+    /// A class of `peerchannel._errors` that takes only a message.
+    Named { class: &'static str, message: String },
+    /// `ValueError`.
+    Invalid(String),
+    /// `RequestError`, or `RequestTimedOut`.
+    Request { message: String, reason: &'static str, may_have_arrived: bool },
+    /// `Closed`.
+    Left,
+}
+
+impl Failure {
+    pub(crate) fn new(class: &'static str, message: impl Display) -> Self {
+        Self::Named { class, message: message.to_string() }
+    }
+
+    pub(crate) fn invalid(message: impl Display) -> Self {
+        Self::Invalid(message.to_string())
+    }
+
+    fn exception(self, py: Python<'_>) -> PyResult<PyErr> {
+        let class = |name| py.import("peerchannel._errors")?.getattr(name);
+        let exception = match self {
+            Self::Left | Self::Request { .. } if is_outlived() => return Ok(PySystemExit::new_err(())),
+            Self::Named { class: name, message } => class(name)?.call1((message,))?,
+            Self::Invalid(message) => return Ok(PyValueError::new_err(message)),
+            Self::Request { message, reason, may_have_arrived } => {
+                let name = if reason == "timed_out" { "RequestTimedOut" } else { "RequestError" };
+                let exception = class(name)?.call1((message,))?;
+                exception.setattr("reason", reason)?;
+                exception.setattr("may_have_arrived", may_have_arrived)?;
+                exception
+            }
+            Self::Left => class("Closed")?.call1((Left.to_string(),))?,
+        };
+        Ok(PyErr::from_value(exception))
+    }
+}
+
+/// Announces that the exit handler leaves all meshes. Daemon threads that still use one then end by
+/// `SystemExit`, which prints no traceback.
+#[pyfunction]
+pub(crate) fn begin_exit() {
+    EXITING.get_or_init(|| thread::current().id());
+}
+
+/// Whether another thread is shutting the interpreter down.
+pub(crate) fn is_outlived() -> bool {
+    EXITING.get().is_some_and(|exiting| *exiting != thread::current().id())
+}
+
+/// Only Python threads convert, and they hold the GIL already.
+impl From<Failure> for PyErr {
+    fn from(failure: Failure) -> Self {
+        Python::attach(|py| failure.exception(py).unwrap_or_else(|error| error))
+    }
+}
+
+impl From<Left> for Failure {
+    fn from(Left: Left) -> Self {
+        Self::Left
+    }
+}
+
+impl From<tokio::task::JoinError> for Failure {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::new("Error", format!("internal error: {error}"))
+    }
+}
+
+impl From<JoinError> for Failure {
+    fn from(error: JoinError) -> Self {
+        // The library's texts for these name Rust methods.
+        let message = match error {
+            JoinError::NoCredential { mesh } => format!(
+                "joining {mesh:?} needs a credential: password=, password_file=, certificate=, a ticket \
+                 made by admit_by_ticket(), or open=True for a mesh that anyone may join"
+            ),
+            JoinError::TwoCredentials => "open=True cannot be combined with a password or certificate".into(),
+            error => error.to_string(),
+        };
+        Self::new("JoinError", message)
+    }
+}
+
+impl From<PublishError> for Failure {
+    fn from(error: PublishError) -> Self {
+        match error {
+            PublishError::Left(_) | PublishError::Rejected(PublishRejection::Leaving) => Self::Left,
+            error => Self::new("PublishError", error),
+        }
+    }
+}
+
+impl From<DirectError> for Failure {
+    fn from(error: DirectError) -> Self {
+        match error {
+            DirectError::Left(_) | DirectError::Failed(DirectFailure::Leaving) => Self::Left,
+            error => Self::new("DirectError", error),
+        }
+    }
+}
+
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Self {
+        Self::new("StoreError", error)
+    }
+}
+
+impl From<StoredError> for Failure {
+    fn from(error: StoredError) -> Self {
+        match error {
+            StoredError::Left(_) => Self::Left,
+            StoredError::TimedOut { .. } => Self::new("TimedOut", error),
+            error => Self::new("StoreError", error),
+        }
+    }
+}
+
+impl From<CommitError> for Failure {
+    fn from(error: CommitError) -> Self {
+        if is_outlived() { Self::Left } else { Self::new("Closed", error) }
+    }
+}
+
+/// Maps an error's `Left` variant to `Closed`, and converts the others with a function.
+macro_rules! raises {
+    ($($error:ident => $convert:expr),* $(,)?) => {$(
+        impl From<$error> for Failure {
+            fn from(error: $error) -> Self {
+                if matches!(error, $error::Left(_)) { Self::Left } else { $convert(error) }
+            }
+        }
+    )*};
+}
+
+raises! {
+    DeliveryError => |error| Failure::new("Error", error),
+    InviteError => |error| Failure::new("TicketError", error),
+    RevokeError => |error| Failure::new("TicketError", error),
+    HistoryError => Failure::invalid,
+    MetadataError => Failure::invalid,
+}

@@ -1,0 +1,182 @@
+//! Turns the keyword arguments of `peerchannel.join` into a [`Join`].
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use peerchannel::{CertificateFiles, ChannelPattern, Config, Join, Limits, Role, StoreOptions};
+use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+
+use crate::arguments::{Count, Options, Seconds, named};
+use crate::failure::Failure;
+use crate::mesh::Mesh;
+use crate::pending::Pending;
+use crate::runtime::Runtime;
+use crate::secrets;
+
+/// Starts joining a mesh.
+#[pyfunction]
+pub(crate) fn join(py: Python<'_>, options: Bound<'_, PyDict>) -> PyResult<Pending> {
+    let options = Options(options);
+    let runtime = Runtime::current(py)?;
+    let (mesh, ticket_file) = (options.get::<String>("mesh")?, options.get::<PathBuf>("ticket_file")?);
+    let password_file = options.get::<PathBuf>("password_file")?;
+    let mut tickets = options.list::<String>("ticket")?;
+    if password_file.is_some() && options.get::<String>("password")?.is_some() {
+        return Err(PyValueError::new_err("give only one of password and password_file"));
+    }
+    // Checks every argument before a file is read or a task starts.
+    let configure = configuration(&options)?;
+    options.get::<Seconds>("leave_timeout")?;
+    let has_store = options.fields("store", "Store")?.is_some();
+    let start = move || {
+        tickets.extend(ticket_file.as_deref().map(secrets::ticket).transpose()?);
+        let join = match mesh {
+            Some(mesh) => peerchannel::Mesh::join(mesh),
+            None if tickets.is_empty() => return Err(Failure::invalid("give a mesh name or a ticket")),
+            None => peerchannel::Mesh::join_ticket(tickets.remove(0)),
+        };
+        let password = password_file.as_deref().map(secrets::password).transpose()?;
+        let join = password.into_iter().fold(join, Join::password);
+        Ok(configure.apply(tickets.into_iter().fold(join, Join::ticket)))
+    };
+    Ok(Pending::spawn(runtime, async move {
+        let join = tokio::task::spawn_blocking(start).await??;
+        Ok(Mesh::new(runtime, join.await?, has_store))
+    }))
+}
+
+/// Calls of [`Join`]'s methods, for when the mesh's name is known.
+#[derive(Default)]
+struct Steps(Vec<Box<dyn FnOnce(Join) -> Join + Send>>);
+
+impl Steps {
+    fn add<T: Send + 'static>(&mut self, method: fn(Join, T) -> Join, values: impl IntoIterator<Item = T>) {
+        for value in values {
+            self.0.push(Box::new(move |join| method(join, value)));
+        }
+    }
+
+    fn add_if(&mut self, method: fn(Join) -> Join, wanted: bool) {
+        if wanted {
+            self.0.push(Box::new(method));
+        }
+    }
+
+    fn apply(self, join: Join) -> Join {
+        self.0.into_iter().fold(join, |join, step| step(join))
+    }
+}
+
+fn configuration(options: &Options<'_>) -> PyResult<Steps> {
+    let mut steps = Steps::default();
+    steps.add(Join::name, options.get::<String>("name")?);
+    steps.add(Join::password, options.get::<String>("password")?);
+    steps.add(
+        Join::certificate,
+        options.fields("certificate", "Certificate")?.as_ref().map(certificate).transpose()?,
+    );
+    steps.add_if(Join::open, options.flag("open")?);
+    steps.add_if(Join::allow_weak_password, options.flag("allow_weak_password")?);
+    steps.add_if(Join::literal_name, options.flag("literal_name")?);
+    steps.add(Join::resolver, options.list::<String>("resolver")?);
+    steps.add(Join::identity, options.get::<PathBuf>("identity")?);
+    steps.add(Join::state_folder, options.get::<PathBuf>("state_folder")?);
+    steps.add(Join::listen, options.get::<Address>("listen")?.map(|address| address.0));
+    steps.add(Join::advertise, options.list::<Address>("advertise")?.into_iter().map(|address| address.0));
+    steps.add(Join::port_mapping, options.get("port_mapping")?);
+    steps.add(Join::relay_for_others, options.get("relay_for_others")?);
+    steps.add(Join::echo, options.get("echo")?);
+    steps.add(Join::role, options.get::<String>("role")?.as_deref().map(role).transpose()?);
+    steps.add(Join::store_with, options.fields("store", "Store")?.as_ref().map(store).transpose()?);
+    steps.add(Join::config, options.get("config")?.as_ref().map(config).transpose()?);
+    Ok(steps)
+}
+
+/// The keys are those of `Config` in `_options.py`, and the names of the library's fields.
+fn config(settings: &Bound<'_, PyDict>) -> PyResult<Config> {
+    let mut config = Config::default();
+    for (key, value) in settings {
+        let key: String = named("config", &key)?;
+        let count = || named(&key, &value).map(|Count(count)| count);
+        let seconds = || named(&key, &value).map(|Seconds(seconds)| seconds);
+        let flag = || named(&key, &value);
+        match key.as_str() {
+            "subscription_bytes" => config.subscription_bytes = count()?,
+            "subscription_items" => config.subscription_items = count()?,
+            "max_message" => config.mesh.max_message = count()?,
+            "origin_auth" => config.mesh.origin_auth = flag()?,
+            "neighbors_low" => config.mesh.neighbors_low = count()?,
+            "neighbors_target" => config.mesh.neighbors_target = count()?,
+            "neighbors_high" => config.mesh.neighbors_high = count()?,
+            "dialable_high" => config.mesh.dialable_high = count()?,
+            "retention_bytes" => config.mesh.retention_bytes = count()?,
+            "hold_back_bytes" => config.mesh.hold_back_bytes = count()?,
+            "publish_window_bytes" => config.mesh.publish_window_bytes = count()?,
+            "held_alone_bytes" => config.mesh.held_alone_bytes = count()?,
+            "streams_max" => config.mesh.streams_max = count()?,
+            "members_max" => config.mesh.members_max = count()?,
+            "min_rate" => config.mesh.min_rate = count()?,
+            "slow_after" => config.mesh.slow_after = seconds()?,
+            "connect_timeout" => config.mesh.connect_timeout = seconds()?,
+            "resolve_interval" => config.mesh.resolve_interval = seconds()?,
+            "repair_limit" => config.mesh.repair_limit = seconds()?,
+            _ => {
+                return Err(PyValueError::new_err(format!(
+                    "config: {key:?} is not a key of peerchannel.Config"
+                )));
+            }
+        }
+    }
+    Ok(config)
+}
+
+fn certificate(fields: &Options<'_>) -> PyResult<CertificateFiles> {
+    let certificate: PathBuf = fields.required("cert")?;
+    let key = fields.get("key")?.unwrap_or_else(|| certificate.clone());
+    let files = CertificateFiles::new(fields.required::<PathBuf>("ca")?, certificate, key);
+    let passphrase = fields.get::<PathBuf>("key_password_file")?;
+    let files = passphrase.into_iter().fold(files, CertificateFiles::key_password_file);
+    Ok(fields.list::<PathBuf>("crl")?.into_iter().fold(files, CertificateFiles::revocations))
+}
+
+fn store(fields: &Options<'_>) -> PyResult<StoreOptions> {
+    let mut store = StoreOptions::new(fields.required::<PathBuf>("path")?);
+    for rule in fields.list("keep")? {
+        let rule = Options::of_dataclass("keep", &rule, "Keep")?;
+        let pattern = ChannelPattern::new(&rule.required::<String>("pattern")?).map_err(Failure::invalid)?;
+        let limits = Limits::default();
+        let limits = rule.get("max_bytes")?.map_or(limits, |Count(bytes)| limits.bytes(bytes));
+        let limits = rule.get("max_age")?.map_or(limits, |Seconds(age)| limits.age(age));
+        store = store.keep(pattern, limits);
+    }
+    if let Some(Count(bytes)) = fields.get("outbox_bytes")? {
+        store = store.outbox_bytes(bytes);
+    }
+    Ok(if fields.flag("outbox_only")? { store.outbox_only() } else { store })
+}
+
+fn role(name: &str) -> PyResult<Role> {
+    match name {
+        "auto" => Ok(Role::Auto),
+        "custodian" => Ok(Role::Custodian),
+        "transient" => Ok(Role::Transient),
+        _ => Err(PyValueError::new_err(format!(
+            "role: expected \"auto\", \"custodian\" or \"transient\", not {name:?}"
+        ))),
+    }
+}
+
+struct Address(SocketAddr);
+
+impl FromPyObject<'_, '_> for Address {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        let expected = |found| format!("expected an IP address and port such as '0.0.0.0:4000', not {found}");
+        let found = object.repr()?;
+        let Ok(text) = object.extract::<&str>() else { return Err(PyTypeError::new_err(expected(found))) };
+        text.parse().map(Self).map_err(|_| PyValueError::new_err(expected(found)))
+    }
+}

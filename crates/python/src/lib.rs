@@ -1,0 +1,56 @@
+//! `peerchannel._native`, the extension module under the `peerchannel` Python package.
+//!
+//! An operation that may wait returns a [`Pending`](pending::Pending), which the calling Python thread
+//! polls: in a blocking loop, or from an asyncio task. `python/peerchannel/_native.pyi` lists the classes.
+//!
+//! # Invariants
+//! * No thread of the Rust runtime takes the GIL. A busy or exiting interpreter cannot stall the mesh.
+//! * An item leaves its subscription only in the poll that returns it, so cancellation loses nothing.
+//! * No lock is held while Python code runs, because that code may switch threads.
+
+mod failure;
+mod runtime;
+
+mod pending;
+mod wakeups;
+
+mod arguments;
+mod message;
+mod values;
+
+mod channel;
+mod join;
+mod leave;
+mod log;
+mod mesh;
+mod receiver;
+mod request;
+mod secrets;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[pyo3::pymodule]
+mod _native {
+    #[pymodule_export]
+    use crate::{
+        channel::{Channel, Published},
+        failure::begin_exit,
+        join::join,
+        log::Log,
+        mesh::Mesh,
+        message::Message,
+        pending::Pending,
+        receiver::Receiver,
+        request::Request,
+        runtime::after_fork,
+        wakeups::Wakeups,
+    };
+
+    #[pymodule_export]
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+}
+
+/// Ignores poisoning: a panic has already surfaced as an exception, and no update here has two steps.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

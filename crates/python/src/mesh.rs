@@ -1,0 +1,187 @@
+//! A joined mesh.
+
+use std::num::NonZeroU32;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use peerchannel::{Events, Left};
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+use tokio::sync::OnceCell;
+
+use crate::arguments::{Count, Options, Payload, Recipient, Seconds};
+use crate::channel::Channel;
+use crate::failure::Failure;
+use crate::leave::Ledger;
+use crate::lock;
+use crate::pending::{Pending, within};
+use crate::receiver::{Receiver, Source};
+use crate::runtime::{Local, Runtime};
+use crate::values::ToPython;
+
+/// A joined mesh.
+#[pyclass(frozen, module = "peerchannel._native")]
+pub(crate) struct Mesh {
+    joined: Local<Arc<Joined>>,
+    // Copies, which stay readable after a fork.
+    #[pyo3(get)]
+    mesh_name: String,
+    #[pyo3(get)]
+    name: String,
+    #[pyo3(get)]
+    node_id: String,
+    #[pyo3(get)]
+    local_address: String,
+}
+
+/// What a mesh shares with its channels and operations.
+pub(crate) struct Joined {
+    pub(crate) mesh: peerchannel::Mesh,
+    pub(crate) ledger: Ledger,
+    /// The subscription that begins with the join, kept for the first call of `events`.
+    first_events: Mutex<Option<Events>>,
+    members_known: OnceCell<()>,
+}
+
+impl Joined {
+    /// Waits for the first member list. Cancel safe.
+    pub(crate) async fn members_known(&self) -> Result<(), Left> {
+        self.members_known.get_or_try_init(async || self.mesh.wait_members().await.map(drop)).await.copied()
+    }
+}
+
+impl Mesh {
+    pub(crate) fn new(runtime: &'static Runtime, mesh: peerchannel::Mesh, has_store: bool) -> Self {
+        let first_events = Mutex::new(Some(mesh.events()));
+        let ledger = Ledger::new(has_store.then(|| mesh.events()));
+        Self {
+            mesh_name: mesh.mesh_name().to_string(),
+            name: mesh.name().to_string(),
+            node_id: mesh.node_id().to_string(),
+            local_address: mesh.local_address().to_string(),
+            joined: Local::new(
+                runtime,
+                Arc::new(Joined { mesh, ledger, first_events, members_known: OnceCell::new() }),
+            ),
+        }
+    }
+
+    fn spawn<T, F>(&self, operation: impl FnOnce(Arc<Joined>) -> F) -> PyResult<Pending>
+    where
+        T: ToPython + Send + 'static,
+        F: Future<Output = Result<T, Failure>> + Send + 'static,
+    {
+        Ok(Pending::spawn(self.joined.runtime(), operation(self.joined.get()?.clone())))
+    }
+}
+
+#[pymethods]
+impl Mesh {
+    #[getter]
+    fn online(&self) -> bool {
+        self.joined.get().is_ok_and(|joined| joined.mesh.is_online())
+    }
+
+    fn channel(&self, name: &str, max_message: Option<Count<usize>>) -> PyResult<Channel> {
+        let joined = self.joined.get()?.clone();
+        let channel =
+            joined.mesh.channel(name).max_message(max_message.map_or(usize::MAX, |Count(bytes)| bytes));
+        Ok(Channel::new(self.joined.runtime(), joined, channel)?)
+    }
+
+    fn subscribe<'py>(
+        &self,
+        py: Python<'py>,
+        pattern: &str,
+        options: Bound<'_, PyDict>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let subscription = self.joined.get()?.mesh.subscribe_matching(pattern).map_err(Failure::invalid)?;
+        Receiver::subscribe(py, self.joined.runtime(), subscription, &Options(options))
+    }
+
+    fn events(&self) -> PyResult<Receiver> {
+        let joined = self.joined.get()?;
+        let events = lock(&joined.first_events).take().unwrap_or_else(|| joined.mesh.events());
+        Ok(Receiver::new(self.joined.runtime(), Source::Events(events)))
+    }
+
+    fn directs(&self) -> PyResult<Receiver> {
+        Ok(Receiver::new(self.joined.runtime(), Source::Directs(self.joined.get()?.mesh.directs())))
+    }
+
+    fn send_direct(&self, to: Recipient, payload: Payload) -> PyResult<Pending> {
+        self.spawn(async move |joined| Ok(joined.mesh.send_direct(to.0, payload.0).await?))
+    }
+
+    fn members(&self) -> PyResult<Pending> {
+        self.spawn(async |joined| Ok(joined.mesh.members().await?))
+    }
+
+    fn wait_members(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
+        self.spawn(async move |joined| {
+            within(timeout, "no other member found", joined.mesh.wait_members()).await
+        })
+    }
+
+    fn wait_online(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
+        self.spawn(async move |joined| within(timeout, "no neighbor found", joined.mesh.wait_online()).await)
+    }
+
+    fn set_metadata(&self, metadata: Payload) -> PyResult<Pending> {
+        self.spawn(async |joined| Ok(joined.mesh.set_metadata(metadata.0).await?))
+    }
+
+    fn status(&self) -> PyResult<Pending> {
+        self.spawn(async |joined| Ok(joined.mesh.status().await?))
+    }
+
+    fn invite(&self, lifetime: Option<Seconds>) -> PyResult<Pending> {
+        self.spawn(async move |joined| Ok(joined.mesh.invite(lifetime.map(|lifetime| lifetime.0)).await?))
+    }
+
+    fn admit_by_ticket(&self, lifetime: Seconds, uses: Option<Count<u32>>) -> PyResult<Pending> {
+        let uses =
+            uses.map(|Count(uses)| NonZeroU32::new(uses).ok_or(Failure::invalid("uses must be 1 or more")));
+        let uses = uses.transpose()?;
+        self.spawn(async move |joined| Ok(joined.mesh.admit_by_ticket(lifetime.0, uses).await?))
+    }
+
+    fn revoke_ticket(&self, ticket: String) -> PyResult<Pending> {
+        self.spawn(async move |joined| Ok(joined.mesh.revoke_ticket(&ticket).await?))
+    }
+
+    fn store_usage(&self) -> PyResult<Pending> {
+        self.spawn(async |joined| {
+            // The store's own error for a mesh that was left would not be `Closed`.
+            joined.mesh.size().await?;
+            Ok(joined.mesh.store_usage().await?)
+        })
+    }
+
+    fn flush_outbox(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
+        self.spawn(async move |joined| {
+            within(timeout, "the outbox was not sent", joined.mesh.flush_outbox()).await
+        })
+    }
+
+    /// Waits up to `timeout` for other members to take this node's messages.
+    fn flush(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
+        let limit = timeout.map_or(Duration::MAX, |limit| limit.0);
+        self.spawn(async move |joined| {
+            // `leave` reports what is still missing.
+            let _ = tokio::time::timeout(limit, joined.ledger.flush(&joined.mesh)).await;
+            Ok(())
+        })
+    }
+
+    /// Leaves, and returns the number of messages that may be lost.
+    fn leave(&self) -> PyResult<Pending> {
+        let (joined, runtime) = (self.joined.get()?.clone(), self.joined.runtime());
+        let leaving = {
+            let _context = runtime.enter();
+            // Not aborted with its `Pending`: a cancellation must not leave the mesh joined.
+            tokio::spawn(async move { joined.ledger.leave(&joined.mesh).await })
+        };
+        Ok(Pending::inline(runtime, async { Ok(leaving.await?) }))
+    }
+}

@@ -1,0 +1,182 @@
+//! A stream of messages, events, direct messages or requests, shared by any number of readers.
+
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Wake, Waker};
+
+use peerchannel::{
+    Cursor, Directs, Events, History, Incoming, IncomingDirect, MeshEvent, Requests, Subscription,
+};
+use pyo3::IntoPyObjectExt as _;
+use pyo3::prelude::*;
+use tokio::sync::Notify;
+
+use crate::arguments::{Count, Options, Seconds};
+use crate::failure::{Failure, is_outlived};
+use crate::lock;
+use crate::pending::{Pending, within};
+use crate::request::Request;
+use crate::runtime::{Local, Runtime};
+use crate::values::ToPython;
+
+/// A stream of items.
+#[pyclass(frozen, generic, module = "peerchannel._native")]
+pub(crate) struct Receiver(Local<Arc<Shared>>);
+
+struct Shared {
+    runtime: &'static Runtime,
+    source: Mutex<Source>,
+    readers: Arc<Readers>,
+    /// Wakes all `readers`. A source remembers only one waker.
+    waker: Waker,
+}
+
+pub(crate) enum Source {
+    Messages(Subscription),
+    Events(Events),
+    Directs(Directs),
+    Requests(Requests),
+    Closed(Option<Cursor>),
+}
+
+enum Item {
+    Message(Incoming),
+    Event(MeshEvent),
+    Direct(IncomingDirect),
+    Request(Box<Request>),
+    End,
+}
+
+impl Receiver {
+    pub(crate) fn new(runtime: &'static Runtime, source: Source) -> Self {
+        let readers = Arc::new(Readers(Notify::new()));
+        let shared = Shared { runtime, source: Mutex::new(source), waker: readers.clone().into(), readers };
+        Self(Local::new(runtime, Arc::new(shared)))
+    }
+
+    /// Applies the options of `subscribe`. With history it blocks for one exchange with the local driver,
+    /// so that the subscription exists when the call returns.
+    pub(crate) fn subscribe<'py>(
+        py: Python<'py>,
+        runtime: &'static Runtime,
+        subscription: Subscription,
+        options: &Options<'_>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let subscription = if options.flag("lossless")? { subscription.lossless() } else { subscription };
+        let receiver = move |subscription| Self::new(runtime, Source::Messages(subscription));
+        match history(options)? {
+            Some(history) => {
+                Pending::inline(runtime, async move { Ok(receiver(subscription.history(history).await?)) })
+                    .wait(py)
+            }
+            None => receiver(subscription).into_bound_py_any(py),
+        }
+    }
+}
+
+#[pymethods]
+impl Receiver {
+    /// Returns an item, `None` at the end, or a `Pending` for one of these.
+    fn next<'py>(&self, py: Python<'py>, timeout: Option<Seconds>) -> PyResult<Bound<'py, PyAny>> {
+        let shared = self.0.get()?;
+        if let Poll::Ready(item) = shared.poll() {
+            return item.to_python(py);
+        }
+        let next = within(timeout, "nothing was received", shared.clone().next());
+        Pending::inline(self.0.runtime(), next).into_bound_py_any(py)
+    }
+
+    fn cursor(&self) -> PyResult<Option<String>> {
+        Ok(lock(&self.0.get()?.source).cursor().as_ref().map(Cursor::to_string))
+    }
+
+    fn close(&self) {
+        // What a forked child inherited is not its to close.
+        let Ok(shared) = self.0.get() else { return };
+        let _context = shared.runtime.enter();
+        let mut source = lock(&shared.source);
+        *source = Source::Closed(source.cursor());
+        shared.waker.wake_by_ref();
+    }
+}
+
+impl Shared {
+    async fn next(self: Arc<Self>) -> Result<Item, Failure> {
+        loop {
+            // Made before the poll, so that no wakeup is missed.
+            let woken = self.readers.0.notified();
+            if let Poll::Ready(item) = self.poll() {
+                return Ok(item);
+            }
+            woken.await;
+        }
+    }
+
+    fn poll(&self) -> Poll<Item> {
+        let _context = self.runtime.enter();
+        let context = &mut Context::from_waker(&self.waker);
+        match &mut *lock(&self.source) {
+            Source::Messages(messages) => poll_item(messages.next(), context, Item::Message),
+            Source::Events(events) => poll_item(events.next(), context, Item::Event),
+            Source::Directs(directs) => poll_item(directs.next(), context, Item::Direct),
+            Source::Requests(requests) => poll_item(requests.next(), context, |request| {
+                Item::Request(Box::new(Request::new(self.runtime, request)))
+            }),
+            Source::Closed(_) => Poll::Ready(Item::End),
+        }
+    }
+}
+
+/// The library's `next` futures keep no state: the waker stays registered when they are dropped.
+fn poll_item<T>(
+    next: impl Future<Output = Option<T>>,
+    context: &mut Context<'_>,
+    item: impl FnOnce(T) -> Item,
+) -> Poll<Item> {
+    pin!(next).poll(context).map(|next| next.map_or(Item::End, item))
+}
+
+impl Source {
+    fn cursor(&self) -> Option<Cursor> {
+        match self {
+            Self::Messages(messages) => messages.cursor(),
+            Self::Closed(cursor) => cursor.clone(),
+            Self::Events(_) | Self::Directs(_) | Self::Requests(_) => None,
+        }
+    }
+}
+
+impl ToPython for Item {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        match self {
+            Self::Message(message) => message.to_python(py),
+            Self::Event(event) => event.to_python(py),
+            Self::Direct(direct) => direct.to_python(py),
+            Self::Request(request) => request.to_python(py),
+            Self::End if is_outlived() => Err(Failure::Left.into()),
+            Self::End => ().to_python(py),
+        }
+    }
+}
+
+/// A cursor overrides the other options, which then describe a program's first run.
+fn history(options: &Options<'_>) -> PyResult<Option<History>> {
+    let first_run = match (options.get("last")?, options.get("since")?, options.flag("latest")?) {
+        (None, None, false) => None,
+        (Some(Count(count)), None, false) => Some(History::Last(count)),
+        (None, Some(Seconds(age)), false) => Some(History::Since(age)),
+        (None, None, true) => Some(History::Latest),
+        _ => return Err(Failure::invalid("give only one of last, since and latest").into()),
+    };
+    let Some(text) = options.get::<String>("cursor")? else { return Ok(first_run) };
+    let cursor = text.parse().map_err(|error| Failure::invalid(format!("cursor: {error}")))?;
+    Ok(Some(History::From(cursor)))
+}
+
+struct Readers(Notify);
+
+impl Wake for Readers {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_waiters();
+    }
+}

@@ -1,0 +1,124 @@
+//! Requests: the one that this node answers, and the outcomes of its own.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use peerchannel::{Bytes, DirectFailure, IncomingRequest, NodeId, ReplyError, RequestError};
+use pyo3::prelude::*;
+use tokio::time::{Instant, timeout};
+
+use crate::arguments::Payload;
+use crate::failure::Failure;
+use crate::lock;
+use crate::mesh::Joined;
+use crate::pending::Pending;
+use crate::runtime::{Local, Runtime};
+
+/// A request of another member.
+#[pyclass(frozen, module = "peerchannel._native")]
+pub(crate) struct Request {
+    // `None` once it is answered.
+    unanswered: Local<Mutex<Option<IncomingRequest>>>,
+    body: Bytes,
+    #[pyo3(get)]
+    sender: String,
+    #[pyo3(get)]
+    sender_name: String,
+}
+
+impl Request {
+    pub(crate) fn new(runtime: &'static Runtime, request: IncomingRequest) -> Self {
+        Self {
+            body: request.payload.clone(),
+            sender: request.from.to_string(),
+            sender_name: request.name.to_string(),
+            unanswered: Local::new(runtime, Mutex::new(Some(request))),
+        }
+    }
+
+    fn answer<F>(&self, send: impl FnOnce(IncomingRequest) -> F) -> PyResult<Pending>
+    where
+        F: Future<Output = Result<(), ReplyError>> + Send + 'static,
+    {
+        let request = lock(self.unanswered.get()?).take();
+        let sending = send(request.ok_or_else(|| Failure::new("Closed", "the request is already answered"))?);
+        Ok(Pending::spawn(self.unanswered.runtime(), async {
+            match sending.await {
+                Ok(()) => Ok(true),
+                Err(ReplyError::TooLarge { size, limit }) => {
+                    Err(Failure::invalid(format!("the reply has {size} bytes, the limit is {limit}")))
+                }
+                // A requester that gives up must not end the loop that serves the others.
+                Err(_) => Ok(false),
+            }
+        }))
+    }
+}
+
+#[pymethods]
+impl Request {
+    #[getter]
+    fn payload(&self) -> &[u8] {
+        &self.body
+    }
+
+    fn reply(&self, payload: Payload) -> PyResult<Pending> {
+        self.answer(|request| request.reply(payload.0))
+    }
+
+    fn fail(&self, reason: String) -> PyResult<Pending> {
+        self.answer(|request| request.fail(reason))
+    }
+}
+
+/// Like [`peerchannel::Reply`], which only the library can construct.
+pub(crate) struct Reply {
+    pub(crate) from: NodeId,
+    pub(crate) body: Bytes,
+}
+
+impl From<peerchannel::Reply> for Reply {
+    fn from(reply: peerchannel::Reply) -> Self {
+        Self { from: reply.from, body: reply.body }
+    }
+}
+
+/// Waits for the first member list, so that a request right after joining works. Returns the time left.
+pub(crate) async fn find_members(joined: &Joined, limit: Duration) -> Result<Duration, RequestError> {
+    let began = Instant::now();
+    timeout(limit, joined.members_known()).await.map_err(|_| RequestError::Nobody)??;
+    Ok(limit.saturating_sub(began.elapsed()))
+}
+
+/// Makes a timeout name the caller's limit, not what [`find_members`] left of it.
+pub(crate) fn of_whole_timeout(error: RequestError, limit: Duration) -> RequestError {
+    if matches!(error, RequestError::TimedOut(_)) { RequestError::TimedOut(limit) } else { error }
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        // Where the library's text names Rust methods, it is replaced.
+        let (reason, message) = match &error {
+            RequestError::Left(_) | RequestError::Absent(DirectFailure::Leaving) => return Self::Left,
+            RequestError::TooLarge { size, limit } => {
+                return Self::invalid(format!("the request has {size} bytes, the limit is {limit}"));
+            }
+            RequestError::Nobody => ("nobody", Some("no other member was found")),
+            RequestError::NotTaken => {
+                ("not_served", Some("the member does not serve requests in this channel"))
+            }
+            RequestError::Absent(_) => ("absent", None),
+            RequestError::Unreachable(_) => ("unreachable", None),
+            RequestError::Unsupported => ("unsupported", None),
+            RequestError::Busy => ("busy", None),
+            RequestError::Gone(_) => ("gone", None),
+            RequestError::TimedOut(_) => ("timed_out", None),
+            RequestError::Unanswered => ("unanswered", None),
+            RequestError::Failed(_) => ("failed", None),
+            RequestError::NoQuorum { .. } => ("no_quorum", None),
+            _ => ("other", None),
+        };
+        let message = message.map_or_else(|| error.to_string(), str::to_owned);
+        Self::Request { message, reason, may_have_arrived: error.may_have_arrived() }
+    }
+}

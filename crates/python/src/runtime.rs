@@ -1,0 +1,118 @@
+//! The tokio runtime of this process, and the values that belong to it.
+//!
+//! A forked child inherits the runtime's memory and locks without its threads. It therefore starts a runtime
+//! of its own, and neither uses nor drops what it inherited.
+
+use std::num::NonZeroUsize;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{mem, thread};
+
+use pyo3::prelude::*;
+use tokio::runtime::{Builder, EnterGuard};
+use tokio::task::JoinHandle;
+
+use crate::failure::Failure;
+use crate::lock;
+
+/// One interpreter cannot keep more busy, and a host may run a process per core (a guess).
+const WORKERS_MAX: usize = 4;
+
+/// Locked only with the GIL, so never during a fork.
+static CURRENT: Mutex<Option<&'static Runtime>> = Mutex::new(None);
+
+/// A runtime that lives until the process ends.
+pub(crate) struct Runtime {
+    tokio: tokio::runtime::Runtime,
+    inherited: AtomicBool,
+}
+
+impl Runtime {
+    /// Starts the runtime on first use.
+    pub(crate) fn current(_: Python<'_>) -> Result<&'static Self, Failure> {
+        let mut current = lock(&CURRENT);
+        if let Some(runtime) = *current {
+            return Ok(runtime);
+        }
+        // One core is left to Python. On two cores a second worker costs 15 % more CPU per message.
+        let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let tokio = Builder::new_multi_thread()
+            .worker_threads((cores - 1).clamp(1, WORKERS_MAX))
+            .thread_name("peerchannel")
+            .enable_all()
+            .build()
+            .map_err(|error| Failure::new("Error", format!("cannot start the network threads: {error}")))?;
+        Ok(current.insert(Box::leak(Box::new(Self { tokio, inherited: AtomicBool::new(false) }))))
+    }
+
+    pub(crate) fn enter(&self) -> EnterGuard<'_> {
+        self.tokio.enter()
+    }
+
+    /// Runs `future` on the runtime's threads until it ends or the returned future is dropped.
+    pub(crate) fn spawn<T, F>(&self, future: F) -> impl Future<Output = Result<T, Failure>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Failure>> + Send + 'static,
+    {
+        let mut task = AbortOnDrop(self.tokio.spawn(future));
+        async move { task.join().await }
+    }
+
+    fn is_inherited(&self) -> bool {
+        self.inherited.load(Ordering::Relaxed)
+    }
+}
+
+/// Disowns the parent's runtime. Called in the child.
+#[pyfunction]
+pub(crate) fn after_fork() {
+    if let Some(runtime) = lock(&CURRENT).take() {
+        runtime.inherited.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A value that only the process which made it may use or drop.
+pub(crate) struct Local<T> {
+    // An `Option`, so that `drop` can forget it.
+    value: Option<T>,
+    runtime: &'static Runtime,
+}
+
+impl<T> Local<T> {
+    pub(crate) const fn new(runtime: &'static Runtime, value: T) -> Self {
+        Self { value: Some(value), runtime }
+    }
+
+    pub(crate) fn get(&self) -> Result<&T, Failure> {
+        self.value.as_ref().filter(|_| !self.runtime.is_inherited()).ok_or_else(|| {
+            Failure::new("ForkError", "this object belongs to the parent process: join again after the fork")
+        })
+    }
+
+    pub(crate) const fn runtime(&self) -> &'static Runtime {
+        self.runtime
+    }
+}
+
+impl<T> Drop for Local<T> {
+    fn drop(&mut self) {
+        if self.runtime.is_inherited() {
+            mem::forget(self.value.take());
+        }
+    }
+}
+
+struct AbortOnDrop<T>(JoinHandle<Result<T, Failure>>);
+
+impl<T> AbortOnDrop<T> {
+    async fn join(&mut self) -> Result<T, Failure> {
+        (&mut self.0).await?
+    }
+}
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

@@ -1,0 +1,296 @@
+//! The library's results as Python objects, most of them dataclasses of `peerchannel._values`.
+
+use std::net::SocketAddr;
+
+use peerchannel::{
+    GapReason, Incoming, IncomingDirect, MemberInfo, MemberLoss, MemberStatus, MeshEvent, NeighborInfo,
+    Reached, Reply, ResolverInfo, Status, StoreUsage, neighbor_loss_text,
+};
+use pyo3::IntoPyObjectExt as _;
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+
+use crate::failure::Failure;
+use crate::message::Message;
+
+/// Like [`IntoPyObject`], which cannot be implemented here for the library's types.
+pub(crate) trait ToPython {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>>;
+}
+
+/// `dict!(py, name: value, ..)` is a Python dictionary.
+macro_rules! dict {
+    ($py:expr, $($name:ident: $value:expr),* $(,)?) => {{
+        let dict = PyDict::new($py);
+        $(dict.set_item(stringify!($name), $value)?;)*
+        dict
+    }};
+}
+
+/// `value!(py, Class { field: value, .. })` is an instance of a dataclass.
+macro_rules! value {
+    ($py:expr, $class:ident { $($fields:tt)* }) => {
+        $py.import("peerchannel._values")?.getattr(stringify!($class))?.call((), Some(&dict!($py, $($fields)*)))
+    };
+}
+
+/// Implements [`ToPython`] for types that PyO3 converts.
+macro_rules! converted_by_pyo3 {
+    ($($type:ty),*) => {$(
+        impl ToPython for $type {
+            fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+                self.into_bound_py_any(py)
+            }
+        }
+    )*};
+}
+
+converted_by_pyo3!(bool, u64, String);
+converted_by_pyo3!(crate::mesh::Mesh, crate::channel::Published, crate::receiver::Receiver);
+converted_by_pyo3!(crate::request::Request);
+
+impl ToPython for () {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        Ok(py.None().into_bound(py))
+    }
+}
+
+impl<T: ToPython> ToPython for Option<T> {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        self.map_or_else(|| ().to_python(py), |value| value.to_python(py))
+    }
+}
+
+impl<T: ToPython> ToPython for Vec<T> {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        self.into_iter().map(|value| value.to_python(py)).collect::<PyResult<Vec<_>>>()?.into_bound_py_any(py)
+    }
+}
+
+impl ToPython for Incoming {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        match self {
+            Self::Message(message) => Message(message).into_bound_py_any(py),
+            Self::Gap(gap) => value!(
+                py,
+                Gap {
+                    description: gap.to_string(),
+                    channel: gap.channel.as_str(),
+                    sender: gap.from.to_string(),
+                    sender_name: gap.name.as_str(),
+                    epoch: gap.epoch.get(),
+                    first: gap.first.get(),
+                    last: gap.last.get(),
+                    reason: match gap.reason {
+                        GapReason::Gone => "gone",
+                        GapReason::Filtered => "filtered",
+                        GapReason::TimedOut => "timed_out",
+                        GapReason::TooLarge => "too_large",
+                        GapReason::TooMuch => "too_much",
+                    },
+                }
+            ),
+            Self::Lagged(count) => value!(py, Lagged { description: self.to_string(), count: count }),
+            Self::Incomplete(report) => value!(
+                py,
+                Incomplete {
+                    description: report.to_string(),
+                    channel: report.channel.as_ref().map(|channel| channel.as_str()),
+                    reason: report.reason.name(),
+                }
+            ),
+            // A kind of report that is newer than this match must not be dropped.
+            _ => {
+                value!(py, Incomplete { description: self.to_string(), channel: py.None(), reason: "other" })
+            }
+        }
+    }
+}
+
+impl ToPython for IncomingDirect {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        match self {
+            Self::Direct(direct) => value!(
+                py,
+                Direct {
+                    sender: direct.from.to_string(),
+                    sender_name: direct.name.as_str(),
+                    payload: &*direct.payload,
+                }
+            ),
+            Self::Lagged(count) => value!(py, Lagged { description: self.to_string(), count: count }),
+            _ => {
+                value!(py, Incomplete { description: self.to_string(), channel: py.None(), reason: "other" })
+            }
+        }
+    }
+}
+
+impl ToPython for MeshEvent {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        let fields = event_fields(py, &self)?;
+        let field = |name| fields.call_method1("pop", (name, py.None()));
+        value!(
+            py,
+            Event {
+                kind: self.name(),
+                description: self.to_string(),
+                node_id: field("node_id")?,
+                name: field("name")?,
+                details: &fields,
+            }
+        )
+    }
+}
+
+/// What a program may act on. The rest is in the event's description.
+fn event_fields<'py>(py: Python<'py>, event: &MeshEvent) -> PyResult<Bound<'py, PyDict>> {
+    use MeshEvent as E;
+    Ok(match event {
+        E::MemberUp { node, name, suspended, metadata, .. }
+        | E::MemberChanged { node, name, suspended, metadata } => {
+            dict!(py, node_id: node.to_string(), name: name.as_str(), suspended: suspended, metadata: &**metadata)
+        }
+        E::MemberDown { node, name, reason } => {
+            let reason = match reason {
+                MemberLoss::Left => "left",
+                MemberLoss::Failed => "failed",
+                MemberLoss::Expelled => "expelled",
+            };
+            dict!(py, node_id: node.to_string(), name: name.as_str(), reason: reason)
+        }
+        E::Expelled { node, name, reason } => {
+            dict!(py, node_id: node.to_string(), name: name.as_str(), reason: reason.to_string())
+        }
+        E::NeighborUp { node, address } => dict!(py, node_id: node.to_string(), address: address.to_string()),
+        E::NeighborDown { node, reason } => {
+            dict!(py, node_id: node.to_string(), reason: neighbor_loss_text(reason))
+        }
+        E::Refused { node, address, reason } => {
+            dict!(py, node_id: text(*node), address: text(*address), reason: reason.to_string())
+        }
+        E::TurnedAway { node, address, reason, .. } => {
+            dict!(py, node_id: node.to_string(), address: address.to_string(), reason: reason.to_string())
+        }
+        E::Unreachable { node, address, detail } => {
+            dict!(py, node_id: text(*node), address: text(*address), reason: detail)
+        }
+        E::AdmittedByTicket { node, left } => dict!(py, node_id: node.to_string(), uses_left: left),
+        E::MembersKnown { size } => dict!(py, count: size.members),
+        E::Lagged(count) => dict!(py, count: count),
+        E::ResolverFailed { resolver, error } => dict!(py, resolver: resolver, reason: error),
+        E::ResolverRecovered { resolver } => dict!(py, resolver: resolver),
+        E::StoreFailed { error } | E::CertificatesUnusable { error } => dict!(py, reason: error),
+        E::Uncommitted { channel, first, last } => {
+            dict!(py, channel: channel.as_str(), first: first.get(), last: last.get())
+        }
+        E::HandoffFailed { channel, from, first, last, .. } => {
+            dict!(py, node_id: from.to_string(), channel: channel.as_str(), first: first.get(), last: last.get())
+        }
+        _ => PyDict::new(py),
+    })
+}
+
+impl ToPython for MemberInfo {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        value!(
+            py,
+            Member {
+                node_id: self.node.to_string(),
+                name: self.name.as_str(),
+                status: match self.status {
+                    MemberStatus::Alive => "alive",
+                    MemberStatus::Left => "left",
+                    MemberStatus::Failed => "failed",
+                },
+                addresses: addresses(&self.addresses),
+                metadata: &*self.metadata,
+                suspended: self.suspended,
+                own: self.own,
+                archive: self.archive,
+            }
+        )
+    }
+}
+
+impl ToPython for Status {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        value!(
+            py,
+            Status {
+                online: self.online,
+                members: self.size.members,
+                advertised: addresses(&self.advertised),
+                neighbors: self.neighbors.to_python(py)?,
+                resolvers: self.resolvers.to_python(py)?,
+            }
+        )
+    }
+}
+
+impl ToPython for NeighborInfo {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        value!(
+            py,
+            Neighbor {
+                node_id: self.node.to_string(),
+                address: self.address.to_string(),
+                path: self.path.name(),
+                rtt: self.rtt.as_secs_f64(),
+            }
+        )
+    }
+}
+
+impl ToPython for ResolverInfo {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        value!(py, ResolverStatus { resolver: self.resolver, error: self.error, found: self.found })
+    }
+}
+
+impl ToPython for StoreUsage {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        value!(
+            py,
+            StoreUsage {
+                archive_bytes: self.archive_bytes,
+                streams: self.streams,
+                values: self.values,
+                outbox_messages: self.outbox_messages,
+                outbox_bytes: self.outbox_bytes,
+            }
+        )
+    }
+}
+
+impl ToPython for Reached {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        value!(py, Reached { members: self.members, of: self.of })
+    }
+}
+
+impl ToPython for crate::request::Reply {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        value!(py, Reply { sender: self.from.to_string(), payload: &*self.body })
+    }
+}
+
+impl ToPython for peerchannel::Replies {
+    fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        let failures = PyDict::new(py);
+        for (node, error) in self.failures {
+            failures.set_item(node.to_string(), PyErr::from(Failure::from(error)))?;
+        }
+        let replies =
+            self.replies.into_iter().map(|Reply { from, body, .. }| crate::request::Reply { from, body });
+        value!(py, Replies { replies: Vec::from_iter(replies).to_python(py)?, failures: failures })
+    }
+}
+
+fn text(value: Option<impl ToString>) -> Option<String> {
+    value.map(|value| value.to_string())
+}
+
+fn addresses(all: &[SocketAddr]) -> Vec<String> {
+    all.iter().map(ToString::to_string).collect()
+}
