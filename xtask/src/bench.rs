@@ -8,9 +8,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
 
-use crate::performance;
 use crate::process::{self, cargo, cargo_here, target_dir};
-use crate::root;
+use crate::{performance, python, root};
 
 /// Systems that can be left out of the build, by the names of their features.
 const OPTIONAL: [&str; 3] = ["iroh", "gossipsub", "zenoh"];
@@ -26,9 +25,10 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
     let figures = target.join("bench.json");
     let (section, mut command) = match args.as_slice() {
         ["wire", rest @ ..] => return process::run(cargo(&bench("wire")).args(rest)),
-        ["durable", ..] if record => {
-            return Err("`bench durable` prints its table: leave --record out".into());
+        [name @ ("durable" | "python"), ..] if record => {
+            return Err(format!("`bench {name}` prints its table: leave --record out"));
         }
+        ["python", rest @ ..] => return python::bench(rest),
         ["durable", rest @ ..] => {
             let mut command = cargo(&["run", "--release", "--manifest-path", "benches/durable/Cargo.toml"]);
             return process::run(command.arg("--target-dir").arg(&target).arg("--").arg(&target).args(rest));

@@ -17,6 +17,7 @@ mod nextest;
 mod package;
 mod performance;
 mod process;
+mod python;
 mod sim;
 mod test;
 mod tidy;
@@ -49,7 +50,13 @@ usage: cargo xtask COMMAND
   bench durable [engines] [--quick]
                                  durable publish and replay beside NATS JetStream (needs nats-server),
                                  or the message store beside fjall
+  bench python [--quick]         the Python package beside eclipse-zenoh and nats-py (needs nats-server
+                                 and openssl); --check as above
   bench wire [FILTER]            encoding and decoding (criterion)
+  python test [--command FILE] [PYTEST-ARG...]
+                                 build the wheel, install it in a fresh virtual environment and run
+                                 pytest; --command uses FILE instead of building `peerchannel`
+  python lint                    ruff and mypy on the Python package
   fuzz [--seconds S] [--keep] [TARGET...]
                                  looks for inputs that break something, S (60) seconds for each
                                  target; --keep adds what was found to crates/fuzz/corpora
@@ -80,6 +87,7 @@ fn main() -> ExitCode {
         ["ci"] => ci::run(),
         ["compat", rest @ ..] => compat::run(rest),
         ["cross", rest @ ..] => cross::run(rest),
+        ["python", rest @ ..] => python::run(rest),
         ["fuzz", rest @ ..] => fuzz::run(rest),
         ["sim", rest @ ..] => {
             return sim::run(rest).unwrap_or_else(|message| {

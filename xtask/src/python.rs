@@ -1,0 +1,187 @@
+//! Builds, tests, lints and benchmarks the Python package in `crates/python`.
+//!
+//! The tools live in a virtual environment under the target folder. The wheel is always installed into a
+//! fresh one outside the checkout, so that only what it ships is tested.
+
+use std::env::consts::EXE_SUFFIX;
+use std::fs;
+use std::path::{self, Path, PathBuf};
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::process::{self, at, cargo, is_there, target_dir};
+use crate::root;
+
+// Pinned, so that a new release does not fail an unrelated change.
+const TOOLS: [&str; 3] = ["maturin==1.17.*", "ruff==0.17.*", "mypy==2.5.*"];
+const TEST_TOOLS: [&str; 2] = ["pytest==9.2.*", "pytest-timeout==2.4.*"];
+const RIVALS: [&str; 2] = ["eclipse-zenoh==1.10.*", "nats-py==2.17.*"];
+
+const PYTHON: &str = if cfg!(windows) { "python" } else { "python3" };
+
+/// Runs `cargo xtask python ARGS`.
+pub(crate) fn run(args: &[&str]) -> Result<(), String> {
+    match args {
+        ["lint"] => lint(),
+        ["test", "--command"] => Err("python test: --command needs a file".into()),
+        ["test", "--command", command, rest @ ..] => test(Path::new(command), rest),
+        ["test", rest @ ..] => {
+            require_python()?;
+            process::run(&mut cargo(&["build", "--locked", "--package", "peerchannel-cli"]))?;
+            test(&target_dir()?.join(format!("debug/peerchannel{EXE_SUFFIX}")), rest)
+        }
+        _ => Err(format!("python: unknown arguments {args:?}: use `test [--command FILE]` or `lint`")),
+    }
+}
+
+/// What this machine lacks to build and test the package, if anything.
+pub(crate) fn missing() -> Option<String> {
+    let check = "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))";
+    let is_usable = Command::new(PYTHON).args(["-c", check]).output().is_ok_and(|ran| ran.status.success());
+    (!is_usable).then(|| format!("needs `{PYTHON}` 3.11 or later with venv (Debian: python3-venv)"))
+}
+
+/// Tests the wheel against `command`, the `peerchannel` executable.
+pub(crate) fn test(command: &Path, pytest_args: &[&str]) -> Result<(), String> {
+    let command = path::absolute(command).map_err(at(command))?;
+    fs::metadata(&command).map_err(at(&command))?;
+    let installed = Installed::build("dev", &TEST_TOOLS)?;
+
+    // mypy comes from the tools, and the package from the wheel.
+    let mut stubtest = tools()?.module("mypy.stubtest");
+    stubtest.env("PYTHONPATH", installed.site_packages()?).current_dir(&installed.folder);
+    process::run(stubtest.arg("peerchannel._native"))?;
+
+    let mut pytest = installed.environment.module("pytest");
+    pytest.args(["-q", "-p", "no:cacheprovider"]).arg(format!("--command={}", command.display()));
+    process::run(pytest.args(pytest_args))
+}
+
+/// Runs ruff on every Python file of the package and mypy on all but the tests, and checks that the blocking
+/// interface matches the asyncio one.
+pub(crate) fn lint() -> Result<(), String> {
+    let tools = tools()?;
+    process::run(tools.python().args(["tools/generate_blocking.py", "--check"]))?;
+    process::run(tools.module("ruff").args(["check", "--no-cache"]))?;
+    process::run(tools.module("ruff").args(["format", "--check", "--no-cache"]))?;
+    process::run(tools.module("mypy").arg("--strict").arg("--cache-dir").arg(tools.0.join("mypy-cache")))
+}
+
+/// Runs `cargo xtask bench python ARGS`.
+pub(crate) fn bench(args: &[&str]) -> Result<(), String> {
+    require_python()?;
+    if args.contains(&"--help") {
+        return process::run(Command::new(PYTHON).arg(package().join("bench/compare.py")).arg("--help"));
+    }
+    for (program, argument) in [("nats-server", "--version"), ("openssl", "version")] {
+        if !is_there(program, argument) {
+            return Err(format!("bench python: `{program}` is not installed"));
+        }
+    }
+    let installed = Installed::build("release", &RIVALS)?;
+    process::run(installed.environment.python().arg("bench/compare.py").args(args))
+}
+
+fn require_python() -> Result<(), String> {
+    missing().map_or(Ok(()), |what| Err(format!("the Python package {what}")))
+}
+
+fn package() -> PathBuf {
+    root().join("crates/python")
+}
+
+/// The environment with [`TOOLS`], which is made again when they or the interpreter change.
+fn tools() -> Result<Environment, String> {
+    require_python()?;
+    let tools = Environment(target_dir()?.join("tools/python-package"));
+    let (stamp, wanted) = (tools.0.join("installed.txt"), TOOLS.join("\n"));
+    let is_current = fs::read_to_string(&stamp).is_ok_and(|installed| installed == wanted);
+    if !(is_current && tools.interpreter().exists()) {
+        tools.create()?;
+        process::run(tools.pip_install().args(TOOLS))?;
+        fs::write(&stamp, wanted).map_err(at(&stamp))?;
+    }
+    Ok(tools)
+}
+
+/// A temporary environment with a newly built wheel.
+struct Installed {
+    folder: TempDir,
+    environment: Environment,
+}
+
+impl Installed {
+    fn build(profile: &str, requirements: &[&str]) -> Result<Self, String> {
+        let tools = tools()?;
+        let folder = tempfile::tempdir().map_err(|error| format!("no temporary folder: {error}"))?;
+        let wheels = folder.path().join("wheels");
+        let mut maturin = Command::new(tools.program("maturin"));
+        maturin.current_dir(package()).env("CARGO_TARGET_DIR", target_dir()?);
+        maturin.args(["build", "--profile", profile, "--interpreter"]).arg(tools.interpreter());
+        process::run(maturin.arg("--out").arg(&wheels))?;
+
+        let environment = Environment(folder.path().join("venv"));
+        environment.create()?;
+        let mut install = environment.pip_install();
+        for wheel in fs::read_dir(&wheels).map_err(at(&wheels))? {
+            install.arg(wheel.map_err(at(&wheels))?.path());
+        }
+        process::run(install.args(requirements))?;
+        Ok(Self { folder, environment })
+    }
+
+    fn site_packages(&self) -> Result<String, String> {
+        let script = "import sysconfig; print(sysconfig.get_path('platlib'), end='')";
+        let output = self.environment.python().args(["-X", "utf8", "-c", script]).output();
+        Ok(String::from_utf8_lossy(&output.map_err(at(&self.environment.0))?.stdout).into_owned())
+    }
+}
+
+/// A virtual environment, by its folder.
+struct Environment(PathBuf);
+
+impl Environment {
+    fn create(&self) -> Result<(), String> {
+        process::run(Command::new(PYTHON).args(["-m", "venv", "--clear"]).arg(&self.0))
+    }
+
+    fn program(&self, name: &str) -> PathBuf {
+        self.0.join(if cfg!(windows) { "Scripts" } else { "bin" }).join(format!("{name}{EXE_SUFFIX}"))
+    }
+
+    fn interpreter(&self) -> PathBuf {
+        self.program("python")
+    }
+
+    /// Runs in the package's folder, where the tools find their configuration, and leaves no files there.
+    fn python(&self) -> Command {
+        let mut command = Command::new(self.interpreter());
+        command.current_dir(package()).env("PYTHONDONTWRITEBYTECODE", "1").env_remove("PYTHONPATH");
+        command
+    }
+
+    fn module(&self, name: &str) -> Command {
+        let mut command = self.python();
+        command.args(["-m", name]);
+        command
+    }
+
+    fn pip_install(&self) -> Command {
+        let mut command = self.module("pip");
+        command.args(["install", "--quiet", "--disable-pip-version-check"]);
+        command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bad_arguments_fail_before_anything_is_built() {
+        assert!(run(&["publish"]).unwrap_err().contains("publish"));
+        assert!(run(&["test", "--command"]).unwrap_err().contains("needs a file"));
+        assert!(run(&["test", "--command", "no-such-file"]).unwrap_err().contains("no-such-file"));
+    }
+}
