@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::process::{self, cargo, is_there};
-use crate::{codegen, cross, test, tidy};
+use crate::{codegen, cross, python, test, tidy, web};
 
 /// A step and how it is done.
 type Step = (&'static str, fn() -> Result<(), String>);
@@ -13,6 +13,8 @@ const STEPS: &[Step] = &[
     ("fmt", || process::run(&mut cargo(&["fmt", "--all", "--check"]))),
     ("tidy", tidy::run),
     ("codegen --check", || codegen::run(codegen::Mode::Check)),
+    ("python lint", || unless(python::missing(), python::lint)),
+    ("web lint", || unless(web::missing_for_lint(), web::lint)),
     ("clippy", || {
         process::run(&mut cargo(&[
             "clippy",
@@ -41,6 +43,13 @@ const STEPS: &[Step] = &[
     ("cross", cross::run_if_installed),
     ("test", || test::run(&[])),
 ];
+
+/// Runs a step unless this machine lacks something for it.
+fn unless(missing: Option<String>, step: fn() -> Result<(), String>) -> Result<(), String> {
+    let Some(reason) = missing else { return step() };
+    eprintln!("skipped: {reason}");
+    Ok(())
+}
 
 /// Runs every step even if one fails, so that one run tells everything.
 fn run_all() -> Vec<(&'static str, Duration, Result<(), String>)> {

@@ -21,6 +21,7 @@ mod python;
 mod sim;
 mod test;
 mod tidy;
+mod web;
 
 use std::process::ExitCode;
 
@@ -30,6 +31,7 @@ usage: cargo xtask COMMAND
   test [--timings] [--no-nextest] [FILTER...]
                                  build and run every test, example and doc test of the workspace,
                                  with cargo-nextest if it is installed (unless --no-nextest);
+                                 without a filter, also the Python and browser tests;
                                  ends with what was skipped and why. --timings adds a table of
                                  stated against measured times and fails where one is exceeded
   ci                             everything .ci/run does: fmt, tidy, codegen --check, clippy, test,
@@ -57,6 +59,8 @@ usage: cargo xtask COMMAND
                                  build the wheel, install it in a fresh virtual environment and run
                                  pytest; --command uses FILE instead of building `peerchannel`
   python lint                    ruff and mypy on the Python package
+  web test [--command FILE]      the dashboard's page in headless Chromium; needs Node.js
+  web lint                       ESLint, Prettier and tsc on that page
   fuzz [--seconds S] [--keep] [TARGET...]
                                  looks for inputs that break something, S (60) seconds for each
                                  target; --keep adds what was found to crates/fuzz/corpora
@@ -95,6 +99,7 @@ fn main() -> ExitCode {
                 ExitCode::FAILURE
             });
         }
+        ["web", rest @ ..] => web::run(rest),
         ["package", rest @ ..] => package::run(rest),
         [] | ["help" | "--help" | "-h"] => {
             print!("{USAGE}");

@@ -75,6 +75,17 @@ pub(crate) fn target_dir() -> Result<PathBuf, String> {
         .ok_or("no target_directory in the metadata".into())
 }
 
+/// The debug build of the `peerchannel` command, which building the workspace's tests also produces.
+pub(crate) fn debug_command() -> Result<PathBuf, String> {
+    Ok(target_dir()?.join(format!("debug/peerchannel{}", std::env::consts::EXE_SUFFIX)))
+}
+
+/// Builds that command and returns its path.
+pub(crate) fn build_command() -> Result<PathBuf, String> {
+    run(&mut cargo(&["build", "--locked", "--package", "peerchannel-cli"]))?;
+    debug_command()
+}
+
 /// Whether a program can be started at all.
 pub(crate) fn is_there(program: &str, argument: &str) -> bool {
     let quiet = Command::new(program).arg(argument).stdout(Stdio::null()).stderr(Stdio::null()).status();

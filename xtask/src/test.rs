@@ -1,5 +1,8 @@
 //! Builds and runs every test, example and doc test of the workspace.
 //!
+//! A run without a filter goes on to the tests of the Python package and of the dashboard's page, or lists
+//! them as skipped if their tools are missing.
+//!
 //! Uses cargo-nextest if it is installed and `cargo test` otherwise. Neither retries a test.
 //!
 //! A test that cannot run on this machine says so instead of passing silently: it appends a
@@ -18,11 +21,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-use crate::process::{cargo, is_there, shown, target_dir};
-use crate::{nextest, tidy};
+use crate::process::{cargo, debug_command, is_there, shown, target_dir};
+use crate::{nextest, python, tidy, web};
 
 /// Everything but doc tests, which only cargo can run, and benches, which clippy builds.
 const TARGETS: &[&str] = &["--workspace", "--locked", "--tests", "--examples"];
+
+/// Tests outside cargo: a name, what this machine lacks for them, and a run against the built command.
+type Suite = (&'static str, fn() -> Option<String>, fn(&Path) -> Result<(), String>);
+
+const OTHER_SUITES: [Suite; 2] = [
+    ("Python tests", python::missing, |command| python::test(command, &[])),
+    ("browser tests", web::missing, web::test),
+];
 
 /// The results of a run.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -90,14 +101,25 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         }
     }
     let Totals { binaries, passed, failed, ignored, names_of_failed, outcomes } = totals;
+    let (mut skips, mut suites) = (read(&notes.skips), Vec::new());
     if filters.is_empty() {
-        keep_report(began, &with_skips(&outcomes, &read(&notes.skips)))?;
+        keep_report(began, &with_skips(&outcomes, &skips))?;
+        for (name, missing, test) in OTHER_SUITES {
+            match missing() {
+                Some(reason) => skips += &format!("{name}: {reason}\n"),
+                None => suites.push((name, test(&debug_command()?))),
+            }
+        }
     }
     println!("\ntests: {passed} passed, {failed} failed, {ignored} ignored in {binaries} binaries");
     for name in names_of_failed {
         println!("  FAILED {name}");
     }
-    print!("{}", skip_report(&read(&notes.skips)));
+    for (name, result) in suites {
+        println!("{name}: {}", if result.is_ok() { "passed" } else { "FAILED" });
+        outcome = outcome.and(result);
+    }
+    print!("{}", skip_report(&skips));
     if timings {
         let (table, exceeded) = timing_report(&read(&notes.timings));
         print!("{table}");
