@@ -1,7 +1,7 @@
 /** @file Decides when updates are drawn: not in a hidden tab, and not during a click. */
 
 /** A press holds updates back for at most this long, in case its release never arrives. */
-const PRESS_MAX_MS = 5000;
+const PRESS_MAX_MS = 20_000;
 
 /**
  * Returns a function that asks for `render` to be called soon.
@@ -35,6 +35,9 @@ export function scheduler(render) {
   // The popup of a select element swallows the release.
   for (const type of ["pointerup", "pointercancel", "change"])
     addEventListener(type, release, { capture: true });
+  addEventListener("pointermove", ({ buttons }) => {
+    if (heldUntil > 0 && buttons === 0) release();
+  });
   document.addEventListener("visibilitychange", flush);
 
   return () => {

@@ -48,23 +48,27 @@ test("a member can be found and selected in the graph, by search and by keyboard
   await dashboard.shows("#details-name", members[1].name);
 
   await page.getByLabel("Search members").fill(other.node.slice(0, 10));
-  assert.deepEqual(await dashboard.members(), [other]);
+  assert.deepEqual(
+    (await dashboard.members()).map(({ node }) => node),
+    [other.node],
+  );
 });
 
 test("updates keep the selection, the focus, the scroll position and a click", async (t) => {
-  const { dashboard, page, members, other } = await open(t);
+  const { dashboard, page, members } = await open(t);
   const order = async () => (await dashboard.members()).map(({ node }) => node);
   // Rates change with every update, and in this order the rows change places with them.
   await page.locator("#members-head").getByRole("button", { name: "Out" }).click();
 
-  const button = dashboard.row(other.node).getByRole("button");
-  await button.hover();
+  const { x, y } = await page.locator("#members-rows").boundingBox();
+  await page.mouse.move(x + 40, y + 10);
   await page.mouse.down();
   const pressed = await order();
+  const button = dashboard.row(pressed[0]).getByRole("button");
   await dashboard.updates(1);
   assert.deepEqual(await order(), pressed);
   await page.mouse.up();
-  await dashboard.shows("#details-name", other.name);
+  await dashboard.shows("#details-facts dd", pressed[0]);
 
   const tail = page.locator("#tail-rows");
   await eventually(async () =>

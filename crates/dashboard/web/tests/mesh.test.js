@@ -21,6 +21,7 @@ async function open(t, options) {
     const command = new Command(
       subcommand,
       "test",
+      "--open",
       "--listen",
       "127.0.0.1:0",
       "--resolver",
@@ -108,6 +109,8 @@ test("markup in names, channels and payloads stays text", async (t) => {
   const channel = '"><b>channel</b>';
   const payload = "<script>alert(2)</script><u>&amp;</u>";
   const { dashboard, page, startNode } = await open(t);
+  // Members that the server finds in its first moments are counted in this line, not listed.
+  await dashboard.shows("#events-rows .body", "the mesh has 2 members");
   const eve = await startNode(name);
   const proto = await startNode("__proto__");
   await dashboard.fullyConnected(4);
