@@ -2,7 +2,7 @@
 
 import { byId, create, showTip } from "./dom.js";
 import { clock, printable, rate } from "./format.js";
-import { LINES } from "./rate-history.js";
+import { AVERAGE_SECONDS, LINES } from "./rate-history.js";
 import { themeColor } from "./theme.js";
 
 /** The time axis spans at least this, so that the first samples are not stretched. */
@@ -82,7 +82,7 @@ export class RateChart {
       return [create("div", "named", swatch, name, create("span", "number", rate(rates[index])))];
     });
     showTip(this.#tip, { x: over.offsetLeft + (cursor.left ?? 0), y: 0 }, [
-      create("div", "", clock(time)),
+      create("div", "", `${clock(time)} · ${AVERAGE_SECONDS} s average`),
       ...rows,
     ]);
   }

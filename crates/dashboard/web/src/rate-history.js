@@ -3,6 +3,8 @@
 const HISTORY_MS = 5 * 60 * 1000;
 /** A longer time between two updates is drawn as a break in the lines. */
 const BREAK_MS = 5000;
+/** Counts per second are too noisy to compare at low rates, so lines show an average. */
+export const AVERAGE_SECONDS = 5;
 /** The number of channels with a line of their own; one more line sums the rest. */
 export const LINES = 5;
 /** A channel takes another's line when it is this much busier, so that colors seldom change. */
@@ -56,7 +58,7 @@ export class RateHistory {
   }
 
   /**
-   * Unix times in ms, then the rates of each of the `LINES` lines, then those of all other channels.
+   * Unix times in ms, then the averaged rates of each of the `LINES` lines, then those of all other channels.
    * @returns {[number[], ...(number | null)[][]]}
    */
   columns() {
@@ -77,6 +79,20 @@ export class RateHistory {
     );
     // Subtraction leaves rounding errors, which are not worth a line.
     const hasRest = rest.some((rate) => rate !== null && rate > 1e-6);
-    return [samples.map(({ time }) => time), ...lines, hasRest ? rest : rest.map(() => null)];
+    const rates = [...lines, hasRest ? rest : rest.map(() => null)];
+    return [samples.map(({ time }) => time), ...rates.map(movingAverage)];
   }
+}
+
+/**
+ * Breaks stay breaks, and no average reaches across one.
+ * @type {(rates: (number | null)[]) => (number | null)[]}
+ */
+function movingAverage(rates) {
+  /** @type {number[]} */
+  let recent = [];
+  return rates.map((rate) => {
+    recent = rate === null ? [] : [...recent, rate].slice(-AVERAGE_SECONDS);
+    return rate === null ? null : recent.reduce((a, b) => a + b) / recent.length;
+  });
 }

@@ -60,6 +60,8 @@ export class Tail {
     const { channel } = this;
     this.#options.render([...new Set(["", ...channels.map(({ name }) => name), channel])]);
     this.#select.value = channel;
+    const longest = Math.max(0, ...channels.map(({ name }) => name.length));
+    byId("tail-rows").style.setProperty("--channel-length", String(longest));
     if (!this.#paused) this.#log.render(this.#messages());
     const rates = channels
       .filter(({ name }) => !channel || name === channel)
