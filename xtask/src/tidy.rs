@@ -112,6 +112,8 @@ fn report(findings: &[Finding], files: usize) -> Result<(), String> {
 
 /// Folders of the root that hold nothing of ours.
 const NOT_OURS: [&str; 3] = ["target", "benches/rivals/target", ".git"];
+/// Folders of installed packages, wherever they are.
+const INSTALLED: [&str; 2] = ["node_modules", ".venv"];
 const TEXT: [&str; 7] = ["rs", "md", "toml", "proto", "yml", "yaml", "sh"];
 
 fn read_all(root: &Path) -> Result<Vec<Source>, String> {
@@ -122,7 +124,8 @@ fn read_all(root: &Path) -> Result<Vec<Source>, String> {
             let entry = entry.map_err(|e| e.to_string())?;
             let path = entry.path();
             let kind = entry.file_type().map_err(|e| e.to_string())?;
-            if kind.is_dir() && !NOT_OURS.iter().any(|name| path == root.join(name)) {
+            let is_installed = INSTALLED.iter().any(|name| path.ends_with(name));
+            if kind.is_dir() && !is_installed && !NOT_OURS.iter().any(|name| path == root.join(name)) {
                 folders.push(path);
             } else if kind.is_file() && is_text(&path) {
                 let text = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;

@@ -6,7 +6,7 @@ use crate::topology::{Link, Member, ReportState, Topology};
 
 impl Topology {
     /// An undirected Graphviz graph. Nodes are named by their ids, and names appear only as literal text in
-    /// labels. Relayed links are dashed, punched ones dotted, and so are members without a report.
+    /// labels. Punched links are dashed; relayed links and members without a report are dotted.
     #[must_use]
     pub fn to_dot(&self) -> String {
         let mut lines = vec![
@@ -32,8 +32,8 @@ fn node(member: &Member) -> String {
 fn edge(link: &Link) -> String {
     let style = match link.path {
         PathKind::Direct => "solid",
-        PathKind::Punched => "dotted",
-        PathKind::Relayed => "dashed",
+        PathKind::Punched => "dashed",
+        PathKind::Relayed => "dotted",
     };
     format!("  \"{}\" -- \"{}\" [label=\"{:.1} ms\", style={style}];", link.a, link.b, link.rtt_ms)
 }
@@ -67,7 +67,7 @@ mod tests {
   node [shape=box];
   "A" [label="n0"];
   "B" [label="n1\nno data", style=dotted];
-  "A" -- "B" [label="1.5 ms", style=dashed];
+  "A" -- "B" [label="1.5 ms", style=dotted];
 }"#;
         assert_eq!(dot, expected);
     }

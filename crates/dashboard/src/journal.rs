@@ -19,6 +19,10 @@ const EVENTS_MAX: usize = 200;
 /// Failures or returns count as one incident until there has been none for this long.
 const BURST_GAP: Duration = Duration::from_secs(4);
 
+/// Most losses, and most slow members, that are logged one by one in a second. They come in floods, which
+/// must not push failures out of the log.
+const DIGEST_MAX: usize = 3;
+
 /// Most joins that are remembered, to tell a member that was cut off from one that restarted.
 const EPOCHS_MAX: usize = 4096;
 
@@ -54,6 +58,7 @@ pub(crate) struct Journal {
     epochs: BTreeMap<NodeId, (Epoch, bool)>,
     failures: Burst,
     returns: Burst,
+    losses: Digest,
     // The number of partitions as logged, and in the last topology.
     partitions: (usize, usize),
     // Whether each member was slow in the last topology, and its count of lost messages.
@@ -73,6 +78,7 @@ impl Journal {
                 .collect(),
             failures: Burst::default(),
             returns: Burst::default(),
+            losses: Digest::default(),
             partitions: (1, 1),
             members: BTreeMap::new(),
         }
@@ -95,7 +101,8 @@ impl Journal {
                     None if self.members_known => {
                         self.log(Kind::Joined, Some(*node), &format!("{name} joined"));
                     }
-                    _ => {}
+                    None => self.log(Kind::Notice, Some(*node), &format!("{name} is a member")),
+                    Some((_, false)) => {}
                 }
                 if self.epochs.len() > EPOCHS_MAX {
                     self.epochs.pop_first();
@@ -132,15 +139,15 @@ impl Journal {
     }
 
     /// Messages that the dashboard itself will never get.
-    pub(crate) fn loss(&mut self, publisher: Option<NodeId>, text: &str) {
-        self.log(Kind::Gap, publisher, text);
+    pub(crate) fn loss(&mut self, publisher: Option<NodeId>, text: String) {
+        self.losses.add(publisher, text);
     }
 
     /// Logs what has changed since the last topology.
     pub(crate) fn topology(&mut self, now: Instant, topology: &Topology) {
         if let Some(count) = self.failures.end(now) {
             let text = format!("{count} members failed together: a network partition, or a common cause");
-            self.log(Kind::Partitioned, None, &text);
+            self.log(Kind::Failed, None, &text);
         }
         if let Some(count) = self.returns.end(now) {
             self.log(Kind::Healed, None, &format!("a partition healed: {count} members are back"));
@@ -155,22 +162,25 @@ impl Journal {
             count => self.log(Kind::Partitioned, None, &format!("the mesh is split into {count} partitions")),
         }
 
+        let (mut slow, mut losses) = (Digest::default(), std::mem::take(&mut self.losses));
         let before = std::mem::take(&mut self.members);
         for member in &topology.members {
             let (was_slow, had_lost) = before.get(&member.node).copied().unwrap_or_default();
             let lost = member.diagnostics.as_ref().map(|counters| counters.gaps).or(had_lost);
             self.members.insert(member.node, (member.slow.is_some(), lost));
             if let Some(why) = member.slow.filter(|_| !was_slow) {
-                self.log(Kind::Slow, Some(member.node), &format!("{} is slow: {why}", member.label()));
+                slow.add(Some(member.node), format!("{} is slow: {why}", member.label()));
             }
             let more = lost.zip(had_lost).map_or(0, |(lost, had_lost)| lost.saturating_sub(had_lost));
             if more > 0 && member.node != topology.observer {
                 let plural = if more == 1 { "" } else { "s" };
-                self.log(
-                    Kind::Gap,
-                    Some(member.node),
-                    &format!("{} lost {more} message{plural}", member.label()),
-                );
+                losses.add(Some(member.node), format!("{} lost {more} message{plural}", member.label()));
+            }
+        }
+        for (kind, digest) in [(Kind::Slow, slow), (Kind::Gap, losses)] {
+            digest.first.iter().for_each(|(node, text)| self.log(kind, *node, text));
+            if digest.more > 0 {
+                self.log(kind, None, &format!("and {} more", digest.more));
             }
         }
     }
@@ -182,6 +192,23 @@ impl Journal {
         }
         let (node, text) = (node.map(|node| node.to_string()), Printable(text).to_string());
         self.events.push_back(Event { id, time: unix_ms(), kind, node, text });
+    }
+}
+
+/// The first few events of one kind, and a count of the rest.
+#[derive(Default)]
+struct Digest {
+    first: Vec<(Option<NodeId>, String)>,
+    more: u64,
+}
+
+impl Digest {
+    fn add(&mut self, node: Option<NodeId>, text: String) {
+        if self.first.len() < DIGEST_MAX {
+            self.first.push((node, text));
+        } else {
+            self.more += 1;
+        }
     }
 }
 
@@ -220,6 +247,15 @@ mod tests {
             texts(&[split, split, split, whole, whole, whole]),
             ["the mesh is split into 2 partitions", "the mesh is connected again"]
         );
+    }
+
+    #[test]
+    fn a_flood_of_losses_is_summarized() {
+        let mut journal = Journal::new(&[]);
+        (0..1000).for_each(|number| journal.loss(None, number.to_string()));
+        journal.topology(Instant::now(), &topology(1, &[], &[]));
+        let texts: Vec<_> = journal.events().into_iter().map(|event| event.text).collect();
+        assert_eq!(texts, ["0", "1", "2", "and 997 more"]);
     }
 
     #[test]

@@ -12,13 +12,13 @@
 //! let mesh = Mesh::join("kitchen").open().role(Role::Transient).echo(true).await?;
 //! let dashboard = Dashboard::bind(0).await?;
 //! println!("{}", dashboard.url());
-//! dashboard.serve(mesh).await?;
+//! dashboard.serve(mesh).await;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! Everything shown comes from other members and is untrusted: a member can lie about its own links
-//! and counters, and its texts are never interpreted as markup.
+//! Everything shown comes from other members and is untrusted: a member can lie in its report, and
+//! its texts are never interpreted as markup.
 
 mod topology;
 
@@ -33,6 +33,7 @@ mod monitor;
 mod traffic;
 
 mod assets;
+mod connections;
 mod failure;
 mod guard;
 mod server;

@@ -77,10 +77,10 @@ pub(crate) async fn monitor(mesh: Mesh, updates: watch::Sender<Option<Arc<Update
                 Incoming::Message(message) => traffic.message(message),
                 Incoming::Gap(gap) => {
                     traffic.gap(&gap);
-                    journal.loss(Some(gap.from), &format!("{}: {gap}", gap.channel));
+                    journal.loss(Some(gap.from), format!("{}: {gap}", gap.channel));
                 }
                 Incoming::Lagged(missed) => traffic.lagged(missed),
-                other => journal.loss(None, &other.to_string()),
+                other => journal.loss(None, other.to_string()),
             },
         }
         // Subscriptions that always have an item never yield by themselves.

@@ -32,6 +32,7 @@ impl Readings {
             }
             Err(DiagnosticsError::Unsupported) => Some(ReportState::Unsupported),
             Err(DiagnosticsError::Disabled) => Some(ReportState::Disabled),
+            Err(DiagnosticsError::Busy) => Some(ReportState::Pending),
             Err(_) => Some(ReportState::Unreachable),
         };
     }
@@ -137,6 +138,7 @@ mod tests {
         assert_eq!(readings.state(now + 2 * FRESH), ReportState::Unreachable);
         readings.record(now, Err(DiagnosticsError::Busy));
         assert_eq!(readings.state(now + FRESH), ReportState::Ok);
+        assert_eq!(readings.state(now + 2 * FRESH), ReportState::Pending);
         readings.record(now, Err(DiagnosticsError::Unsupported));
         assert_eq!(readings.state(now + 2 * FRESH), ReportState::Unsupported);
     }

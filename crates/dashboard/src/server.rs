@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::assets::ASSETS;
+use crate::connections;
 use crate::failure::Failure;
 use crate::guard::{Token, guard};
 use crate::monitor::{Seen, Update, monitor};
@@ -83,21 +84,18 @@ impl Dashboard {
         requests
     }
 
-    /// Serves the page until the mesh is left. Dropping the future stops the polling and closes the port.
+    /// Serves the page until the mesh is left. Dropping the future stops the polling and closes all sockets.
     ///
     /// It subscribes to all channels. Join as [`Role::Transient`](peerchannel::Role::Transient), so that no
-    /// message counts as delivered because the dashboard has it, and with [echo](peerchannel::Join::echo),
+    /// message is committed because the dashboard has it, and with [echo](peerchannel::Join::echo),
     /// so that messages published from the page show in it.
-    ///
-    /// # Errors
-    /// The listening socket fails.
-    pub async fn serve(self, mesh: Mesh) -> io::Result<()> {
+    pub async fn serve(self, mesh: Mesh) {
         let (sender, updates) = watch::channel(None);
         let pages = Arc::new(Semaphore::new(PAGES_MAX));
         let shared = Arc::new(Shared { mesh: mesh.clone(), updates, pages, demo: self.demo });
         tokio::select! {
-            _left = monitor(mesh, sender) => Ok(()),
-            result = axum::serve(self.listener, router(self.token, shared)).into_future() => result,
+            _left = monitor(mesh, sender) => {}
+            never = connections::serve(self.listener, router(self.token, shared)) => match never {},
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use peerchannel::{Left, LinkDiagnostics, MemberInfo, MemberStatus, Mesh, NodeId};
+use peerchannel::{Diagnostics, Left, LinkDiagnostics, MemberInfo, MemberStatus, Mesh, NodeId};
 use tokio::time::{Instant, sleep};
 
 use crate::poll::{INTERVAL, Poll};
@@ -29,11 +29,16 @@ impl Topology {
     /// [`Left`].
     pub async fn of(mesh: &Mesh, timeout: Duration) -> Result<Self, Left> {
         let (mut survey, began) = (Survey::new(mesh.clone()), Instant::now());
-        survey.refresh().await?;
-        while !survey.is_settled() && began.elapsed() < timeout {
-            sleep(INTERVAL / 10).await;
-        }
         let mut topology = survey.refresh().await?;
+        while began.elapsed() < timeout {
+            sleep(INTERVAL / 10).await;
+            // A member that the refresh adds is not settled, and one that settles during it is in the next.
+            let was_settled = survey.is_settled();
+            topology = survey.refresh().await?;
+            if was_settled && survey.is_settled() {
+                break;
+            }
+        }
         topology.members.retain(|member| !matches!(member.status, MemberState::Failed | MemberState::Left));
         Ok(topology)
     }
@@ -68,7 +73,7 @@ impl Survey {
             .iter()
             .filter_map(|(node, watched)| Some((*node, watched.poll.as_ref()?.readings())))
             .collect();
-        let Links { links, to_unknown, congested_towards } = Links::combine(now, &readings);
+        let Links { links, reported, congested_towards } = Links::combine(now, &readings);
         let member = |watched: &mut Watched| {
             let congested = congested_towards.contains(&watched.info.node);
             watched.member(now, readings.get(&watched.info.node), congested)
@@ -82,7 +87,7 @@ impl Survey {
             members: self.members.values_mut().map(member).collect(),
             links: links.into_values().collect(),
         };
-        topology.find_partitions(to_unknown);
+        topology.find_partitions(reported);
         Ok(topology)
     }
 
@@ -157,8 +162,8 @@ impl Watched {
 #[derive(Default)]
 struct Links {
     links: BTreeMap<(NodeId, NodeId), Link>,
-    /// Members with a link to a node that is not polled.
-    to_unknown: BTreeSet<NodeId>,
+    /// Includes links to nodes that are not polled, and links that the other end does not report.
+    reported: Vec<(NodeId, NodeId)>,
     congested_towards: BTreeSet<NodeId>,
 }
 
@@ -167,9 +172,13 @@ impl Links {
         let mut links = Self::default();
         for (node, readings) in all {
             for link in readings.report(now).into_iter().flat_map(|report| &report.links) {
-                if !all.contains_key(&link.neighbor) {
-                    links.to_unknown.insert(*node);
-                } else if link.neighbor != *node {
+                links.reported.push((*node, link.neighbor));
+                let Some(other_end) = all.get(&link.neighbor).filter(|_| link.neighbor != *node) else {
+                    continue;
+                };
+                // It has just opened or closed, or the reporter made it up.
+                let lacks_it = |report: &Diagnostics| report.links.iter().all(|back| back.neighbor != *node);
+                if !other_end.report(now).is_some_and(lacks_it) {
                     links.add(*node, link, readings.link_rates(link));
                 }
             }
@@ -207,5 +216,32 @@ impl Links {
                 link.congested |= congested;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel::PathKind;
+
+    use super::*;
+    use crate::topology::tests::node;
+
+    #[test]
+    fn a_link_that_its_other_end_contradicts_is_left_out() {
+        let now = Instant::now();
+        let reporting = |neighbors: &[u8]| {
+            let (mut readings, mut report) = (Readings::default(), Diagnostics::default());
+            for neighbor in neighbors {
+                let mut link = LinkDiagnostics::new(node(*neighbor), Duration::ZERO, PathKind::Direct);
+                link.congested = true;
+                report.links.push(link);
+            }
+            readings.record(now, Ok(report));
+            readings
+        };
+        let all = [reporting(&[0, 1, 2, 3, 9]), reporting(&[0]), reporting(&[]), Readings::default()];
+        let links = Links::combine(now, &(0..).map(node).zip(all).collect());
+        assert_eq!(links.links.into_keys().collect::<Vec<_>>(), [(node(0), node(1)), (node(0), node(3))]);
+        assert_eq!(links.congested_towards, [0, 1, 3].map(node).into());
     }
 }

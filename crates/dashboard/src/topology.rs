@@ -26,7 +26,7 @@ pub struct Topology {
     pub partitions: usize,
     /// The members, by node id.
     pub members: Vec<Member>,
-    /// The links that at least one end reports, by their ends.
+    /// The links, by their ends. One is listed if an end reports it and the other does not contradict that.
     pub links: Vec<Link>,
 }
 
@@ -78,7 +78,7 @@ pub enum MemberState {
 pub enum ReportState {
     /// It does.
     Ok,
-    /// The first request is under way.
+    /// The first request is under way, or the member serves too many other readers.
     Pending,
     /// It runs a release without diagnostics.
     Unsupported,
@@ -164,11 +164,11 @@ pub(crate) fn label(name: &MemberName, node: NodeId) -> String {
 }
 
 impl Topology {
-    /// Numbers the partitions.
+    /// Numbers the partitions, given every link that some member reports.
     ///
     /// Links between members that do not report are unknown, so all of those count as connected to each
     /// other. A partition is then only shown when it is certain.
-    pub(crate) fn find_partitions(&mut self, linked_to_unknown: impl IntoIterator<Item = NodeId>) {
+    pub(crate) fn find_partitions(&mut self, links: impl IntoIterator<Item = (NodeId, NodeId)>) {
         let reports = |member: &Member| member.data == ReportState::Ok && member.status == MemberState::Alive;
         // `None` stands for all members that do not report.
         let mut adjacent: BTreeMap<Option<NodeId>, Vec<Option<NodeId>>> = self
@@ -178,8 +178,7 @@ impl Topology {
             .map(|member| (Some(member.node), Vec::new()))
             .collect();
         let vertex = |node| Some(node).filter(|node| adjacent.contains_key(&Some(*node)));
-        let mut edges: Vec<_> = self.links.iter().map(|link| (vertex(link.a), vertex(link.b))).collect();
-        edges.extend(linked_to_unknown.into_iter().map(|node| (vertex(node), None)));
+        let edges: Vec<_> = links.into_iter().map(|(a, b)| (vertex(a), vertex(b))).collect();
         let starts: Vec<_> =
             vertex(self.observer).into_iter().chain(adjacent.keys().flatten().copied()).collect();
         for (a, b) in edges {
@@ -254,7 +253,7 @@ pub(crate) mod tests {
             members: (0..count).map(member).collect(),
             links: links.iter().map(link).collect(),
         };
-        topology.find_partitions([]);
+        topology.find_partitions(links.iter().map(|&(a, b)| (node(a), node(b))));
         topology
     }
 
@@ -276,7 +275,7 @@ pub(crate) mod tests {
         assert_eq!(topology(3, &[1], &[(0, 1)]).partitions, 2);
 
         let mut sampled = topology(2, &[], &[]);
-        sampled.find_partitions([node(0), node(1)]);
+        sampled.find_partitions([(node(0), node(8)), (node(1), node(9))]);
         assert_eq!(sampled.partitions, 1);
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! The tail is a sample that is shared fairly, so a busy channel cannot hide a quiet one.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use peerchannel::{ChannelName, Gap, Message, NodeId, Printable};
+use peerchannel::{Bytes, ChannelName, Gap, Message, NodeId, Printable};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -85,8 +86,16 @@ struct Channel {
 struct Counts {
     messages: u64,
     bytes: u64,
-    // The newest, each with its place in the order of arrival.
-    sample: VecDeque<(u64, Message)>,
+    // The newest.
+    sample: VecDeque<Sampled>,
+}
+
+struct Sampled {
+    // Its place in the order of arrival.
+    arrival: u64,
+    size: usize,
+    // With no more of the payload than shows whether the preview is cut.
+    message: Message,
 }
 
 impl Traffic {
@@ -165,32 +174,36 @@ impl Traffic {
         self.channels.get_mut(name)
     }
 
-    fn extend_tail(&mut self, samples: Vec<VecDeque<(u64, Message)>>) {
+    fn extend_tail(&mut self, samples: Vec<VecDeque<Sampled>>) {
         // Every channel's newest message comes before any channel's second newest.
         let mut chosen: Vec<_> =
             samples.into_iter().flat_map(|sample| sample.into_iter().rev().enumerate()).collect();
-        chosen.sort_unstable_by_key(|(age, (arrival, _))| (*age, u64::MAX - arrival));
+        chosen.sort_unstable_by_key(|(age, sampled)| (*age, Reverse(sampled.arrival)));
         chosen.truncate(TAIL_MAX);
-        chosen.sort_unstable_by_key(|(_, (arrival, _))| *arrival);
-        self.tail.extend(chosen.iter().map(|(_, (arrival, message))| Preview::new(*arrival, message)));
+        chosen.sort_unstable_by_key(|(_, sampled)| sampled.arrival);
+        self.tail.extend(chosen.iter().map(|(_, sampled)| Preview::new(sampled)));
         self.tail.drain(..self.tail.len().saturating_sub(TAIL_MAX));
     }
 }
 
 impl Counts {
-    fn add(&mut self, arrival: u64, message: Message) {
+    fn add(&mut self, arrival: u64, mut message: Message) {
+        let size = message.payload.len();
+        if size > PREVIEW_MAX {
+            message.payload = Bytes::copy_from_slice(&message.payload[..=PREVIEW_MAX]);
+        }
         self.messages += 1;
-        self.bytes += message.payload.len() as u64;
+        self.bytes += size as u64;
         if self.sample.len() == SAMPLE_MAX {
             self.sample.pop_front();
         }
-        self.sample.push_back((arrival, message));
+        self.sample.push_back(Sampled { arrival, size, message });
     }
 }
 
 impl Preview {
-    fn new(id: u64, message: &Message) -> Self {
-        let truncated = message.payload.len() > PREVIEW_MAX;
+    fn new(sampled: &Sampled) -> Self {
+        let Sampled { arrival: id, size, ref message } = *sampled;
         let text = text_of(&message.payload);
         Self {
             id,
@@ -199,10 +212,10 @@ impl Preview {
             from: message.from.to_string(),
             name: message.name.as_str().to_owned(),
             key: Printable(&message.key_text()).to_string(),
-            size: message.payload.len(),
+            size,
             binary: text.is_none(),
             text: text.unwrap_or_else(|| HEXLOWER.encode(head(&message.payload))),
-            truncated,
+            truncated: size > PREVIEW_MAX,
         }
     }
 }

@@ -112,7 +112,9 @@ async fn updates_stream_to_a_bounded_number_of_pages() {
     for _ in 0..32 {
         let mut page =
             BufReader::new(server.send("GET /TOKEN/api/updates", "Host: HOST\r\n", "").await).lines();
-        while !page.next_line().await.unwrap().unwrap().starts_with(r#"data: {"time":"#) {}
+        let update =
+            async { while !page.next_line().await.unwrap().unwrap().starts_with(r#"data: {"time":"#) {} };
+        timeout(Duration::from_secs(60), update).await.unwrap();
         pages.push(page);
     }
     assert_eq!(server.response("GET /TOKEN/api/updates", "Host: HOST\r\n", "").await.0, 429);
@@ -135,4 +137,18 @@ async fn demo_controls_reach_the_program() {
     assert_eq!(server.post("api/demo/kill", r#"{"node":"ann"}"#).await.0, 400);
     let (status, response) = server.post("api/demo/kill", &format!(r#"{{"node":"{node}"}}"#)).await;
     assert!(status == 409 && response.contains("not this one"), "{response}");
+}
+
+#[tokio::test]
+async fn stopping_the_server_closes_a_stalled_connection() {
+    let dashboard = Dashboard::bind(0).await.unwrap();
+    let url = dashboard.url();
+    let host = url.split('/').nth(2).unwrap();
+    let server = tokio::spawn(dashboard.serve(join().resolver("none").await.unwrap()));
+    // Once the first request is answered, the second, incomplete one is being read.
+    let mut stream = TcpStream::connect(host).await.unwrap();
+    stream.write_all(b"GET / HTTP/1.1\r\n\r\nGET / HT").await.unwrap();
+    stream.read_u8().await.unwrap();
+    server.abort();
+    assert!(timeout(Duration::from_secs(60), stream.read_to_end(&mut Vec::new())).await.is_ok());
 }

@@ -32,7 +32,7 @@ Joins the mesh briefly and asks every member for its links. The output includes 
 
 Examples:
   peerchannel topology kitchen --password-file kitchen.pass --dot | neato -Tsvg > kitchen.svg
-  peerchannel topology kitchen --password-file kitchen.pass --json | jq .partitions")]
+  peerchannel topology kitchen --password-file kitchen.pass --json | jq .size")]
 pub(crate) struct TopologyArgs {
     /// Mesh name or ticket; optional with --ticket-file
     #[arg(required_unless_present = "ticket_file")]

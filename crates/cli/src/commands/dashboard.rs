@@ -59,5 +59,6 @@ pub(super) async fn bind(port: Option<u16>) -> Result<Dashboard, Failure> {
 pub(super) async fn serve(dashboard: Dashboard, mesh: Mesh) -> Result<(), Failure> {
     tell("Open this URL in a browser; Ctrl-C stops. Whoever has it can read all channels and publish.");
     say(&dashboard.url())?;
-    dashboard.serve(mesh).await.map_err(|error| Failure::runtime(format!("the web server failed: {error}")))
+    dashboard.serve(mesh).await;
+    Ok(())
 }

@@ -209,7 +209,9 @@ async fn publish_all(
 }
 
 fn unacknowledged(patience: Duration) -> String {
-    format!("no neighbor acknowledged them within {patience:?} (other `publish` commands do not count)")
+    format!(
+        "no neighbor acknowledged them within {patience:?} (dashboards and other `publish` commands do not count)"
+    )
 }
 
 /// Publishes one message, waiting for a first link where nothing more can be held for it.

@@ -71,13 +71,14 @@ fn notes(topology: &Topology, member: &Member) -> String {
         ReportState::Ok => None,
         ReportState::Unsupported => Some("no data: older release"),
         ReportState::Disabled => Some("no data: diagnostics are off"),
+        ReportState::Pending => Some("no data yet"),
         _ => Some("no data: not answering"),
     };
     let notes = [
         (member.node == topology.observer).then(|| "this node".to_owned()),
         data.map(str::to_owned),
         member.slow.map(|why| format!("slow: {why}")),
-        member.partition.filter(|_| topology.partitions > 1).map(|index| format!("partition {index}")),
+        member.partition.filter(|_| topology.partitions > 1).map(|index| format!("partition {}", index + 1)),
     ];
     notes.into_iter().flatten().map(|note| format!(" ({note})")).collect()
 }

@@ -190,3 +190,33 @@ async fn the_tail_and_the_channel_list_are_bounded_and_fair() {
     ann.channel("late").publish("x").await.unwrap();
     world.until(|update| update.traffic.channels.iter().any(|channel| channel.name == "late")).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_waits_for_a_member_that_joins_during_it() {
+    let mut world = World::new().await;
+    let _ann = world.members(["ann"]).await;
+    let late = world.join("late");
+    let (topology, _late) = tokio::join!(Topology::of(&world.observer, Duration::from_secs(10)), async {
+        sleep(Duration::from_millis(500)).await;
+        late.await.unwrap()
+    });
+    assert_eq!(named(&topology.unwrap(), "late").unwrap().data, ReportState::Ok);
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_that_answer_but_have_no_link_to_the_rest_are_a_partition() {
+    let mut world = World::new().await;
+    let [ann] = world.members(["ann"]).await;
+    // Bob has room for one neighbor, and knows of no other than Ann.
+    let mut config = Config::default();
+    (config.mesh.neighbors_low, config.mesh.neighbors_target, config.mesh.neighbors_high) = (1, 1, 1);
+    (config.mesh.dialable_high, config.mesh.full_mesh_members_max, config.mesh.referrals) = (1, 1, false);
+    let bob = Mesh::join("m").open().name("bob").config(config).socket(world.network.socket(address(9)));
+    let bob = bob.resolver(format!("static:{}", ann.local_address())).await.unwrap();
+    world.until(|update| named(&update.topology, "bob").is_some_and(|bob| bob.partition == Some(0))).await;
+
+    ann.ban(bob.node_id(), Duration::from_secs(600)).await.unwrap();
+    let update = world.until(|update| update.topology.partitions == 2).await;
+    let partition = |name| named(&update.topology, name).unwrap().partition;
+    assert_eq!(["observer", "ann", "bob"].map(partition), [0, 0, 1].map(Some));
+}
