@@ -3,7 +3,7 @@
 //! The dashboard's member is one of the nodes and the seed of the others. Each other node lives in a task,
 //! and killing it aborts that task, which drops its socket without a goodbye.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -20,8 +20,15 @@ use crate::commands::key::random_passphrase;
 use crate::failure::Failure;
 use crate::signals::Stop;
 
-/// Messages a second of all nodes together, on average: enough to see, and cheap with 256 nodes.
-const RATE: f64 = 12.0;
+/// Most nodes that publish. Every node tracks every publisher's streams, and all nodes share this process: two
+/// cores cannot run 200 nodes that all publish.
+const PUBLISHERS_MAX: usize = 8;
+
+/// The pause between two messages of one publisher, in a small mesh.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The pause doubles with this many nodes, which keeps the deliveries a second bounded.
+const PAUSE_DOUBLES_AT: f64 = 64.0;
 
 const REMARKS: [&str; 4] = ["the kettle is on", "deploying the new build", "all green here", "back in five"];
 
@@ -34,9 +41,10 @@ pub(super) async fn run(args: &DemoArgs, mut stop: Stop) -> Result<(), Failure> 
     let nodes = Nodes {
         password,
         seed: observer.local_address(),
-        pause: Duration::from_secs_f64(f64::from(args.nodes - 1) / RATE),
+        pause: PAUSE.mul_f64(1.0 + f64::from(args.nodes) / PAUSE_DOUBLES_AT),
         started: 0,
         running: HashMap::new(),
+        publishers: HashSet::new(),
         tasks: JoinSet::new(),
     };
     tokio::select! {
@@ -54,10 +62,11 @@ fn join(password: &str) -> Join {
 struct Nodes {
     password: String,
     seed: SocketAddr,
-    // Between two messages of one node.
+    // Between two messages of one publisher.
     pause: Duration,
     started: usize,
     running: HashMap<NodeId, AbortHandle>,
+    publishers: HashSet<NodeId>,
     tasks: JoinSet<()>,
 }
 
@@ -98,27 +107,30 @@ impl Nodes {
     async fn start(&mut self) -> Result<(), Failure> {
         let join = join(&self.password).name(name(self.started)).resolver(format!("static:{}", self.seed));
         let mesh = join.await?;
-        self.running.insert(mesh.node_id(), self.tasks.spawn(chatter(mesh, self.pause)));
+        let node = mesh.node_id();
+        let publishes = self.publishers.len() < PUBLISHERS_MAX && self.publishers.insert(node);
+        self.running.insert(node, self.tasks.spawn(chatter(mesh, publishes, self.pause)));
         self.started += 1;
         Ok(())
     }
 
     fn kill(&mut self, node: NodeId) -> Result<(), String> {
         self.running.remove(&node).ok_or("that is not a running node of the demo")?.abort();
+        self.publishers.remove(&node);
         while self.tasks.try_join_next().is_some() {}
         Ok(())
     }
 }
 
-/// Reads all channels, and publishes made-up readings, jobs and remarks.
-async fn chatter(mesh: Mesh, pause: Duration) {
+/// Reads all channels, and may publish made-up readings, jobs and remarks.
+async fn chatter(mesh: Mesh, publishes: bool, pause: Duration) {
     let mut inbox = mesh.subscribe_all();
     let mut ticks = interval_at(Instant::now() + pause.mul_f64(rand::random()), pause);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             incoming = inbox.next() => if incoming.is_none() { return },
-            _ = ticks.tick() => {
+            _ = ticks.tick(), if publishes => {
                 let (channel, text) = match rand::random_range(0..20) {
                     0 => ("chat", REMARKS[rand::random_range(..REMARKS.len())].to_owned()),
                     1..=4 => ("jobs", format!(r#"{{"job":{},"state":"done"}}"#, rand::random::<u16>())),
