@@ -48,6 +48,10 @@ async def next_slice() -> float:
 
 
 def _register(loop: asyncio.AbstractEventLoop) -> tuple[Wakeups, _Waiters]:
+    # A task that still waited when its loop was closed keeps the loop alive through `waiters`.
+    for reference in _loops.keyrefs():
+        if (other := reference()) is not None and other.is_closed():
+            _loops.pop(other, None)
     wakeups = Wakeups()
     waiters: _Waiters = {}
     try:
