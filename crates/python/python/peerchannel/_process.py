@@ -13,6 +13,9 @@ from ._options import Seconds
 
 logger = logging.getLogger("peerchannel")
 
+# Seconds that interpreter exit waits for the log thread's handlers.
+_LOG_WAIT = 1
+
 
 class _Process:
     """The state that a forked child must not inherit."""
@@ -21,12 +24,14 @@ class _Process:
         # With their leave timeouts. Holding them keeps garbage collection from losing messages.
         self.meshes: dict[_native.Mesh, Seconds | None] = {}
         self._log = _native.Log()
-        self._log_lock = threading.RLock()
+        self._starting = threading.RLock()
+        # Held by the log thread while it runs handlers, which may themselves join or leave a mesh.
+        self._forwarding = threading.Lock()
         self._log_thread: threading.Thread | None = None
 
     def start_log(self) -> None:
         self._log.set_level(logger.getEffectiveLevel())
-        with self._log_lock:
+        with self._starting:
             if self._log_thread is None:
                 self._log_thread = threading.Thread(
                     target=self._forward_log, name="peerchannel-log", daemon=True
@@ -36,14 +41,19 @@ class _Process:
                     self._log_thread.start()
 
     def flush_log(self) -> None:
-        with self._log_lock:
-            for level, message in self._log.take():
-                logger.log(level, "%s", message)
+        for level, message in self._log.take():
+            logger.log(level, "%s", message)
+
+    def wait_for_log_thread(self) -> None:
+        """Lets it finish the records that it has taken, which exit would otherwise lose."""
+        if self._forwarding.acquire(timeout=_LOG_WAIT):
+            self._forwarding.release()
 
     def _forward_log(self) -> None:
         while True:
             self._log.wait()
-            self.flush_log()
+            with self._forwarding:
+                self.flush_log()
 
 
 _current = _Process()
@@ -90,6 +100,7 @@ def _leave_all() -> None:
         for mesh, leave in [(mesh, mesh.leave()) for mesh in meshes]:
             if error := left(mesh, leave.wait()):
                 logger.warning("%s", error)
+        _current.wait_for_log_thread()
 
 
 def _after_fork() -> None:
