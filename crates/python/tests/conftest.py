@@ -73,6 +73,7 @@ def start(tmp_path):
     processes = []
     environment = {k: v for k, v in os.environ.items() if not k.startswith("PEERCHANNEL_")}
     environment["PYTHONPATH"] = str(Path(__file__).parent)
+    environment.pop("PYTHONUNBUFFERED", None)
 
     def start(*arguments):
         pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
@@ -99,8 +100,8 @@ def script(start):
         signal.signal(signal.SIGINT, signal.default_int_handler)
     """)
 
-    def script(source, *arguments):
-        return start(sys.executable, "-u", "-c", prelude + textwrap.dedent(source), *arguments)
+    def script(source, *arguments, flags=("-u",)):
+        return start(sys.executable, *flags, "-c", prelude + textwrap.dedent(source), *arguments)
 
     return script
 

@@ -2,6 +2,7 @@
 
 import inspect
 import re
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -30,7 +31,7 @@ def kitchen(join, tmp_path):
 
 @pytest.fixture
 def run(script, kitchen):
-    return lambda *arguments: script(RUN_ON_LOOPBACK, kitchen.local_address, *arguments)
+    return partial(script, RUN_ON_LOOPBACK, kitchen.local_address)
 
 
 def examples(page, folder):
@@ -45,7 +46,7 @@ def test_the_chat_has_at_most_15_lines_and_works(run, kitchen):
     source = PACKAGE / "examples" / "chat.py"
     assert len(source.read_text().splitlines()) <= 15
     inbox = kitchen.channel("chat").subscribe()
-    chat = run(source, "ann", "kitchen.pass")
+    chat = run(source, "ann", "kitchen.pass", flags=())
     next_event(kitchen.events(), "member_up", name="ann")
     print("tea?", file=chat.stdin, flush=True)
     assert str(inbox.receive(timeout=PATIENCE)) == "ann: tea?"
