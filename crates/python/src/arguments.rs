@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerchannel::{Bytes, NodeId};
-use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::exceptions::{PyOverflowError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyMemoryView, PySequence, PyString};
 
@@ -36,6 +36,11 @@ pub(crate) struct Seconds(pub(crate) Duration);
 impl Seconds {
     /// Stands for anything longer, `math.inf` included, so that adding it to the time cannot overflow.
     const MAX: Duration = Duration::from_hours(100 * 365 * 24);
+
+    /// The duration of a timeout, where `None` means no limit.
+    pub(crate) fn or_max(timeout: Option<Self>) -> Duration {
+        timeout.map_or(Self::MAX, |timeout| timeout.0)
+    }
 }
 
 impl FromPyObject<'_, '_> for Seconds {
@@ -44,7 +49,10 @@ impl FromPyObject<'_, '_> for Seconds {
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
         let seconds: f64 = match object.extract() {
             Ok(seconds) => seconds,
-            Err(error) => object.call_method0("total_seconds").map_err(|_| error)?.extract()?,
+            Err(error) => object
+                .call_method0("total_seconds")
+                .map_err(|_| without_overflow(object.py(), error))?
+                .extract()?,
         };
         if seconds.is_nan() || seconds < 0.0 {
             return Err(PyValueError::new_err(format!("a duration must be 0 s or more, not {seconds}")));
@@ -61,8 +69,17 @@ impl<T: TryFrom<i128>> FromPyObject<'_, '_> for Count<T> {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
-        let number: i128 = object.extract()?;
+        let number: i128 = object.extract().map_err(|error| without_overflow(object.py(), error))?;
         T::try_from(number).map(Self).map_err(|_| PyValueError::new_err(format!("{number} is out of range")))
+    }
+}
+
+/// Turns an `OverflowError` into a `ValueError`. The number may be too long to print.
+fn without_overflow(py: Python<'_>, error: PyErr) -> PyErr {
+    if error.is_instance_of::<PyOverflowError>(py) {
+        PyValueError::new_err("the number is out of range")
+    } else {
+        error
     }
 }
 

@@ -8,6 +8,7 @@ use peerchannel::{Bytes, ChannelName, PublishError, PublishRejection};
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
+use tokio::time::{Instant, timeout_at};
 
 use crate::arguments::{Count, Options, Payload, Recipient, Seconds};
 use crate::failure::Failure;
@@ -16,6 +17,7 @@ use crate::pending::{Pending, within};
 use crate::receiver::{Receiver, Source};
 use crate::request;
 use crate::runtime::{Local, Runtime};
+use crate::turns::Turn;
 
 /// How long `publish` waits for a first neighbor when it can hold no more: the default time to connect.
 const NEIGHBOR_WAIT: Duration = Duration::from_secs(10);
@@ -28,18 +30,22 @@ struct Shared {
     joined: Arc<Joined>,
     channel: peerchannel::Channel,
     name: ChannelName,
+    turn: Arc<Turn>,
 }
 
 impl Shared {
     /// A script fills the buffer for the first neighbor sooner than a link comes up, so that is waited for.
     async fn publish(&self, key: Bytes, payload: Bytes) -> Result<peerchannel::Published, PublishError> {
+        // Counted from the call, so that the waits of queued publishers do not add up.
+        let called = Instant::now();
+        let _turn = self.turn.take().await;
         let attempt = || self.channel.publish_keyed(key.clone(), payload.clone());
         match attempt().await {
             Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => {}
             result => return result,
         }
         // The second attempt reports why there is still no room.
-        let _ = tokio::time::timeout(NEIGHBOR_WAIT, self.joined.mesh.wait_online()).await;
+        let _ = timeout_at(called + NEIGHBOR_WAIT, self.joined.mesh.wait_online()).await;
         attempt().await
     }
 }
@@ -51,7 +57,8 @@ impl Channel {
         channel: peerchannel::Channel,
     ) -> Result<Self, Failure> {
         let name = channel.name().map_err(Failure::invalid)?.clone();
-        Ok(Self(Local::new(runtime, Arc::new(Shared { joined, channel, name }))))
+        let turn = joined.turns.of(&name);
+        Ok(Self(Local::new(runtime, Arc::new(Shared { joined, channel, name, turn }))))
     }
 }
 
@@ -71,6 +78,7 @@ impl Channel {
             shared.joined.ledger.record(&shared.name, &published);
             Ok::<_, Failure>(Published::new(runtime, published))
         });
+        // This poll takes the call's place in the channel's queue.
         let first = {
             let _context = runtime.enter();
             publishing.as_mut().poll(&mut Context::from_waker(Waker::noop()))
@@ -93,13 +101,20 @@ impl Channel {
     }
 
     fn subscribe<'py>(&self, py: Python<'py>, options: Bound<'_, PyDict>) -> PyResult<Bound<'py, PyAny>> {
-        Receiver::subscribe(py, self.0.runtime(), self.0.get()?.channel.subscribe(), &Options(options))
+        let shared = self.0.get()?;
+        shared.joined.check_not_left()?;
+        Receiver::subscribe(py, self.0.runtime(), shared.channel.subscribe(), &Options(options))
     }
 
-    fn request(&self, payload: Payload, to: Option<Recipient>, timeout: Seconds) -> PyResult<Pending> {
-        let shared = self.0.get()?.clone();
+    fn request(
+        &self,
+        payload: Payload,
+        to: Option<Recipient>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Pending> {
+        let (shared, limit) = (self.0.get()?.clone(), Seconds::or_max(timeout));
         Ok(Pending::spawn(self.0.runtime(), async move {
-            let (channel, rest) = (&shared.channel, request::find_members(&shared.joined, timeout.0).await?);
+            let (channel, rest) = (&shared.channel, request::find_members(&shared.joined, limit).await?);
             let reply = match to {
                 Some(Recipient(from)) => channel
                     .request(from, payload.0)
@@ -108,7 +123,7 @@ impl Channel {
                     .map(|body| request::Reply { from, body }),
                 None => channel.request_any(payload.0).within(rest).await.map(request::Reply::from),
             };
-            reply.map_err(|error| request::of_whole_timeout(error, timeout.0).into())
+            reply.map_err(|error| request::of_whole_timeout(error, limit).into())
         }))
     }
 
@@ -116,11 +131,11 @@ impl Channel {
         &self,
         payload: Payload,
         quorum: Option<Count<usize>>,
-        timeout: Seconds,
+        timeout: Option<Seconds>,
     ) -> PyResult<Pending> {
-        let shared = self.0.get()?.clone();
+        let (shared, limit) = (self.0.get()?.clone(), Seconds::or_max(timeout));
         Ok(Pending::spawn(self.0.runtime(), async move {
-            let rest = request::find_members(&shared.joined, timeout.0).await?;
+            let rest = request::find_members(&shared.joined, limit).await?;
             let request = shared.channel.request_all(payload.0).within(rest);
             Ok(match quorum {
                 Some(Count(quorum)) => request.quorum(quorum).await?,
@@ -130,7 +145,9 @@ impl Channel {
     }
 
     fn requests(&self) -> PyResult<Receiver> {
-        Ok(Receiver::new(self.0.runtime(), Source::Requests(self.0.get()?.channel.requests())))
+        let Shared { joined, channel, .. } = &**self.0.get()?;
+        joined.check_not_left()?;
+        Ok(Receiver::new(self.0.runtime(), Source::Requests(channel.requests(), joined.answers.clone())))
     }
 }
 
@@ -160,12 +177,9 @@ impl Published {
         }))
     }
 
-    fn delivered(&self, timeout: Seconds) -> PyResult<Pending> {
-        let message = self.message.get()?.clone();
-        Ok(Pending::spawn(
-            self.message.runtime(),
-            async move { Ok(message.delivered_within(timeout.0).await?) },
-        ))
+    fn delivered(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
+        let (message, limit) = (self.message.get()?.clone(), Seconds::or_max(timeout));
+        Ok(Pending::spawn(self.message.runtime(), async move { Ok(message.delivered_within(limit).await?) }))
     }
 
     fn stored(&self, copies: Count<usize>, timeout: Option<Seconds>) -> PyResult<Pending> {

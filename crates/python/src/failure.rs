@@ -6,7 +6,7 @@ use std::thread::{self, ThreadId};
 
 use peerchannel::{
     CommitError, DeliveryError, DirectError, DirectFailure, HistoryError, InviteError, JoinError, Left,
-    MetadataError, PublishError, PublishRejection, RevokeError, StoreError, StoredError,
+    MetadataError, PasswordError, PublishError, PublishRejection, RevokeError, StoreError, StoredError,
 };
 use pyo3::exceptions::{PySystemExit, PyValueError};
 use pyo3::prelude::*;
@@ -88,13 +88,22 @@ impl From<tokio::task::JoinError> for Failure {
 
 impl From<JoinError> for Failure {
     fn from(error: JoinError) -> Self {
-        // The library's texts for these name Rust methods.
+        // The library's texts for these name Rust methods, or no argument.
         let message = match error {
             JoinError::NoCredential { mesh } => format!(
                 "joining {mesh:?} needs a credential: password=, password_file=, certificate=, a ticket \
                  made by admit_by_ticket(), or open=True for a mesh that anyone may join"
             ),
             JoinError::TwoCredentials => "open=True cannot be combined with a password or certificate".into(),
+            JoinError::Password(PasswordError::Empty) => {
+                "the password is empty: use six random words, or open=True in its place for a mesh that \
+                 anyone may join"
+                    .into()
+            }
+            JoinError::Password(PasswordError::WeakPassword { bits, needed }) => format!(
+                "the password is too weak (about {bits:.0} bits, at least {needed:.0} are needed): use six \
+                 random words, or allow_weak_password=True"
+            ),
             error => error.to_string(),
         };
         Self::new("JoinError", message)

@@ -105,6 +105,7 @@ fn config(settings: &Bound<'_, PyDict>) -> PyResult<Config> {
         match key.as_str() {
             "subscription_bytes" => config.subscription_bytes = count()?,
             "subscription_items" => config.subscription_items = count()?,
+            "diagnostics" => config.diagnostics = flag()?,
             "max_message" => config.mesh.max_message = count()?,
             "origin_auth" => config.mesh.origin_auth = flag()?,
             "neighbors_low" => config.mesh.neighbors_low = count()?,

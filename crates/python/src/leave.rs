@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use peerchannel::{ChannelName, Events, Mesh, MeshEvent, Published};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::lock;
 
@@ -15,13 +17,13 @@ use crate::lock;
 pub(crate) struct Ledger {
     /// The newest message of each channel, which is committed last. The core limits the channels.
     newest: Mutex<BTreeMap<ChannelName, Arc<Published>>>,
-    /// With a store: tells whether its outbox holds every uncommitted message. Emptied if it does not.
-    outbox_events: Mutex<Option<Events>>,
+    outbox: Option<OutboxWatch>,
 }
 
 impl Ledger {
-    pub(crate) const fn new(outbox_events: Option<Events>) -> Self {
-        Self { newest: Mutex::new(BTreeMap::new()), outbox_events: Mutex::new(outbox_events) }
+    /// Takes the mesh's events if it has a store. Call it on the runtime.
+    pub(crate) fn new(outbox_events: Option<Events>) -> Self {
+        Self { newest: Mutex::new(BTreeMap::new()), outbox: outbox_events.map(OutboxWatch::new) }
     }
 
     pub(crate) fn record(&self, channel: &ChannelName, published: &Arc<Published>) {
@@ -51,18 +53,43 @@ impl Ledger {
         // On a mesh that is already left this only reports the outcome.
         let uncommitted =
             mesh.leave_within(Duration::ZERO).await.map_or_else(|left| left.uncommitted, |()| 0);
-        if self.is_outbox_complete() { 0 } else { uncommitted }
+        match &self.outbox {
+            Some(outbox) if outbox.is_complete().await => 0,
+            _ => uncommitted,
+        }
+    }
+}
+
+/// Tells whether the outbox holds every uncommitted message. It reads the mesh's events as they arrive, so
+/// that their queue does not overflow.
+struct OutboxWatch {
+    /// Set when the events end without a failure, and closed at the first failure.
+    complete: watch::Receiver<bool>,
+    /// Aborts the task when dropped, because its `Events` keep the mesh joined.
+    _task: JoinSet<()>,
+}
+
+impl OutboxWatch {
+    fn new(mut events: Events) -> Self {
+        let (verdict, complete) = watch::channel(false);
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            while let Some(event) = events.next().await {
+                // The events that a `Lagged` stands for may include a failure.
+                if matches!(
+                    event,
+                    MeshEvent::StoreFailed { .. } | MeshEvent::Overloaded("outbox") | MeshEvent::Lagged(_)
+                ) {
+                    return;
+                }
+            }
+            verdict.send_replace(true);
+        });
+        Self { complete, _task: task }
     }
 
-    fn is_outbox_complete(&self) -> bool {
-        let is_failure = |event| {
-            matches!(
-                event,
-                MeshEvent::StoreFailed { .. } | MeshEvent::Overloaded("outbox") | MeshEvent::Lagged(_)
-            )
-        };
-        let mut events = lock(&self.outbox_events);
-        events.take_if(|events| std::iter::from_fn(|| events.try_next()).any(is_failure));
-        events.is_some()
+    /// Call it once the mesh is left.
+    async fn is_complete(&self) -> bool {
+        self.complete.clone().wait_for(|complete| *complete).await.is_ok()
     }
 }

@@ -18,6 +18,7 @@ mod arguments;
 mod message;
 mod values;
 
+mod answers;
 mod channel;
 mod join;
 mod leave;
@@ -26,6 +27,7 @@ mod mesh;
 mod receiver;
 mod request;
 mod secrets;
+mod turns;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,6 +1,7 @@
 //! A joined mesh.
 
 use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use tokio::sync::OnceCell;
 
+use crate::answers::Answers;
 use crate::arguments::{Count, Options, Payload, Recipient, Seconds};
 use crate::channel::Channel;
 use crate::failure::Failure;
@@ -17,7 +19,11 @@ use crate::lock;
 use crate::pending::{Pending, within};
 use crate::receiver::{Receiver, Source};
 use crate::runtime::{Local, Runtime};
+use crate::turns::Turns;
 use crate::values::ToPython;
+
+/// How long leaving waits for answers on their way, even without a `leave_timeout`: a few round trips.
+const ANSWER_WAIT: Duration = Duration::from_secs(1);
 
 /// A joined mesh.
 #[pyclass(frozen, module = "peerchannel._native")]
@@ -38,15 +44,30 @@ pub(crate) struct Mesh {
 pub(crate) struct Joined {
     pub(crate) mesh: peerchannel::Mesh,
     pub(crate) ledger: Ledger,
+    pub(crate) answers: Arc<Answers>,
+    pub(crate) turns: Arc<Turns>,
     /// The subscription that begins with the join, kept for the first call of `events`.
     first_events: Mutex<Option<Events>>,
     members_known: OnceCell<()>,
+    is_left: AtomicBool,
 }
 
 impl Joined {
     /// Waits for the first member list. Cancel safe.
     pub(crate) async fn members_known(&self) -> Result<(), Left> {
         self.members_known.get_or_try_init(async || self.mesh.wait_members().await.map(drop)).await.copied()
+    }
+
+    /// For the calls to which the library responds with an empty stream after leaving.
+    pub(crate) fn check_not_left(&self) -> Result<(), Failure> {
+        if self.is_left.load(Ordering::Relaxed) { Err(Failure::Left) } else { Ok(()) }
+    }
+
+    /// Leaves within 3 s, and returns the number of messages that may be lost.
+    async fn leave(&self) -> u64 {
+        let _ = tokio::time::timeout(ANSWER_WAIT, self.answers.flush()).await;
+        self.is_left.store(true, Ordering::Relaxed);
+        self.ledger.leave(&self.mesh).await
     }
 }
 
@@ -61,7 +82,15 @@ impl Mesh {
             local_address: mesh.local_address().to_string(),
             joined: Local::new(
                 runtime,
-                Arc::new(Joined { mesh, ledger, first_events, members_known: OnceCell::new() }),
+                Arc::new(Joined {
+                    mesh,
+                    ledger,
+                    answers: Arc::default(),
+                    turns: Arc::default(),
+                    first_events,
+                    members_known: OnceCell::new(),
+                    is_left: AtomicBool::new(false),
+                }),
             ),
         }
     }
@@ -95,18 +124,23 @@ impl Mesh {
         pattern: &str,
         options: Bound<'_, PyDict>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let subscription = self.joined.get()?.mesh.subscribe_matching(pattern).map_err(Failure::invalid)?;
+        let joined = self.joined.get()?;
+        joined.check_not_left()?;
+        let subscription = joined.mesh.subscribe_matching(pattern).map_err(Failure::invalid)?;
         Receiver::subscribe(py, self.joined.runtime(), subscription, &Options(options))
     }
 
     fn events(&self) -> PyResult<Receiver> {
         let joined = self.joined.get()?;
-        let events = lock(&joined.first_events).take().unwrap_or_else(|| joined.mesh.events());
+        let first = lock(&joined.first_events).take();
+        let events = first.map_or_else(|| joined.check_not_left().map(|()| joined.mesh.events()), Ok)?;
         Ok(Receiver::new(self.joined.runtime(), Source::Events(events)))
     }
 
     fn directs(&self) -> PyResult<Receiver> {
-        Ok(Receiver::new(self.joined.runtime(), Source::Directs(self.joined.get()?.mesh.directs())))
+        let joined = self.joined.get()?;
+        joined.check_not_left()?;
+        Ok(Receiver::new(self.joined.runtime(), Source::Directs(joined.mesh.directs())))
     }
 
     fn send_direct(&self, to: Recipient, payload: Payload) -> PyResult<Pending> {
@@ -164,12 +198,13 @@ impl Mesh {
         })
     }
 
-    /// Waits up to `timeout` for other members to take this node's messages.
+    /// Waits up to `timeout` for other members to take this node's messages and answers.
     fn flush(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
         let limit = timeout.map_or(Duration::MAX, |limit| limit.0);
         self.spawn(async move |joined| {
             // `leave` reports what is still missing.
-            let _ = tokio::time::timeout(limit, joined.ledger.flush(&joined.mesh)).await;
+            let both = async { tokio::join!(joined.ledger.flush(&joined.mesh), joined.answers.flush()) };
+            let _ = tokio::time::timeout(limit, both).await;
             Ok(())
         })
     }
@@ -180,7 +215,7 @@ impl Mesh {
         let leaving = {
             let _context = runtime.enter();
             // Not aborted with its `Pending`: a cancellation must not leave the mesh joined.
-            tokio::spawn(async move { joined.ledger.leave(&joined.mesh).await })
+            tokio::spawn(async move { joined.leave().await })
         };
         Ok(Pending::inline(runtime, async { Ok(leaving.await?) }))
     }

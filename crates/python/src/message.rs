@@ -1,10 +1,14 @@
 //! A received message. Its attributes are converted on access, so a reader pays only for those it uses.
 
 use std::borrow::Cow;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use peerchannel::{Bytes, ChannelName, Lane, MemberName, NodeId, Printable};
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyType};
+
+use crate::arguments::Payload;
+use crate::failure::Failure;
 
 /// The last second that a `datetime` can hold. The publisher chooses the timestamp.
 const TIMESTAMP_MAX: f64 = 253_402_300_799.0;
@@ -13,93 +17,178 @@ const TIMESTAMP_MAX: f64 = 253_402_300_799.0;
 const REPR_BYTES_MAX: usize = 60;
 
 /// One message of a channel. `str()` gives `name: text`, with control characters escaped.
-#[pyclass(frozen, eq, module = "peerchannel")]
-#[derive(PartialEq)]
-pub(crate) struct Message(pub(crate) peerchannel::Message);
+// It does not wrap the library's type, which `pickle` could not construct.
+#[pyclass(frozen, eq, hash, module = "peerchannel")]
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) struct Message {
+    channel: ChannelName,
+    from: NodeId,
+    name: MemberName,
+    epoch: u64,
+    sequence: u64,
+    lane: Lane,
+    published: SystemTime,
+    key: Bytes,
+    payload: Bytes,
+    own: bool,
+    history: bool,
+}
+
+/// The fields of a [`Message`] in their order, with the time in milliseconds.
+type Pickled<B> = (String, String, String, u64, u64, String, u64, B, B, bool, bool);
+
+/// A function, and the arguments from which it restores the message.
+type Reduced<'py, 'a> = (Bound<'py, PyAny>, (Pickled<&'a [u8]>,));
+
+impl From<peerchannel::Message> for Message {
+    fn from(message: peerchannel::Message) -> Self {
+        Self {
+            channel: message.channel,
+            from: message.from,
+            name: message.name,
+            epoch: message.epoch.get(),
+            sequence: message.sequence.get(),
+            lane: message.lane,
+            published: message.published,
+            key: message.key,
+            payload: message.payload,
+            own: message.own,
+            history: message.history,
+        }
+    }
+}
+
+impl Message {
+    fn author(&self) -> String {
+        if self.name.as_str().is_empty() { self.from.short() } else { self.name.as_str().to_owned() }
+    }
+
+    fn since_1970(&self) -> Duration {
+        self.published.duration_since(UNIX_EPOCH).unwrap_or_default()
+    }
+}
 
 #[pymethods]
 impl Message {
     /// The body.
     #[getter]
     fn payload(&self) -> &[u8] {
-        &self.0.payload
+        &self.payload
     }
 
     /// The body as text. Invalid UTF-8 becomes U+FFFD.
     #[getter]
     fn text(&self) -> Cow<'_, str> {
-        self.0.text()
+        String::from_utf8_lossy(&self.payload)
     }
 
     /// The key it was published with; empty if none.
     #[getter]
     fn key(&self) -> &[u8] {
-        &self.0.key
+        &self.key
     }
 
     /// The channel it was published in.
     #[getter]
     fn channel(&self) -> &str {
-        self.0.channel.as_str()
+        self.channel.as_str()
     }
 
     /// The publisher's node id.
     #[getter]
     fn sender(&self) -> String {
-        self.0.from.to_string()
+        self.from.to_string()
     }
 
     /// The publisher's display name: not unique, and empty if unknown.
     #[getter]
     fn sender_name(&self) -> &str {
-        self.0.name.as_str()
+        self.name.as_str()
     }
 
     /// Identifies the publisher's join. A later join has a higher epoch.
     #[getter]
-    fn epoch(&self) -> u64 {
-        self.0.epoch.get()
+    const fn epoch(&self) -> u64 {
+        self.epoch
     }
 
     /// Its number within sender, epoch, channel and lane, from 1.
     #[getter]
-    fn sequence(&self) -> u64 {
-        self.0.sequence.get()
+    const fn sequence(&self) -> u64 {
+        self.sequence
     }
 
     /// Only the reliable lane guarantees order and reports loss.
     #[getter]
     fn lane(&self) -> String {
-        self.0.lane.to_string()
+        self.lane.to_string()
     }
 
     /// When it was published by the publisher's clock, like `time.time()`.
     #[getter]
     fn timestamp(&self) -> f64 {
-        self.0.published.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64().min(TIMESTAMP_MAX)
+        self.since_1970().as_secs_f64().min(TIMESTAMP_MAX)
     }
 
     /// Whether this node published it.
     #[getter]
     const fn own(&self) -> bool {
-        self.0.own
+        self.own
     }
 
     /// Whether it was published before the subscription began.
     #[getter]
     const fn history(&self) -> bool {
-        self.0.history
+        self.history
     }
 
     fn __str__(&self) -> String {
-        self.0.to_string()
+        format!("{}: {}", Printable(&self.author()), Printable(&self.text()))
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
-        let peerchannel::Message { channel, from, name, sequence, payload, .. } = &self.0;
-        let sender = if name.as_str().is_empty() { from.short() } else { name.to_string() };
+        let Self { channel, sequence, payload, .. } = self;
+        let sender = self.author();
         let shown = PyBytes::new(py, &payload[..payload.len().min(REPR_BYTES_MAX)]).repr()?;
         let more = if payload.len() > REPR_BYTES_MAX { "..." } else { "" };
         Ok(format!("<Message {sequence} from {sender:?} in {:?}: {shown}{more}>", channel.as_str()))
+    }
+
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Reduced<'py, '_>> {
+        let fields = (
+            self.channel().to_owned(),
+            self.sender(),
+            self.sender_name().to_owned(),
+            self.epoch,
+            self.sequence,
+            self.lane(),
+            u64::try_from(self.since_1970().as_millis()).unwrap_or(u64::MAX),
+            self.key(),
+            self.payload(),
+            self.own,
+            self.history,
+        );
+        Ok((py.get_type::<Self>().getattr("_unpickle")?, (fields,)))
+    }
+
+    #[classmethod]
+    fn _unpickle(_class: &Bound<'_, PyType>, fields: Pickled<Payload>) -> Result<Self, Failure> {
+        let (channel, from, name, epoch, sequence, lane, published_ms, key, payload, own, history) = fields;
+        let known =
+            [Lane::Reliable, Lane::Local, Lane::Volatile].into_iter().find(|known| known.to_string() == lane);
+        let published = UNIX_EPOCH.checked_add(Duration::from_millis(published_ms));
+        Ok(Self {
+            channel: ChannelName::new(&channel).map_err(Failure::invalid)?,
+            from: from.parse().map_err(Failure::invalid)?,
+            name: MemberName::new(&name).map_err(Failure::invalid)?,
+            epoch,
+            sequence,
+            lane: known.ok_or_else(|| Failure::invalid(format!("{lane:?} is not a lane")))?,
+            published: published.ok_or_else(|| Failure::invalid("the timestamp is out of range"))?,
+            key: key.0,
+            payload: payload.0,
+            own,
+            history,
+        })
     }
 }

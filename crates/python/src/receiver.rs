@@ -11,6 +11,7 @@ use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use tokio::sync::Notify;
 
+use crate::answers::Answers;
 use crate::arguments::{Count, Options, Seconds};
 use crate::failure::{Failure, is_outlived};
 use crate::lock;
@@ -35,7 +36,7 @@ pub(crate) enum Source {
     Messages(Subscription),
     Events(Events),
     Directs(Directs),
-    Requests(Requests),
+    Requests(Requests, Arc<Answers>),
     Closed(Option<Cursor>),
 }
 
@@ -119,8 +120,8 @@ impl Shared {
             Source::Messages(messages) => poll_item(messages.next(), context, Item::Message),
             Source::Events(events) => poll_item(events.next(), context, Item::Event),
             Source::Directs(directs) => poll_item(directs.next(), context, Item::Direct),
-            Source::Requests(requests) => poll_item(requests.next(), context, |request| {
-                Item::Request(Box::new(Request::new(self.runtime, request)))
+            Source::Requests(requests, answers) => poll_item(requests.next(), context, |request| {
+                Item::Request(Box::new(Request::new(self.runtime, request, answers.clone())))
             }),
             Source::Closed(_) => Poll::Ready(Item::End),
         }
@@ -141,7 +142,7 @@ impl Source {
         match self {
             Self::Messages(messages) => messages.cursor(),
             Self::Closed(cursor) => cursor.clone(),
-            Self::Events(_) | Self::Directs(_) | Self::Requests(_) => None,
+            Self::Events(_) | Self::Directs(_) | Self::Requests(..) => None,
         }
     }
 }

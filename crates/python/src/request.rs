@@ -1,17 +1,19 @@
 //! Requests: the one that this node answers, and the outcomes of its own.
 
-use std::sync::Mutex;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
-use peerchannel::{Bytes, DirectFailure, IncomingRequest, NodeId, ReplyError, RequestError};
+use peerchannel::{Bytes, DirectFailure, IncomingRequest, NodeId, REQUEST_MAX, RequestError};
 use pyo3::prelude::*;
 use tokio::time::{Instant, timeout};
 
+use crate::answers::Answers;
 use crate::arguments::Payload;
 use crate::failure::Failure;
 use crate::lock;
 use crate::mesh::Joined;
-use crate::pending::Pending;
 use crate::runtime::{Local, Runtime};
 
 /// A request of another member.
@@ -19,6 +21,7 @@ use crate::runtime::{Local, Runtime};
 pub(crate) struct Request {
     // `None` once it is answered.
     unanswered: Local<Mutex<Option<IncomingRequest>>>,
+    answers: Arc<Answers>,
     body: Bytes,
     #[pyo3(get)]
     sender: String,
@@ -27,8 +30,9 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    pub(crate) fn new(runtime: &'static Runtime, request: IncomingRequest) -> Self {
+    pub(crate) fn new(runtime: &'static Runtime, request: IncomingRequest, answers: Arc<Answers>) -> Self {
         Self {
+            answers,
             body: request.payload.clone(),
             sender: request.from.to_string(),
             sender_name: request.name.to_string(),
@@ -36,22 +40,17 @@ impl Request {
         }
     }
 
-    fn answer<F>(&self, send: impl FnOnce(IncomingRequest) -> F) -> PyResult<Pending>
-    where
-        F: Future<Output = Result<(), ReplyError>> + Send + 'static,
-    {
+    /// Starts sending an answer. Returns false if the requester is known to have given up, which must not
+    /// end the loop that serves the others.
+    fn answer<F: Future + Send + 'static>(&self, send: impl FnOnce(IncomingRequest) -> F) -> PyResult<bool> {
         let request = lock(self.unanswered.get()?).take();
-        let sending = send(request.ok_or_else(|| Failure::new("Closed", "the request is already answered"))?);
-        Ok(Pending::spawn(self.unanswered.runtime(), async {
-            match sending.await {
-                Ok(()) => Ok(true),
-                Err(ReplyError::TooLarge { size, limit }) => {
-                    Err(Failure::invalid(format!("the reply has {size} bytes, the limit is {limit}")))
-                }
-                // A requester that gives up must not end the loop that serves the others.
-                Err(_) => Ok(false),
-            }
-        }))
+        let mut request = request.ok_or_else(|| Failure::new("Closed", "the request is already answered"))?;
+        let _context = self.unanswered.runtime().enter();
+        let is_awaited = pin!(request.cancelled()).poll(&mut Context::from_waker(Waker::noop())).is_pending();
+        if is_awaited {
+            self.answers.send(send(request));
+        }
+        Ok(is_awaited)
     }
 }
 
@@ -62,11 +61,18 @@ impl Request {
         &self.body
     }
 
-    fn reply(&self, payload: Payload) -> PyResult<Pending> {
+    fn reply(&self, payload: Payload) -> PyResult<bool> {
+        // The library would use the request up, and the caller may still want to fail it.
+        let size = payload.0.len();
+        if size > REQUEST_MAX {
+            return Err(
+                Failure::invalid(format!("the reply has {size} bytes, the limit is {REQUEST_MAX}")).into()
+            );
+        }
         self.answer(|request| request.reply(payload.0))
     }
 
-    fn fail(&self, reason: String) -> PyResult<Pending> {
+    fn fail(&self, reason: String) -> PyResult<bool> {
         self.answer(|request| request.fail(reason))
     }
 }

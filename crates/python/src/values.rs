@@ -70,7 +70,7 @@ impl<T: ToPython> ToPython for Vec<T> {
 impl ToPython for Incoming {
     fn to_python(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
         match self {
-            Self::Message(message) => Message(message).into_bound_py_any(py),
+            Self::Message(message) => Message::from(message).into_bound_py_any(py),
             Self::Gap(gap) => value!(
                 py,
                 Gap {

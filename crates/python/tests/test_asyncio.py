@@ -75,6 +75,40 @@ async def test_a_receive_cancelled_after_its_wakeup_leaves_the_message(ann):
         assert (await inbox.receive(timeout=PATIENCE)).text == "kept"
 
 
+async def test_messages_continue_after_a_timeout(ann):
+    async with peerchannel.join(**local(ann, echo=True)) as mesh:
+        messages = mesh.channel("c").subscribe().messages()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(messages), 0.01)
+        await mesh.channel("c").publish("later")
+        assert (await anext(messages)).text == "later"
+
+
+async def test_concurrent_publishes_keep_their_order_under_backpressure(ann):
+    config = {"max_message": 2000, "publish_window_bytes": 20_000}
+    async with peerchannel.join(**local(ann, config=config)) as mesh:
+        await mesh.wait_members()
+        calls = [mesh.channel("c").publish(bytes(1000)) for _ in range(3000)]
+        sequences = [published.sequence for published in await asyncio.gather(*calls)]
+    assert sequences == list(range(1, 3001))
+
+
+async def test_cancelled_publishers_give_up_their_turns(join):
+    config = {"max_message": 1000, "held_alone_bytes": 2000}
+    async with peerchannel.join(**local(config=config)) as mesh:
+        channel = mesh.channel("c")
+        for _ in range(2):
+            await channel.publish(bytes(1000))
+        # The first waits for a neighbor, and the others for their turns.
+        *cancelled, last = [asyncio.create_task(channel.publish(bytes(1000))) for _ in range(3)]
+        await asyncio.sleep(0)
+        for task in cancelled:
+            task.cancel()
+        await asyncio.wait(cancelled)
+        join(mesh, role="custodian")
+        assert (await asyncio.wait_for(last, PATIENCE)).sequence == 3
+
+
 async def test_every_waiting_task_gets_a_message(ann):
     async with peerchannel.join(**local(ann, echo=True)) as mesh:
         channel = mesh.channel("c")
@@ -175,6 +209,18 @@ def test_a_mesh_outlives_its_event_loops(ann):
     asyncio.run(mesh.leave())
     gc.collect()
     assert [loop() for loop in loops] == [None] * 3
+
+
+def test_a_loop_that_is_closed_with_a_waiting_task_is_released(ann):
+    mesh = asyncio.run(peerchannel.join(**local(ann)))
+    loop = asyncio.new_event_loop()
+    receiving = weakref.ref(loop.create_task(mesh.channel("c").subscribe().receive()))
+    loop.run_until_complete(asyncio.sleep(0.01))
+    loop.close()
+    del loop
+    asyncio.run(mesh.leave())
+    gc.collect()
+    assert receiving() is None
 
 
 def test_a_loop_without_add_reader_works_as_on_windows(ann):

@@ -164,7 +164,8 @@ def test_every_config_key_is_known_and_checked(join, key):
     [
         ({"open": False}, JoinError, "needs a credential: password="),
         ({"open": True, "password": PASSWORD}, JoinError, "open=True cannot"),
-        ({"password": "secret"}, JoinError, "too weak"),
+        ({"password": "secret"}, JoinError, "too weak.*allow_weak_password=True"),
+        ({"password": ""}, JoinError, "empty.*open=True"),
         ({"password": PASSWORD, "password_file": "f"}, ValueError, "only one of"),
         ({"password": b"bytes"}, TypeError, "^password: "),
         ({"mesh": None}, ValueError, "mesh name or a ticket"),

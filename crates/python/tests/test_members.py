@@ -3,9 +3,9 @@
 import pickle
 
 import pytest
-from support import PATIENCE, next_event, take
+from support import PATIENCE, local, next_event, take
 
-from peerchannel import Closed, DirectError, RequestError, RequestTimedOut, TimedOut
+from peerchannel import Closed, DirectError, RequestError, RequestTimedOut, TimedOut, blocking
 
 
 def serve(requests, answer):
@@ -22,6 +22,7 @@ def test_events_follow_a_member_from_join_to_leave(ann, bob):
     assert members == {"ann": (True, "alive", b""), "bob": (False, "alive", b"away")}
     bob.leave()
     down = next_event(events, "member_down")
+    assert down in {down}
     assert (str(down), down.details) == ("bob left", {"reason": "left"})
     ann.leave()
     assert list(events)[-1].kind == "left"
@@ -94,9 +95,40 @@ def test_a_failed_request_says_why(ann, bob, pool):
     assert asking.exception(PATIENCE).reason == "unanswered"
 
     asking = ask()
+    (request,) = take(requests, 1)
     with pytest.raises(ValueError, match="the limit is 1048576"):
-        take(requests, 1)[0].reply(bytes(2 << 20))
-    assert asking.exception(PATIENCE).reason == "failed"
+        request.reply(bytes(2 << 20))
+    assert request.fail("too much tea")
+    assert "too much tea" in str(asking.exception(PATIENCE))
+
+
+def test_a_request_may_have_no_timeout(ann, bob, pool):
+    pool.submit(serve, ann.channel("c").requests(), lambda request: "here")
+    channel = bob.channel("c")
+    assert channel.request(timeout=None).text == "here"
+    assert channel.request(to=ann.node_id, timeout=None).text == "here"
+    assert [reply.text for reply in channel.request_all(timeout=None).replies] == ["here"]
+
+
+def test_a_reply_does_not_wait_for_a_dead_requester(ann, script):
+    requests = ann.channel("c").requests()
+    source = 'blocking.join(**local(sys.argv[1])).channel("c").request(timeout=PATIENCE)'
+    requester = script(source, ann.local_address)
+    (request,) = take(requests, 1)
+    requester.kill()
+    requester.wait()
+    # Waiting for the outcome would end in a failure.
+    assert request.reply("unheard") is True
+
+
+@pytest.mark.parametrize(("leave_timeout", "size"), [(0, 100), (PATIENCE, 1 << 20)])
+def test_a_reply_just_before_leaving_arrives(ann, pool, leave_timeout, size):
+    with blocking.join(**local(ann, leave_timeout=leave_timeout)) as server:
+        requests = server.channel("c").requests()
+        next_event(ann.events(), "member_up")
+        asking = pool.submit(ann.channel("c").request, timeout=PATIENCE)
+        take(requests, 1)[0].reply(bytes(size))
+    assert asking.result(PATIENCE).payload == bytes(size)
 
 
 def test_an_unanswered_request_times_out(ann, bob):

@@ -1,6 +1,7 @@
 """Publishing and subscribing."""
 
 import math
+import pickle
 import time
 
 import pytest
@@ -34,6 +35,18 @@ def test_a_message_tells_its_origin(ann, bob):
     assert repr(message) == f'<Message 1 from "ann" in "chat": {message.payload!r}>'
 
 
+def test_a_message_can_be_pickled_and_hashed(ann, bob):
+    inbox = bob.channel("chat").subscribe()
+    ann.channel("chat").publish(b"\xff", key="k")
+    ann.channel("chat").publish(b"\xff", key="k")
+    first, second = take(inbox, 2)
+    copy = pickle.loads(pickle.dumps(first))
+    for name in dir(Message):
+        if not name.startswith("_"):
+            assert getattr(copy, name) == getattr(first, name)
+    assert len({first, copy, second}) == 2
+
+
 def test_any_buffer_is_a_payload(join):
     channel = join(echo=True).channel("c")
     inbox = channel.subscribe()
@@ -49,6 +62,7 @@ def test_receipts_tell_who_has_a_message(ann, bob):
     published.committed(timeout=PATIENCE)
     reached = published.delivered(timeout=PATIENCE)
     assert (reached.members, reached.of, reached.everybody) == (1, 1, True)
+    assert published.delivered(timeout=None) == reached
 
 
 def test_a_lone_node_commits_nothing(ann):
@@ -110,7 +124,7 @@ def test_a_cursor_resumes_after_the_last_message_read(join, ann, bob):
     with bob.channel("c").subscribe(cursor=None, last=3) as inbox:
         assert texts(inbox, 1) == ["a"]
     assert texts(join(ann).channel("c").subscribe(cursor=inbox.cursor, last=1), 2) == ["b", "c"]
-    with pytest.raises(ValueError, match='of the channel "c"'):
+    with pytest.raises(ValueError, match='for the channel "c"'):
         bob.channel("other").subscribe(cursor=inbox.cursor)
 
 
@@ -175,6 +189,8 @@ def test_threads_share_a_channel_and_a_subscription(ann, bob, pool):
         (lambda mesh: mesh.subscribe("#", last=1, latest=True), "only one of"),
         (lambda mesh: mesh.subscribe("#", cursor="nonsense"), "^cursor: "),
         (lambda mesh: mesh.subscribe("#").receive(timeout=math.nan), "0 s or more"),
+        (lambda mesh: mesh.subscribe("#").receive(timeout=10**400), "out of range"),
+        (lambda mesh: mesh.channel("c", max_message=10**40), "number is out of range"),
         (lambda mesh: mesh.send_direct("hi", to="bob"), "not a node id"),
         (lambda mesh: mesh.set_metadata(bytes(513)), "512"),
         (lambda mesh: mesh.admit_by_ticket(lifetime=1, uses=0), "1 or more"),

@@ -19,7 +19,18 @@ def test_leaving_raises_for_unacknowledged_messages(join):
         mesh.channel("c").publish("unheard")
     assert raised.value.uncommitted == 1
     mesh.leave()
-    for call in [mesh.members, mesh.store_usage, lambda: mesh.channel("c").publish("late")]:
+    assert list(mesh.events())[-1].kind == "left"
+    channel = mesh.channel("c")
+    for call in [
+        mesh.members,
+        mesh.store_usage,
+        mesh.events,
+        mesh.directs,
+        lambda: mesh.subscribe("#"),
+        channel.subscribe,
+        channel.requests,
+        lambda: channel.publish("late"),
+    ]:
         with pytest.raises(Closed):
             call()
 
@@ -92,6 +103,22 @@ def test_a_script_that_publishes_and_exits_loses_nothing(ann, script, source):
 def test_exit_reports_unacknowledged_messages(script):
     source = 'blocking.join(**local(leave_timeout=0)).channel("c").publish("unheard")'
     assert outcome(script(source)) == (0, "", LOSS + "\n")
+
+
+def test_a_log_handler_may_join_and_leave_while_the_log_thread_waits_for_it(script):
+    source = """
+        import logging
+        handler, has_record = logging.StreamHandler(open(os.devnull, "w")), threading.Event()
+        handler.addFilter(lambda record: has_record.set() or True)
+        logging.basicConfig(level=logging.DEBUG, handlers=[handler])
+        with handler.lock:  # as in `emit` and in `logging.shutdown`
+            first = blocking.join(**local())
+            second = blocking.join(**local(first))
+            assert has_record.wait(PATIENCE)
+            second.leave()
+            blocking.join(**local()).leave()
+    """
+    assert outcome(script(source)) == (0, "", "")
 
 
 def test_daemon_threads_end_silently_at_exit(script):

@@ -1,7 +1,7 @@
 """Archives and outboxes."""
 
 import pytest
-from support import PATIENCE, texts
+from support import PATIENCE, eventually, next_event, texts
 
 from peerchannel import JoinError, Keep, LeaveError, PublishError, Store, TimedOut
 
@@ -56,6 +56,19 @@ def test_leaving_reports_only_messages_that_the_outbox_lacks(join, tmp_path):
     mesh.channel("c").publish(bytes(2000))
     with pytest.raises(LeaveError):
         mesh.leave()
+
+
+def test_many_events_do_not_make_leaving_distrust_the_outbox(join, tmp_path):
+    mesh = join(store=Store(tmp_path, outbox_only=True), config={"subscription_items": 16})
+    events, neighbor = mesh.events(), join(mesh, role="transient")
+    next_event(events, "member_up")
+    for number in range(6):
+        with join(mesh, role="transient", name=str(number)):
+            next_event(events, "member_up", name=str(number))
+    assert neighbor.online
+    mesh.channel("c").publish("safe")
+    eventually(lambda: mesh.store_usage().outbox_messages == 1)
+    mesh.leave()
 
 
 def test_a_store_in_use_is_refused(join, tmp_path):

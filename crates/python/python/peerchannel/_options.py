@@ -64,6 +64,8 @@ class Config(TypedDict, total=False):
     """Bytes that may wait in one subscription. Default 16 MiB."""
     subscription_items: int
     """Items that may wait in one subscription. Default 65,536."""
+    diagnostics: bool
+    """Whether members may ask for this node's links, counters and version. Default true."""
     max_message: int
     """The largest payload that this node publishes. Default 1 MiB."""
     origin_auth: bool

@@ -66,7 +66,7 @@ class Event(_Described):
     """The node that it concerns, if any."""
     name: str | None
     """That node's display name, in events about members."""
-    details: dict[str, Any]
+    details: dict[str, Any] = field(hash=False)
     """Depends on the kind: "reason", "address", "metadata", "count" and others."""
 
 

@@ -6,7 +6,7 @@ Calls release the GIL while they wait, and Ctrl-C interrupts them.
 Messages, options and exceptions are shared with the `peerchannel` module.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar
 
@@ -233,7 +233,7 @@ class Mesh:
         """Leaves the mesh, which ends its subscriptions. Leaving again does nothing.
 
         It first waits up to the `leave_timeout` of `join` until another member has acknowledged
-        every published message. The rest takes at most 2 s.
+        every published message, and requesters have their replies. The rest takes at most 3 s.
 
         The end of a `with` block and interpreter exit do the same. They do not wait after an
         interruption. At exit or during another exception, the loss is logged instead of raised.
@@ -295,6 +295,7 @@ class Channel:
     ) -> "Published":
         """Publishes a message. Each member gets it once and in order, or a report of its loss.
 
+        Concurrent calls publish in the order in which they began.
         It returns when this node has accepted the message, and waits only while members are behind.
         Without a neighbor, messages go to the outbox if there is one. Otherwise up to 4 MiB are
         held, and beyond that it waits 10 s for a neighbor before it fails.
@@ -348,7 +349,11 @@ class Channel:
         return Subscription(self._native.subscribe(options), repr(self._name))
 
     def request(
-        self, payload: Payload = b"", *, to: Member | str | None = None, timeout: Seconds = 10
+        self,
+        payload: Payload = b"",
+        *,
+        to: Member | str | None = None,
+        timeout: Seconds | None = 10,
     ) -> Reply:
         """Sends a request of up to 1 MiB, and returns the reply.
 
@@ -361,7 +366,7 @@ class Channel:
         return Pending.wait(self._native.request(payload, to, timeout))
 
     def request_all(
-        self, payload: Payload = b"", *, quorum: int | None = None, timeout: Seconds = 10
+        self, payload: Payload = b"", *, quorum: int | None = None, timeout: Seconds | None = 10
     ) -> Replies:
         """Asks every other member. With a `quorum` it returns once that many have replied.
 
@@ -400,7 +405,7 @@ class Published:
         """Waits until another member has the message, and so all earlier ones of its channel."""
         Pending.wait(self._native.committed(timeout))
 
-    def delivered(self, *, timeout: Seconds = 10) -> Reached:
+    def delivered(self, *, timeout: Seconds | None = 10) -> Reached:
         """Waits until every member has the message or the time is up, and tells how many do."""
         return Pending.wait(self._native.delivered(timeout))
 
@@ -420,7 +425,8 @@ class Receiver(Generic[_T]):
     """An iterator that ends when it is closed or the mesh is left. A `with` block closes it.
 
     With several readers, each item goes to one of them.
-    A wait that times out or is interrupted takes no item.
+    A wait that times out or that asyncio cancels takes no item. A `KeyboardInterrupt` can lose one,
+    because Python may raise it between a call's return and the assignment of its result.
     """
 
     def __init__(self, native: _native.Receiver[Any], subject: str) -> None:
@@ -473,22 +479,17 @@ class Subscription(Receiver[Message | Loss]):
 
         Only a subscription with history has one, and `last=0` suffices. It is `None` until the
         history begins to arrive, and with `latest` until all latest values are read.
+        Save it after handling each message: after Ctrl-C it may be past one that was not handled.
         Store it in one transaction with a message's effects to get them exactly once.
         """
         return self._native.cursor()
 
-    def messages(self) -> Iterator[Message]:
-        """Yields only messages.
+    def messages(self) -> Receiver[Message]:
+        """Returns a view that yields only messages. Closing it closes the subscription.
 
-        Raises:
-            MessagesLost: In place of a loss report. Call this again to continue after it.
+        In place of a loss report it raises `MessagesLost`, and can then be read further.
         """
-        for item in self:
-            if not isinstance(item, Message):
-                error = MessagesLost(item.description.strip("[]"))
-                error.report = item
-                raise error
-            yield item
+        return _Messages(self._native, f"messages in {self._subject}")
 
     def __repr__(self) -> str:
         return f"<Subscription to {self._subject}>"
@@ -521,16 +522,32 @@ class Request:
         return self.payload.decode(errors="replace")
 
     def reply(self, payload: Payload = b"") -> bool:
-        """Answers with up to 1 MiB. Returns false if the requester no longer waits."""
-        return Pending.wait(self._native.reply(payload))
+        """Answers with up to 1 MiB. Returns false if the requester is known to have given up.
+
+        The reply is sent in the background, and leaving the mesh waits for it.
+
+        Raises:
+            ValueError: The payload is too large. The request can still be answered.
+        """
+        return self._native.reply(payload)
 
     def fail(self, reason: str) -> bool:
-        """Answers with a `RequestError`. Returns false if the requester no longer waits."""
-        return Pending.wait(self._native.fail(reason))
+        """Like `reply`, but the requester gets a `RequestError`."""
+        return self._native.fail(reason)
 
     def __repr__(self) -> str:
         sender = self.sender_name or self.sender[:10]
         return f"<Request from {sender!r}, {len(self.payload)} bytes>"
+
+
+class _Messages(Receiver[Any]):
+    def __next__(self, timeout: Seconds | None = None) -> Message:
+        item = super().__next__(timeout)
+        if isinstance(item, Message):
+            return item
+        error = MessagesLost(item.description.strip("[]"))
+        error.report = item
+        raise error
 
 
 class _Requests(Receiver[Any]):

@@ -1,0 +1,51 @@
+//! Keeps the publishers of a channel in the order of their calls.
+//!
+//! The library orders only the publishers that have reached its queue. One that has to wait moves to a task
+//! first, and a later call could overtake it meanwhile.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+
+use peerchannel::ChannelName;
+
+use crate::lock;
+
+/// The turn of each channel that has a handle.
+#[derive(Default)]
+pub(crate) struct Turns(Mutex<BTreeMap<ChannelName, Weak<Turn>>>);
+
+/// The right to publish in one channel, shared by all its handles.
+pub(crate) struct Turn {
+    queue: tokio::sync::Mutex<()>,
+    channel: ChannelName,
+    all: Arc<Turns>,
+}
+
+impl Turns {
+    pub(crate) fn of(self: &Arc<Self>, channel: &ChannelName) -> Arc<Turn> {
+        let mut turns = lock(&self.0);
+        turns.get(channel).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let queue = tokio::sync::Mutex::new(());
+            let turn = Arc::new(Turn { queue, channel: channel.clone(), all: self.clone() });
+            turns.insert(channel.clone(), Arc::downgrade(&turn));
+            turn
+        })
+    }
+}
+
+impl Turn {
+    /// Callers are served in the order of their first polls. Dropping the future gives up its place.
+    pub(crate) async fn take(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.queue.lock().await
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut turns = lock(&self.all.0);
+        // Another thread may have replaced the entry already.
+        if turns.get(&self.channel).is_some_and(|turn| turn.strong_count() == 0) {
+            turns.remove(&self.channel);
+        }
+    }
+}
