@@ -93,20 +93,20 @@ impl ChatProxy {
 pub trait ChatHandler: ::core::marker::Sized + ::core::marker::Send + ::core::marker::Sync + 'static {
     /// Somebody says something.
     ///
-    /// A member calls everybody. The next call waits until this one is handled.
+    /// Handles a call to all members. The next call waits until this one is handled.
     fn say(
         &self,
         from: ::peerchannel::service::Caller,
         message: Line,
     ) -> impl ::core::future::Future<Output = ()> + ::core::marker::Send;
-    /// A member calls everybody. The next call waits until this one is handled.
+    /// Handles a call to all members. The next call waits until this one is handled.
     fn leave(
         &self,
         from: ::peerchannel::service::Caller,
     ) -> impl ::core::future::Future<Output = ()> + ::core::marker::Send;
     /// How many lines somebody has heard.
     ///
-    /// A member asks this one. Dropped when it does not wait any more.
+    /// Handles a request to this member. The future is dropped when the caller stops waiting.
     fn heard(
         &self,
         from: ::peerchannel::service::Caller,
