@@ -269,7 +269,15 @@ mod tests {
     /// A setting that the library gets is a key here, or an option.
     #[test]
     fn every_setting_of_the_library_can_be_set() {
-        let options = ["mesh", "neighbors_low", "neighbors_target", "neighbors_high", "origin_auth", "echo"];
+        let options = [
+            "mesh",
+            "neighbors_low",
+            "neighbors_target",
+            "neighbors_high",
+            "origin_auth",
+            "echo",
+            "diagnostics",
+        ];
         let debug = format!("{:?}", Config::default());
         let fields = debug
             .split(['{', ',', '('])

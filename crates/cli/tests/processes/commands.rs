@@ -281,5 +281,5 @@ fn the_demo_checks_itself() {
     // 4 members x (20 calm + 50 busy) messages x 3 others.
     assert!(ran.stdout.contains("delivered  840, each checked"), "{}", ran.stdout);
     assert!(ran.stdout.contains("exactly once and in order"), "{}", ran.stdout);
-    run(peerchannel(["demo", "--nodes", "1"]), "", DEMO).expect(2, &["--nodes", "2..=32"]);
+    run(peerchannel(["demo", "--nodes", "1"]), "", DEMO).expect(2, &["--nodes", "2..=256"]);
 }
