@@ -16,8 +16,9 @@ use crate::common::{ONLINE, Place, Proc, peerchannel, run, timing};
 /// Enough that memory would show if it held the file, and that a process can die midway.
 const FILE_MIB: usize = 96;
 
-/// Most memory that a process which gives or takes a file may have, however large that is.
-const MEMORY_MAX: u64 = 64 << 20;
+/// Most data memory of a process that sends or receives a file of any size. The promised 64 MiB also cover the
+/// executable, whose resident pages in a debug build are 44 MiB or more and depend on the page cache.
+const MEMORY_MAX: u64 = 20 << 20;
 
 /// What a file is fetched in.
 const PIECE: usize = 256 << 10;
@@ -116,11 +117,11 @@ fn a_file_reaches_all_who_take_files_and_memory_does_not_grow_with_it() {
     let promised = GIVEN * u32::try_from(size.div_ceil(FILE_MIB)).unwrap();
     let mut memory = [0; 3];
     // The kernel forgets how much one had that has ended.
-    while let Some(now) = sender.memory_max() {
+    while let Some(now) = sender.data_memory() {
         assert!(sender.started.elapsed() < promised * 5, "{}", sender.stderr());
-        memory[0] = now;
+        memory[0] = now.max(memory[0]);
         for (max, taker) in memory[1..].iter_mut().zip(&takers) {
-            *max = taker.memory_max().unwrap_or(*max);
+            *max = taker.data_memory().unwrap_or(0).max(*max);
         }
         std::thread::sleep(Duration::from_millis(20));
     }

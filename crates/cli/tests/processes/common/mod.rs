@@ -438,8 +438,17 @@ impl Proc {
 
     /// Most memory it had so far, in bytes; `None` where the system does not tell, and of one that ended.
     pub(crate) fn memory_max(&self) -> Option<u64> {
+        self.memory("VmHWM:")
+    }
+
+    /// The same of its present heap and stacks, which leaves out the pages of the executable.
+    pub(crate) fn data_memory(&self) -> Option<u64> {
+        self.memory("RssAnon:")
+    }
+
+    fn memory(&self, field: &str) -> Option<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).ok()?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+        let line = status.lines().find_map(|line| line.strip_prefix(field))?;
         Some(line.trim().trim_end_matches(" kB").parse::<u64>().ok()? * 1024)
     }
 
