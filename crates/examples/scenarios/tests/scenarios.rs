@@ -81,8 +81,8 @@ impl Running {
 
     /// Waits for a line with this in it; others may come before it.
     fn sees(&self, part: &str) -> String {
-        let mut seen = Vec::new();
-        while let Ok(line) = self.screen.recv_timeout(HANG) {
+        let (mut seen, began) = (Vec::new(), Instant::now());
+        while let Ok(line) = self.screen.recv_timeout(HANG.saturating_sub(began.elapsed())) {
             if line.contains(part) {
                 return line;
             }
@@ -312,7 +312,7 @@ async fn the_doorman_admits_whom_the_list_has() {
     door.sees(&format!("welcome {ann_id}"));
     place.near = format!("static:{eve_at}");
     let door = place.start("doorman -- $NAME.key guests.txt", "other");
-    door.sees(&format!("{eve_at}: the application"));
+    door.sees(&format!("{eve_at}: declined by the application"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
