@@ -4,15 +4,24 @@
 //! [diagnostics](peerchannel::Mesh::inspect) of the others. [`Topology::of`] does that once, and
 //! [`Dashboard`] every second. `peerchannel topology` and `peerchannel dashboard` are thin wrappers.
 //!
-//! ```no_run
-//! # async fn example() -> peerchannel::Result<()> {
-//! use peerchannel::{Mesh, Role};
-//! use peerchannel_dashboard::Dashboard;
+//! ```
+//! # #[tokio::main]
+//! # async fn main() -> peerchannel::Result<()> {
+//! use std::time::Duration;
 //!
-//! let mesh = Mesh::join("kitchen").open().role(Role::Transient).echo(true).await?;
+//! use peerchannel::{Mesh, Role};
+//! use peerchannel_dashboard::{Dashboard, Topology};
+//!
+//! let join = Mesh::join("kitchen").open().role(Role::Transient).echo(true);
+//! # let join = join.resolver("none").listen(([127, 0, 0, 1], 0).into());
+//! let mesh = join.await?;
+//! let topology = Topology::of(&mesh, Duration::from_secs(10)).await?;
+//! assert_eq!(topology.observer, mesh.node_id());
+//!
 //! let dashboard = Dashboard::bind(0).await?;
 //! println!("{}", dashboard.url());
-//! dashboard.serve(mesh).await;
+//! # mesh.leave().await;
+//! dashboard.serve(mesh).await; // until the mesh is left
 //! # Ok(())
 //! # }
 //! ```
