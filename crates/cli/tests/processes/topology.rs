@@ -82,8 +82,11 @@ fn dashboard_prints_a_url_that_serves_the_mesh() {
         stream.read_to_string(&mut response).unwrap();
         response.matches(r#""data":"ok""#).count() == 2
     });
-    dashboard.terminate();
-    assert!(dashboard.wait_end(SOON).0.success(), "{}", dashboard.stderr());
+    #[cfg(unix)]
+    {
+        dashboard.terminate();
+        assert!(dashboard.wait_end(SOON).0.success(), "{}", dashboard.stderr());
+    }
 }
 
 #[test]
