@@ -29,8 +29,12 @@ fn join(network: &Network, node: u8, name: &str) -> Join {
 
 impl World {
     async fn new() -> Self {
+        Self::with_observer(Config::default()).await
+    }
+
+    async fn with_observer(config: Config) -> Self {
         let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(10));
-        let observer = join(&network, 1, "observer").role(Role::Transient).await.unwrap();
+        let observer = join(&network, 1, "observer").config(config).role(Role::Transient).await.unwrap();
         let (sender, updates) = watch::channel(None);
         tokio::spawn(monitor(observer.clone(), sender));
         Self { network, nodes: 1, updates, observer }
@@ -205,12 +209,11 @@ async fn a_snapshot_waits_for_a_member_that_joins_during_it() {
 
 #[tokio::test(start_paused = true)]
 async fn members_that_answer_but_have_no_link_to_the_rest_are_a_partition() {
-    let mut world = World::new().await;
-    let [ann] = world.members(["ann"]).await;
-    // Bob has room for one neighbor, and knows of no other than Ann.
+    // Without referrals, the observer and Bob link only to Ann.
     let mut config = Config::default();
-    (config.mesh.neighbors_low, config.mesh.neighbors_target, config.mesh.neighbors_high) = (1, 1, 1);
-    (config.mesh.dialable_high, config.mesh.full_mesh_members_max, config.mesh.referrals) = (1, 1, false);
+    (config.mesh.full_mesh_members_max, config.mesh.referrals) = (1, false);
+    let mut world = World::with_observer(config.clone()).await;
+    let [ann] = world.members(["ann"]).await;
     let bob = Mesh::join("m").open().name("bob").config(config).socket(world.network.socket(address(9)));
     let bob = bob.resolver(format!("static:{}", ann.local_address())).await.unwrap();
     world.until(|update| named(&update.topology, "bob").is_some_and(|bob| bob.partition == Some(0))).await;
