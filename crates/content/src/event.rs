@@ -45,13 +45,6 @@ pub enum ContentEvent {
         /// The member.
         member: NodeId,
     },
-    /// More of what this node offers has been sent. Told twice a second at most.
-    Uploaded {
-        /// The object.
-        info: Info,
-        /// Bytes sent to all members together, which may exceed its size.
-        bytes: u64,
-    },
     /// A member has all of what this node offers. [`Delivered`](Self::Delivered) follows, or
     /// [`Declined`](Self::Declined) if it has that content only under another name.
     Has {
@@ -83,5 +76,12 @@ pub enum ContentEvent {
         info: Info,
         /// The cause, for people.
         why: String,
+    },
+    /// More of what this node offers has been sent. Told twice a second at most.
+    Uploaded {
+        /// The object.
+        info: Info,
+        /// Bytes sent to all members together, which may exceed its size.
+        bytes: u64,
     },
 }
