@@ -516,3 +516,7 @@ impl std::fmt::Debug for Mesh {
 #[allow(dead_code)]
 const fn is_send_and_sync<T: Send + Sync>(_: PhantomData<T>) {}
 const _: () = is_send_and_sync(PhantomData::<Mesh>);
+
+#[allow(dead_code)]
+const fn is_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+const _: () = is_unwind_safe::<(Mesh, Channel, Subscription, super::Published)>();

@@ -32,6 +32,10 @@ pub struct Published {
 /// How long [`Published::delivered`] waits for members that do not have the message.
 const DELIVERED_WITHIN: Duration = Duration::from_secs(10);
 
+// As for `DriverHandle`.
+impl std::panic::UnwindSafe for Published {}
+impl std::panic::RefUnwindSafe for Published {}
+
 impl Published {
     pub(super) fn new(accepted: Accepted, driver: &DriverHandle) -> Self {
         let (epoch, sequence) = (accepted.published.stream.epoch, accepted.published.sequence);

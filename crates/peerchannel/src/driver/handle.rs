@@ -1,6 +1,7 @@
 //! The way into a running driver, shared by all public handles of a mesh.
 
 use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -24,6 +25,11 @@ use crate::types::{Left, PublishError};
 pub(crate) struct DriverHandle {
     inner: Arc<Inner>,
 }
+
+// The public handles were unwind safe in release 0.1.0. The store's trait objects are not marked so, but no
+// caller's code runs inside them, so a caller's panic cannot leave them half updated.
+impl UnwindSafe for DriverHandle {}
+impl RefUnwindSafe for DriverHandle {}
 
 /// What a driver shares with its handles.
 pub(super) struct Shared {
