@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Connect, ControlFrame, Epoch, LinkKind, LinkPurpose, Welcome};
+use peerchannel_wire::{Connect, ControlFrame, Epoch, LinkKind, LinkPurpose, NodeId, Welcome};
 
 use super::Links;
 use super::link::{Level, Link, LinkState};
@@ -86,6 +86,14 @@ impl Links {
             came_to_heal: false,
         });
         cx.timers.set(Timer::Link(opened.link), now + cx.config.connect_timeout);
+    }
+
+    /// Whether we opened a neighbor link to `peer` that it has not answered yet.
+    ///
+    /// No second one may start meanwhile: the peer keeps the link that it welcomes last, and its answers
+    /// on two links can arrive in either order, so each end could close the link that the other keeps.
+    pub(crate) fn awaits_welcome(&self, peer: NodeId) -> bool {
+        self.iter().any(|link| link.peer == peer && link.opened_by_us() && link.counts() && !link.is_up())
     }
 
     /// Our Connect is being sent.

@@ -35,7 +35,9 @@ impl Node {
         }
         self.overlay.note_opened(now, opened, dial.as_ref());
         let closed = self.cx.is_closing() || self.cx.is_suspended() || self.policy.bans().has(opened.peer);
-        if closed || opened.peer == self.cx.me.node || self.links.len() >= LINKS_MAX {
+        let redundant = dial.as_ref().is_some_and(|dial| dial.purpose != DialPurpose::Direct)
+            && self.links.awaits_welcome(opened.peer);
+        if closed || redundant || opened.peer == self.cx.me.node || self.links.len() >= LINKS_MAX {
             self.overlay.dial_came_to_nothing(&mut self.cx, now, opened.dial, None);
             return self.cx.push_output(Output::Close { link: opened.link, cause: CloseCause::Unwanted });
         }

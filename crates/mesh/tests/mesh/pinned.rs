@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// Seed, nodes and hash.
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0xb03be6549e14373a),
-    (2, 14, 0x22d2168043ce27d8),
-    (3, 20, 0x5d05e2495d834b08),
-    (4, 32, 0x35c7d1c325419775),
+    (1, 5, 0x998f16953e322bbf),
+    (2, 14, 0x97de6b29c5073b3b),
+    (3, 20, 0xfa3e092ea8009b2b),
+    (4, 32, 0xbe387bf080041ee4),
 ];
 
 #[test]

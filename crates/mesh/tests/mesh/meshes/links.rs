@@ -5,7 +5,7 @@ use std::time::Duration;
 use peerchannel_mesh::{Config, Event, MemberLoss, NeighborLoss};
 use peerchannel_wire::{DisconnectReason, MemberStatus};
 
-use crate::world::{World, node_id};
+use crate::world::{DELAY, World, node_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -50,6 +50,30 @@ fn a_neighbor_is_one_all_along_while_duplicate_links_are_sorted_out() {
                     assert_eq!(count(|e| matches!(e, Event::NeighborUp { .. })), 1, "{case}");
                     assert_eq!(count(|e| matches!(e, Event::NeighborDown { .. })), 0, "{case}");
                     assert_eq!(count(|e| matches!(e, Event::Offline)), 0, "{case}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn several_dials_to_one_node_leave_one_link_whichever_stalls() {
+    for dials in [[2, 0], [0, 2], [3, 0], [2, 1], [1, 2], [2, 2]] {
+        for stalled in 0..dials.iter().sum() {
+            for (after, stall) in (0..8).flat_map(|step| [(step * DELAY, 30), (step * DELAY, 300)]) {
+                let mut world = World::new(2, &Config::default());
+                for (index, count) in dials.into_iter().enumerate() {
+                    world.members[index].knows = vec![1 - index; count];
+                    world.start(index);
+                }
+                world.run_for(after);
+                world.slow.insert(stalled, Duration::from_millis(stall));
+                world.run_for(5 * SECOND);
+                let case = format!("{dials:?} dials, wire {stalled} stalls {stall} ms after {after:?}");
+                for node in 0..2 {
+                    assert_eq!(world.neighbors(node), 1, "{case}, node {node}");
+                    let down = |e: &Event| matches!(e, Event::NeighborDown { .. } | Event::Offline);
+                    assert!(!world.saw(node, down), "{case}, node {node}: {:?}", world.members[node].events);
                 }
             }
         }

@@ -101,7 +101,7 @@ pub struct Member {
     pub events: Vec<Event>,
     /// Histories that came, by their numbers.
     pub pasts: BTreeMap<u64, Past>,
-    /// Whom the resolver names to it.
+    /// Whom the resolver names to it. A node that is listed again is named under another address.
     pub knows: Vec<usize>,
     /// What its wall clock shows at time zero.
     pub clock_ms: u64,

@@ -57,11 +57,14 @@ impl World {
                 );
             }
             Output::Resolve => {
-                let candidates = self.members[index]
-                    .knows
-                    .iter()
-                    .map(|other| Candidate { node: None, addresses: vec![address(*other)] })
-                    .collect();
+                let knows = &self.members[index].knows;
+                let candidate = |(at, other): (usize, &usize)| {
+                    let repeats = knows[..at].iter().filter(|earlier| *earlier == other).count();
+                    let mut address = address(*other);
+                    address.set_ip([127, 0, 0, 1 + u8::try_from(repeats).unwrap()].into());
+                    Candidate { node: None, addresses: vec![address] }
+                };
+                let candidates = knows.iter().enumerate().map(candidate).collect();
                 let input = Input::Resolved(candidates);
                 self.later(self.now + DELAY, Happening::Input { node: index, input });
             }
