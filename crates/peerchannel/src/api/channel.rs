@@ -253,6 +253,23 @@ impl Channel {
         Ok(Published::new(accepted, &self.driver))
     }
 
+    /// Like [`publish_keyed`](Self::publish_keyed), for synchronous code such as a callback or a language
+    /// binding. It needs no runtime context.
+    ///
+    /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
+    /// while other publishers wait, and always with an outbox. Pass it to `publish_keyed` then.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub fn publish_now(&self, key: &Bytes, payload: &Bytes) -> Result<Option<Published>, PublishError> {
+        let channel = self.checked_name(payload)?;
+        if self.driver.durable().outbox().is_some() {
+            return Ok(None);
+        }
+        let accepted = self.driver.publish_now(channel, key, payload).transpose()?;
+        Ok(accepted.map(|accepted| Published::new(accepted, &self.driver)))
+    }
+
     /// Publishes a message only to the nodes within `hops` links, at most 64. With 0 it reaches only this
     /// node, if echo is on. Best effort: the message is outside the reliable sequence and is not repaired.
     /// At most 32 KiB.
@@ -432,11 +449,17 @@ impl Channel {
         lane: PublishLane,
         when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
-        let channel = self.name.clone()?;
+        let channel = self.checked_name(&payload)?.clone();
+        self.driver.publish(channel, payload, lane, when_busy).await
+    }
+
+    /// The channel's name, if it is valid and `payload` is within the channel's limit.
+    fn checked_name(&self, payload: &Bytes) -> Result<&ChannelName, PublishError> {
+        let channel = self.name.as_ref().map_err(Clone::clone)?;
         if payload.len() > self.largest {
             return Err(Rejection::TooLarge { size: payload.len(), limit: self.largest }.into());
         }
-        self.driver.publish(channel, payload, lane, when_busy).await
+        Ok(channel)
     }
 }
 

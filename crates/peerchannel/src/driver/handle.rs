@@ -132,7 +132,7 @@ impl DriverHandle {
     }
 
     /// Publishes a reliable message unless another publisher is waiting or the core is busy.
-    fn publish_now(
+    pub(crate) fn publish_now(
         &self,
         channel: &ChannelName,
         key: &Bytes,

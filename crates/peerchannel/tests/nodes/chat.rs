@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use peerchannel::{
-    Config, DeliveryError, Incoming, IncomingDirect, Lane, PublishError, TypedIncoming, Verdict,
+    Bytes, Config, DeliveryError, Incoming, IncomingDirect, Lane, PublishError, TypedIncoming, Verdict,
 };
 use tokio::task::unconstrained;
 
@@ -28,6 +28,23 @@ async fn two_nodes_chat() {
     assert_eq!((message.from, message.epoch), (bob.node_id(), bob.epoch()));
     assert_eq!((message.sequence.get(), message.hops, message.lane), (1, 1, Lane::Reliable));
     assert!(!message.own);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_thread_without_a_runtime_publishes() {
+    let (ann, bob) = common::pair_with_password("synchronous").await;
+    let mut inbox = bob.channel("c").subscribe();
+    let channel = ann.channel("c");
+    let publish = move || {
+        let oversized = channel.publish_now(&Bytes::new(), &vec![0; 2 << 20].into());
+        assert!(matches!(oversized, Err(PublishError::Rejected(_))), "{oversized:?}");
+        channel.publish_now(&"key".into(), &"value".into())
+    };
+    let published = std::thread::spawn(publish).join().unwrap().unwrap().unwrap();
+    let message = next_message(&mut inbox).await;
+    assert_eq!((&message.key[..], &message.payload[..]), (&b"key"[..], &b"value"[..]));
+    assert_eq!(message.sequence, published.sequence);
+    within(published.committed()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -295,6 +312,7 @@ async fn publishers_wait_in_order_while_the_window_is_full_and_one_given_up_is_n
     let assert_busy = async || {
         let busy = within(channel.try_publish("now")).await.unwrap_err();
         assert!(busy.to_string().contains("try again"), "{busy}");
+        assert!(channel.publish_now(&Bytes::new(), &"now".into()).unwrap().is_none());
     };
     assert_busy().await;
     let other = ann.channel("other");

@@ -18,6 +18,8 @@ async fn what_was_accepted_offline_survives_crashes_and_is_sent_once_and_first()
     let (mut world, mut disk) = (World::new(), SimulatedDisk::default());
     for numbers in [0..3, 3..6] {
         let offline = sensor(&mut world, &disk).await.unwrap();
+        let unsynced = offline.channel("c").publish_now(&"key".into(), &"not synced".into());
+        assert!(unsynced.unwrap().is_none(), "a synchronous call cannot wait for the disk");
         for number in numbers {
             // More in all than a node without a store holds.
             offline.channel("c").publish(format!("{number}{}", " ".repeat(900_000))).await.unwrap();
