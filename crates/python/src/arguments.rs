@@ -7,7 +7,28 @@ use pyo3::exceptions::{PyOverflowError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyMemoryView, PySequence, PyString};
 
-/// The bytes of a buffer, or a `str` as UTF-8.
+/// The bytes of a buffer, or a `str` as UTF-8, in Python's memory.
+pub(crate) struct Buffer<'py>(pub(crate) Bound<'py, PyBytes>);
+
+impl<'py> FromPyObject<'_, 'py> for Buffer<'py> {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        if let Ok(bytes) = object.cast::<PyBytes>() {
+            return Ok(Self(bytes.to_owned()));
+        }
+        if let Ok(text) = object.cast::<PyString>() {
+            return Ok(Self(text.encode_utf8()?));
+        }
+        let Ok(buffer) = PyMemoryView::from(&object) else {
+            let found = object.get_type().name()?;
+            return Err(PyTypeError::new_err(format!("expected str or a bytes-like object, not {found}")));
+        };
+        buffer.call_method0("tobytes")?.extract()
+    }
+}
+
+/// A copy of a [`Buffer`].
 #[derive(Default)]
 pub(crate) struct Payload(pub(crate) Bytes);
 
@@ -15,17 +36,7 @@ impl FromPyObject<'_, '_> for Payload {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
-        if let Ok(bytes) = object.cast::<PyBytes>() {
-            return Ok(Self(Bytes::copy_from_slice(bytes.as_bytes())));
-        }
-        if let Ok(text) = object.cast::<PyString>() {
-            return Ok(Self(Bytes::copy_from_slice(text.to_str()?.as_bytes())));
-        }
-        let Ok(buffer) = PyMemoryView::from(&object) else {
-            let found = object.get_type().name()?;
-            return Err(PyTypeError::new_err(format!("expected str or a bytes-like object, not {found}")));
-        };
-        buffer.call_method0("tobytes")?.extract()
+        Ok(Self(Bytes::copy_from_slice(object.extract::<Buffer<'_>>()?.0.as_bytes())))
     }
 }
 

@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use tokio::time::{Instant, timeout_at};
 
-use crate::arguments::{Count, Options, Payload, Recipient, Seconds};
+use crate::arguments::{Buffer, Count, Options, Payload, Recipient, Seconds};
 use crate::failure::Failure;
 use crate::mesh::Joined;
 use crate::pending::{Pending, within};
@@ -34,6 +34,25 @@ struct Shared {
 }
 
 impl Shared {
+    /// The common case, which needs neither a future nor the runtime. `None` if the message has to wait.
+    fn publish_now(
+        &self,
+        key: &Bytes,
+        payload: &[u8],
+    ) -> Result<Option<peerchannel::Published>, PublishError> {
+        let Some(mut arena) = self.turn.try_take() else { return Ok(None) };
+        match self.channel.publish_now(key, &arena.copy(payload)) {
+            Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => Ok(None),
+            result => result,
+        }
+    }
+
+    fn receipt(&self, runtime: &'static Runtime, published: peerchannel::Published) -> Published {
+        let published = Arc::new(published);
+        self.joined.ledger.record(&self.name, &published);
+        Published::new(runtime, published)
+    }
+
     /// A script fills the buffer for the first neighbor sooner than a link comes up, so that is waited for.
     async fn publish(&self, key: Bytes, payload: Bytes) -> Result<peerchannel::Published, PublishError> {
         // Counted from the call, so that the waits of queued publishers do not add up.
@@ -68,15 +87,18 @@ impl Channel {
     fn publish<'py>(
         &self,
         py: Python<'py>,
-        payload: Payload,
+        payload: Buffer<'py>,
         key: Option<Payload>,
         timeout: Option<Seconds>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let (shared, runtime) = (self.0.get()?.clone(), self.0.runtime());
+        let (shared, runtime) = (self.0.get()?, self.0.runtime());
+        let (key, payload) = (key.unwrap_or_default().0, payload.0.as_bytes());
+        if let Some(published) = shared.publish_now(&key, payload).map_err(Failure::from)? {
+            return shared.receipt(runtime, published).into_bound_py_any(py);
+        }
+        let (shared, payload) = (shared.clone(), Bytes::copy_from_slice(payload));
         let mut publishing = Box::pin(async move {
-            let published = Arc::new(shared.publish(key.unwrap_or_default().0, payload.0).await?);
-            shared.joined.ledger.record(&shared.name, &published);
-            Ok::<_, Failure>(Published::new(runtime, published))
+            Ok::<_, Failure>(shared.receipt(runtime, shared.publish(key, payload).await?))
         });
         // This poll takes the call's place in the channel's queue.
         let first = {

@@ -14,6 +14,7 @@ mod runtime;
 mod pending;
 mod wakeups;
 
+mod arena;
 mod arguments;
 mod message;
 mod values;

@@ -8,15 +8,16 @@ use std::sync::{Arc, Mutex, Weak};
 
 use peerchannel::ChannelName;
 
+use crate::arena::Arena;
 use crate::lock;
 
 /// The turn of each channel that has a handle.
 #[derive(Default)]
 pub(crate) struct Turns(Mutex<BTreeMap<ChannelName, Weak<Turn>>>);
 
-/// The right to publish in one channel, shared by all its handles.
+/// The right to publish in one channel and to use its arena, shared by all its handles.
 pub(crate) struct Turn {
-    queue: tokio::sync::Mutex<()>,
+    queue: tokio::sync::Mutex<Arena>,
     channel: ChannelName,
     all: Arc<Turns>,
 }
@@ -25,7 +26,7 @@ impl Turns {
     pub(crate) fn of(self: &Arc<Self>, channel: &ChannelName) -> Arc<Turn> {
         let mut turns = lock(&self.0);
         turns.get(channel).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let queue = tokio::sync::Mutex::new(());
+            let queue = tokio::sync::Mutex::default();
             let turn = Arc::new(Turn { queue, channel: channel.clone(), all: self.clone() });
             turns.insert(channel.clone(), Arc::downgrade(&turn));
             turn
@@ -35,8 +36,13 @@ impl Turns {
 
 impl Turn {
     /// Callers are served in the order of their first polls. Dropping the future gives up its place.
-    pub(crate) async fn take(&self) -> tokio::sync::MutexGuard<'_, ()> {
+    pub(crate) async fn take(&self) -> tokio::sync::MutexGuard<'_, Arena> {
         self.queue.lock().await
+    }
+
+    /// `None` if a publisher has the turn or waits for it.
+    pub(crate) fn try_take(&self) -> Option<tokio::sync::MutexGuard<'_, Arena>> {
+        self.queue.try_lock().ok()
     }
 }
 

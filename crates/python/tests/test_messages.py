@@ -57,6 +57,15 @@ def test_any_buffer_is_a_payload(join):
         channel.publish(5)
 
 
+def test_payloads_of_every_small_size_arrive_intact(ann, bob):
+    inbox = bob.channel("c").subscribe(lossless=True)
+    channel = ann.channel("c")
+    payloads = [bytes([size % 251]) * size for size in range(1100)]
+    for payload in payloads:
+        channel.publish(payload)
+    assert [message.payload for message in take(inbox, len(payloads))] == payloads
+
+
 def test_receipts_tell_who_has_a_message(ann, bob):
     published = ann.channel("c").publish("hello")
     published.committed(timeout=PATIENCE)
