@@ -5,25 +5,30 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// Bytes per block. An idle channel keeps one.
-const BLOCK: usize = 8 * 1024;
+/// Bytes of the largest block. An idle channel keeps one.
+const BLOCK_MAX: usize = 8 * 1024;
 
 /// Larger payloads get their own allocation, so that at most an eighth of a block is wasted.
-const PAYLOAD_MAX: usize = BLOCK / 8;
+const PAYLOAD_MAX: usize = BLOCK_MAX / 8;
 
 /// The block being filled. It serves one channel, whose payloads are released in order.
 #[derive(Default)]
-pub(crate) struct Arena(BytesMut);
+pub(crate) struct Arena {
+    block: BytesMut,
+    /// Blocks double in size, because `mesh.channel(name).publish(..)` makes an arena for one payload.
+    block_size: usize,
+}
 
 impl Arena {
     pub(crate) fn copy(&mut self, payload: &[u8]) -> Bytes {
         if payload.len() > PAYLOAD_MAX {
             return Bytes::copy_from_slice(payload);
         }
-        if self.0.capacity() < payload.len() {
-            self.0 = BytesMut::with_capacity(BLOCK);
+        if self.block.capacity() < payload.len() {
+            self.block_size = (2 * self.block_size).clamp(payload.len(), BLOCK_MAX);
+            self.block = BytesMut::with_capacity(self.block_size);
         }
-        self.0.extend_from_slice(payload);
-        self.0.split().freeze()
+        self.block.extend_from_slice(payload);
+        self.block.split().freeze()
     }
 }

@@ -8,17 +8,30 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyMemoryView, PySequence, PyString};
 
 /// The bytes of a buffer, or a `str` as UTF-8, in Python's memory.
-pub(crate) struct Buffer<'py>(pub(crate) Bound<'py, PyBytes>);
+pub(crate) enum Buffer<'py> {
+    Bytes(Bound<'py, PyBytes>),
+    Text(Bound<'py, PyString>),
+}
+
+impl Buffer<'_> {
+    /// Fails for a `str` with a lone surrogate.
+    pub(crate) fn as_bytes(&self) -> PyResult<&[u8]> {
+        match self {
+            Self::Bytes(bytes) => Ok(bytes.as_bytes()),
+            Self::Text(text) => Ok(text.to_str()?.as_bytes()),
+        }
+    }
+}
 
 impl<'py> FromPyObject<'_, 'py> for Buffer<'py> {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
         if let Ok(bytes) = object.cast::<PyBytes>() {
-            return Ok(Self(bytes.to_owned()));
+            return Ok(Self::Bytes(bytes.to_owned()));
         }
         if let Ok(text) = object.cast::<PyString>() {
-            return Ok(Self(text.encode_utf8()?));
+            return Ok(Self::Text(text.to_owned()));
         }
         let Ok(buffer) = PyMemoryView::from(&object) else {
             let found = object.get_type().name()?;
@@ -36,7 +49,7 @@ impl FromPyObject<'_, '_> for Payload {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
-        Ok(Self(Bytes::copy_from_slice(object.extract::<Buffer<'_>>()?.0.as_bytes())))
+        Ok(Self(Bytes::copy_from_slice(object.extract::<Buffer<'_>>()?.as_bytes()?)))
     }
 }
 

@@ -34,19 +34,6 @@ struct Shared {
 }
 
 impl Shared {
-    /// The common case, which needs neither a future nor the runtime. `None` if the message has to wait.
-    fn publish_now(
-        &self,
-        key: &Bytes,
-        payload: &[u8],
-    ) -> Result<Option<peerchannel::Published>, PublishError> {
-        let Some(mut arena) = self.turn.try_take() else { return Ok(None) };
-        match self.channel.publish_now(key, &arena.copy(payload)) {
-            Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => Ok(None),
-            result => result,
-        }
-    }
-
     fn receipt(&self, runtime: &'static Runtime, published: peerchannel::Published) -> Published {
         let published = Arc::new(published);
         self.joined.ledger.record(&self.name, &published);
@@ -92,11 +79,21 @@ impl Channel {
         timeout: Option<Seconds>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (shared, runtime) = (self.0.get()?, self.0.runtime());
-        let (key, payload) = (key.unwrap_or_default().0, payload.0.as_bytes());
-        if let Some(published) = shared.publish_now(&key, payload).map_err(Failure::from)? {
-            return shared.receipt(runtime, published).into_bound_py_any(py);
-        }
-        let (shared, payload) = (shared.clone(), Bytes::copy_from_slice(payload));
+        let (key, payload) = (key.unwrap_or_default().0, payload.as_bytes()?);
+        let payload = if let Some(mut arena) = shared.turn.try_take() {
+            // The common case, which needs neither a future nor the runtime.
+            let payload = arena.copy(payload);
+            let accepted = shared.channel.publish_now(&key, &payload);
+            drop(arena);
+            match accepted {
+                Ok(Some(published)) => return shared.receipt(runtime, published).into_bound_py_any(py),
+                Ok(None) | Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => payload,
+                Err(error) => return Err(Failure::from(error).into()),
+            }
+        } else {
+            Bytes::copy_from_slice(payload)
+        };
+        let shared = shared.clone();
         let mut publishing = Box::pin(async move {
             Ok::<_, Failure>(shared.receipt(runtime, shared.publish(key, payload).await?))
         });

@@ -1,8 +1,11 @@
 """Publishing and subscribing."""
 
 import math
+import mmap
 import pickle
+import sys
 import time
+from pathlib import Path
 
 import pytest
 from support import PATIENCE, take, texts
@@ -64,6 +67,20 @@ def test_payloads_of_every_small_size_arrive_intact(ann, bob):
     for payload in payloads:
         channel.publish(payload)
     assert [message.payload for message in take(inbox, len(payloads))] == payloads
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_a_temporary_channel_handle_does_not_cost_a_block_per_message(join):
+    def resident():
+        return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
+
+    mesh, count = join(echo=True), 30_000
+    inbox = mesh.channel("c").subscribe()
+    before = resident()
+    for _ in range(count):
+        mesh.channel("c").publish(b"x")
+    assert resident() - before < count * 2048
+    assert len(take(inbox, count)) == count
 
 
 def test_receipts_tell_who_has_a_message(ann, bob):
