@@ -253,8 +253,9 @@ impl Channel {
         Ok(Published::new(accepted, &self.driver))
     }
 
-    /// Like [`publish_keyed`](Self::publish_keyed), for synchronous code such as a callback or a language
-    /// binding. It needs no runtime context.
+    /// Like [`publish_keyed`](Self::publish_keyed), for synchronous code such as a language binding. It
+    /// needs no runtime context, and briefly takes the mesh's lock. A [`Filter`] runs under that lock, so
+    /// calling this from one deadlocks.
     ///
     /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
     /// while other publishers wait, and always with an outbox. Pass it to `publish_keyed` then.
