@@ -81,6 +81,17 @@ fn several_dials_to_one_node_leave_one_link_whichever_stalls() {
 }
 
 #[test]
+fn a_link_that_is_never_answered_delays_the_next_only_until_its_timeout() {
+    let config = Config::default();
+    let mut world = World::new(2, &config);
+    world.slow.insert(0, 3600 * SECOND);
+    world.members[0].knows = vec![1, 1];
+    world.start(0);
+    world.start(1);
+    world.run_until(config.connect_timeout + 3 * SECOND, "linked", full_mesh);
+}
+
+#[test]
 fn a_node_that_lost_its_end_of_a_link_has_another_before_its_peer_notices() {
     for (dials, lost) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
         let other = 1 - lost;
