@@ -42,7 +42,7 @@ pub struct Plan {
     /// advertised address swallows what is sent to it. The first node is always dialable.
     /// Default 0.3.
     pub undialable: f64,
-    /// How fast nodes send. Default: the classes of science.md section 5.2.
+    /// How fast nodes send. Default: a mix of 10 Mbit/s, 100 Mbit/s and 1 Gbit/s.
     pub bandwidth: Vec<BandwidthClass>,
     /// What befalls packets.
     pub packets: Packets,
@@ -98,7 +98,7 @@ impl Default for Plan {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Map {
     /// Centres, in ms of one-way delay. Nodes are spread over them evenly. Default: eight on a
-    /// plane of 120 by 60 ms (science.md section 1.2).
+    /// plane of 120 by 60 ms.
     pub regions: Vec<(f64, f64)>,
     /// How far from its centre a node lies at most, in ms. Default 2.
     pub spread_ms: f64,
@@ -107,7 +107,7 @@ pub struct Map {
     /// Where distances mean nothing: the one-way delay of each two nodes, in ms, drawn once for
     /// them, uniform between the two. Default none; otherwise places do not count.
     pub pair_ms: Option<Range<f64>>,
-    /// What a node takes to handle a packet. Default 0.2 ms (science.md section 1.2).
+    /// What a node takes to handle a packet. Default 0.2 ms.
     pub handling: Duration,
 }
 
@@ -143,7 +143,7 @@ pub struct BandwidthClass {
 }
 
 impl BandwidthClass {
-    /// 30 % with 10 Mbit/s, 50 % with 100 Mbit/s, 20 % with 1 Gbit/s (science.md section 5.2).
+    /// 30 % with 10 Mbit/s, 50 % with 100 Mbit/s, 20 % with 1 Gbit/s.
     #[must_use]
     pub fn mix() -> Vec<Self> {
         vec![
@@ -300,7 +300,7 @@ pub struct Churn {
     /// The share of nodes that go per minute. Default 0.1.
     pub per_minute: f64,
     /// Shape of the Weibull distribution of sessions; below 1, who has stayed long stays
-    /// longer. Default 0.5 (science.md section 5.2). 1: exponential.
+    /// longer. Default 0.5. 1: exponential.
     pub shape: f64,
     /// How long until a node that went is replaced. Default 5 s, so that the size stays.
     pub absence: Duration,

@@ -3,7 +3,7 @@
 //! Two wheels of 4096 slots: 131 µs each, which covers half a second, and half a second each,
 //! which covers 37 minutes. What is farther away waits in an ordered map. Slots are sorted only when
 //! their time comes, so that an event costs a push and its share of a small sort: several times
-//! faster than a heap of everything (science.md section 5.2). Within the slot that is being worked off,
+//! faster than a heap of everything. Within the slot that is being worked off,
 //! a small heap takes what is still added.
 //!
 //! The order is total and independent of the wheel's geometry: (time, node, kind, sequence of
