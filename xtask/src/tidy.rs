@@ -85,7 +85,7 @@ fn named_tests(files: &[Source]) -> Result<Vec<Finding>, String> {
     let tests = Tests::new(files, last.as_ref().map(|last| last.outcomes.as_str()), &is_newer);
     let find = |name: &str| files.iter().find(|file| file.name == name);
     let mut findings = Vec::new();
-    if let Some(guarantees) = find("docs/guarantees.md") {
+    for guarantees in ["docs/guarantees.md", "docs/feature-guarantees.md"].into_iter().filter_map(find) {
         findings.extend(promises::check(guarantees, &tests));
     }
     if let Some(parity) = find("docs/parity.md") {

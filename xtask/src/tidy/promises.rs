@@ -1,4 +1,4 @@
-//! Every promise of docs/guarantees.md names a test that fails when it is broken.
+//! Every promise on the pages of guarantees names a test that fails when it is broken.
 
 use super::named_tests::Tests;
 use super::{Finding, Source};

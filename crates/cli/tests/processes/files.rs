@@ -103,7 +103,7 @@ fn pieces(path: &Path, size: usize) -> usize {
     (0..size).step_by(PIECE).filter(came).count()
 }
 
-/// `PEERCHANNEL_FILE_MIB=1024` makes it the file that docs/guarantees.md speaks of.
+/// `PEERCHANNEL_FILE_MIB=1024` makes it the file that docs/feature-guarantees.md speaks of.
 #[test]
 fn a_file_reaches_all_who_take_files_and_memory_does_not_grow_with_it() {
     let size = std::env::var("PEERCHANNEL_FILE_MIB").map_or(FILE_MIB, |text| text.parse().unwrap());
