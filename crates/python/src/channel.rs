@@ -71,6 +71,7 @@ impl Channel {
 #[pymethods]
 impl Channel {
     /// Returns a `Published` if the message is accepted at once, and otherwise a `Pending` for one.
+    #[expect(clippy::needless_pass_by_value, reason = "PyO3 extracts arguments by value")]
     fn publish<'py>(
         &self,
         py: Python<'py>,
