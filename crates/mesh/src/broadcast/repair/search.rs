@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Batch, Extension, Route, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{Batch, Route, Sequence, StreamId, StreamRange};
 
 use crate::broadcast::chunked::reassembly::Reassembly;
 use crate::broadcast::stream::baseline::Baseline;
@@ -62,7 +62,12 @@ impl Broadcast {
         }
         match self.streams.follow(stream, Sequence::ZERO, Evidence::Said, now) {
             Ok(inbound) => {
+                let is_new = !inbound.sources.has(from, Sequence::ZERO);
                 inbound.note_told(from, through);
+                if is_new {
+                    // The sources that were asked may be gone, and this one would be pulled from instead.
+                    self.request_timeline(env, now, stream, [from]);
+                }
                 if let Some(range) = StreamRange::new(stream.clone(), first, through) {
                     self.note_large_source(env, now, from, &range, whole);
                 }
@@ -160,18 +165,8 @@ impl Broadcast {
                 let rtt = inbound.sources.iter().filter_map(|(id, _)| env.links.get(id)).map(|l| l.rtt).min();
                 let wait = patience.max(rtt.unwrap_or_default() * 3 / 2);
                 env.cx.timers.set(Timer::Repair(stream.clone()), now + wait);
-                if inbound.stood() == Sequence::ZERO && !inbound.dated {
-                    // It may predate this node's join.
-                    let sources: Vec<LinkId> = inbound
-                        .sources
-                        .iter()
-                        .map(|(id, _)| id)
-                        .filter(|id| env.links.get(*id).is_some_and(|link| link.is_up()))
-                        .collect();
-                    for id in sources {
-                        env.links.send_extension(env.cx, id, &Extension::TimelineRequest(stream.clone()));
-                    }
-                }
+                let sources: Vec<LinkId> = inbound.sources.iter().map(|(id, _)| id).collect();
+                self.request_timeline(env, now, stream, sources);
             }
         }
     }

@@ -83,6 +83,8 @@ pub(crate) struct Repair {
     pub(in crate::broadcast) refused_by_all: Option<Time>,
     /// All neighbors were asked how far they are, since nobody served it who was known to go on.
     pub(crate) compared: bool,
+    /// When a source was last asked for the stream's timeline.
+    pub(crate) timeline_requested: Option<Time>,
 }
 
 impl Repair {
@@ -96,6 +98,7 @@ impl Repair {
             tried: BTreeSet::new(),
             shown: BTreeSet::new(),
             refused: BTreeMap::new(),
+            timeline_requested: None,
             refused_by_all: None,
             compared: false,
         }

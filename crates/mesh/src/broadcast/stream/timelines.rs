@@ -15,14 +15,14 @@ use super::table::{Evidence, Unfollowed};
 use crate::broadcast::{Broadcast, Env};
 use crate::context::{Context, Moment, Timeline, Timer};
 use crate::input::LinkId;
-use crate::links::Level;
+use crate::links::{Level, Link};
 use crate::time::Time;
 
 /// Pause between two frames on a link: the driver reports a congested lane meanwhile.
 const FRAME_PAUSE: Duration = Duration::from_millis(1);
 
-/// How long a requested timeline may take: a few retransmissions (a guess).
-const TIMELINE_WAIT: Duration = Duration::from_secs(1);
+/// How long a requested timeline may take. At 5 % packet loss, retransmissions can exceed a second.
+const TIMELINE_WAIT: Duration = Duration::from_secs(3);
 
 /// After this long, digests have shown every stream that a known member had before (two rounds).
 const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
@@ -83,14 +83,37 @@ impl Broadcast {
         }
     }
 
-    /// Whether the first pull of an ended stream waits for its timeline: the stream may be history.
+    /// Asks `sources` for the timeline of a stream whose beginning is missing: it may predate the join.
+    pub(in crate::broadcast) fn request_timeline(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        stream: &StreamId,
+        sources: impl IntoIterator<Item = LinkId>,
+    ) {
+        let undated = |inbound: &&mut Inbound| inbound.stood() == Sequence::ZERO && !inbound.dated;
+        let inbound = self.streams.get_mut(stream).filter(undated);
+        let Some(repair) = inbound.and_then(|inbound| inbound.repair.as_mut()) else { return };
+        for id in sources {
+            if env.links.get(id).is_some_and(Link::is_up) {
+                env.links.send_extension(env.cx, id, &Extension::TimelineRequest(stream.clone()));
+                repair.timeline_requested = Some(now);
+            }
+        }
+    }
+
+    /// Whether the first pull of a stream waits for its timeline: unless its publisher is known to be
+    /// active, the stream may be history. A sampled member table cannot tell that it has ended.
     pub(in crate::broadcast) fn awaits_timeline(&self, env: &Env<'_>, now: Time, stream: &StreamId) -> bool {
         let unknown =
             |inbound: &&Inbound| !inbound.dated && !inbound.proven && inbound.stood() == Sequence::ZERO;
         let Some(inbound) = self.streams.get(stream).filter(unknown) else { return false };
         let dates = |(id, _)| env.links.get(id).is_some_and(|link| link.status.joined().is_some());
-        now.since(inbound.progress) < TIMELINE_WAIT
-            && self.has_ended(env.cx, env.membership, stream)
+        let active = env.membership.members().is_alive(stream.origin)
+            && !self.has_ended(env.cx, env.membership, stream);
+        let requested = inbound.repair.as_ref().and_then(|repair| repair.timeline_requested);
+        requested.is_some_and(|at| now.since(at) < TIMELINE_WAIT)
+            && !active
             && inbound.sources.iter().any(dates)
     }
 

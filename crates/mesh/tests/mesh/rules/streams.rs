@@ -5,8 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Event, Input, Lane, Time};
 use peerchannel_wire::{
-    ChannelName, ControlFrame, DataFrame, DigestContent, DigestRange, DisconnectReason, Epoch, Flood, Member,
-    MemberStatus, Position, Route, Sequence, StreamId, StreamRange, Tree, TreeProbe, UnsignedBatch,
+    ChannelName, Checkpoint, ControlFrame, DataFrame, DigestContent, DigestRange, DisconnectReason, Epoch,
+    Extension, Flood, Member, MemberStatus, PeerStatus, Position, Route, Sequence, StreamId, StreamRange,
+    StreamTimeline, Tree, TreeProbe, UnsignedBatch,
 };
 
 use crate::stage::{Did, SECOND, Stage, id};
@@ -54,6 +55,43 @@ fn a_stream_of_which_nothing_is_left_is_a_gap_only_if_it_may_have_been_for_this_
         1,
         "neighbors with complete tables do not speak of it"
     );
+}
+
+/// A pull is answered on a data lane, so it can overtake the timeline that marks its messages as history.
+#[test]
+fn a_stream_that_may_be_history_is_not_pulled_before_its_source_could_date_it() {
+    for (members_max, first_source_is_lost) in [(10_000, false), (16, false), (10_000, true), (16, true)] {
+        let mut config = Config::default();
+        config.members_max = members_max;
+        let mut stage = Stage::new(&config);
+        stage.near([1, 2]);
+        stage.teach(1, 100..160);
+        for n in [1, 2] {
+            stage.control(stage.link(n), Extension::Status(PeerStatus::default()).to_frame());
+        }
+        stage.run_for(10 * SECOND);
+        let DataFrame::Flood(Flood { stream, .. }) = stage.flood(1, 1) else { unreachable!() };
+        let position = Position { stream: stream.clone(), contiguous: Sequence::new(5).unwrap() };
+        let content = DigestContent::Positions { positions: vec![position.clone()], reply: false };
+        let digest = ControlFrame::Digest(vec![DigestRange { from: None, until: None, content }]);
+        if first_source_is_lost {
+            stage.control(stage.link(1), digest.clone());
+            stage.lose(1);
+            stage.run_for(2 * SECOND);
+        }
+        stage.control(stage.link(2), digest);
+        stage.run_for(SECOND / 2);
+
+        let case = format!("a table of {members_max}, first source lost: {first_source_is_lost}");
+        let request = Extension::TimelineRequest(stream).to_frame();
+        assert_eq!(stage.sent(2, |frame| *frame == request).len(), 1, "{case}");
+        let checkpoints = vec![Checkpoint { through: position.contiguous, age: 600 * SECOND }];
+        let streams = vec![StreamTimeline { position, checkpoints }];
+        stage.control(stage.link(2), Extension::Timelines { streams, ends_baseline: false }.to_frame());
+        stage.run_for(60 * SECOND);
+        assert_eq!(stage.sent(2, |frame| matches!(frame, ControlFrame::Pull(_))), [], "{case}");
+        assert!(!stage.events.iter().any(|event| matches!(event, Event::Gap { .. })), "{case}");
+    }
 }
 
 /// Whoever kept signed messages could otherwise say them once more to each newcomer.
