@@ -24,9 +24,9 @@ const STEPS: usize = 400;
 /// Seed, nodes and hash.
 const PINNED: [(u64, usize, u64); 4] = [
     (1, 5, 0x998f16953e322bbf),
-    (2, 14, 0x8fa47fa87033ba22),
+    (2, 14, 0x0860e888db6587b6),
     (3, 20, 0xfa3e092ea8009b2b),
-    (4, 32, 0x1512331218efa43f),
+    (4, 32, 0x36ec15e177dd4e0f),
 ];
 
 #[test]

@@ -64,8 +64,8 @@ impl Broadcast {
             Ok(inbound) => {
                 let is_new = !inbound.sources.has(from, Sequence::ZERO);
                 inbound.note_told(from, through);
-                if is_new {
-                    // The sources that were asked may be gone, and this one would be pulled from instead.
+                // Those asked before may be gone, or could not answer while they lacked the first message.
+                if is_new || first == Sequence::ZERO.next() {
                     self.request_timeline(env, now, stream, [from]);
                 }
                 if let Some(range) = StreamRange::new(stream.clone(), first, through) {

@@ -10,7 +10,7 @@ use peerchannel_wire::{Channels, Extension, Features, Position, Sequence, Stream
 
 use super::baseline::Baseline;
 use super::expiry::ENDED_STREAM_LIFETIME_CROWDED;
-use super::inbound::Inbound;
+use super::inbound::{Inbound, Repair};
 use super::table::{Evidence, Unfollowed};
 use crate::broadcast::{Broadcast, Env};
 use crate::context::{Context, Moment, Timeline, Timer};
@@ -95,7 +95,7 @@ impl Broadcast {
         let inbound = self.streams.get_mut(stream).filter(undated);
         let Some(repair) = inbound.and_then(|inbound| inbound.repair.as_mut()) else { return };
         for id in sources {
-            if env.links.get(id).is_some_and(Link::is_up) {
+            if env.links.get(id).is_some_and(Link::is_up) && env.links.supports(id, Features::CUSTODY) {
                 env.links.send_extension(env.cx, id, &Extension::TimelineRequest(stream.clone()));
                 repair.timeline_requested = Some(now);
             }
@@ -111,10 +111,12 @@ impl Broadcast {
         let dates = |(id, _)| env.links.get(id).is_some_and(|link| link.status.joined().is_some());
         let active = env.membership.members().is_alive(stream.origin)
             && !self.has_ended(env.cx, env.membership, stream);
-        let requested = inbound.repair.as_ref().and_then(|repair| repair.timeline_requested);
-        requested.is_some_and(|at| now.since(at) < TIMELINE_WAIT)
-            && !active
-            && inbound.sources.iter().any(dates)
+        // Each request restarts the wait, so half of the repair limit is reserved for the pull.
+        let waits = |repair: &Repair| {
+            repair.timeline_requested.is_some_and(|at| now.since(at) < TIMELINE_WAIT)
+                && now.since(repair.since) < env.cx.config.repair_limit / 2
+        };
+        inbound.repair.as_deref().is_some_and(waits) && !active && inbound.sources.iter().any(dates)
     }
 
     pub(crate) fn send_timelines(

@@ -94,6 +94,29 @@ fn a_stream_that_may_be_history_is_not_pulled_before_its_source_could_date_it() 
     }
 }
 
+#[test]
+fn a_source_that_never_sends_the_timeline_is_asked_again_and_pulled_from_before_the_repair_limit() {
+    for repair_limit in [2 * SECOND, 30 * SECOND] {
+        let mut config = Config::default();
+        (config.members_max, config.repair_limit) = (16, repair_limit);
+        let mut stage = Stage::new(&config);
+        stage.near([1]);
+        stage.teach(1, 100..160);
+        stage.control(stage.link(1), Extension::Status(PeerStatus::default()).to_frame());
+        stage.run_for(10 * SECOND);
+        let DataFrame::Flood(Flood { stream, .. }) = stage.flood(1, 1) else { unreachable!() };
+        let first = Sequence::new(1).unwrap();
+        let announce = ControlFrame::Announce(vec![StreamRange::new(stream.clone(), first, first).unwrap()]);
+        for _ in 0..15 {
+            stage.control(stage.link(1), announce.clone());
+            stage.run_for(repair_limit / 25);
+        }
+        let request = Extension::TimelineRequest(stream).to_frame();
+        assert!(stage.sent(1, |frame| *frame == request).len() > 1, "{repair_limit:?}");
+        assert_ne!(stage.sent(1, |frame| matches!(frame, ControlFrame::Pull(_))), [], "{repair_limit:?}");
+    }
+}
+
 /// Whoever kept signed messages could otherwise say them once more to each newcomer.
 #[test]
 fn messages_of_an_earlier_join_are_history_to_who_came_after_them() {
