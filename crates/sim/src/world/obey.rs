@@ -204,6 +204,8 @@ impl World {
     }
 
     fn neighbor_down(&mut self, index: u32, node: &NodeId, loss: &NeighborLoss) {
+        // A disagreement at the next sample is about another link.
+        self.watch.disagreements.remove(&(index, index_of(node)));
         let now = self.now;
         self.watch.recent.neighbors_down += 1;
         self.watch.counts.neighbors_lost += 1;
