@@ -83,8 +83,8 @@ pub(crate) struct Repair {
     pub(in crate::broadcast) refused_by_all: Option<Time>,
     /// All neighbors were asked how far they are, since nobody served it who was known to go on.
     pub(crate) compared: bool,
-    /// When a source was last asked for the stream's timeline.
-    pub(crate) timeline_requested: Option<Time>,
+    /// The source whose timeline the first pull waits for, and when it was asked.
+    pub(crate) timeline_requested: Option<(LinkId, Time)>,
 }
 
 impl Repair {

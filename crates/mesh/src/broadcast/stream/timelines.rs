@@ -97,7 +97,10 @@ impl Broadcast {
         for id in sources {
             if env.links.get(id).is_some_and(Link::is_up) && env.links.supports(id, Features::CUSTODY) {
                 env.links.send_extension(env.cx, id, &Extension::TimelineRequest(stream.clone()));
-                repair.timeline_requested = Some(now);
+                // Only the loss of that source restarts the wait: silent ones must not prolong it.
+                if repair.timeline_requested.is_none_or(|(asked, _)| env.links.get(asked).is_none()) {
+                    repair.timeline_requested = Some((id, now));
+                }
             }
         }
     }
@@ -109,14 +112,16 @@ impl Broadcast {
             |inbound: &&Inbound| !inbound.dated && !inbound.proven && inbound.stood() == Sequence::ZERO;
         let Some(inbound) = self.streams.get(stream).filter(unknown) else { return false };
         let dates = |(id, _)| env.links.get(id).is_some_and(|link| link.status.joined().is_some());
-        let active = env.membership.members().is_alive(stream.origin)
-            && !self.has_ended(env.cx, env.membership, stream);
-        // Each request restarts the wait, so half of the repair limit is reserved for the pull.
+        // Where neighbors withhold messages, only a pull tells the honest ones apart.
+        let may_be_history = self.has_ended(env.cx, env.membership, stream)
+            || !(env.membership.members().is_alive(stream.origin)
+                || env.policy.needs_fallback(env.cx, env.links, now));
+        // Half of the repair limit is reserved for the pull.
         let waits = |repair: &Repair| {
-            repair.timeline_requested.is_some_and(|at| now.since(at) < TIMELINE_WAIT)
+            repair.timeline_requested.is_some_and(|(_, at)| now.since(at) < TIMELINE_WAIT)
                 && now.since(repair.since) < env.cx.config.repair_limit / 2
         };
-        inbound.repair.as_deref().is_some_and(waits) && !active && inbound.sources.iter().any(dates)
+        inbound.repair.as_deref().is_some_and(waits) && may_be_history && inbound.sources.iter().any(dates)
     }
 
     pub(crate) fn send_timelines(
