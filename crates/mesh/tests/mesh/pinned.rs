@@ -24,9 +24,9 @@ const STEPS: usize = 400;
 /// Seed, nodes and hash.
 const PINNED: [(u64, usize, u64); 4] = [
     (1, 5, 0x998f16953e322bbf),
-    (2, 14, 0x0860e888db6587b6),
+    (2, 14, 0x97de6b29c5073b3b),
     (3, 20, 0xfa3e092ea8009b2b),
-    (4, 32, 0x36ec15e177dd4e0f),
+    (4, 32, 0xbe387bf080041ee4),
 ];
 
 #[test]

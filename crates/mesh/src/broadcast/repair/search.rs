@@ -65,7 +65,7 @@ impl Broadcast {
                 let is_new = !inbound.sources.has(from, Sequence::ZERO);
                 inbound.note_told(from, through);
                 // Those asked before may be gone, or could not answer while they lacked the first message.
-                if is_new || first == Sequence::ZERO.next() {
+                if (is_new || first == Sequence::ZERO.next()) && self.may_be_history(env, now, stream) {
                     self.request_timeline(env, now, stream, [from]);
                 }
                 if let Some(range) = StreamRange::new(stream.clone(), first, through) {

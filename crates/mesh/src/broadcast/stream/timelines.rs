@@ -24,6 +24,10 @@ const FRAME_PAUSE: Duration = Duration::from_millis(1);
 /// How long a requested timeline may take. At 5 % packet loss, retransmissions can exceed a second.
 const TIMELINE_WAIT: Duration = Duration::from_secs(3);
 
+/// A node's first digests show it the old streams of publishers outside its sampled table. Later it neither
+/// awaits their timelines nor asks again, which would help neighbors that withhold messages (a guess).
+const NEWCOMER_FOR: Duration = Duration::from_secs(10);
+
 /// After this long, digests have shown every stream that a known member had before (two rounds).
 const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
 
@@ -105,23 +109,27 @@ impl Broadcast {
         }
     }
 
-    /// Whether the first pull of a stream waits for its timeline: unless its publisher is known to be
-    /// active, the stream may be history. A sampled member table cannot tell that it has ended.
+    /// Whether a stream that has not begun here is likely enough to predate the join to wait for its timeline.
+    pub(in crate::broadcast) fn may_be_history(&self, env: &Env<'_>, now: Time, stream: &StreamId) -> bool {
+        let is_newcomer = Moment::at(now).since(self.absence.joined()) < NEWCOMER_FOR;
+        self.has_ended(env.cx, env.membership, stream)
+            || (is_newcomer && !env.membership.members().is_alive(stream.origin))
+    }
+
+    /// Whether the first pull of a stream waits for its timeline: the stream may be history.
     pub(in crate::broadcast) fn awaits_timeline(&self, env: &Env<'_>, now: Time, stream: &StreamId) -> bool {
         let unknown =
             |inbound: &&Inbound| !inbound.dated && !inbound.proven && inbound.stood() == Sequence::ZERO;
         let Some(inbound) = self.streams.get(stream).filter(unknown) else { return false };
         let dates = |(id, _)| env.links.get(id).is_some_and(|link| link.status.joined().is_some());
-        // Where neighbors withhold messages, only a pull tells the honest ones apart.
-        let may_be_history = self.has_ended(env.cx, env.membership, stream)
-            || !(env.membership.members().is_alive(stream.origin)
-                || env.policy.needs_fallback(env.cx, env.links, now));
         // Half of the repair limit is reserved for the pull.
         let waits = |repair: &Repair| {
             repair.timeline_requested.is_some_and(|(_, at)| now.since(at) < TIMELINE_WAIT)
                 && now.since(repair.since) < env.cx.config.repair_limit / 2
         };
-        inbound.repair.as_deref().is_some_and(waits) && may_be_history && inbound.sources.iter().any(dates)
+        inbound.repair.as_deref().is_some_and(waits)
+            && self.may_be_history(env, now, stream)
+            && inbound.sources.iter().any(dates)
     }
 
     pub(crate) fn send_timelines(

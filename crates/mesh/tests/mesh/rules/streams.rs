@@ -57,19 +57,29 @@ fn a_stream_of_which_nothing_is_left_is_a_gap_only_if_it_may_have_been_for_this_
     );
 }
 
+/// A node that joined a second ago, and has an empty baseline from the custodians 1 and 2.
+fn newcomer(config: &Config) -> Stage {
+    let mut stage = Stage::new(config);
+    stage.near([1, 2]);
+    stage.teach(1, 100..160);
+    for n in [1, 2] {
+        let mut status = PeerStatus::default();
+        status.custodian = true;
+        stage.control(stage.link(n), Extension::Status(status).to_frame());
+        let baseline = Extension::Timelines { streams: Vec::new(), ends_baseline: true };
+        stage.control(stage.link(n), baseline.to_frame());
+    }
+    stage.run_for(SECOND);
+    stage
+}
+
 /// A pull is answered on a data lane, so it can overtake the timeline that marks its messages as history.
 #[test]
 fn a_stream_that_may_be_history_is_not_pulled_before_its_source_could_date_it() {
     for (members_max, first_source_is_lost) in [(10_000, false), (16, false), (10_000, true), (16, true)] {
         let mut config = Config::default();
         config.members_max = members_max;
-        let mut stage = Stage::new(&config);
-        stage.near([1, 2]);
-        stage.teach(1, 100..160);
-        for n in [1, 2] {
-            stage.control(stage.link(n), Extension::Status(PeerStatus::default()).to_frame());
-        }
-        stage.run_for(10 * SECOND);
+        let mut stage = newcomer(&config);
         let DataFrame::Flood(Flood { stream, .. }) = stage.flood(1, 1) else { unreachable!() };
         let position = Position { stream: stream.clone(), contiguous: Sequence::new(5).unwrap() };
         let content = DigestContent::Positions { positions: vec![position.clone()], reply: false };
@@ -99,16 +109,15 @@ fn a_source_that_never_sends_the_timeline_is_asked_again_and_pulled_from_before_
     for repair_limit in [2 * SECOND, 30 * SECOND] {
         let mut config = Config::default();
         (config.members_max, config.repair_limit) = (16, repair_limit);
-        let mut stage = Stage::new(&config);
-        stage.near([1]);
-        stage.teach(1, 100..160);
-        stage.control(stage.link(1), Extension::Status(PeerStatus::default()).to_frame());
-        stage.run_for(10 * SECOND);
+        let mut stage = newcomer(&config);
         let DataFrame::Flood(Flood { stream, .. }) = stage.flood(1, 1) else { unreachable!() };
         let first = Sequence::new(1).unwrap();
         let announce = ControlFrame::Announce(vec![StreamRange::new(stream.clone(), first, first).unwrap()]);
         for _ in 0..15 {
-            stage.control(stage.link(1), announce.clone());
+            // It is dropped in the end, for unanswered pulls.
+            if stage.is_neighbor(1) {
+                stage.control(stage.link(1), announce.clone());
+            }
             stage.run_for(repair_limit / 25);
         }
         let request = Extension::TimelineRequest(stream).to_frame();
