@@ -1,6 +1,8 @@
-//! Compatibility with the pinned release.
+//! Compatibility with the pinned releases.
 
-mod formats;
+mod fixtures;
+mod formats_0_1;
+mod formats_0_2;
 mod mixed;
 
 use std::process::Command;

@@ -3,43 +3,24 @@
 //! These tests use only the command and public APIs. `fixtures/README.md` describes the files.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{Seek as _, SeekFrom, Write as _};
-use std::net::SocketAddr;
+use std::fs;
 use std::num::NonZeroU32;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use data_encoding::HEXLOWER;
-use peerchannel::resolver::{Found, MeshKey, Registration, Resolver as _, ResolverUri};
-use peerchannel::{Cursor, Identity, MeshName, NodeId, Ticket};
+use peerchannel::resolver::{MeshKey, Registration, Resolver as _, ResolverUri};
+use peerchannel::{Cursor, Identity, MeshName, Ticket};
 use peerchannel_resolver::ServiceResolver;
 use peerchannel_resolver_service::{DurableStore, Store as _, mesh_keys};
-use peerchannel_security::{Admission, IdentityFile, Password, StretchedPassword, verify};
+use peerchannel_security::{Admission, IdentityFile, verify};
 use serde_json::json;
 
+use super::fixtures::{ANN, BOB, CY, Fixtures, WRITTEN_MS, password_admission};
 use super::{directory_uri, file_content, seed, succeed};
-use crate::common::{ONLINE, PASSWORD, Place, Proc, peerchannel};
-
-const ANN: Member = Member {
-    id: "9dedd117fa83bc525bb3e60b58589e6808a2bc72ca304ea1234bb3f9be453876",
-    addresses: &["127.0.0.1:4401", "[::1]:4411"],
-};
-const BOB: Member = Member {
-    id: "63f7f498676ffdfc7fd5106ce5f8083b7d226d1a7400072b7f0bf994a49dce0d",
-    addresses: &["127.0.0.1:4402"],
-};
-const CY: Member = Member {
-    id: "de5b9b0c55da22857c12fac5fcb6e17942c4b7a6d2b1f7961dcb394dacc8e09c",
-    addresses: &["127.0.0.1:4403"],
-};
-
-/// When the fixtures were written: 2025-01-01 12:00 UTC.
-const WRITTEN_MS: u64 = 1_735_732_800_000;
+use crate::common::{ONLINE, Proc};
 
 #[test]
 fn identities_keep_their_node_ids() {
-    let fixtures = Fixtures::copy();
+    let fixtures = Fixtures::copy("0.1.0");
     for (file, member) in [("ann.key", ANN), ("bob.key", BOB), ("cy.key", CY)] {
         assert_eq!(fixtures.run(&format!("key show {file}")).trim(), member.id);
     }
@@ -47,7 +28,7 @@ fn identities_keep_their_node_ids() {
 
 #[test]
 fn epochs_continue_in_every_mesh() {
-    let fixtures = Fixtures::copy();
+    let fixtures = Fixtures::copy("0.1.0");
     let mut identity = IdentityFile::open(fixtures.path("cy.key")).unwrap();
     let other = Admission::open(&MeshName::new("other").unwrap());
     for (admission, stored) in [(password_admission(), 1_735_732_805_706), (other, 1_735_732_806_182)] {
@@ -58,7 +39,7 @@ fn epochs_continue_in_every_mesh() {
 
 #[test]
 fn anchors_lead_to_every_former_neighbor() {
-    let fixtures = Fixtures::copy();
+    let fixtures = Fixtures::copy("0.1.0");
     let node = |name: &str| {
         fixtures.start(&format!("node m --password-file password --identity {name}.key"), "none")
     };
@@ -80,7 +61,7 @@ fn anchors_lead_to_every_former_neighbor() {
 
 #[test]
 fn tickets_keep_their_content_signatures_and_grants() {
-    let fixtures = Fixtures::copy();
+    let fixtures = Fixtures::copy("0.1.0");
     let admission = password_admission();
     for (file, members, expires_ms, uses) in [
         ("find.ticket", &[ANN, CY][..], None, None),
@@ -105,7 +86,7 @@ fn tickets_keep_their_content_signatures_and_grants() {
 
 #[test]
 fn cursor_keeps_its_positions() {
-    let text = Fixtures::copy().read("orders.cursor");
+    let text = Fixtures::copy("0.1.0").read("orders.cursor");
     let cursor: Cursor = text.lines().next().unwrap().parse().unwrap();
     assert_eq!((cursor.channel.as_str(), cursor.since_ms), ("orders", 1_735_732_805_086));
     let positions: Vec<_> = cursor
@@ -125,7 +106,7 @@ fn cursor_keeps_its_positions() {
 
 #[test]
 fn cursor_file_resumes_a_subscription() {
-    let fixtures = Fixtures::copy();
+    let fixtures = Fixtures::copy("0.1.0");
     let mut ann = fixtures.start("node m --password-file password --identity ann.key", "none");
     let bob = fixtures.start("node m --password-file password", &seed(&ann));
     ann.wait("online", ONLINE);
@@ -140,7 +121,7 @@ fn cursor_file_resumes_a_subscription() {
 #[tokio::test]
 async fn redb_store_keeps_its_registrations() {
     // A separate copy: a process forked by another test may briefly inherit the file's lock.
-    let fixtures = Fixtures::copy();
+    let fixtures = Fixtures::copy("0.1.0");
     let mut ids = BTreeMap::new();
     let mut store = DurableStore::open(fixtures.path("directory.redb")).unwrap();
     store
@@ -150,7 +131,7 @@ async fn redb_store_keeps_its_registrations() {
     assert_eq!(ids[&BOB.node()], "0000000000000001ebb81d2c298b076d");
     assert_eq!(ids[&CY.node()], "00000000000000015b9967ead2908a4e");
 
-    check_directory(&Fixtures::copy(), "directory.redb").await;
+    check_directory(&Fixtures::copy("0.1.0"), "directory.redb").await;
 }
 
 #[cfg(unix)]
@@ -160,7 +141,7 @@ async fn postgres_schema_keeps_its_registrations() {
         Ok(postgres) => postgres,
         Err(reason) => return crate::common::skip("postgres_schema_keeps_its_registrations", &reason),
     };
-    let fixtures = Fixtures::copy();
+    let fixtures = Fixtures::copy("0.1.0");
     postgres.sql(&fixtures.read("directory.sql"));
     postgres.sql("UPDATE peerchannel.registration SET expires = now() + interval '1 hour'");
     check_directory(&fixtures, &postgres.url()).await;
@@ -193,19 +174,13 @@ async fn check_directory(fixtures: &Fixtures, store: &str) {
 
 #[test]
 fn partial_download_resumes_without_fetching_its_pieces_again() {
-    let fixtures = Fixtures::copy();
+    let fixtures = Fixtures::copy("0.1.0");
     let content = file_content(263_144);
     fs::write(fixtures.path("file.bin"), &content).unwrap();
     let node = fixtures.start("node m --open", "none");
     let sender = fixtures.start("send-file m file.bin --open", &seed(&node));
     sender.wait_stderr("c7bb85504cc6b9131e3d3ca64c84dd533ce9aed91d21fcd467e8932173f7123b", ONLINE);
-
-    // Damage the sender's last piece now that it is hashed. Only the fixture can supply it.
-    let mut source = File::options().write(true).open(fixtures.path("file.bin")).unwrap();
-    let modified = source.metadata().unwrap().modified().unwrap();
-    source.seek(SeekFrom::End(-1)).unwrap();
-    source.write_all(&[0]).unwrap();
-    source.set_modified(modified).unwrap();
+    fixtures.damage_last_byte("file.bin");
 
     succeed(fixtures.join("receive-files m --open --dir downloads --count 1", &seed(&node)), "");
     assert!(fs::read(fixtures.path("downloads/file.bin")).unwrap() == content, "the copy differs");
@@ -214,7 +189,7 @@ fn partial_download_resumes_without_fetching_its_pieces_again() {
 
 #[test]
 fn ca_folder_still_admits_refuses_issues_and_revokes() {
-    let fixtures = Fixtures::copy();
+    let fixtures = Fixtures::copy("0.1.0");
     let node = |name: &str, resolver: &str| {
         let files = format!("--ca ca/ca.pem --crl ca/crl.pem --cert ca/{name}.pem --key ca/{name}.key");
         fixtures.start(&format!("node m {files}"), resolver)
@@ -250,7 +225,7 @@ fn config_keeps_every_value() {
             }
         }
     }
-    let fixtures = Fixtures::copy();
+    let fixtures = Fixtures::copy("0.1.0");
     for file in ["password.toml", "certificate.toml"] {
         let effective = fixtures.run(&format!("config show --config {file}"));
         assert_contains(&effective.parse().unwrap(), &fixtures.read(file).parse().unwrap());
@@ -260,7 +235,7 @@ fn config_keeps_every_value() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn mdns_announcement_resolves_to_its_node() {
-    use std::net::Ipv4Addr;
+    use std::net::{Ipv4Addr, SocketAddr};
 
     use peerchannel_resolver::{LanOptions, LanResolver};
     use socket2::{Domain, Socket, Type};
@@ -279,7 +254,7 @@ async fn mdns_announcement_resolves_to_its_node() {
     let group = SocketAddr::from(([224, 0, 0, 251], options.port));
     let resolver = LanResolver::new(options);
 
-    let packet = fs::read(Fixtures::copy().path("announcement.mdns")).unwrap();
+    let packet = fs::read(Fixtures::copy("0.1.0").path("announcement.mdns")).unwrap();
     for _ in 0..ATTEMPTS_MAX {
         if let Err(error) = socket.send_to(&packet, &group.into()) {
             let reason = format!("no multicast on loopback ({error})");
@@ -293,87 +268,7 @@ async fn mdns_announcement_resolves_to_its_node() {
     panic!("the announcement was ignored");
 }
 
-/// A node that appears in the fixtures.
-struct Member {
-    id: &'static str,
-    addresses: &'static [&'static str],
-}
-
-impl Member {
-    fn node(&self) -> NodeId {
-        self.id.parse().unwrap()
-    }
-
-    fn sockets(&self) -> Vec<SocketAddr> {
-        self.addresses.iter().map(|address| address.parse().unwrap()).collect()
-    }
-
-    fn found(&self) -> Found {
-        Found { node: Some(self.node()), addresses: self.sockets() }
-    }
-}
-
-fn password_admission() -> Admission {
-    let password = Password::new(PASSWORD).unwrap();
-    Admission::password(StretchedPassword::stretch(&password, &MeshName::new("m").unwrap()).unwrap())
-}
-
 fn password_mesh_key() -> MeshKey {
     let [_open, password, ..] = mesh_keys(&MeshName::new("m").unwrap());
     password
-}
-
-/// A temporary copy of the fixtures, and the working directory of the commands under test.
-struct Fixtures(Place);
-
-impl Fixtures {
-    fn copy() -> Self {
-        let place = Place::new();
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures/0.1.0");
-        copy_owner_only(&source, &place.path(""));
-        Self(place)
-    }
-
-    /// `args` is split at whitespace.
-    fn command(&self, args: &str) -> Command {
-        let mut command = peerchannel(args.split_whitespace());
-        command.current_dir(self.path(""));
-        command
-    }
-
-    /// A command that joins a mesh on loopback.
-    fn join(&self, args: &str, resolver: &str) -> Command {
-        self.command(&format!("{args} --listen 127.0.0.1:0 --resolver {resolver}"))
-    }
-
-    fn start(&self, args: &str, resolver: &str) -> Proc {
-        Proc::start(args, self.join(args, resolver))
-    }
-
-    fn run(&self, args: &str) -> String {
-        succeed(self.command(args), "")
-    }
-
-    fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.path(name)).unwrap()
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.0.path(name)
-    }
-}
-
-/// Copies a directory tree and restores the mode that keys need, which git does not keep.
-fn copy_owner_only(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let target = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy_owner_only(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), &target).unwrap();
-            #[cfg(unix)]
-            fs::set_permissions(&target, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
-        }
-    }
 }

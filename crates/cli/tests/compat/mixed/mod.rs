@@ -1,7 +1,7 @@
 //! Meshes of old and new binaries. `cargo xtask compat mesh` runs these tests.
 //!
 //! Each scenario takes two builds and runs twice, with their roles swapped. `PEERCHANNEL_OLDER` names
-//! the old binary.
+//! the old binary. The scenarios in this file apply to every release.
 
 use std::fs;
 use std::ops::Range;
@@ -34,6 +34,9 @@ macro_rules! both_directions {
     )+};
 }
 
+mod before_0_2;
+mod since_0_2;
+
 both_directions!(
     nodes_exchange_messages,
     one_shot_publishers_reach_a_subscriber,
@@ -46,18 +49,6 @@ both_directions!(
 );
 #[cfg(target_os = "linux")]
 both_directions!(default_resolver_finds_a_subscriber);
-
-#[test]
-#[ignore = "needs the old binary: run `cargo xtask compat mesh`"]
-fn an_old_node_is_in_the_topology_without_data() {
-    let old = Build::Old.node("old", "none");
-    let topology = Build::New.open("topology m --json", &seed(&old));
-    let ran = run(topology, "", ONLINE);
-    ran.expect(0, &[]);
-    let topology: Value = serde_json::from_str(&ran.stdout).unwrap();
-    assert_eq!(crate::topology::member(&topology, "old")["data"], "unsupported");
-    assert_eq!(topology["links"].as_array().unwrap().len(), 1);
-}
 
 fn nodes_exchange_messages(first: Build, second: Build) {
     let ann = first.node("ann", "none");
@@ -137,17 +128,6 @@ fn unnormalized_password_and_channel_work_as_written(member: Build, newcomer: Bu
     assert_receives(&Proc::start("late", command("subscribe m --json --history 5")), "bob", 0..5);
 }
 
-#[test]
-#[ignore = "needs the old binary: run `cargo xtask compat mesh`"]
-fn a_mesh_of_old_nodes_is_joined_by_its_unnormalized_name() {
-    for mesh in ["ku\u{308}che", "net.p2p://kitchen/"] {
-        let ann = Proc::start("ann", Build::Old.open(&format!("node {mesh}"), "none"));
-        let publish = Build::New.open(&format!("publish {mesh} --channel c --name bob"), &seed(&ann));
-        run(publish, &lines("", 0..5), ONLINE).expect(0, &["as written"]);
-        assert_receives(&ann, "bob", 0..5);
-    }
-}
-
 fn password_is_checked(member: Build, newcomer: Build) {
     let place = Place::new();
     let ann = place.node_of(&member.binary(), "ann", &["--resolver", "none"]);
@@ -182,7 +162,7 @@ fn history_and_latest_values_are_served(holder: Build, reader: Build) {
 }
 
 fn cursor_is_resumed(writer: Build, reader: Build) {
-    let place = Place::new();
+    let place = Place::open();
     let holder = writer.node("holder", "none");
     let mut ann = reader.node("ann", &seed(&holder));
     for (build, numbers) in [(writer, 0..3), (reader, 3..6)] {
@@ -197,7 +177,7 @@ fn cursor_is_resumed(writer: Build, reader: Build) {
 fn file_is_transferred(sender: Build, receiver: Build) {
     let content = super::file_content(600_000);
     for audience in ["--count 1", "--to bob"] {
-        let (outbox, inbox) = (Place::new(), Place::new());
+        let (outbox, inbox) = (Place::open(), Place::open());
         fs::write(outbox.path("file.bin"), &content).unwrap();
         let ann = receiver.node("ann", "none");
         let mut receive = receiver.open("receive-files m --name bob --count 1", &seed(&ann));
