@@ -62,7 +62,7 @@ pub(crate) enum Timer {
     GossipFlush(LinkId),
     /// To pass on changes of members that changed too often.
     Withheld,
-    /// To take the member table as complete.
+    /// Checks the progress of a joining node's wait for the member table.
     Snapshot,
     /// To keep a finer sample of a mesh that shrank.
     Sample,

@@ -14,8 +14,10 @@ use peerchannel_wire::{
     ControlFrame, MemberContent, MemberDigest, MemberMark, MemberRange, MemberStatus, MemberSum, NodeId,
 };
 
+use super::digest_ranges::{LISTED, Marks, are_in_order, by_weight, is_hint, narrower};
 use super::members::rank_of;
 use super::range_sums::Range;
+use super::snapshot::{self, Progress, Snapshot, Source, TableSize};
 use super::table::Row;
 use super::{Env, Membership, MembershipEvent};
 use crate::context::{Context, Leaving, Timer};
@@ -30,12 +32,6 @@ const COMPARE_AGREED: Duration = Duration::from_secs(22);
 
 /// The same after a difference was found.
 const COMPARE_AGAIN: Duration = Duration::from_secs(5);
-
-/// Up to this many marks are listed at once; more are split into parts.
-const LISTED: usize = 64;
-
-/// Into how many parts a range is split.
-const PARTS: usize = 16;
 
 /// A table with no more members than this in a range is told the whole range unasked.
 const NEARLY_EMPTY: u32 = 4;
@@ -59,23 +55,17 @@ const DOUBTS_WINDOW: Duration = Duration::from_secs(300);
 const ANSWER_SPREAD_MAX: Duration = Duration::from_secs(5);
 const ANSWER_SPREAD: Duration = Duration::from_millis(2);
 
-/// A node that was told nothing to compare with takes its table as complete after this.
-const SNAPSHOT_LIMIT: Duration = Duration::from_secs(5);
-
-/// How long a newcomer waits for the table of its first neighbor before it asks others.
-const SNAPSHOT_TURN: Duration = Duration::from_secs(2);
-
 /// Most marks in a frame of hints: what `by_weight` allows with some room.
 const HINTS_MAX: usize = 200;
 
-/// Marks with their sums, in the order of ids.
-type Marks = Vec<(MemberMark, MemberSum)>;
-
 impl Membership {
-    /// A link is up: both ends learn what the other knows. The end that opened it begins.
+    /// Starts the comparison on a new link. The opener begins it, and so does a joining node that needs a
+    /// table.
     pub(crate) fn start_members(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
-        if !self.synced && !env.cx.timers.is_set(&Timer::Snapshot) {
-            env.cx.timers.set(Timer::Snapshot, now + SNAPSHOT_LIMIT);
+        if !self.synced && self.snapshot.is_none() {
+            let snapshot = Snapshot::new(now, self.table_size());
+            env.cx.timers.set(Timer::Snapshot, snapshot.next_check(now));
+            self.snapshot = Some(snapshot);
         }
         let Some(link) = env.links.get(id) else { return };
         let (compares, ours) = (link.compares(), link.opened_by_us());
@@ -88,19 +78,70 @@ impl Membership {
             let nodes: Vec<NodeId> = self.members.iter().map(|m| m.record.facts().node).collect();
             return self.queue_records(env, now, id, nodes);
         }
-        // A newcomer asks one neighbor at a time for the whole table.
-        let asked = self.rumors.snapshot_asked.is_some_and(|at| now.since(at) < SNAPSHOT_TURN);
-        if ours && !self.synced && asked && !heals {
-            if let Some(link) = env.links.get(id) {
-                self.peers.of_mut(link).compare_at = now + SNAPSHOT_TURN;
-            }
-        } else if ours {
-            self.rumors.snapshot_asked = Some(now);
-            self.compare_members(env, now, id);
-        } else if let Some(link) = env.links.get(id) {
-            self.peers.of_mut(link).compare_at = now + COMPARE_AGAIN;
+        let source = self.source(link);
+        match &self.snapshot {
+            Some(snapshot) if snapshot.should_request(now, source) => self.request_table(env, now, source),
+            Some(_) if ours && !heals => self.peers.of_mut(link).compare_at = now + snapshot::REQUEST_TIMEOUT,
+            _ if ours => self.compare_members(env, now, id),
+            _ => self.peers.of_mut(link).compare_at = now + COMPARE_AGAIN,
         }
         self.start_gossip(env, now, id);
+    }
+
+    /// Checks the progress of a joining node's wait for the table.
+    pub(crate) fn on_snapshot_timer(&mut self, env: &mut Env<'_>, now: Time) {
+        let size = self.table_size();
+        let Some(snapshot) = &mut self.snapshot else { return };
+        env.cx.timers.set(Timer::Snapshot, snapshot.next_check(now));
+        match snapshot.check(now, size) {
+            Progress::Advancing => {}
+            Progress::Stalled => self.request_table_again(env, now),
+            Progress::Done => self.members_known(env.cx),
+        }
+    }
+
+    pub(super) fn request_table_again(&mut self, env: &mut Env<'_>, now: Time) {
+        let Some(snapshot) = self.snapshot.as_ref().filter(|_| !env.cx.is_closing()) else { return };
+        let sources = env.links.iter().filter(|link| link.compares()).map(|link| self.source(link));
+        if let Some(source) = snapshot.choose(sources) {
+            self.request_table(env, now, source);
+        }
+    }
+
+    fn request_table(&mut self, env: &mut Env<'_>, now: Time, source: Source) {
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.on_requested(now, source);
+        }
+        self.compare_members(env, now, source.link);
+    }
+
+    fn source(&self, link: &Link) -> Source {
+        Source { link: link.id, is_joining: self.peers.of(link).newcomer }
+    }
+
+    /// Ends a joining node's wait if the record of `node` completes its table.
+    pub(super) fn complete_snapshot(&mut self, cx: &mut Context, now: Time, node: NodeId) {
+        let Some(mut snapshot) = self.snapshot.take() else { return };
+        if snapshot.on_record(node, |level| self.table_sum(cx, now, level)) {
+            self.members_known(cx);
+        } else {
+            self.snapshot = Some(snapshot);
+        }
+    }
+
+    /// The wait for the table, if the neighbor on this link can end it: one that is joining knows too little.
+    pub(super) fn snapshot_from(&mut self, links: &Links, id: LinkId) -> Option<&mut Snapshot> {
+        let is_established = links.get(id).is_some_and(|link| !self.peers.of(link).newcomer);
+        self.snapshot.as_mut().filter(|_| is_established)
+    }
+
+    /// Whether both ends are joining, and this one awaits the table from an established neighbor. A comparison
+    /// could make either take a partial table for complete. The peer repeats its request.
+    fn is_comparison_premature(&self, links: &Links, id: LinkId) -> bool {
+        let is_joining = |link: &Link| self.peers.of(link).newcomer;
+        self.snapshot.is_some()
+            && links.get(id).is_some_and(is_joining)
+            && links.iter().any(|link| link.compares() && !is_joining(link))
     }
 
     /// Compares tables on a link, if it is time.
@@ -119,7 +160,7 @@ impl Membership {
             env.cx.timers.set_by(Timer::Digest(id), at);
         }
         let level = self.members.level();
-        let content = MemberContent::Sum(self.sum_of_range(env.cx, now, level, (None, None)));
+        let content = MemberContent::Sum(self.table_sum(env.cx, now, level));
         self.send_member_ranges(env.cx, id, level, vec![MemberRange { from: None, until: None, content }]);
     }
 
@@ -135,10 +176,19 @@ impl Membership {
     /// Sends ranges with the level they were looked at: an answer to a neighbor that keeps a
     /// coarser sample is about that sample, or the two would begin anew with every frame.
     fn send_member_ranges(&mut self, cx: &mut Context, id: LinkId, level: u32, ranges: Vec<MemberRange>) {
-        let members = u32::try_from(self.members.alive() + 1).unwrap_or(u32::MAX);
+        let members = self.table_size().members;
         for ranges in by_weight(ranges) {
             cx.send_control(id, ControlFrame::MemberDigest(MemberDigest { level, members, ranges }));
         }
+    }
+
+    fn table_size(&self) -> TableSize {
+        let members = u32::try_from(self.members.alive() + 1).unwrap_or(u32::MAX);
+        TableSize { level: self.members.level(), members }
+    }
+
+    fn table_sum(&mut self, cx: &Context, now: Time, level: u32) -> MemberSum {
+        self.sum_of_range(cx, now, level, (None, None))
     }
 
     /// The sum of this node's marks of a range, its own included.
@@ -185,6 +235,12 @@ impl Membership {
             return env.cx.report_violation(from, "ranges of a member digest out of order");
         }
         self.hear_level(env, now, from, &digest);
+        if let Some(snapshot) = self.snapshot_from(env.links, from) {
+            snapshot.on_size(TableSize { level: digest.level, members: digest.members });
+        }
+        if !is_hint(&digest) && self.is_comparison_premature(env.links, from) {
+            return;
+        }
         if digest.ranges.is_empty() {
             return self.note_agreement(env, now, from, true);
         }
@@ -207,6 +263,9 @@ impl Membership {
                     let same = ours == theirs;
                     if ids == (None, None) {
                         self.note_agreement(env, now, from, same);
+                        if let Some(snapshot) = self.snapshot_from(env.links, from) {
+                            snapshot.on_different_sum(level, theirs);
+                        }
                     }
                     if same {
                         self.tell_agreement(env, from, level);
@@ -274,7 +333,7 @@ impl Membership {
     fn tell_agreement(&mut self, env: &mut Env<'_>, id: LinkId, level: u32) {
         let Some(link) = env.links.get(id) else { return };
         if !std::mem::replace(&mut self.peers.of_mut(link).agreement_told, true) {
-            let members = u32::try_from(self.members.alive() + 1).unwrap_or(u32::MAX);
+            let members = self.table_size().members;
             env.cx.send_control(
                 id,
                 ControlFrame::MemberDigest(MemberDigest { level, members, ranges: vec![] }),
@@ -304,10 +363,10 @@ impl Membership {
     }
 
     /// What a joining node was to be told of the members, it was told.
-    pub(crate) fn members_known(&mut self, cx: &mut Context) {
+    fn members_known(&mut self, cx: &mut Context) {
         if !std::mem::replace(&mut self.synced, true) {
             cx.timers.cancel(&Timer::Snapshot);
-            self.rumors.forget_snapshot();
+            self.snapshot = None;
             self.events.push_back(MembershipEvent::Synced);
             let members = self.members.estimate(cx.me.node);
             cx.emit(Event::MembersKnown { members, complete: self.members.is_complete() });
@@ -381,10 +440,9 @@ impl Membership {
             // Of what just changed several neighbors tell at once: the first is asked.
             wanted.retain(|node| self.rumors.may_ask(*node, now));
         }
-        // Who joined with this node knows as little.
-        let informed = || env.links.get(from).is_some_and(|link| !self.peers.of(link).newcomer);
-        let listed_all = whole == Some((None, None)) && informed();
-        if listed_all && !self.synced && self.rumors.lacks_of_snapshot(&wanted) {
+        if whole == Some((None, None))
+            && self.snapshot_from(env.links, from).is_some_and(|snapshot| snapshot.on_listing(&wanted))
+        {
             self.members_known(env.cx);
         }
         let differ = owed.len() + wanted.len() > 0;
@@ -506,111 +564,5 @@ impl Membership {
     pub(super) fn answer_spread(&self) -> Duration {
         let members = u32::try_from(self.members.alive()).unwrap_or(u32::MAX);
         (ANSWER_SPREAD * members.min(10_000)).min(ANSWER_SPREAD_MAX)
-    }
-}
-
-/// Whether each range begins where the one before ends, or after: what is asked of a node once
-/// costs it one look at its table.
-fn are_in_order(ranges: &[MemberRange]) -> bool {
-    ranges.windows(2).all(|pair| match pair {
-        [a, b] => a.until.is_some() && b.from.is_some() && a.until <= b.from,
-        _ => true,
-    })
-}
-
-/// What to say of a range whose sums differ.
-fn narrower(marks: &[(MemberMark, MemberSum)], (from, until): Range) -> Vec<MemberRange> {
-    let list = marks.len() <= LISTED;
-    let size = if list { LISTED } else { marks.len().div_ceil(PARTS) };
-    let parts: Vec<&[(MemberMark, MemberSum)]> =
-        if marks.is_empty() { vec![&[]] } else { marks.chunks(size).collect() };
-    let start = |index: usize| parts.get(index).and_then(|part| part.first()).map(|(mark, _)| mark.node);
-    parts
-        .iter()
-        .enumerate()
-        .map(|(index, part)| MemberRange {
-            from: if index == 0 { from } else { start(index) },
-            until: if index + 1 == parts.len() { until } else { start(index + 1) },
-            content: if list {
-                MemberContent::Marks { marks: part.iter().map(|(mark, _)| *mark).collect(), reply: true }
-            } else {
-                MemberContent::Sum(part.iter().fold(MemberSum::default(), |sum, (_, one)| sum.plus(*one)))
-            },
-        })
-        .collect()
-}
-
-/// Frames of at most 256 marks each, so that every frame keeps its limit.
-fn by_weight(ranges: Vec<MemberRange>) -> Vec<Vec<MemberRange>> {
-    let mut frames: Vec<Vec<MemberRange>> = Vec::new();
-    let mut weight = POSITIONS_MAX;
-    for range in ranges {
-        let own = match &range.content {
-            MemberContent::Sum(_) => 4,
-            MemberContent::Marks { marks, .. } => marks.len() + 4,
-        };
-        if weight + own > POSITIONS_MAX {
-            frames.push(Vec::new());
-            weight = 0;
-        }
-        weight += own;
-        if let Some(frame) = frames.last_mut() {
-            frame.push(range);
-        }
-    }
-    frames
-}
-
-#[cfg(test)]
-mod tests {
-    use peerchannel_wire::Epoch;
-
-    use super::*;
-
-    fn marks(count: u64) -> Marks {
-        (0..count)
-            .map(|n| {
-                let mut id = [0; 32];
-                id[..8].copy_from_slice(&n.to_be_bytes());
-                let mark = MemberMark {
-                    node: NodeId::from_bytes(id),
-                    epoch: Epoch::new(1).unwrap(),
-                    incarnation: 0,
-                    status: MemberStatus::Alive,
-                };
-                (mark, MemberSum::of(&mark))
-            })
-            .collect()
-    }
-
-    #[test]
-    fn parts_cover_the_range_without_a_hole() {
-        for count in [0, 1, 63, 64, 65, 1000, 10_001] {
-            let parts = narrower(&marks(count), (None, None));
-            assert!(parts.len() <= PARTS);
-            assert_eq!((parts[0].from, parts[parts.len() - 1].until), (None, None));
-            assert!(are_in_order(&parts));
-            assert!(!are_in_order(&[parts.clone(), parts.clone()].concat()));
-            assert!(parts.windows(2).all(|pair| pair[0].until == pair[1].from && pair[0].until.is_some()));
-            let total: u64 = parts
-                .iter()
-                .map(|part| match &part.content {
-                    MemberContent::Sum(sum) => u64::from(sum.count()),
-                    MemberContent::Marks { marks, .. } => marks.len() as u64,
-                })
-                .sum();
-            assert_eq!(total, count);
-        }
-    }
-
-    #[test]
-    fn frames_keep_their_limit() {
-        let all = marks(64);
-        let ranges: Vec<MemberRange> = (0..40).flat_map(|_| narrower(&all, (None, None))).collect();
-        for ranges in by_weight(ranges) {
-            let digest = MemberDigest { level: 0, members: 0, ranges };
-            let frame = ControlFrame::MemberDigest(digest).encode();
-            assert!(frame.len() < peerchannel_wire::limits::CONTROL_FRAME_MAX);
-        }
     }
 }

@@ -13,6 +13,7 @@
 
 mod anti_entropy;
 mod certificates;
+mod digest_ranges;
 mod flap_damping;
 mod gossip;
 mod members;
@@ -21,6 +22,7 @@ mod peer;
 mod presence;
 mod range_sums;
 mod rumor;
+mod snapshot;
 mod suspicion;
 mod table;
 
@@ -43,6 +45,7 @@ pub(crate) use self::own_record::instance_of;
 use self::peer::Peer;
 use self::presence::Withheld;
 use self::rumor::Rumors;
+use self::snapshot::Snapshot;
 use self::suspicion::Suspects;
 use crate::context::{Context, Depth, Leaving, Timer, check_bound};
 use crate::input::LinkId;
@@ -68,6 +71,8 @@ pub(crate) struct Membership {
     certificates: Certificates,
     /// The application was told that the member table is up to date.
     synced: bool,
+    /// The wait for that, from the first link on.
+    snapshot: Option<Snapshot>,
     rumors: Rumors,
     withheld: Withheld,
     suspects: Suspects,
@@ -105,6 +110,7 @@ impl Membership {
             refuting: Refuting::default(),
             certificates: Certificates::default(),
             synced: false,
+            snapshot: None,
             rumors: Rumors::default(),
             withheld: Withheld::default(),
             suspects: Suspects::default(),

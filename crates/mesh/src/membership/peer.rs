@@ -55,6 +55,9 @@ impl Membership {
     pub(crate) fn on_member_unlinked(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, closed: &Closed) {
         self.peers.remove(id);
         self.gossip.remove(id);
+        if self.snapshot.as_mut().is_some_and(|snapshot| snapshot.on_link_closed(id)) {
+            self.request_table_again(env, now);
+        }
         let suspected = closed.broke && self.suspect(env, now, closed.peer);
         if !suspected && env.links.up_to(closed.peer).is_none() {
             self.members.set_linked(closed.peer, false);

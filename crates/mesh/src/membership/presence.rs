@@ -61,11 +61,16 @@ impl Membership {
         if status == MemberStatus::Alive && known.is_some_and(|known| rank(known) == rank(&member)) {
             // What most neighbors say of a change: the same as the first.
             self.settle(env.links, from, node);
-            return self.complete_snapshot(env.cx, node);
+            return self.complete_snapshot(env.cx, now, node);
         }
         let news = known.is_none_or(|known| rank(&member) > rank(known));
         let verified = known.is_some_and(|known| known.record == member.record);
-        if status != MemberStatus::Alive && news && !self.may_report_end(env.links, now, from) {
+        let (is_unknown, is_end) = (known.is_none(), status != MemberStatus::Alive && news);
+        // A first table lists everyone who left within a minute, which can exceed the rate limit.
+        let is_requested = is_end
+            && is_unknown
+            && self.snapshot_from(env.links, from).is_some_and(|snapshot| snapshot.admit_departed(from));
+        if is_end && !is_requested && !self.may_report_end(env.links, now, from) {
             return env.cx.overloaded("reports of members that are gone");
         }
         if verified || !self.members.is_news(&member, || env.links.reaches(node)) {
@@ -123,14 +128,7 @@ impl Membership {
             return env.cx.send_control(link, peerchannel_wire::ControlFrame::Members(vec![member]));
         }
         self.apply(env, now, Some(from), &member);
-        self.complete_snapshot(env.cx, node);
-    }
-
-    /// The record of a member came, which may be the last that a newcomer waits for.
-    fn complete_snapshot(&mut self, cx: &mut Context, node: NodeId) {
-        if self.rumors.completes_snapshot(node) {
-            self.members_known(cx);
-        }
+        self.complete_snapshot(env.cx, now, node);
     }
 
     pub(super) fn apply(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>, member: &Member) {

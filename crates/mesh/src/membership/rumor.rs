@@ -13,7 +13,7 @@
 //! longer, so that only one of the two announces. Anti-entropy repairs any loss (eager push with fanout
 //! three, then lazy push: Demers et al. 1987, Plumtree; docs/protocol.md section 5.2).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use peerchannel_wire::NodeId;
@@ -48,10 +48,6 @@ const ASK_AGAIN: Duration = Duration::from_secs(2);
 /// Most records pulled at once. Beyond, they are pulled again from everyone who has them.
 const ASKED_MAX: usize = 1024;
 
-/// Most members that a newcomer waits for before it says that it knows all: neighbors list no more than
-/// 64 at once, and it has few at first.
-const SNAPSHOT_WANTS_MAX: usize = 1024;
-
 #[derive(Debug)]
 struct Rumor {
     node: NodeId,
@@ -72,31 +68,9 @@ pub(crate) struct Rumors {
     latest: BTreeMap<NodeId, u64>,
     asked: BTreeMap<NodeId, Time>,
     calm: TokenBucket,
-    /// When a whole table was asked for, by a node that knows none yet.
-    pub(super) snapshot_asked: Option<Time>,
-    // Whom its first neighbors named and it does not know yet. Bounded by `SNAPSHOT_WANTS_MAX`.
-    snapshot_wants: BTreeSet<NodeId>,
 }
 
 impl Rumors {
-    /// A neighbor listed all members that it knows, and of these a newcomer lacks some. Tells whether
-    /// it lacks none.
-    pub(super) fn lacks_of_snapshot(&mut self, wanted: &[NodeId]) -> bool {
-        let room = SNAPSHOT_WANTS_MAX.saturating_sub(self.snapshot_wants.len());
-        self.snapshot_wants.extend(wanted.iter().copied().take(room));
-        self.snapshot_wants.is_empty()
-    }
-
-    /// Nobody is waited for any more.
-    pub(super) fn forget_snapshot(&mut self) {
-        self.snapshot_wants.clear();
-    }
-
-    /// A member is known now. Tells whether it was the last one that a newcomer lacked.
-    pub(super) fn completes_snapshot(&mut self, node: NodeId) -> bool {
-        self.snapshot_wants.remove(&node) && self.snapshot_wants.is_empty()
-    }
-
     /// Whether few members changed lately. Asking counts as a change.
     pub(super) fn is_calm(&mut self, now: Time) -> bool {
         self.calm.take(now, CALM_MAX, CALM_WINDOW)

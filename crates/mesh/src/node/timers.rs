@@ -67,7 +67,7 @@ impl Node {
                 Timer::Waiting => self.publish.send_waiting(&mut publish_env!(self), now),
                 Timer::Renew => self.broadcast.renew_trees(&mut broadcast_env!(self), now),
                 Timer::Withheld => self.membership.spread_withheld(&mut membership_env!(self), now),
-                Timer::Snapshot => self.membership.members_known(&mut self.cx),
+                Timer::Snapshot => self.membership.on_snapshot_timer(&mut membership_env!(self), now),
                 Timer::Sample => self.membership.refine_sample(&mut membership_env!(self), now),
                 Timer::Confirm => self.on_confirm_deadline(now),
                 Timer::Reservoir => self.overlay.probe_past(&mut overlay_env!(self), now),

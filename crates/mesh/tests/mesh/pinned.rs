@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// Seed, nodes and hash.
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x998f16953e322bbf),
-    (2, 14, 0x97de6b29c5073b3b),
-    (3, 20, 0xfa3e092ea8009b2b),
-    (4, 32, 0xbe387bf080041ee4),
+    (1, 5, 0xfe1a51db30d7db77),
+    (2, 14, 0x4f81e10cde0d0a7a),
+    (3, 20, 0xc4b0a505a8f8d264),
+    (4, 32, 0x84e743525b8f0621),
 ];
 
 #[test]

@@ -25,4 +25,5 @@ mod neighborhood;
 mod pauses;
 mod receipts;
 mod revocations;
+mod snapshots;
 mod timelines;

@@ -1,0 +1,258 @@
+//! The wait of a joining node for its first complete member table (docs/protocol.md section 5.3).
+//!
+//! The node keeps one request outstanding, whichever end opened the link. It repeats the request if that
+//! link closes, if a better source appears, or if its table stops growing without being complete. The
+//! requests and replies are those of [anti-entropy](super::anti_entropy).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use peerchannel_wire::{MemberSum, NodeId};
+
+use crate::input::LinkId;
+use crate::time::Time;
+
+/// The table is taken as complete this long after the first link, even if no neighbor confirmed it.
+const LIMIT: Duration = Duration::from_secs(5);
+
+/// How long an outstanding request keeps new links from being asked for the same table.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The request is repeated after this long without a new member: more than most round trips.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Most records that are awaited. Neighbors list at most 64 at once, and a joining node has few neighbors.
+const MISSING_MAX: usize = 1024;
+
+/// Records of departed members that are exempt from the rate limit: a minute of 16 one-shot commands a second.
+const DEPARTED_MAX: usize = 1024;
+
+/// What a joining node has requested and still lacks.
+#[derive(Debug)]
+pub(super) struct Snapshot {
+    deadline: Time,
+    request: Option<Request>,
+    /// The size of the own table at the previous check.
+    size: TableSize,
+    /// The size that an established neighbor reported last.
+    reported: Option<TableSize>,
+    departed: usize,
+    /// Members that an established neighbor listed, and whose records have not arrived.
+    missing: BTreeSet<NodeId>,
+    /// The sample level and table sum that an established neighbor sent last.
+    expected: Option<(u32, MemberSum)>,
+}
+
+/// The live members in a table, including its owner, and the level at which it samples the mesh.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TableSize {
+    pub(super) level: u32,
+    pub(super) members: u32,
+}
+
+/// A neighbor that can be asked for the table.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Source {
+    pub(super) link: LinkId,
+    /// It was joining when the link came up, so its table may be incomplete too.
+    pub(super) is_joining: bool,
+}
+
+/// The result of a periodic check.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    Advancing,
+    Stalled,
+    /// The table has as many live members as a neighbor's, or the limit has passed.
+    Done,
+}
+
+#[derive(Debug)]
+struct Request {
+    source: Source,
+    sent: Time,
+}
+
+impl Snapshot {
+    /// Starts the wait, at the first link.
+    pub(super) fn new(now: Time, size: TableSize) -> Self {
+        Self {
+            deadline: now + LIMIT,
+            request: None,
+            size,
+            reported: None,
+            departed: 0,
+            missing: BTreeSet::new(),
+            expected: None,
+        }
+    }
+
+    /// Whether to request the table from a new neighbor.
+    pub(super) fn should_request(&self, now: Time, source: Source) -> bool {
+        self.request.as_ref().is_none_or(|request| {
+            now.since(request.sent) >= REQUEST_TIMEOUT || (request.source.is_joining && !source.is_joining)
+        })
+    }
+
+    /// Chooses the source of a repeated request: an established neighbor, and another one if possible.
+    pub(super) fn choose(&self, sources: impl Iterator<Item = Source>) -> Option<Source> {
+        sources.min_by_key(|source| (source.is_joining, self.awaits(source.link)))
+    }
+
+    pub(super) fn on_requested(&mut self, now: Time, source: Source) {
+        self.request = Some(Request { source, sent: now });
+    }
+
+    /// Forgets a request on a closed link. Returns whether there was one.
+    pub(super) fn on_link_closed(&mut self, link: LinkId) -> bool {
+        self.request.take_if(|request| request.source.link == link).is_some()
+    }
+
+    /// An established neighbor listed its whole table, of which `missing` is new. Returns whether the table
+    /// is complete.
+    pub(super) fn on_listing(&mut self, missing: &[NodeId]) -> bool {
+        let room = MISSING_MAX.saturating_sub(self.missing.len());
+        self.missing.extend(missing.iter().take(room));
+        self.missing.is_empty()
+    }
+
+    /// An established neighbor sent the sum of its whole table, which differs from this node's. The records
+    /// that make up the difference may still be in flight, or in verification.
+    pub(super) fn on_different_sum(&mut self, level: u32, sum: MemberSum) {
+        self.expected = Some((level, sum));
+    }
+
+    /// A record was applied. Returns whether it completes the table, whose sum at a level is `sum_at`.
+    pub(super) fn on_record(&mut self, node: NodeId, sum_at: impl FnOnce(u32) -> MemberSum) -> bool {
+        let was_last = self.missing.remove(&node) && self.missing.is_empty();
+        was_last || self.expected.is_some_and(|(level, sum)| sum_at(level) == sum)
+    }
+
+    /// An established neighbor reported the size of its table.
+    pub(super) fn on_size(&mut self, size: TableSize) {
+        self.reported = Some(size);
+    }
+
+    /// Whether the record of an unknown, departed member is part of the requested table.
+    pub(super) fn admit_departed(&mut self, from: LinkId) -> bool {
+        let admitted = self.awaits(from) && self.departed < DEPARTED_MAX;
+        self.departed += usize::from(admitted);
+        admitted
+    }
+
+    /// Judges the table by its size. Under churn its sum may never match a neighbor's, since nodes stop
+    /// counting a departed member at different times.
+    pub(super) fn check(&mut self, now: Time, size: TableSize) -> Progress {
+        let previous = std::mem::replace(&mut self.size, size);
+        let is_reached =
+            |reported: TableSize| reported.level == size.level && reported.members <= size.members;
+        if now >= self.deadline || (self.missing.is_empty() && self.reported.is_some_and(is_reached)) {
+            Progress::Done
+        } else if size.members > previous.members {
+            Progress::Advancing
+        } else {
+            Progress::Stalled
+        }
+    }
+
+    pub(super) fn next_check(&self, now: Time) -> Time {
+        self.deadline.min(now + RETRY)
+    }
+
+    fn awaits(&self, link: LinkId) -> bool {
+        self.request.as_ref().is_some_and(|request| request.source.link == link)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::{Epoch, MemberMark, MemberStatus};
+
+    use super::*;
+
+    const JOINING: Source = Source { link: LinkId(1), is_joining: true };
+    const ESTABLISHED: Source = Source { link: LinkId(2), is_joining: false };
+    const ANOTHER: Source = Source { link: LinkId(3), is_joining: false };
+
+    fn node(n: u8) -> NodeId {
+        NodeId::from_bytes([n; 32])
+    }
+
+    const fn size(members: u32) -> TableSize {
+        TableSize { level: 0, members }
+    }
+
+    fn sum(n: u8) -> MemberSum {
+        let epoch = Epoch::new(1).unwrap();
+        MemberSum::of(&MemberMark { node: node(n), epoch, incarnation: 0, status: MemberStatus::Alive })
+    }
+
+    #[test]
+    fn one_request_is_outstanding_unless_a_better_source_appears() {
+        let mut snapshot = Snapshot::new(Time::ZERO, size(2));
+        assert!(snapshot.should_request(Time::ZERO, JOINING));
+        snapshot.on_requested(Time::ZERO, JOINING);
+        assert!(!snapshot.should_request(Time::ZERO, JOINING));
+        assert!(snapshot.should_request(Time::ZERO, ESTABLISHED));
+        snapshot.on_requested(Time::ZERO, ESTABLISHED);
+        assert!(!snapshot.should_request(Time::ZERO, ANOTHER));
+        assert!(snapshot.should_request(Time::ZERO + REQUEST_TIMEOUT, ANOTHER));
+    }
+
+    #[test]
+    fn retry_prefers_another_established_neighbor() {
+        let mut snapshot = Snapshot::new(Time::ZERO, size(2));
+        snapshot.on_requested(Time::ZERO, ESTABLISHED);
+        let choose = |sources: &[Source]| snapshot.choose(sources.iter().copied()).map(|source| source.link);
+        assert_eq!(choose(&[JOINING, ESTABLISHED, ANOTHER]), Some(ANOTHER.link));
+        assert_eq!(choose(&[JOINING, ESTABLISHED]), Some(ESTABLISHED.link));
+    }
+
+    #[test]
+    fn closed_link_cancels_only_its_own_request() {
+        let mut snapshot = Snapshot::new(Time::ZERO, size(2));
+        snapshot.on_requested(Time::ZERO, ESTABLISHED);
+        assert!(!snapshot.on_link_closed(ANOTHER.link));
+        assert!(snapshot.on_link_closed(ESTABLISHED.link));
+        assert!(snapshot.should_request(Time::ZERO, JOINING));
+    }
+
+    #[test]
+    fn last_listed_record_completes_the_table() {
+        let mut snapshot = Snapshot::new(Time::ZERO, size(2));
+        assert!(!snapshot.on_listing(&[node(1), node(2)]));
+        assert_eq!([3, 1, 2].map(|n| snapshot.on_record(node(n), |_| sum(0))), [false, false, true]);
+    }
+
+    #[test]
+    fn record_verified_after_the_comparison_completes_the_table() {
+        let mut snapshot = Snapshot::new(Time::ZERO, size(2));
+        snapshot.on_different_sum(0, sum(2));
+        assert_eq!([1, 2].map(|n| snapshot.on_record(node(n), |_| sum(n))), [false, true]);
+    }
+
+    #[test]
+    fn unchanged_table_stalls_until_the_limit() {
+        let mut snapshot = Snapshot::new(Time::ZERO, size(2));
+        assert_eq!(snapshot.check(Time::ZERO + RETRY, size(3)), Progress::Advancing);
+        assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(3)), Progress::Stalled);
+        assert_eq!(snapshot.check(Time::ZERO + LIMIT, size(4)), Progress::Done);
+    }
+
+    #[test]
+    fn reaching_the_reported_size_completes_a_table_whose_sum_differs() {
+        let mut snapshot = Snapshot::new(Time::ZERO, size(2));
+        snapshot.on_size(size(70));
+        assert_eq!(snapshot.check(Time::ZERO + RETRY, size(69)), Progress::Advancing);
+        assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(70)), Progress::Done);
+    }
+
+    #[test]
+    fn only_the_requested_link_may_send_many_departed_members() {
+        let mut snapshot = Snapshot::new(Time::ZERO, size(2));
+        snapshot.on_requested(Time::ZERO, ESTABLISHED);
+        assert!(!snapshot.admit_departed(ANOTHER.link));
+        let admitted = (0..2 * DEPARTED_MAX).filter(|_| snapshot.admit_departed(ESTABLISHED.link));
+        assert_eq!(admitted.count(), DEPARTED_MAX);
+    }
+}

@@ -1,0 +1,99 @@
+//! A joining node learns promptly that its member table is complete, however its first links come about.
+
+use std::time::Duration;
+
+use peerchannel_mesh::{Candidate, Config, Event, Input, Node};
+
+use crate::grown::grown;
+use crate::world::{DELAY, World, address};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Several round trips, and less than any retry timer.
+const PROMPT: Duration = Duration::from_millis(400);
+
+#[test]
+fn table_is_requested_on_an_inbound_link() {
+    let mut world = after_visitors(1);
+    let joiner = add(&mut world, vec![]);
+    dial(&mut world, 0, joiner);
+    assert_members_known(&mut world, joiner, 2, PROMPT);
+}
+
+#[test]
+fn table_is_requested_again_when_a_duplicate_link_closes() {
+    for (visitors, offset) in (1..=4).flat_map(|visitors| (0..8).map(move |offset| (visitors, offset))) {
+        let mut world = after_visitors(visitors);
+        let joiner = add(&mut world, vec![0, 0]);
+        world.run_for(DELAY * offset);
+        dial(&mut world, 0, joiner);
+        assert_members_known(&mut world, joiner, 2, PROMPT);
+    }
+}
+
+#[test]
+fn nodes_that_start_together_do_not_wait_for_the_limit() {
+    for size in 3..=8 {
+        let mut world = World::new(0, &Config::default());
+        for index in 0..size {
+            add(&mut world, if index == 0 { vec![] } else { vec![index - 1] });
+        }
+        world.run_until(2 * SECOND, "all know the members", |world| {
+            (0..size).all(|index| world.saw(index, |event| matches!(event, Event::MembersKnown { .. })))
+        });
+    }
+}
+
+#[test]
+fn many_departed_members_do_not_delay_a_join() {
+    let mut world = after_visitors(150);
+    let joiner = add(&mut world, vec![0]);
+    assert_members_known(&mut world, joiner, 2, PROMPT);
+    assert!(!world.saw(joiner, |event| matches!(event, Event::Overloaded(_))));
+}
+
+#[test]
+fn joining_nodes_do_not_confirm_each_other_while_one_awaits_an_established_neighbor() {
+    let mut world = grown(10, &Config::default());
+    let (first, second) = (10, 11);
+    world.cut.extend((1..10).flat_map(|other| [(first, other), (other, first)]));
+    world.cut.extend((0..10).flat_map(|other| [(second, other), (other, second)]));
+    world.distance.extend([((0, first), SECOND * 6 / 10), ((first, 0), SECOND * 6 / 10)]);
+    add(&mut world, vec![0]);
+    world.run_until(5 * SECOND, "linked", |world| world.linked(first, 0));
+    add(&mut world, vec![first]);
+    for joiner in [first, second] {
+        assert_members_known(&mut world, joiner, 12, 6 * SECOND);
+    }
+}
+
+/// One member that stays, after `count` short-lived nodes have joined and left.
+fn after_visitors(count: usize) -> World {
+    let mut world = grown(1, &Config::default());
+    for _ in 0..count {
+        let visitor = add(&mut world, vec![0]);
+        world.run_for(SECOND / 10);
+        world.with(visitor, Node::leave);
+        world.run_for(SECOND / 10);
+    }
+    world
+}
+
+fn add(world: &mut World, knows: Vec<usize>) -> usize {
+    let index = world.members.len();
+    world.add(&Config::default(), knows);
+    world.start(index);
+    index
+}
+
+/// Has a resolver announce `to`, as mDNS does when a node starts.
+fn dial(world: &mut World, from: usize, to: usize) {
+    let candidate = Candidate { node: None, addresses: vec![address(to)] };
+    world.input(from, Input::Resolved(vec![candidate]));
+}
+
+#[track_caller]
+fn assert_members_known(world: &mut World, index: usize, count: usize, within: Duration) {
+    let is_known = |event: &Event| matches!(event, Event::MembersKnown { members, .. } if *members == count);
+    world.run_until(within, "the members are known", |world| world.saw(index, is_known));
+}
