@@ -208,6 +208,10 @@ const TIME_MIN: Duration = Duration::from_millis(100);
 /// Busy channels of one origin, unless `channels_per_origin_max` is set or `streams_max` is low (a guess).
 const ACTIVE_CHANNELS_DEFAULT: usize = 16_384;
 
+/// Upper limit of the retention and hold-back buffers: 16 GiB, or 1 GiB on a 32-bit target, where both must
+/// fit the address space.
+const BUFFER_BYTES_MAX: usize = 1 << if usize::BITS >= 64 { 34 } else { 30 };
+
 /// Streams of one origin that a member without the custody feature (release 0.1.0) follows by default.
 pub(crate) const LEGACY_CHANNELS_MAX: usize = 256;
 
@@ -306,10 +310,10 @@ impl Config {
             if value >= of_value { Ok(()) } else { Err(ConfigError::TooSmall { field, value, of, of_value }) }
         };
         let (retained, message) = (self.retention_bytes, self.max_message);
-        range("retention_bytes", retained, 1 << 16, 1 << 34)?;
+        range("retention_bytes", retained, 1 << 16, BUFFER_BYTES_MAX)?;
         range("max_message", message, 1, limits::MESSAGE_MAX)?;
         at_most("max_message", message, "a quarter of ", retained / 4, "retention_bytes", retained)?;
-        range("hold_back_bytes", self.hold_back_bytes, 1, 1 << 34)?;
+        range("hold_back_bytes", self.hold_back_bytes, 1, BUFFER_BYTES_MAX)?;
         for (field, value) in [
             ("hold_back_bytes", self.hold_back_bytes),
             ("publish_window_bytes", self.publish_window_bytes),
