@@ -60,8 +60,10 @@
 //! # Ok(())
 //! # }
 //! ```
+#![cfg_attr(peerchannel_omit = "websocket", allow(dead_code, reason = "only WebSockets use some items"))]
 
 mod echo;
+mod fallback;
 mod framed;
 #[cfg(feature = "port-mapping")]
 mod port_mapping;
@@ -69,16 +71,20 @@ mod punch;
 mod relay;
 mod route;
 mod session;
+mod tls_identity;
 mod traversal;
+#[cfg_attr(peerchannel_omit = "websocket", path = "websocket/omitted.rs")]
 mod websocket;
 
 pub use echo::{EchoService, NatKind, UdpReach};
+pub use fallback::{WebSocketError, prefer_udp};
 #[cfg(feature = "port-mapping")]
 pub use port_mapping::{Mapping, MappingProtocol, PortMapper};
 pub use relay::{Relay, RelayLimits, RelayMetrics};
 pub use session::{RelaySession, SessionError, WeakRelaySession};
+pub use tls_identity::TlsIdentity;
 pub use traversal::{PeerPath, ReachError, Traversal};
-pub use websocket::{TlsIdentity, WebSocketError, WebSocketLink, WebSocketListener, prefer_udp};
+pub use websocket::{WebSocketLink, WebSocketListener};
 
 /// Locks a mutex whose data no panic leaves half-changed.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

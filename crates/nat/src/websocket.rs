@@ -20,8 +20,8 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_websockets::{Limits, Message, WebSocketStream};
 
-pub use self::client::{WebSocketError, WebSocketLink, prefer_udp};
-pub use self::listener::{TlsIdentity, WebSocketListener};
+pub use self::client::WebSocketLink;
+pub use self::listener::WebSocketListener;
 use crate::framed::QUEUED_MAX;
 
 /// The path of the upgrade request, for reverse proxies to route by.

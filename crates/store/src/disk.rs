@@ -31,6 +31,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct Backend(pub(crate) Arc<dyn Disk>);
 
+#[cfg(not(peerchannel_omit = "store"))]
 impl redb::StorageBackend for Backend {
     fn len(&self) -> io::Result<u64> {
         self.0.size()

@@ -90,6 +90,7 @@ impl Fault {
     }
 }
 
+#[cfg(not(peerchannel_omit = "store"))]
 impl<E: Into<redb::Error>> From<E> for Fault {
     fn from(error: E) -> Self {
         match error.into() {

@@ -26,20 +26,27 @@
 //! assert!(store.batch(&stream, first)?.is_some_and(|found| found.batch.count() == 1));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+#![cfg_attr(peerchannel_omit = "store", allow(dead_code, reason = "only the database uses some items"))]
 
 mod error;
 mod rules;
 
 mod changes;
+#[cfg_attr(peerchannel_omit = "store", path = "omitted.rs")]
 mod store;
+mod usage;
 
 mod answer;
 mod log;
 
 mod disk;
+#[cfg(not(peerchannel_omit = "store"))]
 mod folder;
+#[cfg(not(peerchannel_omit = "store"))]
 mod read;
+#[cfg(not(peerchannel_omit = "store"))]
 mod schema;
+#[cfg(not(peerchannel_omit = "store"))]
 mod write;
 
 pub use answer::Answer;
@@ -48,4 +55,5 @@ pub use disk::{Disk, SimulatedDisk};
 pub use error::StoreError;
 pub use log::{Head, Log, Page, ValueKey, ValueStamp};
 pub use rules::{Limits, Rules};
-pub use store::{Store, Usage};
+pub use store::Store;
+pub use usage::Usage;

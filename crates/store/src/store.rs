@@ -22,6 +22,7 @@ use crate::error::{Fault, StoreError};
 use crate::folder::{FORMAT, Folder};
 use crate::rules::Rules;
 use crate::schema::{self, Meta, OutboxRow, StreamRow};
+use crate::usage::Usage;
 use crate::{read, write};
 
 /// redb's own cache, which only needs the index: batches are read once, and the system caches the file.
@@ -48,24 +49,6 @@ struct Open {
 enum Medium {
     Folder(Folder),
     Disk(Arc<dyn Disk>),
-}
-
-/// How much a store holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub struct Usage {
-    /// Bytes of batches and latest values, as the limits count them.
-    pub archive_bytes: u64,
-    /// Streams, including those of which only the position is left.
-    pub streams: u64,
-    /// Latest values, including deletions.
-    pub values: u64,
-    /// Messages in the outbox.
-    pub outbox_messages: u64,
-    /// Their bytes.
-    pub outbox_bytes: u64,
-    /// A number above the id of all messages in the outbox.
-    pub outbox_next: u64,
 }
 
 impl Store {

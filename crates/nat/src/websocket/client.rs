@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,10 +22,7 @@ use tokio_websockets::ClientBuilder;
 use tower_service::Service as _;
 
 use super::{PATH, attach, limits, pump, tune};
-
-/// How long a dial should wait for UDP before it also tries a WebSocket: more than a round trip around the
-/// world.
-const UDP_HEAD_START: Duration = Duration::from_millis(500);
+use crate::WebSocketError;
 
 /// The port that firewalls leave open.
 const HTTPS_PORT: u16 = 443;
@@ -41,14 +37,6 @@ type BoxError = Box<dyn Error + Send + Sync>;
 pub struct WebSocketLink {
     tunnel: Arc<Tunnel>,
     _pump: JoinSet<()>,
-}
-
-/// A WebSocket that could not be opened.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("no WebSocket to {host}: {reason}")]
-pub struct WebSocketError {
-    host: String,
-    reason: String,
 }
 
 impl WebSocketLink {
@@ -68,7 +56,7 @@ impl WebSocketLink {
             }
             Err(_) => format!("no answer within {} s", CONNECT_WITHIN.as_secs()),
         };
-        Err(WebSocketError { host: host.to_owned(), reason })
+        Err(WebSocketError::new(host, reason))
     }
 
     /// Like [`connect`](Self::connect), to one port and without a time limit.
@@ -92,33 +80,6 @@ impl WebSocketLink {
     #[must_use]
     pub fn tunnel(&self) -> &Tunnel {
         &self.tunnel
-    }
-}
-
-/// Runs a dial over UDP, and beside it one over a WebSocket if the first takes more than 500 ms or fails
-/// with an error for which `is_silence` holds. The first success wins. Dropping the future drops both.
-///
-/// # Errors
-/// That of the UDP dial.
-pub async fn prefer_udp<T, E>(
-    udp: impl Future<Output = Result<T, E>>,
-    websocket: impl Future<Output = Option<T>>,
-    is_silence: impl FnOnce(&E) -> bool,
-) -> Result<T, E> {
-    let (mut udp, mut websocket) = (pin!(udp), pin!(websocket));
-    let outcome = match timeout(UDP_HEAD_START, &mut udp).await {
-        Ok(outcome) => outcome,
-        Err(_) => tokio::select! {
-            outcome = &mut udp => outcome,
-            fallback = &mut websocket => match fallback {
-                Some(connected) => return Ok(connected),
-                None => return udp.await,
-            },
-        },
-    };
-    match outcome {
-        Err(error) if is_silence(&error) => websocket.await.ok_or(error),
-        outcome => outcome,
     }
 }
 

@@ -1,14 +1,11 @@
 //! The server's end of WebSockets: each becomes a tunnel of its endpoint.
 
+use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
-use peerchannel_security::{NetworkRates, NetworkShares, X509File};
+use peerchannel_security::{NetworkRates, NetworkShares};
 use peerchannel_transport::Endpoint;
-use rustls::ServerConfig;
-use rustls::crypto::aws_lc_rs;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -17,6 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_websockets::ServerBuilder;
 
 use super::{attach, limits, pump, tune};
+use crate::TlsIdentity;
 
 /// How long TLS and the upgrade may take.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
@@ -30,45 +28,6 @@ const HANDSHAKES_WINDOW: Duration = Duration::from_secs(2);
 
 /// Pause after `accept` fails, as it does without free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// The certificate and key of a [`WebSocketListener`]. Clients accept any, but a proxy may not.
-#[derive(Clone)]
-pub struct TlsIdentity(Arc<ServerConfig>);
-
-impl TlsIdentity {
-    /// Parses a certificate chain in any order, and its unencrypted private key, as [`X509File::parse`] does.
-    ///
-    /// # Errors
-    /// [`io::ErrorKind::InvalidData`] with the cause.
-    pub fn from_pem(certificates: &[u8], key: &[u8]) -> io::Result<Self> {
-        let parse = |bytes| X509File::parse(bytes).map_err(invalid);
-        Self::new(parse(certificates)?.with_key(parse(key)?).map_err(invalid)?)
-    }
-
-    /// Takes a parsed file that has both the certificates and the private key.
-    ///
-    /// # Errors
-    /// [`io::ErrorKind::InvalidData`] with the cause.
-    pub fn new(file: X509File) -> io::Result<Self> {
-        let file = file.into_chain().map_err(invalid)?;
-        let chain = file.certificates().map(|der| der.to_vec().into()).collect();
-        let key = file.require_private_key().map_err(invalid)?.clone_key();
-        let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
-        config.map(|config| Self(Arc::new(config))).map_err(invalid)
-    }
-}
-
-fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, error)
-}
-
-impl fmt::Debug for TlsIdentity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TlsIdentity")
-    }
-}
 
 /// Accepts WebSockets for an endpoint. Dropping it closes them all.
 #[derive(Debug)]

@@ -6,12 +6,10 @@
 //! hear of it. What a change means for a mesh is its driver's to find out.
 
 use std::collections::BTreeSet;
-use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use if_watch::tokio::IfWatcher;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -47,7 +45,7 @@ pub(crate) async fn watch(changes: watch::Sender<u64>) {
     let mut interfaces = Interfaces::new(present, changes);
     let mut told = false;
     loop {
-        let error = match IfWatcher::new() {
+        let error = match system_events() {
             Ok(mut watcher) => follow(&mut watcher, &mut interfaces).await,
             Err(error) => error,
         };
@@ -76,11 +74,29 @@ trait Source {
     async fn changed(&mut self) -> io::Result<()>;
 }
 
-impl Source for IfWatcher {
+#[cfg(not(peerchannel_omit = "network-events"))]
+fn system_events() -> io::Result<if_watch::tokio::IfWatcher> {
+    if_watch::tokio::IfWatcher::new()
+}
+
+#[cfg(not(peerchannel_omit = "network-events"))]
+impl Source for if_watch::tokio::IfWatcher {
     /// Which address is not asked: on Linux the event of a tunnel names its other end. Those
     /// that are there at the beginning are told as well.
     async fn changed(&mut self) -> io::Result<()> {
-        poll_fn(|context| self.poll_if_event(context)).await.map(drop)
+        std::future::poll_fn(|context| self.poll_if_event(context)).await.map(drop)
+    }
+}
+
+#[cfg(peerchannel_omit = "network-events")]
+fn system_events() -> io::Result<std::convert::Infallible> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "built with `--cfg peerchannel_omit=\"network-events\"`"))
+}
+
+#[cfg(peerchannel_omit = "network-events")]
+impl Source for std::convert::Infallible {
+    async fn changed(&mut self) -> io::Result<()> {
+        match *self {}
     }
 }
 

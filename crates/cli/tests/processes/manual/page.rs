@@ -6,7 +6,7 @@
 //! - "prints `TEXT`" in that paragraph, and the lines of a `text` block after it, are expected output.
 
 /// Cargo cannot run inside the suite. This prefix is replaced by the built binary.
-const CARGO_RUN: &str = "cargo run --release -- ";
+const CARGO_RUN: &str = "cargo peerchannel ";
 
 /// These build or test the workspace, and are not run.
 const NOT_RUN: [&str; 2] = ["cargo xtask test", "cargo install --path crates/cli"];
@@ -91,7 +91,7 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn commands_and_their_output_are_extracted() {
     let page = "It prints `no`.\n\nIt prints `one`:\n\n```sh\ncargo xtask test # all\n\
-        cargo run --release -- demo \\\n--nodes 2\n```\n\n```text\ntwo\n```\n\n```rust,no_run\nfn f() {}\n```";
+        cargo peerchannel demo \\\n--nodes 2\n```\n\n```text\ntwo\n```\n\n```rust,no_run\nfn f() {}\n```";
     let commands = vec!["peerchannel demo --nodes 2".into()];
     let expected = Example { commands, output: vec!["one".into(), "two".into()], terminals: false };
     assert_eq!(examples(page), Ok(vec![expected]));

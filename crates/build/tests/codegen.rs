@@ -1,4 +1,7 @@
 //! What is generated, and what is refused.
+//!
+//! The tests of `crates/examples/classic-chat` run the generated code between nodes.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers fail by panicking")]
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +20,7 @@ fn generate(name: &str, proto: &str) -> Result<String, peerchannel_build::Error>
 /// A change of the generator shows here. If it is meant, copy the new text.
 #[test]
 fn the_text_of_a_service_is_the_golden_one() {
-    let generated = generate("chat", include_str!("../generated/chat.proto")).unwrap();
+    let generated = generate("chat", include_str!("generated/chat.proto")).unwrap();
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/generated/chat.rs");
     if generated != fs::read_to_string(&golden).unwrap_or_default().replace("\r\n", "\n") {
         let new = Path::new(env!("CARGO_TARGET_TMPDIR")).join("chat.rs");

@@ -10,7 +10,7 @@ use peerchannel::{Mesh, RequestError};
 
 /// The golden text is compiled here as a program has it, under the lints of this workspace.
 mod chat {
-    include!("../generated/chat.rs");
+    include!("../../../../build/tests/generated/chat.rs");
 }
 
 /// Tells the test what it hears, and counts it.

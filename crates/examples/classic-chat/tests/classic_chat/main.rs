@@ -1,5 +1,7 @@
 //! The port as real processes, and as the migration guide shows it.
-#![allow(clippy::unwrap_used, clippy::panic)]
+#![allow(clippy::unwrap_used, clippy::unwrap_in_result, clippy::panic)]
+
+mod services;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -93,11 +95,11 @@ fn code(file: &str) -> &str {
 
 #[test]
 fn the_guide_shows_this_program_and_it_has_less_than_sixty_lines() {
-    let guide = include_str!("../../../../docs/migrating-from-wcf.md");
+    let guide = include_str!("../../../../../docs/migrating-from-wcf.md");
     let parts = [
-        ("protobuf", include_str!("../chat.proto")),
-        ("rust", include_str!("../build.rs")),
-        ("rust", include_str!("../src/main.rs")),
+        ("protobuf", include_str!("../../chat.proto")),
+        ("rust", include_str!("../../build.rs")),
+        ("rust", include_str!("../../src/main.rs")),
     ];
     let mut lines = 0;
     for (language, file) in parts {

@@ -1,0 +1,51 @@
+//! The fallback from UDP to a WebSocket.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+/// How long a dial should wait for UDP before it also tries a WebSocket: more than a round trip around the
+/// world.
+const UDP_HEAD_START: Duration = Duration::from_millis(500);
+
+/// Runs a dial over UDP, and beside it one over a WebSocket if the first takes more than 500 ms or fails
+/// with an error for which `is_silence` holds. The first success wins. Dropping the future drops both.
+///
+/// # Errors
+/// That of the UDP dial.
+pub async fn prefer_udp<T, E>(
+    udp: impl Future<Output = Result<T, E>>,
+    websocket: impl Future<Output = Option<T>>,
+    is_silence: impl FnOnce(&E) -> bool,
+) -> Result<T, E> {
+    let (mut udp, mut websocket) = (pin!(udp), pin!(websocket));
+    let outcome = match timeout(UDP_HEAD_START, &mut udp).await {
+        Ok(outcome) => outcome,
+        Err(_) => tokio::select! {
+            outcome = &mut udp => outcome,
+            fallback = &mut websocket => match fallback {
+                Some(connected) => return Ok(connected),
+                None => return udp.await,
+            },
+        },
+    };
+    match outcome {
+        Err(error) if is_silence(&error) => websocket.await.ok_or(error),
+        outcome => outcome,
+    }
+}
+
+/// A WebSocket that could not be opened.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("no WebSocket to {host}: {reason}")]
+pub struct WebSocketError {
+    host: String,
+    reason: String,
+}
+
+impl WebSocketError {
+    pub(crate) fn new(host: &str, reason: String) -> Self {
+        Self { host: host.to_owned(), reason }
+    }
+}

@@ -1,0 +1,47 @@
+//! The TLS certificate of a WebSocket listener.
+
+use std::sync::Arc;
+use std::{fmt, io};
+
+use peerchannel_security::X509File;
+use rustls::ServerConfig;
+use rustls::crypto::aws_lc_rs;
+
+/// The certificate and key of a [`WebSocketListener`](crate::WebSocketListener). Clients accept any, but a proxy may not.
+#[derive(Clone)]
+pub struct TlsIdentity(pub(crate) Arc<ServerConfig>);
+
+impl TlsIdentity {
+    /// Parses a certificate chain in any order, and its unencrypted private key, as [`X509File::parse`] does.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::InvalidData`] with the cause.
+    pub fn from_pem(certificates: &[u8], key: &[u8]) -> io::Result<Self> {
+        let parse = |bytes| X509File::parse(bytes).map_err(invalid);
+        Self::new(parse(certificates)?.with_key(parse(key)?).map_err(invalid)?)
+    }
+
+    /// Takes a parsed file that has both the certificates and the private key.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::InvalidData`] with the cause.
+    pub fn new(file: X509File) -> io::Result<Self> {
+        let file = file.into_chain().map_err(invalid)?;
+        let chain = file.certificates().map(|der| der.to_vec().into()).collect();
+        let key = file.require_private_key().map_err(invalid)?.clone_key();
+        let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
+        config.map(|config| Self(Arc::new(config))).map_err(invalid)
+    }
+}
+
+fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+impl fmt::Debug for TlsIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TlsIdentity")
+    }
+}

@@ -1,0 +1,41 @@
+//! WebSockets in a build with `--cfg peerchannel_omit="websocket"`: they have the same API, and never open.
+#![allow(missing_docs, clippy::missing_errors_doc, reason = "documented in the complete build")]
+#![allow(clippy::unused_async, reason = "the signatures are those of the complete build")]
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+
+use peerchannel_transport::{Endpoint, Tunnel};
+
+use crate::{TlsIdentity, WebSocketError};
+
+const REASON: &str = "this program was built with `--cfg peerchannel_omit=\"websocket\"`";
+
+#[derive(Debug)]
+pub struct WebSocketLink(Infallible);
+
+impl WebSocketLink {
+    /// Fails at once, whatever the port. Cancel safe.
+    pub async fn connect(_: &Endpoint, host: &str, _: u16) -> Result<Self, WebSocketError> {
+        Err(WebSocketError::new(host, REASON.to_owned()))
+    }
+
+    pub fn tunnel(&self) -> &Tunnel {
+        match self.0 {}
+    }
+}
+
+#[derive(Debug)]
+pub struct WebSocketListener(Infallible);
+
+impl WebSocketListener {
+    /// Fails at once, whatever the number of clients. Cancel safe.
+    pub async fn bind(_: SocketAddr, _: TlsIdentity, _: &Endpoint, _: usize) -> io::Result<Self> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, REASON))
+    }
+
+    pub const fn local_address(&self) -> SocketAddr {
+        match self.0 {}
+    }
+}

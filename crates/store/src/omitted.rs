@@ -1,0 +1,105 @@
+//! The store in a build with `--cfg peerchannel_omit="store"`: it has the same API, and never opens.
+
+use std::convert::Infallible;
+use std::num::NonZeroU64;
+use std::path::Path;
+use std::sync::Arc;
+
+use peerchannel_wire::{
+    Channels, Listed, LoggedBatch, MeshId, PublisherRecord, ReplayEnd, ReplayQuery, Revocation, Sequence,
+    StreamId,
+};
+
+use crate::{Changes, Committed, Disk, Head, Log, OutboxEntry, Page, Rules, StoreError, Usage, ValueKey};
+
+/// The message store, which this build omits.
+#[derive(Debug)]
+pub struct Store(Infallible);
+
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "documented in the complete build")]
+impl Store {
+    pub fn open(folder: impl AsRef<Path>, _: MeshId, _: Rules) -> Result<Self, StoreError> {
+        let detail = "this program was built with `--cfg peerchannel_omit=\"store\"`".to_owned();
+        Err(StoreError::Io { path: folder.as_ref().to_owned(), detail })
+    }
+
+    pub fn on_disk(_: Arc<dyn Disk>, mesh: MeshId, rules: Rules) -> Result<Self, StoreError> {
+        Self::open("(custom disk)", mesh, rules)
+    }
+
+    /// Takes the time in ms since 1970.
+    pub fn commit(&self, _: &Changes, _: u64) -> Result<Committed, StoreError> {
+        match self.0 {}
+    }
+
+    pub fn reopen(&self) -> Result<(), StoreError> {
+        match self.0 {}
+    }
+
+    pub fn close(&self) {
+        match self.0 {}
+    }
+
+    pub fn stream(&self, _: &StreamId) -> Result<Listed, StoreError> {
+        match self.0 {}
+    }
+
+    /// Returns the entries from an id on.
+    pub fn outbox(&self, _: u64) -> Result<Vec<(u64, OutboxEntry)>, StoreError> {
+        match self.0 {}
+    }
+
+    pub fn revocations(&self) -> Result<Vec<Revocation>, StoreError> {
+        match self.0 {}
+    }
+
+    pub fn usage(&self) -> Result<Usage, StoreError> {
+        match self.0 {}
+    }
+
+    pub const fn id(&self) -> NonZeroU64 {
+        match self.0 {}
+    }
+
+    pub fn path(&self) -> &Path {
+        match self.0 {}
+    }
+
+    pub const fn rules(&self) -> &Rules {
+        match self.0 {}
+    }
+}
+
+impl Log for Store {
+    fn describe(&self, _: &Channels) -> Result<ReplayEnd, StoreError> {
+        match self.0 {}
+    }
+
+    fn streams(&self, _: &ReplayQuery, _: Option<&StreamId>) -> Result<Page<Listed, StreamId>, StoreError> {
+        match self.0 {}
+    }
+
+    fn at_or_after(&self, _: &StreamId, _: Sequence) -> Result<Option<Head>, StoreError> {
+        match self.0 {}
+    }
+
+    fn at_or_before(&self, _: &StreamId, _: Sequence) -> Result<Option<Head>, StoreError> {
+        match self.0 {}
+    }
+
+    fn batch(&self, _: &StreamId, _: Sequence) -> Result<Option<LoggedBatch>, StoreError> {
+        match self.0 {}
+    }
+
+    fn publisher(&self, _: &StreamId) -> Result<Option<PublisherRecord>, StoreError> {
+        match self.0 {}
+    }
+
+    fn values(
+        &self,
+        _: &ReplayQuery,
+        _: Option<&ValueKey>,
+    ) -> Result<Page<(LoggedBatch, Option<PublisherRecord>), ValueKey>, StoreError> {
+        match self.0 {}
+    }
+}

@@ -1,0 +1,19 @@
+//! The size of a store's contents.
+
+/// How much a store holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Usage {
+    /// Bytes of batches and latest values, as the limits count them.
+    pub archive_bytes: u64,
+    /// Streams, including those of which only the position is left.
+    pub streams: u64,
+    /// Latest values, including deletions.
+    pub values: u64,
+    /// Messages in the outbox.
+    pub outbox_messages: u64,
+    /// Their bytes.
+    pub outbox_bytes: u64,
+    /// A number above the id of all messages in the outbox.
+    pub outbox_next: u64,
+}
