@@ -23,7 +23,7 @@ fn at(place: &Place, address: &str, args: &[&str]) -> Command {
 
 #[test]
 fn a_file_is_offered_in_the_chat_and_its_progress_told() {
-    let place = Place::new();
+    let place = Place::open();
     let ann = place.node("ann", &[]);
     let address = ann.addr();
     let mut chat = Proc::start_unread("bob", at(&place, &address, &["chat", "m", "--name", "bob"]));

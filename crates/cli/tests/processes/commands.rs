@@ -30,7 +30,7 @@ fn place_of_strangers() -> Place {
 
 #[test]
 fn publish_ends_well_when_everything_is_acknowledged() {
-    let place = Place::new();
+    let place = Place::open();
     let ann = place.node("ann", &[]);
     let publish = at(&place, &ann.addr(), &["publish", "m", "--channel", "c"]);
     let ran = run(publish, "one\n\ntwo\r\nthree", ONLINE);

@@ -9,7 +9,7 @@ const AT_ONCE: Duration = Duration::from_secs(5);
 
 /// What `config show` prints with this file, these variables and these options.
 fn shown(file: &str, variables: &[(&str, &str)], options: &[&str]) -> String {
-    let place = Place::new();
+    let place = Place::open();
     let mut command = peerchannel(["config", "show", "--config"]);
     command.arg(place.secret("peerchannel.toml", file)).envs(variables.iter().copied()).args(options);
     let ran = run(command, "", AT_ONCE);

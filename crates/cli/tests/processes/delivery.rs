@@ -93,45 +93,49 @@ fn publish_fails_if_only_a_transient_node_has_the_messages() {
     let at = format!("static:{}", transient.addr());
     // The second input exceeds the publish window.
     for input in ["x\n".to_owned(), ("x".repeat(30_000) + "\n").repeat(400)] {
-        let publish = command("publish", &at, &["--channel", "c", "--timeout", "2s"]);
-        common::run(publish, &input, ONLINE).expect(1, &["message 1: not acknowledged"]);
+        let publish = || command("publish", &at, &["--channel", "c"]);
+        common::run_to_timeout(publish, &input, &["message 1: not acknowledged"]);
     }
 }
 
-/// `PEERCHANNEL_ONE_SHOTS` sets how many messages are published with each credential.
 #[cfg(target_os = "linux")]
-#[test]
-fn concurrent_one_shot_publishers_on_a_lan_lose_nothing() {
-    let cable = match common::cable::Cable::new() {
-        Ok(cable) => cable,
-        Err(why) => return common::skip("concurrent_one_shot_publishers_on_a_lan_lose_nothing", &why),
-    };
-    let total: usize = std::env::var("PEERCHANNEL_ONE_SHOTS").map_or(8, |count| count.parse().unwrap());
-    let place = common::Place::new();
-    let password = format!("--password-file={}", place.path("password").display());
-    for credential in ["--open", &password] {
-        let command = |host, verb| cable.command(host, &[verb, "m", credential, "--channel", "c"]);
-        let mut subscribe = command(0, "subscribe");
-        subscribe.arg("--json");
-        let mut subscriber = Proc::start("subscriber", subscribe);
-        let mut numbers = 0..total;
-        for size in [2, 6, 20].into_iter().cycle().take(total) {
-            std::thread::scope(|scope| {
-                for number in numbers.by_ref().take(size) {
-                    let publish = command(number % 2, "publish");
-                    scope.spawn(move || {
-                        common::run(publish, &format!("{number}\n"), 3 * ONLINE).expect(0, &[]);
-                    });
-                }
-            });
+mod full {
+    use super::*;
+
+    /// `PEERCHANNEL_ONE_SHOTS` sets how many messages are published with each credential.
+    #[test]
+    fn concurrent_one_shot_publishers_on_a_lan_lose_nothing() {
+        let cable = match common::cable::Cable::new() {
+            Ok(cable) => cable,
+            Err(why) => return common::skip("concurrent_one_shot_publishers_on_a_lan_lose_nothing", &why),
+        };
+        let total: usize = std::env::var("PEERCHANNEL_ONE_SHOTS").map_or(8, |count| count.parse().unwrap());
+        let place = common::Place::new();
+        let password = format!("--password-file={}", place.path("password").display());
+        for credential in ["--open", &password] {
+            let command = |host, verb| cable.command(host, &[verb, "m", credential, "--channel", "c"]);
+            let mut subscribe = command(0, "subscribe");
+            subscribe.arg("--json");
+            let mut subscriber = Proc::start("subscriber", subscribe);
+            let mut numbers = 0..total;
+            for size in [2, 6, 20].into_iter().cycle().take(total) {
+                std::thread::scope(|scope| {
+                    for number in numbers.by_ref().take(size) {
+                        let publish = command(number % 2, "publish");
+                        scope.spawn(move || {
+                            common::run(publish, &format!("{number}\n"), 3 * ONLINE).expect(0, &[]);
+                        });
+                    }
+                });
+            }
+            for number in 0..total {
+                let payload = number.to_string();
+                subscriber.wait_from(0, "message", ONLINE, |message| message["payload"] == payload);
+            }
+            subscriber.terminate();
+            assert!(subscriber.wait_end(ONLINE).0.success(), "{}", subscriber.stderr());
+            assert_eq!(subscriber.events().len(), total, "no duplicate and no gap");
+            println!("{total} of {total} delivered in {:.0?}", subscriber.started.elapsed());
         }
-        for number in 0..total {
-            let payload = number.to_string();
-            subscriber.wait_from(0, "message", ONLINE, |message| message["payload"] == payload);
-        }
-        subscriber.terminate();
-        assert!(subscriber.wait_end(ONLINE).0.success(), "{}", subscriber.stderr());
-        assert_eq!(subscriber.events().len(), total, "no duplicate and no gap");
-        println!("{total} of {total} delivered in {:.0?}", subscriber.started.elapsed());
     }
 }

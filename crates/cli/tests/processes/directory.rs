@@ -27,7 +27,7 @@ fn resolver(directory: &Proc) -> String {
 
 #[test]
 fn a_crashed_directory_remembers_and_the_mesh_does_not_notice() {
-    let place = Place::new();
+    let place = Place::open();
     let address = place.reserve_address();
     let service = directory_with(&place, &address, &["--report", "100ms"]);
     let uri = resolver(&service);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use peerchannel::{History, Incoming, Join, Mesh, Role};
 use tokio::time::timeout;
 
-use crate::common::{ONLINE, Place, Proc, Ran, peerchannel, run};
+use crate::common::{ONLINE, Place, Proc, Ran, peerchannel, run, run_to_timeout};
 
 const NOBODY: &str = "127.0.0.1:9";
 const HANG: Duration = Duration::from_secs(100);
@@ -41,7 +41,7 @@ fn succeeds(ran: Ran) -> String {
 
 #[test]
 fn after_all_members_were_killed_a_newcomer_gets_history_values_and_what_its_cursor_missed() {
-    let place = Place::new();
+    let place = Place::open();
     let (first, at) = archive(&place, NOBODY, "archive");
     let publish = |at: &str, more: &str, lines| {
         succeeds(ran(&place, at, &format!("publish m --stored 1 --name ann {more}"), lines))
@@ -105,7 +105,8 @@ fn mistakes_with_stores_and_patterns_are_explained() {
     check("members m --store x", 2, "--store is for");
     check("subscribe m --match a/#/b", 2, "must be the last level");
     check("subscribe m --channel sensors/# --timeout 100ms", 0, "use --match for wildcards");
-    check("publish m --channel c --stored 2 --timeout 3s", 1, "the mesh has 1 for this channel");
+    let two_copies = || command(&place, &at, &["publish", "m", "--channel", "c", "--stored", "2"]);
+    run_to_timeout(two_copies, "x\n", &["the mesh has 1 for this channel"]);
     for (folder, format, text) in
         [("newer", "peerchannel message store 7", "has format 7"), ("damaged", "\0\0", "is corrupt")]
     {
@@ -137,14 +138,25 @@ async fn numbers_in(folder: &Path, end: &BTreeSet<u64>) -> BTreeSet<u64> {
     found
 }
 
-/// Each archive meets a new publisher, so nothing refills what a kill may have taken from its store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_hundred_kills_of_archives_under_load_lose_nothing_that_was_confirmed() {
+async fn kills_of_archives_under_load_lose_nothing_that_was_confirmed() {
+    kill_archives_under_load(16).await;
+}
+
+mod full {
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn two_hundred_kills_of_archives_under_load_lose_nothing_that_was_confirmed() {
+        super::kill_archives_under_load(200).await;
+    }
+}
+
+/// Each archive meets a new publisher, so nothing refills what a kill may have taken from its store.
+async fn kill_archives_under_load(kills: u64) {
     const LANES: u64 = 4;
     let place = Arc::new(Place::open());
-    let lane = async |place: Arc<Place>, lane: u64| {
+    let lane = async |place: Arc<Place>, lane: u64, rounds: u64| {
         let (folder, confirmed) = (format!("archive-{lane}"), Arc::new(Mutex::new(BTreeSet::new())));
-        for round in 0..200 / LANES {
+        for round in 0..rounds {
             let (archive, at) = tokio::task::block_in_place(|| archive(&place, NOBODY, &folder));
             let publisher = join(&at).role(Role::Transient).await.unwrap();
             let (channel, mut load) = (publisher.channel("c"), tokio::task::JoinSet::new());
@@ -173,6 +185,7 @@ async fn two_hundred_kills_of_archives_under_load_lose_nothing_that_was_confirme
         let found = numbers_in(&place.path(&folder), &confirmed).await;
         assert_eq!(confirmed.difference(&found).next(), None, "of {} confirmed messages", confirmed.len());
     };
-    let lanes: tokio::task::JoinSet<()> = (0..LANES).map(|number| lane(place.clone(), number)).collect();
+    let lanes: tokio::task::JoinSet<()> =
+        (0..LANES).map(|number| lane(place.clone(), number, kills / LANES)).collect();
     lanes.join_all().await;
 }

@@ -12,7 +12,7 @@ use crate::common::{ONLINE, Place, Proc, complete, timing};
 /// A dead neighbor is noticed within this time.
 const NOTICED: Duration = Duration::from_secs(10);
 
-/// A restarted node is back within this time, its password stretched anew included.
+/// A restarted node is back within this time.
 const BACK: Duration = Duration::from_secs(5);
 
 /// A message among neighbors that are well, on a busy machine.
@@ -26,7 +26,7 @@ struct Five {
 
 impl Five {
     fn start() -> Self {
-        let place = Place::new();
+        let place = Place::open();
         let (mut nodes, mut addresses) = (Vec::new(), Vec::<String>::new());
         for index in 0..5 {
             let known: Vec<&str> = addresses.iter().map(String::as_str).collect();

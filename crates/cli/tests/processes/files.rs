@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::common::{ONLINE, Place, Proc, peerchannel, run, timing};
+use crate::common::{ONLINE, Place, Proc, peerchannel, run, run_to_timeout, timing};
 
 /// Enough that memory would show if it held the file, and that a process can die midway.
 const FILE_MIB: usize = 96;
@@ -103,46 +103,9 @@ fn pieces(path: &Path, size: usize) -> usize {
     (0..size).step_by(PIECE).filter(came).count()
 }
 
-/// `PEERCHANNEL_FILE_MIB=1024` makes it the file that docs/feature-guarantees.md speaks of.
-#[test]
-fn a_file_reaches_all_who_take_files_and_memory_does_not_grow_with_it() {
-    let size = std::env::var("PEERCHANNEL_FILE_MIB").map_or(FILE_MIB, |text| text.parse().unwrap());
-    let place = Place::new();
-    let first = first_of_open();
-    let address = first.addr();
-    let (file, content) = film(&place, size << 20);
-    let folders = [folder(&place, "here"), folder(&place, "there")];
-    let mut takers = [take(&address, "ann", &folders[0]), take(&address, "bob", &folders[1])];
-    let mut sender = give(&address, &file, "2");
-    let promised = GIVEN * u32::try_from(size.div_ceil(FILE_MIB)).unwrap();
-    let mut memory = [0; 3];
-    // The kernel forgets how much one had that has ended.
-    while let Some(now) = sender.data_memory() {
-        assert!(sender.started.elapsed() < promised * 5, "{}", sender.stderr());
-        memory[0] = now.max(memory[0]);
-        for (max, taker) in memory[1..].iter_mut().zip(&takers) {
-            *max = taker.data_memory().unwrap_or(0).max(*max);
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    let took = sender.started.elapsed();
-    assert!(sender.wait_end(GIVEN).0.success(), "{}", sender.stderr());
-    for said in ["offering film.bin", "ann has it", "bob has it"] {
-        sender.wait_stderr(said, GIVEN);
-    }
-    for (taker, folder) in takers.iter_mut().zip(&folders) {
-        assert!(taker.wait_end(GIVEN).0.success(), "{}", taker.stderr());
-        assert!(fs::read(Path::new(folder).join("film.bin")).unwrap() == content);
-    }
-    timing(&format!("{size} MiB to two processes"), promised, took);
-    let [sent, taken @ ..] = memory.map(|bytes| bytes >> 20);
-    println!("a file of {size} MiB in {took:.1?}; memory at most: sender {sent} MiB, receivers {taken:?}");
-    assert!(memory.iter().all(|bytes| *bytes <= MEMORY_MAX), "{memory:?}");
-}
-
 #[test]
 fn a_file_whose_receiver_is_killed_goes_on_where_it_stopped() {
-    let place = Place::new();
+    let place = Place::open();
     let first = first_of_open();
     let address = first.addr();
     let (file, content) = film(&place, FILE_MIB << 20);
@@ -182,7 +145,7 @@ fn a_file_whose_receiver_is_killed_goes_on_where_it_stopped() {
 
 #[test]
 fn a_file_for_one_member_and_what_cannot_be_given_or_taken() {
-    let place = Place::new();
+    let place = Place::open();
     let first = place.node("first", &[]);
     let address = first.addr();
     let letter = place.secret("letter.txt", "only for bob");
@@ -197,8 +160,8 @@ fn a_file_for_one_member_and_what_cannot_be_given_or_taken() {
     taken.expect(0, &["letter.txt (12 B)"]);
     assert_eq!(fs::read_to_string(taken.stdout.trim()).unwrap(), "only for bob");
 
-    let nobody = at(&place, &address, &["send-file", "m", letter, "--timeout", "5s"]);
-    run(nobody, "", ONLINE).expect(1, &["not delivered within 5s: 0 of 1 members have it"]);
+    let nobody = || at(&place, &address, &["send-file", "m", letter]);
+    run_to_timeout(nobody, "", &["not delivered within TIMEOUT: 0 of 1 members have it"]);
     run(at(&place, &address, &["send-file", "m", "/nowhere"]), "", ONLINE)
         .expect(1, &["/nowhere: there is no"]);
     let no_folder = at(&place, &address, &["receive-files", "m", "--dir", letter]);
@@ -212,7 +175,7 @@ fn a_file_for_one_member_and_what_cannot_be_given_or_taken() {
 #[cfg(unix)]
 #[test]
 fn a_receiver_that_could_not_store_a_file_fails() {
-    let place = Place::new();
+    let place = Place::open();
     let first = first_of_open();
     let dir = folder(&place, "inbox");
     let mut bob = at_open("bob", &first.addr(), &["receive-files", "m", "--dir", &dir]);
@@ -222,4 +185,47 @@ fn a_receiver_that_could_not_store_a_file_fails() {
     bob.wait_stderr("film.bin is declined", GIVEN);
     bob.signal("TERM");
     assert_eq!(bob.wait_end(GIVEN).0.code(), Some(1), "{}", bob.stderr());
+}
+
+mod full {
+    use super::*;
+
+    /// `PEERCHANNEL_FILE_MIB=1024` makes it the file that docs/feature-guarantees.md speaks of.
+    #[test]
+    fn a_file_reaches_all_who_take_files_and_memory_does_not_grow_with_it() {
+        let size = std::env::var("PEERCHANNEL_FILE_MIB").map_or(FILE_MIB, |text| text.parse().unwrap());
+        let place = Place::open();
+        let first = first_of_open();
+        let address = first.addr();
+        let (file, content) = film(&place, size << 20);
+        let folders = [folder(&place, "here"), folder(&place, "there")];
+        let mut takers = [take(&address, "ann", &folders[0]), take(&address, "bob", &folders[1])];
+        let mut sender = give(&address, &file, "2");
+        let promised = GIVEN * u32::try_from(size.div_ceil(FILE_MIB)).unwrap();
+        let mut memory = [0; 3];
+        // The kernel forgets how much one had that has ended.
+        while let Some(now) = sender.data_memory() {
+            assert!(sender.started.elapsed() < promised * 5, "{}", sender.stderr());
+            memory[0] = now.max(memory[0]);
+            for (max, taker) in memory[1..].iter_mut().zip(&takers) {
+                *max = taker.data_memory().unwrap_or(0).max(*max);
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        let took = sender.started.elapsed();
+        assert!(sender.wait_end(GIVEN).0.success(), "{}", sender.stderr());
+        for said in ["offering film.bin", "ann has it", "bob has it"] {
+            sender.wait_stderr(said, GIVEN);
+        }
+        for (taker, folder) in takers.iter_mut().zip(&folders) {
+            assert!(taker.wait_end(GIVEN).0.success(), "{}", taker.stderr());
+            assert!(fs::read(Path::new(folder).join("film.bin")).unwrap() == content);
+        }
+        timing(&format!("{size} MiB to two processes"), promised, took);
+        let [sent, taken @ ..] = memory.map(|bytes| bytes >> 20);
+        println!(
+            "a file of {size} MiB in {took:.1?}; memory at most: sender {sent} MiB, receivers {taken:?}"
+        );
+        assert!(memory.iter().all(|bytes| *bytes <= MEMORY_MAX), "{memory:?}");
+    }
 }

@@ -72,7 +72,7 @@ fn six_that_have_a_ticket_become_one_mesh() {
 #[cfg(target_os = "linux")]
 #[test]
 fn six_on_one_lan_become_one_mesh() {
-    let row = Row { by: "LAN", heard: HEARD, place: Place::new, start: by_lan, nobody: KNOWS_NOBODY };
+    let row = Row { by: "LAN", heard: HEARD, place: Place::open, start: by_lan, nobody: KNOWS_NOBODY };
     if let Err(why) = check(&row) {
         common::skip("six_on_one_lan_become_one_mesh", &why);
     }

@@ -1,7 +1,7 @@
 //! Strangers who flood a member: what it costs the member's process, beside a thousand messages a
 //! second, and that the mesh goes on.
 //!
-//! `cargo test --workspace --test processes floods:: -- --nocapture` prints the table of docs/attacks.md.
+//! `cargo test --workspace --test processes floods::full -- --nocapture` prints the table of docs/attacks.md.
 //! The figures are the kernel's, so this runs on Linux.
 
 use std::collections::HashMap;
@@ -81,14 +81,14 @@ impl Stranger {
 }
 
 /// Does something again and again, several at a time, until the attack is over. How often.
-async fn again<F: Future<Output = ()> + Send + 'static>(act: impl Fn() -> F) -> usize {
-    let (until, mut working, mut count) = (Instant::now() + ATTACK, JoinSet::new(), 0);
+async fn again<F: Future<Output = ()> + Send + 'static>(lasts: Duration, act: impl Fn() -> F) -> usize {
+    let (until, mut working, mut count) = (Instant::now() + lasts, JoinSet::new(), 0);
     while Instant::now() < until {
         while working.len() < WORKERS {
             working.spawn(act());
             count += 1;
         }
-        let _ = tokio::time::timeout(ATTACK / 10, working.join_next()).await;
+        let _ = tokio::time::timeout(lasts / 10, working.join_next()).await;
     }
     count
 }
@@ -154,13 +154,13 @@ async fn half_open(victim: SocketAddr) -> usize {
 }
 
 /// Control streams that begin a frame and never end it, on as many connections as are taken.
-async fn slow_loris(victim: SocketAddr) -> usize {
+async fn slow_loris(victim: SocketAddr, lasts: Duration) -> usize {
     let stranger = Stranger::new(victim, TransportConfig::default());
-    let (until, mut held) = (Instant::now() + ATTACK, Vec::new());
+    let (until, mut held) = (Instant::now() + lasts, Vec::new());
     for _ in 0..64 {
         let Some(connection) = stranger.connect().await else { continue };
         for _ in 0..32 {
-            let Ok(Ok((mut send, recv))) = tokio::time::timeout(ATTACK / 50, connection.open_bi()).await
+            let Ok(Ok((mut send, recv))) = tokio::time::timeout(lasts / 50, connection.open_bi()).await
             else {
                 break;
             };
@@ -172,7 +172,7 @@ async fn slow_loris(victim: SocketAddr) -> usize {
     held.len()
 }
 
-fn attack(name: &str, victim: SocketAddr) -> usize {
+fn attack(name: &str, victim: SocketAddr, lasts: Duration) -> usize {
     let runtime = Runtime::new().unwrap();
     let deaf = || {
         let mut transport = TransportConfig::default();
@@ -182,10 +182,10 @@ fn attack(name: &str, victim: SocketAddr) -> usize {
     let count = runtime.block_on(async {
         match name {
             "half-open handshakes" => half_open(victim).await,
-            "streams that say a byte" => slow_loris(victim).await,
+            "streams that say a byte" => slow_loris(victim, lasts).await,
             "connections" => {
                 let stranger = Stranger::new(victim, TransportConfig::default());
-                again(|| {
+                again(lasts, || {
                     let stranger = stranger.clone();
                     async move { drop(stranger.connect().await) }
                 })
@@ -193,7 +193,7 @@ fn attack(name: &str, victim: SocketAddr) -> usize {
             }
             "frames without admission" => {
                 let stranger = Stranger::new(victim, TransportConfig::default());
-                again(|| {
+                again(lasts, || {
                     let stranger = stranger.clone();
                     async move {
                         let pings = [0x03, 0x2a, 0x01, 0x08].repeat(16_000);
@@ -207,7 +207,7 @@ fn attack(name: &str, victim: SocketAddr) -> usize {
             "streams of unknown kinds" => {
                 let stranger = Stranger::new(victim, TransportConfig::default());
                 let connection = stranger.connect().await.unwrap();
-                again(|| {
+                again(lasts, || {
                     let connection = connection.clone();
                     async move {
                         let Ok(mut stream) = connection.open_uni().await else { return };
@@ -223,7 +223,7 @@ fn attack(name: &str, victim: SocketAddr) -> usize {
                 for _ in 0..200 {
                     held.extend(stranger.say(b"\x05hello").await);
                 }
-                tokio::time::sleep(ATTACK / 2).await;
+                tokio::time::sleep(lasts / 2).await;
                 held.len()
             }
             other => panic!("{other}?"),
@@ -233,52 +233,73 @@ fn attack(name: &str, victim: SocketAddr) -> usize {
     count
 }
 
+const ATTACKS: [&str; 6] = [
+    "half-open handshakes",
+    "connections",
+    "frames without admission",
+    "streams of unknown kinds",
+    "streams that say a byte",
+    "peers that take no answer",
+];
+
 #[test]
-fn a_flood_of_strangers_costs_little_beside_a_thousand_messages_a_second() {
+fn messages_are_delivered_after_each_short_flood() {
     let place = Place::new();
     let mut ann = place.node("ann", &[]);
     let bob = place.node("bob", &[&ann.addr()]);
     bob.wait("online", ONLINE);
-    let victim: SocketAddr = bob.addr().parse().unwrap();
-    let idle = bob.memory_max().unwrap();
-
-    // What the node is there for.
-    let (before, started) = (cpu(&bob), Instant::now());
-    let messages = PER_SECOND * ATTACK.as_secs() as u32;
-    for number in 1..=messages {
-        ann.send(&json!({ "cmd": "publish", "channel": "work", "payload": format!("{number:<100}") }));
-        std::thread::sleep((ATTACK * number / messages).saturating_sub(started.elapsed()));
-    }
-    let last = format!("{messages:<100}");
-    bob.wait_from(0, "message", ATTACK, |event| event["payload"] == last.as_str());
-    let usual = cpu(&bob) - before;
-    println!("{:<28}{:>8} in 5 s{:>8.2} s of CPU", "messages", messages, usual.as_secs_f64());
-
-    let mut worst = 0.0_f64;
-    for name in [
-        "half-open handshakes",
-        "connections",
-        "frames without admission",
-        "streams of unknown kinds",
-        "streams that say a byte",
-        "peers that take no answer",
-    ] {
-        let before = cpu(&bob);
-        let count = attack(name, victim);
-        let cost = cpu(&bob) - before;
-        let factor = cost.as_secs_f64() / usual.as_secs_f64();
-        println!("{name:<28}{count:>8} in 5 s{:>8.2} s of CPU: {factor:.2}", cost.as_secs_f64());
-        worst = worst.max(factor);
-        // The mesh goes on.
+    // The half-open flood has a fixed size, which takes seconds.
+    for name in &ATTACKS[1..] {
+        attack(name, bob.addr().parse().unwrap(), ATTACK / 10);
         ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": name }));
-        bob.wait_from(0, "message", Duration::from_secs(2), |event| event["payload"] == name);
+        bob.wait_from(0, "message", ONLINE, |event| event["payload"] == *name);
     }
-    let grown = bob.memory_max().unwrap().saturating_sub(idle);
-    println!("memory: {} MB, {} MB more than idle", bob.memory_max().unwrap() >> 20, grown >> 20);
-    // What it costs is measured on a machine with nothing else to do (docs/attacks.md); a test that
-    // shares one sees only what has no bound.
-    println!("worst: {worst:.2}, at most {FACTOR} is wanted");
-    assert!(worst <= 5.0 * FACTOR, "{worst:.2} times the work of {PER_SECOND} messages a second");
-    assert!(grown <= MEMORY_MAX, "{grown} bytes more than idle");
     assert!(bob.all("neighbor_down").is_empty());
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_strangers_costs_little_beside_a_thousand_messages_a_second() {
+        let place = Place::new();
+        let mut ann = place.node("ann", &[]);
+        let bob = place.node("bob", &[&ann.addr()]);
+        bob.wait("online", ONLINE);
+        let victim: SocketAddr = bob.addr().parse().unwrap();
+        let idle = bob.memory_max().unwrap();
+
+        // What the node is there for.
+        let (before, started) = (cpu(&bob), Instant::now());
+        let messages = PER_SECOND * ATTACK.as_secs() as u32;
+        for number in 1..=messages {
+            ann.send(&json!({ "cmd": "publish", "channel": "work", "payload": format!("{number:<100}") }));
+            std::thread::sleep((ATTACK * number / messages).saturating_sub(started.elapsed()));
+        }
+        let last = format!("{messages:<100}");
+        bob.wait_from(0, "message", ATTACK, |event| event["payload"] == last.as_str());
+        let usual = cpu(&bob) - before;
+        println!("{:<28}{:>8} in 5 s{:>8.2} s of CPU", "messages", messages, usual.as_secs_f64());
+
+        let mut worst = 0.0_f64;
+        for name in ATTACKS {
+            let before = cpu(&bob);
+            let count = attack(name, victim, ATTACK);
+            let cost = cpu(&bob) - before;
+            let factor = cost.as_secs_f64() / usual.as_secs_f64();
+            println!("{name:<28}{count:>8} in 5 s{:>8.2} s of CPU: {factor:.2}", cost.as_secs_f64());
+            worst = worst.max(factor);
+            // The mesh goes on.
+            ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": name }));
+            bob.wait_from(0, "message", Duration::from_secs(2), |event| event["payload"] == name);
+        }
+        let grown = bob.memory_max().unwrap().saturating_sub(idle);
+        println!("memory: {} MB, {} MB more than idle", bob.memory_max().unwrap() >> 20, grown >> 20);
+        // What it costs is measured on a machine with nothing else to do (docs/attacks.md); a test that
+        // shares one sees only what has no bound.
+        println!("worst: {worst:.2}, at most {FACTOR} is wanted");
+        assert!(worst <= 5.0 * FACTOR, "{worst:.2} times the work of {PER_SECOND} messages a second");
+        assert!(grown <= MEMORY_MAX, "{grown} bytes more than idle");
+        assert!(bob.all("neighbor_down").is_empty());
+    }
 }

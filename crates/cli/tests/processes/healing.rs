@@ -110,7 +110,7 @@ fn number(node: &Proc, text: &str) -> u64 {
 
 #[test]
 fn processes_merge_after_a_partition_and_report_every_message() {
-    let place = Place::new();
+    let place = Place::open();
     let sides: Vec<usize> = (0..NODES).map(|index| index / HALF).collect();
     let relay = Relay::new(&sides);
     let mut nodes = Vec::<Proc>::new();
@@ -180,7 +180,7 @@ fn processes_merge_after_a_partition_and_report_every_message() {
 #[cfg(unix)]
 #[test]
 fn a_process_that_was_stopped_until_it_was_reported_failed_catches_up() {
-    let place = Place::new();
+    let place = Place::open();
     let (mut nodes, mut addresses) = (Vec::<Proc>::new(), Vec::<String>::new());
     for index in 0..5 {
         let known: Vec<&str> = addresses.iter().map(String::as_str).collect();

@@ -188,22 +188,27 @@ fn subscribe_begins_with_the_latest_value_of_each_key() {
 }
 
 #[test]
-fn a_history_of_more_messages_than_a_subscription_usually_holds_comes_whole() {
-    let place = Place::open();
-    let mut ann = place.node("ann", &[]);
-    let address = ann.addr();
-    ann.send(&json!({ "cmd": "subscribe", "channel": "another" }));
-    let mut publish = peerchannel(["publish", "m", "--channel", "c", "--listen", "127.0.0.1:0"]);
-    publish.args(["--resolver", &format!("static:{address}")]).arg(place.credential());
-    run(publish, &"x\n".repeat(70_000), ONLINE * 6).expect(0, &[]);
-    let ran = run(subscribe(&place, &address, &["--history", "70000", "--count", "70000"]), "", ONLINE * 6);
-    ran.expect(0, &[]);
-    assert_eq!(ran.stdout.lines().count(), 70_000, "and no line of what was missed");
-}
-
-#[test]
 fn subscribe_tells_a_mesh_that_was_not_found_from_a_silent_one() {
     let mut alone = peerchannel(["subscribe", "m", "--channel", "c", "--latest", "--timeout", "1s"]);
     alone.args(["--open", "--listen", "127.0.0.1:0", "--resolver", "static:127.0.0.1:9"]);
     run(alone, "", ONLINE).expect(1, &["no member of the mesh \"m\" was found within 1s"]);
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn a_history_of_more_messages_than_a_subscription_usually_holds_comes_whole() {
+        let place = Place::open();
+        let mut ann = place.node("ann", &[]);
+        let address = ann.addr();
+        ann.send(&json!({ "cmd": "subscribe", "channel": "another" }));
+        let mut publish = peerchannel(["publish", "m", "--channel", "c", "--listen", "127.0.0.1:0"]);
+        publish.args(["--resolver", &format!("static:{address}")]).arg(place.credential());
+        run(publish, &"x\n".repeat(70_000), ONLINE * 6).expect(0, &[]);
+        let ran =
+            run(subscribe(&place, &address, &["--history", "70000", "--count", "70000"]), "", ONLINE * 6);
+        ran.expect(0, &[]);
+        assert_eq!(ran.stdout.lines().count(), 70_000, "and no line of what was missed");
+    }
 }

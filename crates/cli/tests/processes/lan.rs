@@ -42,7 +42,7 @@ fn members_in_two_homes_reach_each_other_through_their_routers() {
             return skip("members_in_two_homes_reach_each_other_through_their_routers", &why);
         }
     };
-    let place = Place::new();
+    let place = Place::open();
     let address = format!("{}:4000", Cable::HUB);
     let resolver = format!("static:{address}");
     let hub = homes.node(2, "hub", &place, &["--listen", &address, "--resolver", &resolver]);
@@ -68,7 +68,7 @@ fn cables_without_a_router_join_three_machines_that_two_networks_keep_apart() {
         Ok(line) => line,
         Err(why) => return skip(TEST, &why),
     };
-    let place = Place::new();
+    let place = Place::open();
     let mut nodes = ["ann", "bob", "cleo"].map(|name| {
         let host = ["ann", "bob", "cleo"].iter().position(|known| *known == name).unwrap();
         line.node(host, name, &place, &["--name", name])
@@ -90,7 +90,7 @@ fn two_clones_alone_on_a_network_both_report_the_conflict() {
         Ok(cable) => cable,
         Err(why) => return skip("two_clones_alone_on_a_network_both_report_the_conflict", &why),
     };
-    let place = Place::new();
+    let place = Place::open();
     let [original, copy] = ["original", "copy"].map(|name| place.path(name).display().to_string());
     let ann = cable.node(0, "original", &place, &["--identity", &original]);
     ann.addr();

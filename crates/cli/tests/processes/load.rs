@@ -218,117 +218,133 @@ fn write_in_turns(stdin: &mut ChildStdin, count: u64, turns: &(Mutex<u64>, Condv
     }
 }
 
-/// `PEERCHANNEL_MESSAGES=20000` asks for twenty times as many: docs/testing.md.
-#[test]
-fn ten_processes_have_every_message_of_those_that_stayed_while_three_are_killed() {
-    let count = std::env::var("PEERCHANNEL_MESSAGES").map_or(MESSAGES, |text| text.parse().unwrap());
-    let promised = PER_THOUSAND * u32::try_from(count.div_ceil(1000)).unwrap();
-    let place = Place::open();
-    let (mut staying, mut known) = (Vec::<Member>::new(), Vec::new());
-    for index in 0..STAYING {
-        let member = Member::start(&place, &format!("staying-{index}"), &known, &[]);
-        known.push(member.addr.clone());
-        staying.push(member);
-    }
-    for member in &staying {
-        // What is published before somebody came would be history to him.
-        let all = |links, _: &_| (links >= STAYING - 1).then_some(());
-        member.ledger.wait("links to all", Instant::now() + ONLINE * 5, all);
-    }
+mod full {
+    use super::*;
 
-    let started = Instant::now();
-    let deadline = started + promised * 5;
-    // An eleventh only listens. It is killed after two quarters, is away during the third, and goes on
-    // from its cursor.
-    let listening = spawn({
-        let (before, after) = (listen(&place, &known), listen(&place, &known));
-        let streams: Vec<Stream> = staying.iter().map(|member| member.stream.clone()).collect();
-        let witness = staying[0].ledger.clone();
-        move || {
-            let before = hear(before, &streams, count / 2, deadline);
-            witness.wait_for(&streams[1], count / 4 * 3, deadline);
-            (before, hear(after, &streams, count, deadline))
+    /// `PEERCHANNEL_MESSAGES=20000` asks for twenty times as many: docs/testing.md.
+    #[test]
+    fn ten_processes_have_every_message_of_those_that_stayed_while_three_are_killed() {
+        let count = std::env::var("PEERCHANNEL_MESSAGES").map_or(MESSAGES, |text| text.parse().unwrap());
+        let promised = PER_THOUSAND * u32::try_from(count.div_ceil(1000)).unwrap();
+        let place = Place::open();
+        let (mut staying, mut known) = (Vec::<Member>::new(), Vec::new());
+        for index in 0..STAYING {
+            let member = Member::start(&place, &format!("staying-{index}"), &known, &[]);
+            known.push(member.addr.clone());
+            staying.push(member);
         }
-    });
-    let linked = |links, _: &_| (links >= STAYING).then_some(());
-    staying[0].ledger.wait("the listener", deadline, linked);
-
-    // Those who stay publish before, between and after the crashes.
-    let turns: Arc<(Mutex<u64>, Condvar)> = Arc::default();
-    let writers: Vec<_> = staying
-        .iter_mut()
-        .map(|member| (member.process.take_stdin(), turns.clone()))
-        .map(|(mut stdin, turns)| {
-            spawn(move || {
-                write_in_turns(&mut stdin, count, &turns);
-                stdin
-            })
-        })
-        .collect();
-    let (mut crashed, mut returned) = (Vec::new(), Vec::new());
-    for (index, witness) in staying.iter().take(KILLED).enumerate() {
-        for comes_back in [false, true] {
-            let mut member = Member::start(&place, &format!("killed-{index}"), &known, &ROOM_FOR_HISTORY);
-            if comes_back {
-                let everything = json!({ "cmd": "subscribe", "channel": "c", "history": u32::MAX, "ref": 0 });
-                member.process.send(&everything);
-            }
-            let mut stdin = member.process.take_stdin();
-            let writer = spawn(move || {
-                write(&mut stdin, 1..=count);
-                stdin
-            });
-            if comes_back {
-                // What is published before it is in the mesh is history to it.
-                member
-                    .ledger
-                    .wait("a link", Instant::now() + ONLINE * 5, |links, _| (links > 0).then_some(()));
-                returned.push((member, writer));
-            } else {
-                witness.ledger.wait_for(&member.stream, count / 4, deadline);
-                crashed.push(member.crash());
-                writer.join().unwrap();
-            }
-        }
-        *turns.0.lock().unwrap() += 1;
-        turns.1.notify_all();
-    }
-
-    let complete: Vec<Stream> =
-        staying.iter().chain(returned.iter().map(|(member, _)| member)).map(|m| m.stream.clone()).collect();
-    for member in &staying {
-        for stream in complete.iter().filter(|stream| **stream != member.stream) {
-            let told = member.ledger.wait_for(stream, count, deadline);
-            assert_eq!(told, Told { first: 1, last: count, missed: 0 }, "{stream:?}");
-        }
-    }
-    timing("ten nodes have all messages while three are killed", promised, started.elapsed());
-    for stream in &crashed {
-        // What one of them has of it, all have.
-        let had = staying
-            .iter()
-            .filter_map(|member| member.ledger.told.lock().unwrap().streams.get(stream).copied());
-        let last = had.map(|told| told.last).max().unwrap();
         for member in &staying {
-            assert_eq!(member.ledger.wait_for(stream, last, deadline), Told { first: 1, last, missed: 0 });
+            // What is published before somebody came would be history to him.
+            let all = |links, _: &_| (links >= STAYING - 1).then_some(());
+            member.ledger.wait("links to all", Instant::now() + ONLINE * 5, all);
         }
-    }
-    for (member, _) in &returned {
-        for other in &staying {
-            let told = member.ledger.wait_for(&other.stream, count, deadline);
-            assert_eq!(told, Told { first: 1, last: count, missed: 0 }, "recovered of {:?}", other.stream);
+
+        let started = Instant::now();
+        let deadline = started + promised * 5;
+        // An eleventh only listens. It is killed after two quarters, is away during the third, and goes on
+        // from its cursor.
+        let listening = spawn({
+            let (before, after) = (listen(&place, &known), listen(&place, &known));
+            let streams: Vec<Stream> = staying.iter().map(|member| member.stream.clone()).collect();
+            let witness = staying[0].ledger.clone();
+            move || {
+                let before = hear(before, &streams, count / 2, deadline);
+                witness.wait_for(&streams[1], count / 4 * 3, deadline);
+                (before, hear(after, &streams, count, deadline))
+            }
+        });
+        let linked = |links, _: &_| (links >= STAYING).then_some(());
+        staying[0].ledger.wait("the listener", deadline, linked);
+
+        // Those who stay publish before, between and after the crashes.
+        let turns: Arc<(Mutex<u64>, Condvar)> = Arc::default();
+        let writers: Vec<_> = staying
+            .iter_mut()
+            .map(|member| (member.process.take_stdin(), turns.clone()))
+            .map(|(mut stdin, turns)| {
+                spawn(move || {
+                    write_in_turns(&mut stdin, count, &turns);
+                    stdin
+                })
+            })
+            .collect();
+        let (mut crashed, mut returned) = (Vec::new(), Vec::new());
+        for (index, witness) in staying.iter().take(KILLED).enumerate() {
+            for comes_back in [false, true] {
+                let mut member = Member::start(&place, &format!("killed-{index}"), &known, &ROOM_FOR_HISTORY);
+                if comes_back {
+                    let everything =
+                        json!({ "cmd": "subscribe", "channel": "c", "history": u32::MAX, "ref": 0 });
+                    member.process.send(&everything);
+                }
+                let mut stdin = member.process.take_stdin();
+                let writer = spawn(move || {
+                    write(&mut stdin, 1..=count);
+                    stdin
+                });
+                if comes_back {
+                    // What is published before it is in the mesh is history to it.
+                    member
+                        .ledger
+                        .wait("a link", Instant::now() + ONLINE * 5, |links, _| (links > 0).then_some(()));
+                    returned.push((member, writer));
+                } else {
+                    witness.ledger.wait_for(&member.stream, count / 4, deadline);
+                    crashed.push(member.crash());
+                    writer.join().unwrap();
+                }
+            }
+            *turns.0.lock().unwrap() += 1;
+            turns.1.notify_all();
         }
+
+        let complete: Vec<Stream> = staying
+            .iter()
+            .chain(returned.iter().map(|(member, _)| member))
+            .map(|m| m.stream.clone())
+            .collect();
+        for member in &staying {
+            for stream in complete.iter().filter(|stream| **stream != member.stream) {
+                let told = member.ledger.wait_for(stream, count, deadline);
+                assert_eq!(told, Told { first: 1, last: count, missed: 0 }, "{stream:?}");
+            }
+        }
+        timing("ten nodes have all messages while three are killed", promised, started.elapsed());
+        for stream in &crashed {
+            // What one of them has of it, all have.
+            let had = staying
+                .iter()
+                .filter_map(|member| member.ledger.told.lock().unwrap().streams.get(stream).copied());
+            let last = had.map(|told| told.last).max().unwrap();
+            for member in &staying {
+                assert_eq!(
+                    member.ledger.wait_for(stream, last, deadline),
+                    Told { first: 1, last, missed: 0 }
+                );
+            }
+        }
+        for (member, _) in &returned {
+            for other in &staying {
+                let told = member.ledger.wait_for(&other.stream, count, deadline);
+                assert_eq!(
+                    told,
+                    Told { first: 1, last: count, missed: 0 },
+                    "recovered of {:?}",
+                    other.stream
+                );
+            }
+        }
+        let (before, after) = listening.join().unwrap();
+        for member in &staying {
+            let (before, then) = (before.streams[&member.stream], after.streams[&member.stream]);
+            // What it printed just before it was killed may come again.
+            assert!(then.first <= before.last + 1, "lost without a word between {before:?} and {then:?}");
+            assert_eq!((before.missed, then.missed), (0, 0), "members retain all of it");
+        }
+        let inputs: Vec<ChildStdin> = writers.into_iter().map(|writer| writer.join().unwrap()).collect();
+        for member in staying.into_iter().chain(returned.into_iter().map(|(member, _)| member)) {
+            member.crash();
+        }
+        drop(inputs);
     }
-    let (before, after) = listening.join().unwrap();
-    for member in &staying {
-        let (before, then) = (before.streams[&member.stream], after.streams[&member.stream]);
-        // What it printed just before it was killed may come again.
-        assert!(then.first <= before.last + 1, "lost without a word between {before:?} and {then:?}");
-        assert_eq!((before.missed, then.missed), (0, 0), "members retain all of it");
-    }
-    let inputs: Vec<ChildStdin> = writers.into_iter().map(|writer| writer.join().unwrap()).collect();
-    for member in staying.into_iter().chain(returned.into_iter().map(|(member, _)| member)) {
-        member.crash();
-    }
-    drop(inputs);
 }

@@ -36,7 +36,6 @@ fn five_processes_deliver_every_message_of_the_others_once_and_in_order() {
     complete(&mut nodes);
     let ids: Vec<String> = nodes.iter().map(Proc::id).collect();
 
-    // Two nodes that dialed each other at once have closed one of the two links by now.
     let formed: Vec<usize> = nodes.iter().map(Proc::mark).collect();
     let started = Instant::now();
     let mut inputs = Vec::new();
@@ -72,6 +71,8 @@ fn five_processes_deliver_every_message_of_the_others_once_and_in_order() {
         check(node, index, &ids);
         let mut later = node.events().split_off(formed[index]);
         later.retain(|seen| seen.event["event"] != "message" && seen.event["event"] != "published");
+        // Two nodes that dialed each other at once may close one of the two links at any time.
+        later.retain(|seen| seen.event["cause"] != "duplicate");
         for trouble in ["offline", "neighbor_down"] {
             assert!(
                 !later.iter().any(|seen| seen.event["event"] == trouble),

@@ -67,7 +67,7 @@ fn an_address_that_comes_back_soon_costs_no_link_and_is_told_to_nobody() {
             return skip("an_address_that_comes_back_soon_costs_no_link_and_is_told_to_nobody", &why);
         }
     };
-    let place = Place::new();
+    let place = Place::open();
     let mut nodes = linked(&cable, &place);
     let marks = nodes.each_ref().map(Proc::mark);
     let id = nodes[1].id();
@@ -103,7 +103,7 @@ fn a_node_keeps_its_place_when_its_machine_gets_another_address() {
         Ok(cable) => cable,
         Err(why) => return skip("a_node_keeps_its_place_when_its_machine_gets_another_address", &why),
     };
-    let place = Place::new();
+    let place = Place::open();
     let [mut ann, mut bob, mut cleo] = linked(&cable, &place);
     std::thread::sleep(SETTLED);
     let marks = [&ann, &bob, &cleo].map(Proc::mark);

@@ -89,7 +89,7 @@ fn a_local_message_goes_no_further_than_told() {
 /// With a `ref` every command is answered, and an error says why in a word.
 #[test]
 fn every_command_with_a_reference_is_answered() {
-    let place = Place::new();
+    let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let id = ann.id();
     let stranger = "ab".repeat(32);
@@ -214,40 +214,6 @@ fn a_slow_reader_is_told_what_it_missed() {
 }
 
 #[test]
-fn a_reader_that_stops_costs_no_more_memory_than_the_budget() {
-    const COUNT: u64 = 3000;
-    let command = |verb: &str, resolver: &str| {
-        let mut command = common::peerchannel([verb, "m", "--open", "--listen", "127.0.0.1:0"]);
-        command.args(["--resolver", resolver]);
-        command
-    };
-    let mut hub = command("node", "none");
-    hub.arg("--json");
-    let mut hub = Proc::start("hub", hub);
-    hub.send(&json!({ "cmd": "subscribe", "channel": "another" }));
-    let at = format!("static:{}", hub.addr());
-    let mut stopped = command("node", &at);
-    stopped.arg("--json");
-    let mut stopped = Proc::start_unread("stopped", stopped);
-    hub.wait("member_up", ONLINE);
-    let Some(idle) = stopped.memory_max() else {
-        return common::skip("a_reader_that_stops_costs_no_more_memory_than_the_budget", "no /proc");
-    };
-    let mut publish = command("publish", &at);
-    publish.args(["--channel", "c", "--delivered", "--timeout", "150s"]);
-    let lines = ("x".repeat(100_000) + "\n").repeat(COUNT as usize);
-    common::run(publish, &lines, Duration::from_secs(30)).expect(0, &[]);
-    // The 128 MiB of a mesh and the 16 MiB of a subscription, against 286 MiB that came.
-    let grown = (stopped.memory_max().unwrap() - idle) >> 20;
-    println!("it grew by {grown} MiB");
-    assert!(grown <= 128 + 16, "it grew by {grown} MiB");
-    stopped.read();
-    stopped.wait_from(0, "message", Duration::from_secs(10), |event| event["seq"] == COUNT);
-    let missed: u64 = stopped.all("lagged").iter().filter_map(|event| event["missed"].as_u64()).sum();
-    assert_eq!(stopped.all("message").len() as u64 + missed, COUNT, "each of them came or is counted");
-}
-
-#[test]
 fn what_nobody_acknowledged_is_named_at_the_end() {
     let place = Place::open();
     let mut alone = place.node("alone", &[]);
@@ -294,7 +260,7 @@ fn what_a_node_says_of_itself_and_its_breaks_are_told() {
 /// For people who look for a fault: what happened to links and members, with how grave it is.
 #[test]
 fn the_log_tells_of_links_and_members() {
-    let place = Place::new();
+    let place = Place::open();
     let ann = place.node_with("ann", &[], &["--log", "warn,peerchannel=debug"]);
     let mut bob = place.node("bob", &[&ann.addr()]);
     ann.wait("online", ONLINE);
@@ -312,4 +278,42 @@ fn the_log_tells_of_links_and_members() {
     line("DEBUG", &["neighbor", &id[..10], "mesh=m"]);
     line("DEBUG", &["bob is here"]);
     line("DEBUG", &["bob left"]);
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn a_reader_that_stops_costs_no_more_memory_than_the_budget() {
+        const COUNT: u64 = 3000;
+        let command = |verb: &str, resolver: &str| {
+            let mut command = common::peerchannel([verb, "m", "--open", "--listen", "127.0.0.1:0"]);
+            command.args(["--resolver", resolver]);
+            command
+        };
+        let mut hub = command("node", "none");
+        hub.arg("--json");
+        let mut hub = Proc::start("hub", hub);
+        hub.send(&json!({ "cmd": "subscribe", "channel": "another" }));
+        let at = format!("static:{}", hub.addr());
+        let mut stopped = command("node", &at);
+        stopped.arg("--json");
+        let mut stopped = Proc::start_unread("stopped", stopped);
+        hub.wait("member_up", ONLINE);
+        let Some(idle) = stopped.memory_max() else {
+            return common::skip("a_reader_that_stops_costs_no_more_memory_than_the_budget", "no /proc");
+        };
+        let mut publish = command("publish", &at);
+        publish.args(["--channel", "c", "--delivered", "--timeout", "150s"]);
+        let lines = ("x".repeat(100_000) + "\n").repeat(COUNT as usize);
+        common::run(publish, &lines, Duration::from_secs(30)).expect(0, &[]);
+        // The 128 MiB of a mesh and the 16 MiB of a subscription, against 286 MiB that came.
+        let grown = (stopped.memory_max().unwrap() - idle) >> 20;
+        println!("it grew by {grown} MiB");
+        assert!(grown <= 128 + 16, "it grew by {grown} MiB");
+        stopped.read();
+        stopped.wait_from(0, "message", Duration::from_secs(10), |event| event["seq"] == COUNT);
+        let missed: u64 = stopped.all("lagged").iter().filter_map(|event| event["missed"].as_u64()).sum();
+        assert_eq!(stopped.all("message").len() as u64 + missed, COUNT, "each of them came or is counted");
+    }
 }

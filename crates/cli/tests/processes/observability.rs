@@ -87,7 +87,7 @@ fn prometheus_reads_what_a_node_counts() {
 
 #[test]
 fn prometheus_reads_what_a_directory_counts() {
-    let place = Place::new();
+    let place = Place::open();
     let serve = ["resolver", "serve", "--store=memory", "--json", "--listen=127.0.0.1:0", "--metrics=0"];
     let directory = Proc::start("directory", peerchannel(serve));
     let ready = directory.wait("listening", ONLINE);
@@ -161,13 +161,10 @@ fn what_happens_is_logged_by_the_names_that_are_documented() {
 #[cfg(unix)]
 #[test]
 fn status_is_printed_again_and_again_until_it_is_told_to_stop() {
-    let place = Place::new();
+    let place = Place::open();
     let ann = place.node("ann", &[]);
     let mut command = peerchannel(["status", "m", "--json", "--watch=100ms", "--listen=127.0.0.1:0"]);
-    command
-        .arg(format!("--resolver=static:{}", ann.addr()))
-        .arg("--password-file")
-        .arg(place.path("password"));
+    command.arg(format!("--resolver=static:{}", ann.addr())).arg(place.credential());
     let mut status = Proc::start("status", command);
     for _ in 0..3 {
         let seen = status.mark();

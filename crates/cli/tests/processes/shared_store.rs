@@ -143,7 +143,7 @@ fn directories_with_one_database_can_be_killed_and_replaced_under_load() {
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(20_261_217);
     println!("replay with SEED={seed} (the moments differ a little)");
     let mut rng = SmallRng::seed_from_u64(seed);
-    let place = Place::new();
+    let place = Place::open();
     let places = [place.reserve_address(), place.reserve_address()];
     let mut directories = vec![directory(&place, &postgres, &places[0])];
     let first = uri_of(&directories[0]);
@@ -224,7 +224,7 @@ fn a_directory_without_its_database_says_so_and_does_not_spin() {
         Ok(postgres) => postgres,
         Err(why) => return skip("a_directory_without_its_database_says_so_and_does_not_spin", &why),
     };
-    let place = Place::new();
+    let place = Place::open();
     let service = directory(&place, &postgres, "127.0.0.1:0");
     let uri = uri_of(&service);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -268,7 +268,7 @@ fn a_directory_without_its_database_says_so_and_does_not_spin() {
 
 #[test]
 fn a_store_that_makes_no_sense_is_a_usage_fault() {
-    let place = Place::new();
+    let place = Place::open();
     let files = std::fs::read_dir(place.path("")).unwrap().count();
     let check = |store: &str, more: &[&str], parts: &[&str]| {
         let mut command = peerchannel(["resolver", "serve", "--listen", "127.0.0.1:0", "--store", store]);
@@ -284,7 +284,7 @@ fn a_store_that_makes_no_sense_is_a_usage_fault() {
 
 #[test]
 fn an_existing_file_named_like_a_connection_string_remains_the_store() {
-    let place = Place::new();
+    let place = Place::open();
     for store in ["./port=4400.db", "port=4400.db"] {
         let mut command =
             peerchannel(["resolver", "serve", "--json", "--listen=127.0.0.1:0", "--store", store]);

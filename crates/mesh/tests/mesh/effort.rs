@@ -95,64 +95,6 @@ fn effort(make: &dyn Fn(u64) -> ControlFrame) -> (Duration, u64) {
     (took, sent)
 }
 
-#[test]
-fn nothing_that_a_neighbor_says_takes_the_processor_for_long() {
-    let ms = |took: Duration| took.as_secs_f64() * 1000.0;
-    let mut stage = busy();
-    let began = cpu_time();
-    let messages = (FRAMES * SECONDS) as u64;
-    (0..messages).for_each(|number| says(&mut stage, ORIGINS.start, 2 + number));
-    let usual = ms(cpu_time() - began);
-    println!("{messages:>6} {:<30}{usual:>8.1} ms", "messages");
-
-    let agree = DigestContent::Fingerprint(Fingerprint::of([]));
-    let list = DigestContent::Positions { positions: Vec::new(), reply: true };
-    let whole = |content: &DigestContent| DigestRange { from: None, until: None, content: content.clone() };
-    let sum = || MemberRange { from: None, until: None, content: MemberContent::Sum(MemberSum::default()) };
-    let some = || ORIGINS.take(256);
-    let ranges = |last: u64| {
-        let range = |origin| StreamRange::new(stream(origin), sequence(1), sequence(last)).unwrap();
-        some().map(range).collect::<Vec<_>>()
-    };
-    let question = |nonce, part| HistoryAsk { nonce, channel: ChannelName::new("c").unwrap(), part };
-    let call = |nonce| {
-        let messages = ranges(1).remove(0);
-        RollCall { nonce, messages, route: Route::AllLinks, count: true }
-    };
-    let position = |origin| Position { stream: stream(origin), contiguous: sequence(1) };
-    type Make<'a> = &'a dyn Fn(u64) -> ControlFrame;
-    let kinds: [(&str, Make<'_>); 14] = [
-        ("digests that differ", &|_| ControlFrame::Digest(vec![whole(&agree)])),
-        ("digests that overlap", &|_| ControlFrame::Digest(vec![whole(&agree); 64])),
-        ("questions for all positions", &|_| ControlFrame::Digest(vec![whole(&list)])),
-        ("sums of members", &|_| {
-            let ranges = vec![sum(); 256];
-            ControlFrame::MemberDigest(MemberDigest { level: 0, members: 3, ranges })
-        }),
-        ("announcements", &|_| ControlFrame::Announce(ranges(1))),
-        ("messages that do not exist", &|number| ControlFrame::Announce(ranges(2 + number))),
-        ("questions for messages", &|_| ControlFrame::Pull(ranges(1))),
-        ("acknowledgements", &|_| ControlFrame::Ack(some().map(position).collect())),
-        ("streams not wanted", &|_| ControlFrame::Unwanted(some().map(stream).collect())),
-        ("questions for members", &|_| ControlFrame::MemberPull(some().map(id).collect())),
-        ("questions for history", &|nonce| {
-            ControlFrame::HistoryAsk(question(nonce, HistoryPart::Last(1000)))
-        }),
-        ("roll calls", &|nonce| ControlFrame::RollCall(call(nonce))),
-        ("grafts and cuts", &|number| {
-            let trees = (0..8).map(Tree::Shared).collect();
-            if number % 2 == 0 { ControlFrame::Graft(trees) } else { ControlFrame::Cut(trees) }
-        }),
-        ("pings", &ControlFrame::Ping),
-    ];
-    for (what, make) in kinds {
-        let (took, sent) = effort(make);
-        let share = ms(took) / usual;
-        println!("{sent:>6} {what:<30}{:>8.1} ms: {share:.1} times that", ms(took));
-        assert!(share <= LIMIT, "{what}: more than {LIMIT} times as long as {messages} messages");
-    }
-}
-
 /// The CPU time of a publisher and its neighbor for 10,000 messages, which take turns among so many
 /// channels. Retention is full, so each of them evicts another.
 fn publishing_effort(channels: usize) -> Duration {
@@ -175,9 +117,73 @@ fn publishing_effort(channels: usize) -> Duration {
     round()
 }
 
-#[test]
-fn the_work_for_a_message_does_not_grow_with_the_number_of_channels() {
-    let (few, many) = (publishing_effort(100), publishing_effort(10_000));
-    println!("100 channels: {few:?}, 10,000 channels: {many:?}");
-    assert!(many < 4 * few, "{many:?} for 10,000 channels, {few:?} for 100");
+mod full {
+    use super::*;
+
+    #[test]
+    fn nothing_that_a_neighbor_says_takes_the_processor_for_long() {
+        let ms = |took: Duration| took.as_secs_f64() * 1000.0;
+        let mut stage = busy();
+        let began = cpu_time();
+        let messages = (FRAMES * SECONDS) as u64;
+        (0..messages).for_each(|number| says(&mut stage, ORIGINS.start, 2 + number));
+        let usual = ms(cpu_time() - began);
+        println!("{messages:>6} {:<30}{usual:>8.1} ms", "messages");
+
+        let agree = DigestContent::Fingerprint(Fingerprint::of([]));
+        let list = DigestContent::Positions { positions: Vec::new(), reply: true };
+        let whole =
+            |content: &DigestContent| DigestRange { from: None, until: None, content: content.clone() };
+        let sum =
+            || MemberRange { from: None, until: None, content: MemberContent::Sum(MemberSum::default()) };
+        let some = || ORIGINS.take(256);
+        let ranges = |last: u64| {
+            let range = |origin| StreamRange::new(stream(origin), sequence(1), sequence(last)).unwrap();
+            some().map(range).collect::<Vec<_>>()
+        };
+        let question = |nonce, part| HistoryAsk { nonce, channel: ChannelName::new("c").unwrap(), part };
+        let call = |nonce| {
+            let messages = ranges(1).remove(0);
+            RollCall { nonce, messages, route: Route::AllLinks, count: true }
+        };
+        let position = |origin| Position { stream: stream(origin), contiguous: sequence(1) };
+        type Make<'a> = &'a dyn Fn(u64) -> ControlFrame;
+        let kinds: [(&str, Make<'_>); 14] = [
+            ("digests that differ", &|_| ControlFrame::Digest(vec![whole(&agree)])),
+            ("digests that overlap", &|_| ControlFrame::Digest(vec![whole(&agree); 64])),
+            ("questions for all positions", &|_| ControlFrame::Digest(vec![whole(&list)])),
+            ("sums of members", &|_| {
+                let ranges = vec![sum(); 256];
+                ControlFrame::MemberDigest(MemberDigest { level: 0, members: 3, ranges })
+            }),
+            ("announcements", &|_| ControlFrame::Announce(ranges(1))),
+            ("messages that do not exist", &|number| ControlFrame::Announce(ranges(2 + number))),
+            ("questions for messages", &|_| ControlFrame::Pull(ranges(1))),
+            ("acknowledgements", &|_| ControlFrame::Ack(some().map(position).collect())),
+            ("streams not wanted", &|_| ControlFrame::Unwanted(some().map(stream).collect())),
+            ("questions for members", &|_| ControlFrame::MemberPull(some().map(id).collect())),
+            ("questions for history", &|nonce| {
+                ControlFrame::HistoryAsk(question(nonce, HistoryPart::Last(1000)))
+            }),
+            ("roll calls", &|nonce| ControlFrame::RollCall(call(nonce))),
+            ("grafts and cuts", &|number| {
+                let trees = (0..8).map(Tree::Shared).collect();
+                if number % 2 == 0 { ControlFrame::Graft(trees) } else { ControlFrame::Cut(trees) }
+            }),
+            ("pings", &ControlFrame::Ping),
+        ];
+        for (what, make) in kinds {
+            let (took, sent) = effort(make);
+            let share = ms(took) / usual;
+            println!("{sent:>6} {what:<30}{:>8.1} ms: {share:.1} times that", ms(took));
+            assert!(share <= LIMIT, "{what}: more than {LIMIT} times as long as {messages} messages");
+        }
+    }
+
+    #[test]
+    fn the_work_for_a_message_does_not_grow_with_the_number_of_channels() {
+        let (few, many) = (publishing_effort(100), publishing_effort(10_000));
+        println!("100 channels: {few:?}, 10,000 channels: {many:?}");
+        assert!(many < 4 * few, "{many:?} for 10,000 channels, {few:?} for 100");
+    }
 }

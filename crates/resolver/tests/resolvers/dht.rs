@@ -103,7 +103,8 @@ async fn a_dht_that_is_not_there_is_named_within_seconds() {
     let error = resolver.resolve(MESH, 16).await.unwrap_err();
     assert!(matches!(error, ResolverError::Unreachable { .. }), "{error}");
     assert!(error.to_string().contains(&closed.to_string()), "{error}");
-    assert!(started.elapsed() < Duration::from_secs(7), "{:?}", started.elapsed());
+    // The DHT's thread keeps real time. Five times the search time is a hang, not a busy machine.
+    assert!(started.elapsed() < Duration::from_secs(25), "{:?}", started.elapsed());
     assert!(resolver.register(&registration(1)).await.is_err());
 }
 

@@ -117,14 +117,12 @@ async fn a_host_without_an_address_is_asked_for_again() {
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_answer_costs_some_seconds_and_is_asked_again() {
+async fn a_server_that_does_not_answer_is_asked_again() {
     let server = DnsServer::start();
     let resolver = resolver(&server, "mesh.test:4000");
     server.serve([a("mesh.test.", LONG, 1)]);
     server.set_silent(true);
-    let started = Instant::now();
     let error = resolve(&resolver).await.unwrap_err();
-    assert!(started.elapsed() < Duration::from_secs(7), "{:?}", started.elapsed());
     assert!(matches!(error, ResolverError::TimedOut { .. } | ResolverError::Unreachable { .. }), "{error}");
     server.set_silent(false);
     assert_eq!(resolve(&resolver).await.unwrap(), [Found::at(at(1, 4000))]);
@@ -152,12 +150,14 @@ async fn absurd_answers_are_bounded_and_what_makes_sense_in_them_is_used() {
     assert!((2..=32).contains(&all.len()), "{}", all.len());
 }
 
-#[tokio::test]
-async fn a_port_where_nobody_answers_is_an_error() {
-    let port = crate::port::ReservedPort::new();
-    let closed = port.address();
-    let resolver = DnsResolver::new(format!("mesh.test@{closed}").parse().unwrap());
-    let started = Instant::now();
-    assert!(resolve(&resolver).await.is_err());
-    assert!(started.elapsed() < Duration::from_secs(7), "{:?}", started.elapsed());
+#[tokio::test(start_paused = true)]
+async fn a_silent_server_or_a_closed_port_is_an_error_within_seconds() {
+    let (server, port) = (DnsServer::start(), crate::port::ReservedPort::new());
+    server.set_silent(true);
+    let closed = DnsResolver::new(format!("mesh.test@{}", port.address()).parse().unwrap());
+    for resolver in [resolver(&server, "mesh.test:4000"), closed] {
+        let started = tokio::time::Instant::now();
+        assert!(resolve(&resolver).await.is_err());
+        assert!(started.elapsed() < Duration::from_secs(7), "{:?}", started.elapsed());
+    }
 }

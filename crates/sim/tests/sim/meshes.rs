@@ -1,6 +1,9 @@
 //! Whole meshes in trouble: what holds in each, and that together they reach every recovery
 //! branch.
 //!
+//! Each scenario runs with a few dozen nodes, and in the module `full` with 200 or more. Only the large runs
+//! must reach their recovery branches.
+//!
 //! `PEERCHANNEL_SEED=n cargo test -p peerchannel-sim --test sim NAME` repeats a run.
 
 use std::time::Duration;
@@ -97,8 +100,59 @@ const BRANCHES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Runs a plan. It must violate no invariant, and reach its [`BRANCHES`].
-fn run(plan: Plan) -> Outcome {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Size {
+    Small,
+    Full,
+}
+
+/// Nodes of a small run: several times a node's neighbors, so that the mesh is partial.
+const SMALL_NODES: usize = 40;
+
+/// Defines a test of each function at both sizes.
+macro_rules! at_both_sizes {
+    ($($check:ident),+ $(,)?) => {
+        mod small {$(
+            #[test]
+            fn $check() {
+                super::$check(super::Size::Small);
+            }
+        )+}
+
+        mod full {
+            $(
+                #[test]
+                fn $check() {
+                    super::$check(super::Size::Full);
+                }
+            )+
+
+            #[test]
+            fn a_thousand_lose_a_third() {
+                let outcome = &super::thousand();
+                super::one_component(outcome, 19.0);
+                super::one_component(outcome, 50.0);
+            }
+        }
+    };
+}
+
+at_both_sizes!(
+    a_crowd_that_joins_at_once_becomes_one_mesh,
+    a_third_may_crash_at_once,
+    two_halves_become_one_again,
+    nodes_may_come_and_go,
+    standing_still_and_losing_packets_breaks_nothing,
+    a_resolver_in_any_mood_stops_nobody,
+    those_who_are_left_of_an_old_mesh_are_one,
+    a_crowd_that_finds_few_places_becomes_one_mesh,
+);
+
+/// Runs a plan. It must violate no invariant, and at full size reach its [`BRANCHES`].
+fn run(size: Size, mut plan: Plan) -> Outcome {
+    if size == Size::Small {
+        plan.nodes = SMALL_NODES;
+    }
     let outcome = World::run(plan).expect("a valid plan");
     println!("{}: {:.1} s, {} events", outcome.scenario, outcome.wall_s, outcome.events);
     let few: Vec<_> = outcome.violations.iter().take(5).collect();
@@ -108,8 +162,10 @@ fn run(plan: Plan) -> Outcome {
         outcome.violations_total,
         outcome.replay
     );
-    let due =
-        BRANCHES.iter().filter(|(name, _)| *name == outcome.scenario).flat_map(|(_, branches)| *branches);
+    let due = BRANCHES
+        .iter()
+        .filter(|(name, _)| size == Size::Full && *name == outcome.scenario)
+        .flat_map(|(_, branches)| *branches);
     let missed: Vec<_> = due.filter(|branch| !outcome.sometimes.contains_key(**branch)).collect();
 
     assert!(
@@ -130,33 +186,33 @@ fn one_component(outcome: &Outcome, second: f64) {
     assert_eq!(sample.components, 1, "{}: {sample:#?}", outcome.replay);
 }
 
-fn flash_crowd() -> Outcome {
-    run(Plan { join: Join::AtOnce, ..plan("flash_crowd", 200, 60) })
+fn flash_crowd(size: Size) -> Outcome {
+    run(size, Plan { join: Join::AtOnce, ..plan("flash_crowd", 200, 60) })
 }
 
 /// Whoever can be dialed takes in no more than the others: the last places go to whom it wants itself.
-fn few_places() -> Outcome {
+fn few_places(size: Size) -> Outcome {
     let mut plan = Plan { join: Join::AtOnce, ..plan("few_places", 200, 60) };
     plan.config.dialable_high = plan.config.neighbors_high;
-    run(plan)
+    run(size, plan)
 }
 
-fn mass_kill() -> Outcome {
+fn mass_kill(size: Size) -> Outcome {
     let crash = Happening::Crash { who: Who::Share(0.3) };
-    run(Plan { events: vec![at(30, crash)], ..plan("mass_kill", 200, 120) })
+    run(size, Plan { events: vec![at(30, crash)], ..plan("mass_kill", 200, 120) })
 }
 
-fn split() -> Outcome {
+fn split(size: Size) -> Outcome {
     let split = Happening::Partition { groups: 2, lasts: seconds(30) };
-    run(Plan { events: vec![at(30, split)], ..plan("split", 200, 180) })
+    run(size, Plan { events: vec![at(30, split)], ..plan("split", 200, 180) })
 }
 
-fn churn() -> Outcome {
+fn churn(size: Size) -> Outcome {
     let churn = Churn { until: Some(seconds(150)), per_minute: 0.3, ..Churn::default() };
-    run(Plan { churn: Some(churn), ..plan("churn", 200, 240) })
+    run(size, Plan { churn: Some(churn), ..plan("churn", 200, 240) })
 }
 
-fn pauses_and_loss() -> Outcome {
+fn pauses_and_loss(size: Size) -> Outcome {
     let pause = Happening::Pause {
         who: Who::Share(0.1),
         stands: seconds(5),
@@ -164,10 +220,10 @@ fn pauses_and_loss() -> Outcome {
         lasts: seconds(120),
     };
     let packets = Packets { loss: 0.05, ..Packets::default() };
-    run(Plan { events: vec![at(30, pause)], packets, ..plan("pauses_and_loss", 200, 220) })
+    run(size, Plan { events: vec![at(30, pause)], packets, ..plan("pauses_and_loss", 200, 220) })
 }
 
-fn resolver_troubles() -> Outcome {
+fn resolver_troubles(size: Size) -> Outcome {
     let mood = |mood, lasts| Happening::Resolver { mood, lasts: seconds(lasts) };
     let crash = Happening::Crash { who: Who::Share(0.2) };
     let restart = Happening::RollingRestart {
@@ -177,29 +233,32 @@ fn resolver_troubles() -> Outcome {
         clean: false,
         upgrade: false,
     };
-    run(Plan {
-        events: vec![
-            at(20, mood(Mood::Lying, 30)),
-            at(25, crash.clone()),
-            at(55, mood(Mood::Down, 30)),
-            at(56, restart),
-            at(90, mood(Mood::Foreign, 20)),
-            at(92, crash),
-            at(95, Happening::Swizzle { who: Who::Count(5), lasts: seconds(36) }),
-            at(120, Happening::Leave { who: Who::Share(0.1) }),
-        ],
-        ..plan("resolver_troubles", 200, 200)
-    })
+    run(
+        size,
+        Plan {
+            events: vec![
+                at(20, mood(Mood::Lying, 30)),
+                at(25, crash.clone()),
+                at(55, mood(Mood::Down, 30)),
+                at(56, restart),
+                at(90, mood(Mood::Foreign, 20)),
+                at(92, crash),
+                at(95, Happening::Swizzle { who: Who::Count(5), lasts: seconds(36) }),
+                at(120, Happening::Leave { who: Who::Share(0.1) }),
+            ],
+            ..plan("resolver_troubles", 200, 200)
+        },
+    )
 }
 
 /// What happens seldom: links are rotated every 20 minutes, whoever dies together with all its
 /// neighbors is found out by a check, and some die while others stand still.
-fn half_an_hour() -> Outcome {
+fn half_an_hour(size: Size) -> Outcome {
     let pause = Happening::Pause { who: Who::Share(0.3), stands: seconds(8), every: None, lasts: seconds(9) };
     let crash = Happening::Crash { who: Who::Share(0.8) };
     let mut plan = plan("half_an_hour", 60, 1800);
     plan.traffic.per_second = 0.1;
-    run(Plan { events: vec![at(1300, pause), at(1305, crash)], ..plan })
+    run(size, Plan { events: vec![at(1300, pause), at(1305, crash)], ..plan })
 }
 
 fn thousand() -> Outcome {
@@ -207,67 +266,53 @@ fn thousand() -> Outcome {
     let mut plan = plan("thousand", 1000, 60);
     (plan.join, plan.traffic.from) = (Join::Over(seconds(5)), seconds(12));
     plan.checks.delta = Some(seconds(25));
-    run(Plan { events: vec![at(20, crash)], ..plan })
+    run(Size::Full, Plan { events: vec![at(20, crash)], ..plan })
 }
 
-#[test]
-fn a_crowd_that_joins_at_once_becomes_one_mesh() {
-    let outcome = &flash_crowd();
+fn a_crowd_that_joins_at_once_becomes_one_mesh(size: Size) {
+    let outcome = &flash_crowd(size);
     let sample = sample(outcome, 30.0);
-    assert_eq!((sample.components, sample.online), (1, 200), "{}", outcome.replay);
+    let nodes = if size == Size::Full { 200 } else { SMALL_NODES };
+    assert_eq!((sample.components, sample.online), (1, nodes), "{}", outcome.replay);
     assert!(sample.degree_in_bounds >= 0.99, "{sample:#?}");
-    // 200 nodes hear of 199 others: what it takes is to be a few frames for each.
+    // Each node may need a few frames for each other member.
     let frames = |kind: &str| outcome.frames_by_kind.get(kind).copied().unwrap_or(0);
     let told = frames("members") + frames("comparisons");
-    assert!(told < 200 * 199 * 4, "{told} frames about members: {}", outcome.replay);
+    assert!(told < (nodes * (nodes - 1) * 4) as u64, "{told} frames about members: {}", outcome.replay);
 }
 
-#[test]
-fn a_third_may_crash_at_once() {
-    let outcome = &mass_kill();
+fn a_third_may_crash_at_once(size: Size) {
+    let outcome = &mass_kill(size);
     one_component(outcome, 60.0);
     assert!(outcome.crash_seen_by_neighbor_s.max <= 9.5, "{:?}", outcome.crash_seen_by_neighbor_s);
     assert!(outcome.isolation_s.max <= 30.0, "{:?}", outcome.isolation_s);
 }
 
-#[test]
-fn two_halves_become_one_again() {
-    one_component(&split(), 120.0);
+fn two_halves_become_one_again(size: Size) {
+    one_component(&split(size), 120.0);
 }
 
-#[test]
-fn nodes_may_come_and_go() {
-    let outcome = &churn();
+fn nodes_may_come_and_go(size: Size) {
+    let outcome = &churn(size);
     let least = outcome.samples.iter().filter(|s| s.at > 30.0).map(|s| s.giant_share).fold(1.0, f64::min);
     assert!(least >= 0.95, "{least}: {}", outcome.replay);
 }
 
-#[test]
-fn standing_still_and_losing_packets_breaks_nothing() {
-    let outcome = &pauses_and_loss();
+fn standing_still_and_losing_packets_breaks_nothing(size: Size) {
+    let outcome = &pauses_and_loss(size);
     one_component(outcome, 200.0);
 }
 
-#[test]
-fn a_resolver_in_any_mood_stops_nobody() {
-    one_component(&resolver_troubles(), 190.0);
+fn a_resolver_in_any_mood_stops_nobody(size: Size) {
+    one_component(&resolver_troubles(size), 190.0);
 }
 
-#[test]
-fn those_who_are_left_of_an_old_mesh_are_one() {
-    one_component(&half_an_hour(), 1400.0);
+fn those_who_are_left_of_an_old_mesh_are_one(size: Size) {
+    one_component(&half_an_hour(size), 1400.0);
 }
 
-#[test]
-fn a_thousand_lose_a_third() {
-    let outcome = &thousand();
-    one_component(outcome, 19.0);
-    one_component(outcome, 50.0);
-}
-
-#[test]
-fn a_crowd_that_finds_few_places_becomes_one_mesh() {
-    one_component(&few_places(), 59.0);
+fn a_crowd_that_finds_few_places_becomes_one_mesh(size: Size) {
+    one_component(&few_places(size), 59.0);
 }
 
 #[test]

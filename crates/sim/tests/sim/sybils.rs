@@ -1,7 +1,7 @@
 //! Members that one attacker runs by the dozen, who all dial one node and pass nothing on: the
 //! others, and that one, still get everything.
 //!
-//! `PEERCHANNEL_NODES=1000 PEERCHANNEL_SYBILS=0.8 cargo test -p peerchannel-sim --test sim sybils -- --nocapture`
+//! `PEERCHANNEL_NODES=1000 PEERCHANNEL_SYBILS=0.8 cargo test -p peerchannel-sim --test sim sybils::full -- --nocapture`
 //! tries other numbers; docs/attacks.md says how far it goes. With `PEERCHANNEL_MINUTES=10` members talk
 //! for at least that long.
 
@@ -20,46 +20,75 @@ fn set<T: FromStr>(name: &str, default: T) -> T {
 }
 
 #[test]
-fn a_tenth_of_the_members_that_surround_one_and_pass_nothing_on_keep_no_message_from_anybody() {
-    let soon = run(Sybils { share: set("PEERCHANNEL_SYBILS", 0.1), surround: true, ..Sybils::default() });
-    assert!(soon >= 0.999, "{soon}");
+fn withholding_members_in_a_small_mesh_cause_no_loss() {
+    for one_certificate in [false, true] {
+        let soon = run(60, Sybils { share: 0.5, surround: true, one_certificate, ..Sybils::default() });
+        assert!(soon >= 0.99, "{soon}");
+    }
 }
 
 #[test]
-fn where_half_of_the_members_pass_nothing_on_the_others_work_their_way_around_them() {
-    let soon = run(Sybils { share: 0.5, surround: true, ..Sybils::default() });
-    assert!(soon >= 0.99, "{soon}");
+fn a_small_fleet_with_one_certificate_settles() {
+    check_fleet(40, &[0.5]);
 }
 
-#[test]
-fn who_has_one_certificate_keeps_no_message_from_anybody_with_twenty_nodes_for_each_of_the_others() {
-    let soon = run(Sybils { share: 20.0 / 21.0, surround: true, one_certificate: true, ..Sybils::default() });
-    assert!(soon >= 0.999, "{soon}");
-}
+mod full {
+    use super::*;
 
-/// The first messages show who keeps them back. After half a minute hardly anybody waits for them.
-#[test]
-fn with_four_such_nodes_for_each_of_the_others_messages_take_at_most_twice_as_long_as_without_them() {
-    let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
-    let [usual, besieged] =
-        [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::SHORT, Duration::ZERO));
-    assert!(besieged.later <= usual.later * 2.0, "{besieged:?}, usually {usual:?}");
-}
+    #[test]
+    fn a_tenth_of_the_members_that_surround_one_and_pass_nothing_on_keep_no_message_from_anybody() {
+        let soon =
+            run(300, Sybils { share: set("PEERCHANNEL_SYBILS", 0.1), surround: true, ..Sybils::default() });
+        assert!(soon >= 0.999, "{soon}");
+    }
 
-/// Over ten minutes the bound holds for all messages, those of the first half minute included.
-#[test]
-fn over_ten_minutes_even_the_first_messages_leave_the_slowest_hundredth_within_twice_the_usual() {
-    let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
-    let [usual, besieged] = [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::LONG, Duration::ZERO));
-    assert!(besieged.all <= usual.all * 2.0 && besieged.all_soon, "{besieged:?}, usually {usual:?}");
-}
+    #[test]
+    fn where_half_of_the_members_pass_nothing_on_the_others_work_their_way_around_them() {
+        let soon = run(300, Sybils { share: 0.5, surround: true, ..Sybils::default() });
+        assert!(soon >= 0.99, "{soon}");
+    }
 
-/// There is nothing to tell them by but that they send no messages.
-#[test]
-fn who_has_the_password_and_four_nodes_for_each_of_the_others_slows_messages_down_for_half_a_minute() {
-    let sybils = |share| Sybils { share, surround: true, ..Sybils::default() };
-    let [usual, besieged] = [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::SHORT, seconds(30)));
-    assert!(besieged.later <= usual.later * 2.0, "{besieged:?}, usually {usual:?}");
+    #[test]
+    fn who_has_one_certificate_keeps_no_message_from_anybody_with_twenty_nodes_for_each_of_the_others() {
+        let soon = run(
+            300,
+            Sybils { share: 20.0 / 21.0, surround: true, one_certificate: true, ..Sybils::default() },
+        );
+        assert!(soon >= 0.999, "{soon}");
+    }
+
+    /// The first messages show who keeps them back. After half a minute hardly anybody waits for them.
+    #[test]
+    fn with_four_such_nodes_for_each_of_the_others_messages_take_at_most_twice_as_long_as_without_them() {
+        let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
+        let [usual, besieged] =
+            [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::SHORT, Duration::ZERO));
+        assert!(besieged.later <= usual.later * 2.0, "{besieged:?}, usually {usual:?}");
+    }
+
+    /// Over ten minutes the bound holds for all messages, those of the first half minute included.
+    #[test]
+    fn over_ten_minutes_even_the_first_messages_leave_the_slowest_hundredth_within_twice_the_usual() {
+        let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
+        let [usual, besieged] =
+            [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::LONG, Duration::ZERO));
+        assert!(besieged.all <= usual.all * 2.0 && besieged.all_soon, "{besieged:?}, usually {usual:?}");
+    }
+
+    /// There is nothing to tell them by but that they send no messages.
+    #[test]
+    fn who_has_the_password_and_four_nodes_for_each_of_the_others_slows_messages_down_for_half_a_minute() {
+        let sybils = |share| Sybils { share, surround: true, ..Sybils::default() };
+        let [usual, besieged] =
+            [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::SHORT, seconds(30)));
+        assert!(besieged.later <= usual.later * 2.0, "{besieged:?}, usually {usual:?}");
+    }
+
+    /// What keeps an attacker out must not unsettle those who have a reason to share a certificate.
+    #[test]
+    fn machines_of_one_owner_and_others_are_one_mesh_that_comes_to_rest() {
+        check_fleet(150, &[0.5, 0.9]);
+    }
 }
 
 /// How many nodes publish for how long, unless the environment asks for more.
@@ -96,8 +125,7 @@ const RULES_OF_PEACE: [&str; 4] = [
 /// Has members publish. No message is to be missed, once this time has passed
 /// since the first.
 fn last_hundredth(sybils: Sybils, Talk { nodes, lasts }: Talk, late_for: Duration) -> Slowest {
-    let mut plan = surrounded(sybils);
-    plan.nodes = set("PEERCHANNEL_NODES", nodes);
+    let mut plan = surrounded(nodes, sybils);
     plan.sample_every = seconds(30);
     let talk = seconds(60 * set("PEERCHANNEL_MINUTES", 0)).max(lasts);
     plan.traffic.until = Some(plan.traffic.from + talk);
@@ -132,13 +160,12 @@ fn last_hundredth(sybils: Sybils, Talk { nodes, lasts }: Talk, late_for: Duratio
     Slowest { all, later: worst, all_soon: counts.soon == counts.due }
 }
 
-/// What keeps an attacker out must not unsettle those who have a reason to share a certificate.
-#[test]
-fn machines_of_one_owner_and_others_are_one_mesh_that_comes_to_rest() {
+/// Checks that a mesh settles although these shares of its members have one certificate.
+fn check_fleet(nodes: usize, shares: &[f64]) {
     let links_late = |share: f64| {
         let sybils = Sybils { share, one_certificate: true, helpful: true, ..Sybils::default() };
         let (name, seed) = ("fleet".to_owned(), set("PEERCHANNEL_SEED", 1));
-        let mut plan = Plan { name, nodes: 150, seed, duration: seconds(240), sybils, ..Plan::default() };
+        let mut plan = Plan { name, nodes, seed, duration: seconds(240), sybils, ..Plan::default() };
         plan.traffic.per_second = 0.5;
         plan.traffic.from = seconds(30);
         plan.traffic.until = Some(seconds(200));
@@ -149,18 +176,18 @@ fn machines_of_one_owner_and_others_are_one_mesh_that_comes_to_rest() {
         last.map(|sample| sample.links_made).sum::<u64>()
     };
     let usual = links_late(0.0);
-    for share in [0.5, 0.9] {
+    for &share in shares {
         let links = links_late(share);
         println!(
-            "{share} of 150 with one certificate: {links} links made in the last minute, usually {usual}"
+            "{share} of {nodes} with one certificate: {links} links made in the last minute, usually {usual}"
         );
         assert!(links <= usual * 2 + 15, "{share}: {links}, usually {usual}");
     }
 }
 
 /// Members of whom some are such, and who publish for 25 s once they have found each other.
-fn surrounded(sybils: Sybils) -> Plan {
-    let (nodes, seed) = (set("PEERCHANNEL_NODES", 300), set("PEERCHANNEL_SEED", 1));
+fn surrounded(nodes: usize, sybils: Sybils) -> Plan {
+    let (nodes, seed) = (set("PEERCHANNEL_NODES", nodes), set("PEERCHANNEL_SEED", 1));
     let name = "surrounded".to_owned();
     // Those who are one in twenty need a while to find each other.
     let from = if sybils.one_certificate { seconds(60) } else { seconds(25) };
@@ -180,8 +207,8 @@ fn surrounded(sybils: Sybils) -> Plan {
 }
 
 /// Has these members pass nothing on. Returns the share of messages that came within 10 s.
-fn run(sybils: Sybils) -> f64 {
-    let plan = surrounded(sybils);
+fn run(nodes: usize, sybils: Sybils) -> f64 {
+    let plan = surrounded(nodes, sybils);
     let nodes = plan.nodes;
     let outcome = World::run(plan).expect("a valid plan");
 

@@ -10,12 +10,23 @@ use rand_chacha::ChaCha8Rng;
 use crate::common::{MESH, batch, changes, everything, history, on, stream, values};
 
 #[test]
-fn two_hundred_power_failures_lose_nothing_that_was_committed() {
+fn power_failures_lose_nothing_that_was_committed() {
+    check_power_failures(40);
+}
+
+mod full {
+    #[test]
+    fn two_hundred_power_failures_lose_nothing_that_was_committed() {
+        super::check_power_failures(200);
+    }
+}
+
+fn check_power_failures(rounds: u32) {
     let mut rng = ChaCha8Rng::seed_from_u64(29);
     let (mut disk, ann) = (SimulatedDisk::default(), stream(1, "a"));
     let text = |n: u64| format!("{n:0>width$}", width = (n % 7 * 900) as usize);
     let (mut acknowledged, mut rolled_back) = (0, 0);
-    for round in 0..200 {
+    for round in 0..rounds {
         let store = on(&disk, everything());
         let found = history(&store);
         let mut next = found.len() as u64 + 1;
@@ -32,7 +43,10 @@ fn two_hundred_power_failures_lose_nothing_that_was_committed() {
         // Every other failure tears the unsynced writes instead of discarding them all.
         disk = disk.crash(|| round % 2 == 1 && rng.random());
     }
-    assert!(acknowledged > 100 && rolled_back > 100, "{acknowledged} commits, {rolled_back} rollbacks");
+    assert!(
+        acknowledged > u64::from(rounds / 2) && rolled_back > rounds / 2,
+        "{acknowledged} commits, {rolled_back} rollbacks"
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::process::Command;
 
 use super::at;
-use crate::common::{ONLINE, PASSWORD, Place, Proc, Ran, peerchannel, run};
+use crate::common::{ONLINE, PASSWORD, Place, Proc, Ran, peerchannel, run, run_to_timeout};
 
 /// A mesh with one member that answers no requests.
 struct Office {
@@ -34,7 +34,7 @@ impl Office {
     }
 
     fn request(&self, args: &[&str]) -> Ran {
-        run(self.command("request", args), "", ONLINE)
+        run(self.command("request", &[args, &["--timeout", "45s"]].concat()), "", ONLINE)
     }
 
     fn read(&self, name: &str) -> String {
@@ -71,8 +71,7 @@ fn the_payload_is_data_and_the_reply_is_exact() {
 #[test]
 fn a_request_goes_to_one_member_or_to_all() {
     let office = Office::new();
-    let nobody = office.request(&["--timeout", "5s"]);
-    nobody.expect(1, &["no reply within 5s", "`reply` command"]);
+    run_to_timeout(|| office.command("request", &[]), "", &["no reply within TIMEOUT", "`reply` command"]);
     let _ann = office.reply("ann", "echo A", &[]);
     let _bob = office.reply("bob", "echo B", &[]);
     let bob = office.hub.wait_from(0, "member_up", ONLINE, |event| event["name"] == "bob").event;
@@ -80,7 +79,7 @@ fn a_request_goes_to_one_member_or_to_all() {
     assert_eq!(replied(office.request(&["--to", bob["node"].as_str().unwrap()])), "B\n");
     let all = replied(office.request(&["--all"]));
     assert!(["ann: A\nbob: B\n", "bob: B\nann: A\n"].contains(&all.as_str()), "{all}");
-    office.request(&["--to", "zoe", "--timeout", "5s"]).expect(1, &["\"zoe\" is not in the mesh"]);
+    run_to_timeout(|| office.command("request", &["--to", "zoe"]), "", &["\"zoe\" is not in the mesh"]);
 
     let _twin = office.reply("bob", "exit 3", &[]);
     office.request(&["--to", "bob"]).expect(1, &["2 members are called \"bob\""]);
@@ -98,7 +97,7 @@ fn a_failure_of_the_command_reaches_the_requester_and_is_not_retried() {
     for (payload, why) in
         [("fail", "exit status: 3"), ("flood", "more than 1048576 bytes"), ("hang", "timed out after 3s")]
     {
-        let ran = office.request(&[payload, "--timeout", "45s"]);
+        let ran = office.request(&[payload]);
         ran.expect(1, &["ann: the command", why]);
         assert!(ran.stdout.is_empty() && !ran.stderr.contains("private"), "{ran:?}");
     }

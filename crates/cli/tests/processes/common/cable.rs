@@ -103,10 +103,10 @@ impl Cable {
         ip(&["-n", b, "link", "set", name, "up"])
     }
 
-    /// A node at one end, told the mesh's name, its password, and what is in `more`.
+    /// A node at one end, told the mesh's name, its credential, and what is in `more`.
     pub(crate) fn node(&self, end: usize, name: &str, place: &Place, more: &[&str]) -> Proc {
-        let mut command = self.command(end, &["node", "m", "--json", "--password-file"]);
-        command.arg(place.path("password")).args(more);
+        let mut command = self.command(end, &["node", "m", "--json"]);
+        command.arg(place.credential()).args(more);
         Proc::start(name, command)
     }
 

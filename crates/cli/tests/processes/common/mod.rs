@@ -161,6 +161,25 @@ pub(crate) fn run(mut command: Command, stdin: &str, promised: Duration) -> Ran 
     ran
 }
 
+/// Runs a command that can only end at its `--timeout`, and that must then report `reasons`. In these,
+/// `TIMEOUT` stands for its value.
+///
+/// The timeout also covers the command's start and join, which no fixed value allows for on every machine.
+/// So it starts short, and doubles as long as the command ends before it has seen the reasons.
+pub(crate) fn run_to_timeout(command: impl Fn() -> Command, stdin: &str, reasons: &[&str]) {
+    for seconds in (0..=5).map(|doublings| 1 << doublings) {
+        let (mut command, timeout) = (command(), format!("{seconds}s"));
+        command.args(["--timeout", &timeout]);
+        let ran = run(command, stdin, ONLINE + Duration::from_secs(seconds));
+        ran.expect(1, &[]);
+        let reasons: Vec<_> = reasons.iter().map(|reason| reason.replace("TIMEOUT", &timeout)).collect();
+        if reasons.iter().all(|reason| ran.stderr.contains(reason)) {
+            return;
+        }
+        assert!(seconds < 32, "{reasons:?} is missing in: {}", ran.stderr);
+    }
+}
+
 fn collect(mut source: impl std::io::Read + Send + 'static) -> JoinHandle<String> {
     std::thread::spawn(move || {
         let mut bytes = Vec::new();

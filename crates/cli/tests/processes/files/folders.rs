@@ -89,29 +89,6 @@ fn a_folder_of_thousands_of_files_arrives_as_it_is_without_links_and_special_fil
 }
 
 #[test]
-fn hundreds_of_files_and_a_folder_arrive_from_one_command() {
-    for audience in [["--count", "1"], ["--to", "Zo\u{eb}"]] {
-        let place = Place::open();
-        // Many have equal contents, and a third are empty.
-        let content =
-            |number: usize| if number.is_multiple_of(2) { number.to_string() } else { "same".into() };
-        let content = |number: usize| if number.is_multiple_of(3) { String::new() } else { content(number) };
-        let mut args: Vec<String> = (0..300).map(|number| format!("f{number}")).collect();
-        args.iter().enumerate().for_each(|(number, name)| write(&place.path(name), &content(number)));
-        fs::create_dir(place.path("empty")).unwrap();
-        args.extend(["empty", "f1"].into_iter().chain(audience).map(String::from));
-
-        let (sent, received) = transfer(&place, &args, 301);
-        sent.expect(0, &["offering f299 (4 B), BLAKE3 ", "offering empty/ (0 files", "has them"]);
-        assert_eq!(received.stdout.lines().count(), 301);
-        let inbox = place.path("new/inbox");
-        assert!((0..300).all(|n| fs::read_to_string(inbox.join(format!("f{n}"))).unwrap() == content(n)));
-        assert!(inbox.join("empty").is_dir());
-        assert_eq!(fs::read_dir(inbox).unwrap().count(), 301);
-    }
-}
-
-#[test]
 fn a_single_file_keeps_its_time_and_executable_bit_but_not_setuid() {
     let place = Place::open();
     fs::create_dir_all(place.path("new/inbox")).unwrap();
@@ -191,4 +168,32 @@ fn the_sender_shows_progress_on_a_terminal() {
     let screen = run(command, "", GIVEN);
     screen.expect(0, &[]);
     assert!(screen.stdout.contains("2.10 MB/2.10 MB"), "{}", screen.stdout);
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn hundreds_of_files_and_a_folder_arrive_from_one_command() {
+        for audience in [["--count", "1"], ["--to", "Zo\u{eb}"]] {
+            let place = Place::open();
+            // Many have equal contents, and a third are empty.
+            let content =
+                |number: usize| if number.is_multiple_of(2) { number.to_string() } else { "same".into() };
+            let content =
+                |number: usize| if number.is_multiple_of(3) { String::new() } else { content(number) };
+            let mut args: Vec<String> = (0..300).map(|number| format!("f{number}")).collect();
+            args.iter().enumerate().for_each(|(number, name)| write(&place.path(name), &content(number)));
+            fs::create_dir(place.path("empty")).unwrap();
+            args.extend(["empty", "f1"].into_iter().chain(audience).map(String::from));
+
+            let (sent, received) = transfer(&place, &args, 301);
+            sent.expect(0, &["offering f299 (4 B), BLAKE3 ", "offering empty/ (0 files", "has them"]);
+            assert_eq!(received.stdout.lines().count(), 301);
+            let inbox = place.path("new/inbox");
+            assert!((0..300).all(|n| fs::read_to_string(inbox.join(format!("f{n}"))).unwrap() == content(n)));
+            assert!(inbox.join("empty").is_dir());
+            assert_eq!(fs::read_dir(inbox).unwrap().count(), 301);
+        }
+    }
 }

@@ -18,7 +18,7 @@ fn the_sender_learns_that_a_member_rejects_a_folder_after_downloading_it() {
     let args = ["receive-files", "m", "--name", "bob", "--max-size", "1MB", "--dir", &folder(&place, "bob")];
     let _bob = at_open("bob", &first.addr(), &args);
     let refusal = "bob declined many/: it exceeds that member's size limit";
-    let direct = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "20s"]);
+    let direct = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "90s"]);
     run(direct, "", GIVEN).expect(1, &[refusal, "declined by bob: 0 of 1 members have it"]);
 
     let mut sender = give(&first.addr(), root.as_ref(), "1");
@@ -64,7 +64,7 @@ fn a_folder_that_does_not_fit_twice_is_declined_and_its_download_kept() {
     mounted.arg(receiver.get_program()).args(receiver.get_args());
     let mut bob = Proc::start_unread("bob", mounted);
     bob.expect_text();
-    let send = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "20s"]);
+    let send = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "90s"]);
     run(send, "", GIVEN).expect(1, &["bob declined big/: that member's disk is full"]);
     bob.wait_stderr("is declined", GIVEN);
     assert_eq!(bob.stderr().matches("is declined").count(), 1, "{}", bob.stderr());

@@ -14,7 +14,7 @@ use crate::common::{ONLINE, Place, eventually};
 fn target_session_attrs_selects_the_server() {
     let Some(primary) = or_skip(Postgres::start()) else { return };
     let (mut standby, read_only, place) =
-        (Postgres::start().unwrap(), Postgres::start().unwrap(), Place::new());
+        (Postgres::start().unwrap(), Postgres::start().unwrap(), Place::open());
     for server in [&standby, &read_only] {
         directory(&place, &server.url(), &[], || ()).expect("it makes the tables");
     }
@@ -47,7 +47,7 @@ fn target_session_attrs_selects_the_server() {
 #[test]
 fn a_hung_first_host_is_passed_over_at_the_start() {
     let Some(mut hung) = or_skip(Postgres::start()) else { return };
-    let (well, place) = (Postgres::start().unwrap(), Place::new());
+    let (well, place) = (Postgres::start().unwrap(), Place::open());
     hung.freeze();
     let ports = [hung.port(), well.port()];
     let [url, _] = forms("directory", "127.0.0.1", &ports, "");
@@ -68,7 +68,7 @@ fn a_hung_first_host_is_passed_over_at_the_start() {
 #[test]
 fn a_running_directory_leaves_a_host_that_hangs() {
     let Some(mut first) = or_skip(Postgres::start()) else { return };
-    let (second, place) = (Postgres::start().unwrap(), Place::new());
+    let (second, place) = (Postgres::start().unwrap(), Place::open());
     // A busy machine must not make the first host look hung too early.
     let [url, _] = forms("directory", "127.0.0.1", &[first.port(), second.port()], "connect_timeout=5");
     let service = serve(&place, &url);

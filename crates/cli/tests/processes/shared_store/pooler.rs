@@ -72,7 +72,7 @@ impl Drop for Pooler {
 fn a_directory_leaves_nothing_in_a_pooled_connection_and_needs_nothing_there() {
     let settings = ["default_transaction_isolation = serializable", "standard_conforming_strings = off"];
     let Some(postgres) = or_skip(Postgres::start_with(&settings, |_| {})) else { return };
-    let place = Place::new();
+    let place = Place::open();
     let Some(pooler) = or_skip(Pooler::start(&place, &postgres)) else { return };
     let other_client = |sql| psql(&place, &postgres, &pooler.url, sql).unwrap();
     let before = other_client(STATE);

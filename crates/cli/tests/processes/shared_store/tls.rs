@@ -31,7 +31,7 @@ impl Setup {
     /// `certify` makes `server.crt` and `server.key`.
     fn start(settings: &[&str], certify: impl FnOnce(&Place)) -> Option<Self> {
         or_skip(Command::new("openssl").arg("version").output().map_err(|_| "no openssl".to_owned()))?;
-        let place = Place::new();
+        let place = Place::open();
         for name in ["root", "other"] {
             self_sign(&place, name, "root", EC);
         }

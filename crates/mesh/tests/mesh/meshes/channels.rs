@@ -89,52 +89,6 @@ fn leave(world: &mut World, index: usize) {
 }
 
 #[test]
-fn ten_thousand_channels_reach_a_line_and_a_late_joiner() {
-    let mut world = settled(World::line(3, false));
-    let links = world.links_made();
-    publish(&mut world, 0, 0..MANY, 8);
-    expect(&mut world, 1..3, MANY);
-    assert_eq!(count(&world, 0, |event| matches!(event, Event::Committed { .. })), MANY);
-    assert_eq!(world.links_made(), links);
-
-    world.add(&Config::default(), vec![2]);
-    world.cut.extend([(0, 3), (3, 0), (1, 3), (3, 1)]);
-    world.start(3);
-    world.run_for(5 * SECOND);
-    // Two rounds exceed the publish windows.
-    publish(&mut world, 0, 0..MANY, 1000);
-    publish(&mut world, 0, 0..MANY, 1000);
-    expect(&mut world, 1..3, 3 * MANY);
-    expect(&mut world, 3..4, 2 * MANY);
-    assert_eq!(world.links_made(), links + 1);
-    assert_undisturbed(&world);
-}
-
-#[test]
-fn three_publishers_have_ten_thousand_channels_each() {
-    let mut world = settled(World::full(3, &Config::default()));
-    let links = world.links_made();
-    (0..3).for_each(|index| publish(&mut world, index, 0..MANY, 8));
-    expect(&mut world, 0..3, 2 * MANY);
-    world.run_for(10 * SECOND);
-    assert_eq!(world.links_made(), links);
-    leave(&mut world, 0);
-    assert_undisturbed(&world);
-}
-
-#[test]
-fn a_custodian_hands_off_ten_thousand_streams_over_a_long_link() {
-    let mut world = World::new(3, &Config::default());
-    world.distance.extend([(1, 2), (2, 1)].map(|pair| (pair, SECOND / 20)));
-    let mut world = started(world);
-    publish(&mut world, 0, 0..MANY, 8);
-    leave(&mut world, 0);
-    expect(&mut world, 1..3, MANY);
-    leave(&mut world, 1);
-    assert_undisturbed(&world);
-}
-
-#[test]
 fn channels_held_alone_reach_the_first_neighbor() {
     let mut world = settled(World::full(1, &Config::default()));
     world.add(&Config::default(), vec![0]);
@@ -143,24 +97,6 @@ fn channels_held_alone_reach_the_first_neighbor() {
     world.run_for(SECOND);
     assert_eq!(count(&world, 0, |event| matches!(event, Event::Committed { .. })), MANY);
     expect(&mut world, 1..2, MANY);
-    assert_undisturbed(&world);
-}
-
-#[test]
-fn a_member_that_was_cut_off_repairs_every_channel_over_a_slow_link() {
-    let mut world = settled(World::full(3, &Config::default()));
-    world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
-    (0..2).for_each(|index| world.break_link(index, 2));
-    world.run_for(SECOND);
-    publish(&mut world, 0, 0..MANY, 200);
-    expect(&mut world, 1..2, MANY);
-    world.throttle(2, 80_000);
-    let before = world.data_bytes();
-    world.cut.clear();
-    world.run_for(10 * SECOND);
-    expect(&mut world, 2..3, MANY);
-    let sent = world.data_bytes() - before;
-    assert!(sent < 1000 * MANY as u64, "{sent} bytes");
     assert_undisturbed(&world);
 }
 
@@ -400,4 +336,72 @@ fn a_single_query_is_as_fast_with_many_channels_as_with_few() {
         world.now.since(began)
     };
     assert_eq!(time(100), time(1));
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn a_member_that_was_cut_off_repairs_every_channel_over_a_slow_link() {
+        let mut world = settled(World::full(3, &Config::default()));
+        world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
+        (0..2).for_each(|index| world.break_link(index, 2));
+        world.run_for(SECOND);
+        publish(&mut world, 0, 0..MANY, 200);
+        expect(&mut world, 1..2, MANY);
+        world.throttle(2, 80_000);
+        let before = world.data_bytes();
+        world.cut.clear();
+        world.run_for(10 * SECOND);
+        expect(&mut world, 2..3, MANY);
+        let sent = world.data_bytes() - before;
+        assert!(sent < 1000 * MANY as u64, "{sent} bytes");
+        assert_undisturbed(&world);
+    }
+
+    #[test]
+    fn three_publishers_have_ten_thousand_channels_each() {
+        let mut world = settled(World::full(3, &Config::default()));
+        let links = world.links_made();
+        (0..3).for_each(|index| publish(&mut world, index, 0..MANY, 8));
+        expect(&mut world, 0..3, 2 * MANY);
+        world.run_for(10 * SECOND);
+        assert_eq!(world.links_made(), links);
+        leave(&mut world, 0);
+        assert_undisturbed(&world);
+    }
+
+    #[test]
+    fn ten_thousand_channels_reach_a_line_and_a_late_joiner() {
+        let mut world = settled(World::line(3, false));
+        let links = world.links_made();
+        publish(&mut world, 0, 0..MANY, 8);
+        expect(&mut world, 1..3, MANY);
+        assert_eq!(count(&world, 0, |event| matches!(event, Event::Committed { .. })), MANY);
+        assert_eq!(world.links_made(), links);
+
+        world.add(&Config::default(), vec![2]);
+        world.cut.extend([(0, 3), (3, 0), (1, 3), (3, 1)]);
+        world.start(3);
+        world.run_for(5 * SECOND);
+        // Two rounds exceed the publish windows.
+        publish(&mut world, 0, 0..MANY, 1000);
+        publish(&mut world, 0, 0..MANY, 1000);
+        expect(&mut world, 1..3, 3 * MANY);
+        expect(&mut world, 3..4, 2 * MANY);
+        assert_eq!(world.links_made(), links + 1);
+        assert_undisturbed(&world);
+    }
+
+    #[test]
+    fn a_custodian_hands_off_ten_thousand_streams_over_a_long_link() {
+        let mut world = World::new(3, &Config::default());
+        world.distance.extend([(1, 2), (2, 1)].map(|pair| (pair, SECOND / 20)));
+        let mut world = started(world);
+        publish(&mut world, 0, 0..MANY, 8);
+        leave(&mut world, 0);
+        expect(&mut world, 1..3, MANY);
+        leave(&mut world, 1);
+        assert_undisturbed(&world);
+    }
 }

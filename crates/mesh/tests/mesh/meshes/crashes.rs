@@ -38,25 +38,6 @@ fn a_crash_that_its_neighbors_notice_one_by_one_is_known_to_all_soon_after_the_l
     }
 }
 
-/// A neighbor asks about nodes that nobody knows, more than are remembered.
-#[test]
-fn a_flood_of_questions_does_not_keep_a_node_from_asking_its_own() {
-    let mut world = grown(20, &Config::default());
-    let linked: Vec<usize> = (1..20).filter(|other| world.linked(0, *other)).collect();
-    let (asking, lost) = (linked[0], linked[1]);
-    let link = world.link(0, asking);
-    for nonce in 0..1100u32 {
-        let mut id = [0xee; 32];
-        id[..4].copy_from_slice(&nonce.to_be_bytes());
-        let frame = ControlFrame::Probe { node: NodeId::from_bytes(id), nonce: nonce.into(), spread: true };
-        world.input(0, Input::Control { link, frame });
-    }
-    world.cut.extend([(0, lost), (lost, 0)]);
-    world.break_link(0, lost);
-    world.run_for(60 * SECOND);
-    assert_eq!(failures(&world, |_| true), 0);
-}
-
 /// A neighbor asks about somebody else with the nonce of a question that is under way.
 #[test]
 fn a_nonce_that_was_taken_for_another_question_keeps_no_answer_back() {
@@ -209,30 +190,6 @@ fn those_that_cannot_be_dialed_are_not_accused_for_it() {
 }
 
 #[test]
-fn a_mesh_asks_about_one_member_a_minute_however_often_each_node_looks() {
-    let mut config = Config::default();
-    config.audit_interval = 10 * SECOND;
-    let mut world = World::new(40, &config);
-    for index in 0..40 {
-        if index % 2 == 1 {
-            world.cut.extend((0..40).map(|other| (other, index)));
-        }
-        world.members[index].knows = vec![0, 2, 4];
-        world.start(index);
-    }
-    world.run_for(100 * SECOND);
-    let asked = |w: &World| -> u64 {
-        w.members.iter().map(|m| m.node.as_ref().unwrap().stats().suspects_vouched).sum()
-    };
-    let before = asked(&world);
-    world.run_for(3600 * SECOND);
-    let asked = asked(&world) - before;
-    // Half of the looks are at those that can be dialed, and asked nobody about.
-    assert!((1..=75).contains(&asked), "{asked} in an hour");
-    assert_eq!(failures(&world, |_| true), 0);
-}
-
-#[test]
 fn that_a_member_left_reaches_also_those_who_thought_it_failed() {
     let mut world = grown(30, &Config::default());
     let told = |world: &mut World, index: usize, status| {
@@ -254,4 +211,52 @@ fn that_a_member_left_reaches_also_those_who_thought_it_failed() {
     world.members[7].knows = vec![];
     world.start(7);
     world.run_until(120 * SECOND, "dialed by those who remember it", |w| w.neighbors(7) > 0);
+}
+
+mod full {
+    use super::*;
+
+    /// A neighbor asks about nodes that nobody knows, more than are remembered.
+    #[test]
+    fn a_flood_of_questions_does_not_keep_a_node_from_asking_its_own() {
+        let mut world = grown(20, &Config::default());
+        let linked: Vec<usize> = (1..20).filter(|other| world.linked(0, *other)).collect();
+        let (asking, lost) = (linked[0], linked[1]);
+        let link = world.link(0, asking);
+        for nonce in 0..1100u32 {
+            let mut id = [0xee; 32];
+            id[..4].copy_from_slice(&nonce.to_be_bytes());
+            let frame =
+                ControlFrame::Probe { node: NodeId::from_bytes(id), nonce: nonce.into(), spread: true };
+            world.input(0, Input::Control { link, frame });
+        }
+        world.cut.extend([(0, lost), (lost, 0)]);
+        world.break_link(0, lost);
+        world.run_for(60 * SECOND);
+        assert_eq!(failures(&world, |_| true), 0);
+    }
+
+    #[test]
+    fn a_mesh_asks_about_one_member_a_minute_however_often_each_node_looks() {
+        let mut config = Config::default();
+        config.audit_interval = 10 * SECOND;
+        let mut world = World::new(40, &config);
+        for index in 0..40 {
+            if index % 2 == 1 {
+                world.cut.extend((0..40).map(|other| (other, index)));
+            }
+            world.members[index].knows = vec![0, 2, 4];
+            world.start(index);
+        }
+        world.run_for(100 * SECOND);
+        let asked = |w: &World| -> u64 {
+            w.members.iter().map(|m| m.node.as_ref().unwrap().stats().suspects_vouched).sum()
+        };
+        let before = asked(&world);
+        world.run_for(3600 * SECOND);
+        let asked = asked(&world) - before;
+        // Half of the looks are at those that can be dialed, and asked nobody about.
+        assert!((1..=75).contains(&asked), "{asked} in an hour");
+        assert_eq!(failures(&world, |_| true), 0);
+    }
 }

@@ -38,27 +38,6 @@ fn numbers(world: &World, index: usize) -> Vec<usize> {
     world.texts(index).iter().map(|text| text.parse().unwrap()).collect()
 }
 
-#[test]
-fn a_busy_channel_costs_half_where_one_member_in_ten_takes_it() {
-    let cost = |features: fn(usize) -> Features| {
-        let mut world = mesh(100, features);
-        publish(&mut world, 0..100);
-        let before = world.data_bytes();
-        publish(&mut world, 100..400);
-        let sent = world.data_bytes() - before;
-        world.run_for(3 * SECOND);
-        for index in (10..100).step_by(10) {
-            assert_eq!(numbers(&world, index), (0..400).collect::<Vec<_>>(), "node {index}");
-        }
-        assert_eq!(world.gaps(), 0);
-        sent
-    };
-    let all = cost(|_| Features::SUPPORTED & !Features::INTEREST);
-    let wanted = cost(|_| Features::SUPPORTED);
-    println!("{all} bytes to everybody, {wanted} to those who take it and between them");
-    assert!(wanted * 100 < all * 55, "{wanted} of {all}");
-}
-
 /// A member that does without the channel while the others publish.
 fn spared(world: &mut World, numbers: std::ops::Range<usize>) -> usize {
     publish(world, 0..numbers.start);
@@ -187,4 +166,29 @@ fn a_newcomer_gets_the_same_history_whoever_its_first_neighbor_is() {
         world.run_for(2 * SECOND);
     }
     assert_eq!(wrong, [], "by whom, how many, the last");
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn a_busy_channel_costs_half_where_one_member_in_ten_takes_it() {
+        let cost = |features: fn(usize) -> Features| {
+            let mut world = mesh(100, features);
+            publish(&mut world, 0..100);
+            let before = world.data_bytes();
+            publish(&mut world, 100..400);
+            let sent = world.data_bytes() - before;
+            world.run_for(3 * SECOND);
+            for index in (10..100).step_by(10) {
+                assert_eq!(numbers(&world, index), (0..400).collect::<Vec<_>>(), "node {index}");
+            }
+            assert_eq!(world.gaps(), 0);
+            sent
+        };
+        let all = cost(|_| Features::SUPPORTED & !Features::INTEREST);
+        let wanted = cost(|_| Features::SUPPORTED);
+        println!("{all} bytes to everybody, {wanted} to those who take it and between them");
+        assert!(wanted * 100 < all * 55, "{wanted} of {all}");
+    }
 }

@@ -598,22 +598,6 @@ fn in_a_large_mesh_messages_come_along_a_tree() {
     assert_eq!(world.gaps(), 0);
 }
 
-/// In a large mesh most members know nothing of an origin but its messages.
-#[test]
-fn who_was_silent_for_a_day_outside_of_a_sample_is_heard_again() {
-    let mut config = Config::default();
-    config.members_max = 4;
-    let mut world = World::full(12, &config);
-    world.run_for(60 * SECOND);
-    world.publish(0, "first");
-    world.run_for(26 * 3600 * SECOND);
-    world.publish(0, "second");
-    world.run_for(10 * SECOND);
-    for index in 1..12 {
-        assert_eq!(world.texts(index), ["first", "second"], "member {index}");
-    }
-}
-
 /// It knows nobody but its first neighbor, and must not take that one for everybody.
 #[test]
 fn what_a_newcomer_publishes_at_once_reaches_a_large_mesh_as_fast_as_anything() {
@@ -663,23 +647,43 @@ fn a_dead_link_of_a_small_mesh_delays_messages_by_a_fraction_of_a_second() {
     }
 }
 
-#[test]
-fn what_is_history_to_a_newcomer_stays_so_after_a_silent_day() {
-    let mut config = Config::default();
-    config.members_max = 4;
-    let mut world = World::full(12, &config);
-    world.run_for(60 * SECOND);
-    world.publish(0, "first");
-    world.run_for(60 * SECOND);
-    for known in [3, 5, 7] {
-        world.add(&config, vec![known]);
-        world.start(world.members.len() - 1);
+mod full {
+    use super::*;
+
+    /// In a large mesh most members know nothing of an origin but its messages.
+    #[test]
+    fn who_was_silent_for_a_day_outside_of_a_sample_is_heard_again() {
+        let mut config = Config::default();
+        config.members_max = 4;
+        let mut world = World::full(12, &config);
+        world.run_for(60 * SECOND);
+        world.publish(0, "first");
+        world.run_for(26 * 3600 * SECOND);
+        world.publish(0, "second");
+        world.run_for(10 * SECOND);
+        for index in 1..12 {
+            assert_eq!(world.texts(index), ["first", "second"], "member {index}");
+        }
     }
-    world.run_for(26 * 3600 * SECOND);
-    world.publish(0, "second");
-    world.run_for(10 * SECOND);
-    for index in 12..15 {
-        assert_eq!(world.texts(index), ["second"], "member {index}");
+
+    #[test]
+    fn what_is_history_to_a_newcomer_stays_so_after_a_silent_day() {
+        let mut config = Config::default();
+        config.members_max = 4;
+        let mut world = World::full(12, &config);
+        world.run_for(60 * SECOND);
+        world.publish(0, "first");
+        world.run_for(60 * SECOND);
+        for known in [3, 5, 7] {
+            world.add(&config, vec![known]);
+            world.start(world.members.len() - 1);
+        }
+        world.run_for(26 * 3600 * SECOND);
+        world.publish(0, "second");
+        world.run_for(10 * SECOND);
+        for index in 12..15 {
+            assert_eq!(world.texts(index), ["second"], "member {index}");
+        }
+        assert_eq!(world.gaps(), 0);
     }
-    assert_eq!(world.gaps(), 0);
 }

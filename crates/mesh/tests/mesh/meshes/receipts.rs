@@ -87,34 +87,6 @@ fn an_origin_slows_down_to_a_member_far_away_that_keeps_the_least_rate() {
     assert_eq!(left, 0);
 }
 
-/// Its line has room for everything once, and for little more.
-#[test]
-fn a_member_on_a_slow_line_is_sent_few_copies_and_waited_for() {
-    for (count, rate, size, messages) in [
-        (50, 80, SIZE, 256),
-        (58, 80, SIZE, 256),
-        (66, 100, SIZE, 256),
-        (54, 128, SIZE, 256),
-        (62, 200, SIZE, 256),
-        (50, 80, 60_000, 48),
-        (62, 100, 60_000, 48),
-    ] {
-        let mut config = small();
-        (config.max_message, config.retention_bytes) = (size, config.retention_bytes.max(size * 64));
-        let (mut world, far) = settled(count, &config);
-        world.throttle(far, rate << 10);
-        let before = world.node(far).stats().duplicates;
-        publish_all(&mut world, size, messages);
-        world.run_for(60 * SECOND);
-        let context = format!("{messages} messages of {size} B for node {far} of {count} at {rate} KiB/s");
-        assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM + messages, 0), "{context}");
-        let left: u64 = (0..count).map(|index| world.node(index).stats().left_behind).sum();
-        assert_eq!(left, 0, "{context}");
-        let copies = world.node(far).stats().duplicates - before;
-        assert!(copies <= messages as u64 / 4, "{copies} copies, {context}");
-    }
-}
-
 /// Those behind it cannot know at first whose line is slow.
 #[test]
 fn a_member_that_sends_slowly_is_replaced_by_others_on_the_way() {
@@ -343,4 +315,37 @@ fn no_answer_counts_more_members_than_have_the_message() {
         }
     }
     assert!(checked > 30, "{checked} answers");
+}
+
+mod full {
+    use super::*;
+
+    /// Its line has room for everything once, and for little more.
+    #[test]
+    fn a_member_on_a_slow_line_is_sent_few_copies_and_waited_for() {
+        for (count, rate, size, messages) in [
+            (50, 80, SIZE, 256),
+            (58, 80, SIZE, 256),
+            (66, 100, SIZE, 256),
+            (54, 128, SIZE, 256),
+            (62, 200, SIZE, 256),
+            (50, 80, 60_000, 48),
+            (62, 100, 60_000, 48),
+        ] {
+            let mut config = small();
+            (config.max_message, config.retention_bytes) = (size, config.retention_bytes.max(size * 64));
+            let (mut world, far) = settled(count, &config);
+            world.throttle(far, rate << 10);
+            let before = world.node(far).stats().duplicates;
+            publish_all(&mut world, size, messages);
+            world.run_for(60 * SECOND);
+            let context =
+                format!("{messages} messages of {size} B for node {far} of {count} at {rate} KiB/s");
+            assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM + messages, 0), "{context}");
+            let left: u64 = (0..count).map(|index| world.node(index).stats().left_behind).sum();
+            assert_eq!(left, 0, "{context}");
+            let copies = world.node(far).stats().duplicates - before;
+            assert!(copies <= messages as u64 / 4, "{copies} copies, {context}");
+        }
+    }
 }

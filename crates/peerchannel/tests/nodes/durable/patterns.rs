@@ -58,41 +58,6 @@ async fn history_values_and_cursors_of_a_pattern_come_from_memory_without_an_arc
 }
 
 #[tokio::test(start_paused = true)]
-async fn ten_thousand_channels_are_delivered_archived_and_resumed_exactly() {
-    const CHANNELS: u32 = 10_000;
-    let (mut world, disk) = (World::new(), SimulatedDisk::default());
-    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let (ann, mut live) =
-        (beside(&archive, world.join("ann")).await, archive.subscribe_matching("s/#").unwrap());
-    let mut published = Vec::new();
-    for number in 0..CHANNELS {
-        published.push(within(ann.channel(format!("s/{number}")).publish(number.to_string())).await.unwrap());
-    }
-    for message in published {
-        within(message.stored(1)).await.unwrap();
-    }
-    publish(&ann, "s/0", CHANNELS..CHANNELS + 1, 1).await;
-    let read = async |subscription: &mut Subscription, count, seen: &mut BTreeSet<String>| {
-        for _ in 0..count {
-            assert!(seen.insert(next_message(subscription).await.text().into_owned()));
-        }
-    };
-    read(&mut live, CHANNELS + 1, &mut BTreeSet::new()).await;
-    drop(live);
-    kill(&world, ann);
-    let disk = crash(&world, archive, &disk);
-
-    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let (bob, mut seen) = (beside(&archive, world.join("bob")).await, BTreeSet::new());
-    let mut all = matching(&bob, "s/+", ALL).await;
-    read(&mut all, 6000, &mut seen).await;
-    let cursor = all.cursor().unwrap().to_string().parse().unwrap();
-    let mut rest = matching(&bob, "s/+", History::From(cursor)).await;
-    read(&mut rest, CHANNELS + 1 - 6000, &mut seen).await;
-    expect_nothing(&mut rest).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn what_arrives_with_the_first_neighbor_is_not_taken_for_history() {
     let mut world = World::new();
     let reader = world.join("reader").await.unwrap();
@@ -115,4 +80,44 @@ async fn an_archive_of_other_channels_does_not_answer_for_one_that_is_down() {
         within(matching(&reader, "s/+", ALL).await.next()).await,
         Some(Incoming::Incomplete(_))
     ));
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn ten_thousand_channels_are_delivered_archived_and_resumed_exactly() {
+        const CHANNELS: u32 = 10_000;
+        let (mut world, disk) = (World::new(), SimulatedDisk::default());
+        let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+        let (ann, mut live) =
+            (beside(&archive, world.join("ann")).await, archive.subscribe_matching("s/#").unwrap());
+        let mut published = Vec::new();
+        for number in 0..CHANNELS {
+            published
+                .push(within(ann.channel(format!("s/{number}")).publish(number.to_string())).await.unwrap());
+        }
+        for message in published {
+            within(message.stored(1)).await.unwrap();
+        }
+        publish(&ann, "s/0", CHANNELS..CHANNELS + 1, 1).await;
+        let read = async |subscription: &mut Subscription, count, seen: &mut BTreeSet<String>| {
+            for _ in 0..count {
+                assert!(seen.insert(next_message(subscription).await.text().into_owned()));
+            }
+        };
+        read(&mut live, CHANNELS + 1, &mut BTreeSet::new()).await;
+        drop(live);
+        kill(&world, ann);
+        let disk = crash(&world, archive, &disk);
+
+        let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+        let (bob, mut seen) = (beside(&archive, world.join("bob")).await, BTreeSet::new());
+        let mut all = matching(&bob, "s/+", ALL).await;
+        read(&mut all, 6000, &mut seen).await;
+        let cursor = all.cursor().unwrap().to_string().parse().unwrap();
+        let mut rest = matching(&bob, "s/+", History::From(cursor)).await;
+        read(&mut rest, CHANNELS + 1 - 6000, &mut seen).await;
+        expect_nothing(&mut rest).await;
+    }
 }

@@ -117,30 +117,34 @@ fn print_by_size(sent: &[Traffic], seconds: u64) {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_mesh_of_whole_nodes_keeps_its_promises_and_the_model_agrees() {
-    let (seed, wall) = (seed(), std::time::Instant::now());
-    println!(
-        "seed {seed}: PEERCHANNEL_SEED={seed} cargo test --workspace --test nodes fullstack:: -- --nocapture"
-    );
-    let stack = whole_stack(seed).await;
-    let (wall, begun) = (wall.elapsed(), std::time::Instant::now());
-    let model = model::model(seed);
-    println!("seed {seed}: the whole stack took {wall:.1?}, the model {:.1?}", begun.elapsed());
-    let mut apart = Vec::new();
-    for (row, models) in stack.rows().into_iter().zip(model.rows()) {
-        let difference = models.value / row.value - 1.0;
-        println!("{:34}{:10.2}{:10.2}{:+8.1} %", row.name, row.value, models.value, difference * 100.0);
-        if row.must_agree && difference.abs() > AGREEMENT {
-            apart.push(row.name);
+mod full {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_mesh_of_whole_nodes_keeps_its_promises_and_the_model_agrees() {
+        let (seed, wall) = (seed(), std::time::Instant::now());
+        println!(
+            "seed {seed}: PEERCHANNEL_SEED={seed} cargo test --workspace --test nodes fullstack:: -- --nocapture"
+        );
+        let stack = whole_stack(seed).await;
+        let (wall, begun) = (wall.elapsed(), std::time::Instant::now());
+        let model = model::model(seed);
+        println!("seed {seed}: the whole stack took {wall:.1?}, the model {:.1?}", begun.elapsed());
+        let mut apart = Vec::new();
+        for (row, models) in stack.rows().into_iter().zip(model.rows()) {
+            let difference = models.value / row.value - 1.0;
+            println!("{:34}{:10.2}{:10.2}{:+8.1} %", row.name, row.value, models.value, difference * 100.0);
+            if row.must_agree && difference.abs() > AGREEMENT {
+                apart.push(row.name);
+            }
         }
+        assert!(stack.all_online_s < JOINING.as_secs_f64() + 1.0, "seed {seed}: {stack:?}");
+        assert!(stack.neighbor_notice_max_s <= 9.5, "seed {seed}: {stack:?}");
+        assert!(stack.last_notice_s <= 15.0, "seed {seed}: {stack:?}");
+        let idle = stack.idle_bytes_s_link * 8.0;
+        println!("idle, at most {IDLE_BYTES_MAX} B/s with eight neighbors: {idle:.1} B/s");
+        let limit = IDLE_BYTES_MAX * (1.0 + CHANCE);
+        assert!(idle <= limit, "seed {seed}: {idle:.0} B/s with eight neighbors: {stack:?}");
+        assert_eq!(apart, Vec::<&str>::new(), "seed {seed}: the model and the whole stack differ");
     }
-    assert!(stack.all_online_s < JOINING.as_secs_f64() + 1.0, "seed {seed}: {stack:?}");
-    assert!(stack.neighbor_notice_max_s <= 9.5, "seed {seed}: {stack:?}");
-    assert!(stack.last_notice_s <= 15.0, "seed {seed}: {stack:?}");
-    let idle = stack.idle_bytes_s_link * 8.0;
-    println!("idle, at most {IDLE_BYTES_MAX} B/s with eight neighbors: {idle:.1} B/s");
-    let limit = IDLE_BYTES_MAX * (1.0 + CHANCE);
-    assert!(idle <= limit, "seed {seed}: {idle:.0} B/s with eight neighbors: {stack:?}");
-    assert_eq!(apart, Vec::<&str>::new(), "seed {seed}: the model and the whole stack differ");
 }

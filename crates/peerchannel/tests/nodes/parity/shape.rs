@@ -50,21 +50,6 @@ async fn without_referrals_a_node_links_to_whom_its_resolvers_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_numbers_of_neighbors_are_settings() {
-    let mut world = World::new();
-    let mut meshes: Vec<Mesh> = Vec::new();
-    for number in 0..16 {
-        let join = world.join(&number.to_string()).config(Config::peer_channel());
-        meshes.push(join.resolver("static:10.0.0.1:4000").await.unwrap());
-    }
-    tokio::time::sleep(SETTLED).await;
-    for mesh in &meshes {
-        let count = neighbors(mesh).await.len();
-        assert!((2..=7).contains(&count), "{count} neighbors");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn neighbors_are_listed_and_their_coming_and_going_is_told() {
     let mut world = World::new();
     let (ann, bob) = world.pair().await;
@@ -90,4 +75,23 @@ async fn two_that_dial_each_other_keep_one_link() {
     tokio::time::sleep(SETTLED).await;
     assert_eq!(neighbors(&ann).await, [bob.node_id()]);
     assert_eq!(neighbors(&bob).await, [ann.node_id()]);
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_numbers_of_neighbors_are_settings() {
+        let mut world = World::new();
+        let mut meshes: Vec<Mesh> = Vec::new();
+        for number in 0..16 {
+            let join = world.join(&number.to_string()).config(Config::peer_channel());
+            meshes.push(join.resolver("static:10.0.0.1:4000").await.unwrap());
+        }
+        tokio::time::sleep(SETTLED).await;
+        for mesh in &meshes {
+            let count = neighbors(mesh).await.len();
+            assert!((2..=7).contains(&count), "{count} neighbors");
+        }
+    }
 }
