@@ -48,8 +48,8 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
 }
 
 /// The arguments of cargo that run one of our own benches.
-const fn bench(name: &str) -> [&str; 7] {
-    ["bench", "--locked", "--package", "peerchannel-benches", "--bench", name, "--"]
+const fn bench(name: &str) -> [&str; 8] {
+    ["bench", "--locked", "--profile=dist", "--package", "peerchannel-benches", "--bench", name, "--"]
 }
 
 fn comparison(args: &[&str], target: &Path, figures: &Path) -> Command {

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::process::{self, cargo, is_there};
-use crate::{codegen, cross, python, test, tidy, web};
+use crate::{codegen, compat, cross, python, test, tidy, web};
 
 /// A step and how it is done.
 type Step = (&'static str, fn() -> Result<(), String>);
@@ -41,7 +41,9 @@ const STEPS: &[Step] = &[
     }),
     ("deny", deny),
     ("cross", cross::run_if_installed),
-    ("test", || test::run(&[])),
+    ("test", || test::run(&["--full"])),
+    ("compat mesh", || compat::run(&["mesh"])),
+    ("compat api", || unless(compat::missing().or_else(python::missing), || compat::run(&["api"]))),
 ];
 
 /// Runs a step unless this machine lacks something for it.

@@ -1,44 +1,59 @@
-//! Checks the working tree against the pinned release.
+//! Checks the working tree against each pinned release.
 //!
-//! The `api` check compares the published libraries. The `mesh` check runs old and new binaries
-//! together. Everything built from the release is cached in `target/compat/COMMIT`.
+//! The `api` check compares the published libraries and the Python package. The `mesh` check runs old and
+//! new binaries together.
 
 mod api;
+mod release;
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::{env, fs};
+use std::env;
+use std::path::{self, Path};
+use std::process::Stdio;
 
-use crate::process::{self, at, cargo_here};
-use crate::root;
+pub(crate) use self::api::missing;
+use self::release::{PINS, Pin, Release};
+use crate::process::{self, at};
+use crate::python;
 
-/// The released commit that the working tree must stay compatible with.
-const RELEASE: &str = "586ad7057ced2f1c4bef4d53fb3de68ea329d078";
+/// Names a folder for what is built from the releases, instead of `target/compat`.
+const CACHE: &str = "PEERCHANNEL_COMPAT_CACHE";
+
+/// The tests that run an old binary.
+const MESH_TESTS: [&str; 2] = ["compat::mixed::", "upgrade::"];
 
 #[derive(Debug, PartialEq, Eq)]
 struct Options<'a> {
     api: bool,
     mesh: bool,
+    pins: &'static [Pin],
     old_binary: Option<&'a str>,
 }
 
 impl<'a> Options<'a> {
     fn parse(args: &[&'a str]) -> Result<Self, String> {
-        let (mut api, mut mesh, mut old_binary) = (false, false, None);
+        let (mut api, mut mesh, mut version, mut old_binary) = (false, false, None, None);
         let mut args = args.iter().copied();
         while let Some(arg) = args.next() {
             match arg {
                 "api" => api = true,
                 "mesh" => mesh = true,
+                "--release" => version = Some(args.next().ok_or("compat: --release needs a version")?),
                 "--old-binary" => old_binary = Some(args.next().ok_or("compat: --old-binary needs a file")?),
                 _ => {
                     return Err(format!(
-                        "compat: unknown argument {arg}: use api, mesh or --old-binary FILE"
+                        "compat: unknown argument {arg}: use api, mesh, --release VERSION or --old-binary FILE"
                     ));
                 }
             }
         }
-        Ok(Self { api: api || !mesh, mesh: mesh || !api, old_binary })
+        // The first two releases both print 0.1.0, so a binary cannot be asked for its version.
+        let pins = match version.or(old_binary.map(|_| PINS[0].version)) {
+            None => PINS,
+            Some(version) => PINS.chunks(1).find(|pin| pin[0].version == version).ok_or_else(|| {
+                format!("compat: no release {version}: the pinned ones are {}", versions(PINS))
+            })?,
+        };
+        Ok(Self { api: api || !mesh, mesh: mesh || !api, pins, old_binary })
     }
 }
 
@@ -47,72 +62,56 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     // Tests run in their package's directory, so they need an absolute path.
     let old_binary =
         options.old_binary.map(Path::new).map(|path| path.canonicalize().map_err(at(path))).transpose()?;
-    let cache = process::target_dir()?.join("compat");
-    let release = Release { cache: cache.join(RELEASE) };
+    let scratch = process::target_dir()?.join("compat");
+    let cache = match env::var_os(CACHE).filter(|folder| !folder.is_empty()) {
+        Some(folder) => path::absolute(&folder).map_err(at(Path::new(&folder)))?,
+        None => scratch.clone(),
+    };
+    let releases: Vec<Release> = options.pins.iter().map(|pin| Release::new(pin, &cache)).collect();
     let mut failures = Vec::new();
     if options.api {
-        failures.extend(api::check(&release, &cache).err());
+        failures.extend(api::check(&releases, &scratch.join("rustdoc")).err());
     }
-    if options.mesh {
-        let binary = old_binary.map_or_else(|| release.binary(), Ok);
-        failures.extend(binary.and_then(|binary| check_mesh(&binary)).err());
+    for release in &releases {
+        let mut note = |result: Result<(), String>| {
+            failures.extend(result.err().map(|error| format!("{}: {error}", release.version())));
+        };
+        if options.api {
+            note(release.source().and_then(|source| python::check_api(&source)));
+        }
+        if options.mesh {
+            let binary = old_binary.clone().map_or_else(|| release.binary(&scratch.join("build")), Ok);
+            note(binary.and_then(|binary| check_mesh(release, &binary)));
+        }
     }
     if !failures.is_empty() {
         return Err(format!("compat: {}", failures.join("\n  ")));
     }
-    println!("compat: passed against {RELEASE:.7}");
+    println!("compat: passed against {}", versions(options.pins));
     Ok(())
 }
 
-fn check_mesh(old_binary: &Path) -> Result<(), String> {
+fn versions(pins: &[Pin]) -> String {
+    pins.iter().map(|pin| pin.version).collect::<Vec<_>>().join(" and ")
+}
+
+fn check_mesh(release: &Release, old_binary: &Path) -> Result<(), String> {
+    // A filter that matches nothing would pass.
+    for filter in MESH_TESTS {
+        let mut list = process::cargo(&["test", "--workspace", "--locked", "--test", "processes"]);
+        let listed = list.args(["--", "--list", filter]).stderr(Stdio::inherit()).output();
+        if !listed.is_ok_and(|listed| String::from_utf8_lossy(&listed.stdout).contains(filter)) {
+            return Err(format!("no test matches `{filter}`"));
+        }
+    }
     // `--workspace` selects the same features as `cargo xtask test`, so its build is reused.
     let mut command = process::cargo(&["test", "--workspace", "--locked", "--no-fail-fast"]);
     command.args(["--test", "processes"]);
     // Without `--nocapture`, a skipped test would look like one that passed.
-    command.args(["--", "--include-ignored", "--nocapture", "compat::", "upgrade::"]);
+    command.args(["--", "--include-ignored", "--nocapture"]).args(MESH_TESTS);
+    command.args(release.tests_not_applicable().iter().flat_map(|module| ["--skip", module]));
+    command.env("RUST_TEST_THREADS", crate::test::threads().to_string());
     process::run(command.env("PEERCHANNEL_OLDER", old_binary))
-}
-
-/// The cached files of [`RELEASE`]. Each entry is renamed into place once it is complete, so an
-/// interrupted run cannot leave a partial one.
-struct Release {
-    cache: PathBuf,
-}
-
-impl Release {
-    /// Returns the source tree, extracting it from git on first use.
-    fn source(&self) -> Result<PathBuf, String> {
-        let source = self.cache.join("source");
-        if source.exists() {
-            return Ok(source);
-        }
-        let (partial, archive) = (source.with_extension("partial"), source.with_extension("tar"));
-        fs::create_dir_all(&partial).map_err(at(&partial))?;
-        let mut git = Command::new("git");
-        git.current_dir(root()).args(["archive", "--output"]).arg(&archive).arg(RELEASE);
-        process::run(&mut git)
-            .map_err(|error| format!("{error}; in a shallow clone, run `git fetch --unshallow`"))?;
-        process::run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&partial))?;
-        fs::remove_file(&archive).map_err(at(&archive))?;
-        fs::rename(&partial, &source).map_err(at(&source))?;
-        Ok(source)
-    }
-
-    /// Returns the `peerchannel` binary, building it on first use.
-    fn binary(&self) -> Result<PathBuf, String> {
-        let name = format!("peerchannel{}", env::consts::EXE_SUFFIX);
-        let binary = self.cache.join(&name);
-        if binary.exists() {
-            return Ok(binary);
-        }
-        let build = self.cache.join("build");
-        let mut command = cargo_here(&["build", "--locked", "--bin", "peerchannel", "--target-dir"]);
-        process::run(command.arg(&build).current_dir(self.source()?).env("CARGO_INCREMENTAL", "0"))?;
-        let built = build.join("debug").join(name);
-        fs::rename(&built, &binary).map_err(at(&built))?;
-        fs::remove_dir_all(&build).map_err(at(&build))?;
-        Ok(binary)
-    }
 }
 
 #[cfg(test)]
@@ -120,16 +119,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_checks_run_unless_one_is_named() {
-        let options = |api, mesh, old_binary| Ok(Options { api, mesh, old_binary });
-        assert_eq!(Options::parse(&[]), options(true, true, None));
-        assert_eq!(Options::parse(&["api"]), options(true, false, None));
-        assert_eq!(Options::parse(&["--old-binary", "api", "mesh"]), options(false, true, Some("api")));
+    fn both_checks_run_against_all_releases_by_default() {
+        let options = |api, mesh, pins, old_binary| Ok(Options { api, mesh, pins, old_binary });
+        assert_eq!(Options::parse(&[]), options(true, true, PINS, None));
+        assert_eq!(Options::parse(&["api", "--release", "0.2.0"]), options(true, false, &PINS[1..2], None));
+        let first = options(false, true, &PINS[..1], Some("api"));
+        assert_eq!(Options::parse(&["--old-binary", "api", "mesh"]), first);
     }
 
     #[test]
     fn bad_arguments_are_rejected() {
         assert!(Options::parse(&["semver"]).unwrap_err().contains("semver"));
         assert!(Options::parse(&["--old-binary"]).unwrap_err().contains("needs a file"));
+        assert!(Options::parse(&["--release", "0.1"]).unwrap_err().contains("0.1.0 and 0.2.0"));
     }
 }

@@ -1,4 +1,4 @@
-//! Lints the workspace, tests included, for Windows and macOS from any host.
+//! Lints the workspace, tests included, for Windows and macOS from any host, and builds the core for wasm32.
 //!
 //! Clippy links nothing, so it needs only each target's standard library. Build scripts still run,
 //! and some compile C. They get this program as their compiler and archiver ([`stand_in`]), so
@@ -11,7 +11,15 @@ use std::{env, fs, iter};
 use crate::process::{self, at};
 use crate::root;
 
-const TARGETS: [&str; 2] = ["x86_64-pc-windows-msvc", "aarch64-apple-darwin"];
+const LINTED: [&str; 2] = ["x86_64-pc-windows-msvc", "aarch64-apple-darwin"];
+const WASM: &str = "wasm32-unknown-unknown";
+const TARGETS: [&str; 3] = [LINTED[0], LINTED[1], WASM];
+
+/// The crates without I/O, which must also compile where `usize` has 32 bits.
+const WASM_PACKAGES: [&str; 2] = ["peerchannel-wire", "peerchannel-mesh"];
+
+/// What an application can omit from the library (docs/single-crates.md).
+const OPTIONAL_PARTS: [&str; 3] = ["network-events", "store", "websocket"];
 
 /// Names the folder of a toolchain to use instead of the active one.
 const TOOLCHAIN: &str = "PEERCHANNEL_CROSS_TOOLCHAIN";
@@ -30,17 +38,45 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if !missing.is_empty() {
         return Err(advice(&missing));
     }
-    let this = env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
-    let mut clippy = toolchain.clippy()?;
-    clippy.args(["--workspace", "--all-targets", "--locked", "--keep-going", "--target-dir"]).arg(target_dir);
+    let mut clippy = toolchain.cargo("clippy")?;
+    clippy
+        .args(["--workspace", "--all-targets", "--locked", "--keep-going", "--target-dir"])
+        .arg(&target_dir);
     // One run for all targets builds the macros and build scripts once.
-    for target in TARGETS {
-        clippy.args(["--target", target]);
+    clippy.args(LINTED.iter().flat_map(|target| ["--target", target]));
+    skip_c_code(&mut clippy, &LINTED.map(|target| format!("_{target}")))?;
+    process::run(clippy.args(["--", "--deny", "warnings"]))?;
+
+    let mut minimal = toolchain.cargo("clippy")?;
+    minimal
+        .args(["--locked", "--package", "peerchannel", "--target", LINTED[1], "--target-dir"])
+        .arg(&target_dir);
+    // With `--target`, the flags do not apply to macros and build scripts, so these are reused.
+    minimal
+        .env("RUSTFLAGS", OPTIONAL_PARTS.map(|part| format!("--cfg=peerchannel_omit=\"{part}\"")).join(" "));
+    skip_c_code(&mut minimal, &LINTED.map(|target| format!("_{target}")))?;
+    process::run(minimal.args(["--", "--deny", "warnings"]))?;
+
+    // A check is not enough: some overflows of `usize` are found only when code is generated.
+    let mut build = toolchain.cargo("build")?;
+    build.args(["--locked", "--target", WASM, "--target-dir"]).arg(target_dir);
+    for package in WASM_PACKAGES {
+        build.args(["--package", package]).arg(format!("--config=profile.dev.package.{package}.opt-level=0"));
+    }
+    process::run(&mut build)
+}
+
+/// Makes this program the C tools of a command's build scripts. Each suffix of the tools' variables selects a
+/// target, and an empty one all.
+pub(crate) fn skip_c_code(command: &mut Command, suffixes: &[impl AsRef<str>]) -> Result<(), String> {
+    let this = env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
+    for suffix in suffixes {
         for tool in ["CC", "CC_MASM_ASM", "AR"] {
-            clippy.env(format!("{tool}_{target}"), &this);
+            command.env(format!("{tool}{}", suffix.as_ref()), &this);
         }
     }
-    process::run(clippy.env(STAND_IN, "1").args(["--", "--deny", "warnings"]))
+    command.env(STAND_IN, "1");
+    Ok(())
 }
 
 /// Like [`run`], but a missing standard library is only reported.
@@ -49,7 +85,7 @@ pub(crate) fn run_if_installed() -> Result<(), String> {
     if missing.is_empty() {
         return run(&[]);
     }
-    eprintln!("Windows and macOS are not checked: {}", advice(&missing));
+    eprintln!("Windows, macOS and wasm32 are not checked: {}", advice(&missing));
     Ok(())
 }
 
@@ -101,15 +137,16 @@ impl Toolchain {
         Ok(TARGETS.into_iter().filter(|target| !libraries.join(target).join("lib").is_dir()).collect())
     }
 
-    fn clippy(&self) -> Result<Command, String> {
-        let Self::In(bin) = self else { return Ok(process::cargo(&["clippy"])) };
+    fn cargo(&self, subcommand: &str) -> Result<Command, String> {
+        let Self::In(bin) = self else { return Ok(process::cargo(&[subcommand])) };
         // The toolchain may bring its own linker for build scripts.
         let inherited = env::var_os("PATH").unwrap_or_default();
         let path = env::join_paths(iter::once(bin.clone()).chain(env::split_paths(&inherited)))
             .map_err(|e| format!("{TOOLCHAIN}: {e}"))?;
         // `cargo clippy` could find rustup's proxy first.
-        let mut command = Command::new(bin.join("cargo-clippy"));
-        command.arg("clippy").current_dir(root());
+        let mut command =
+            Command::new(bin.join(if subcommand == "clippy" { "cargo-clippy" } else { "cargo" }));
+        command.arg(subcommand).current_dir(root());
         command.env("PATH", path).env("CARGO", bin.join("cargo")).env("RUSTC", bin.join("rustc"));
         Ok(command)
     }
@@ -131,7 +168,7 @@ mod tests {
 
     #[test]
     fn the_advice_adds_only_missing_targets() {
-        assert!(advice(&TARGETS[1..]).contains("\n  rustup target add aarch64-apple-darwin\n"));
+        assert!(advice(&TARGETS[1..2]).contains("\n  rustup target add aarch64-apple-darwin\n"));
     }
 
     #[test]

@@ -28,23 +28,25 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  test [--timings] [--no-nextest] [FILTER...]
-                                 build and run every test, example and doc test of the workspace,
+  test [--full] [--timings] [--no-nextest] [FILTER...]
+                                 build and run the tests, examples and doc tests of the workspace
+                                 (with --full, also the large simulations and soak tests),
                                  with cargo-nextest if it is installed (unless --no-nextest);
                                  without a filter, also the Python and browser tests;
                                  ends with what was skipped and why. --timings adds a table of
                                  stated against measured times and fails where one is exceeded
-  ci                             everything .ci/run does: fmt, tidy, codegen --check, clippy, test,
-                                 docs, and deny and cross where their tools are installed
-  cross [--target-dir DIR]       clippy for Windows and macOS, tests included; compiles no C
+  ci                             everything .ci/run does: fmt, tidy, codegen --check, clippy, docs,
+                                 test --full, compat, and deny and cross where their tools are installed
+  cross [--target-dir DIR]       clippy for Windows and macOS, tests included, and a build of the
+                                 core for wasm32; compiles no C
   tidy                           the rules no compiler checks: crate edges, file heads and sizes,
                                  forbidden words, links between the docs
   codegen [--check]              compile proto/ into crates/wire/src/generated (or only compare)
   codegen --accept-breaking      the same, and make proto/ the new compatibility baseline
-  compat [api|mesh] [--old-binary FILE]
-                                 check against the pinned release: the public API (needs
+  compat [api|mesh] [--release VERSION] [--old-binary FILE]
+                                 check against the pinned releases: the Rust and Python API (needs
                                  cargo-semver-checks) and meshes of old and new binaries;
-                                 --old-binary uses FILE instead of building the release
+                                 --old-binary uses FILE instead of building a release (default: 0.1.0)
   bench [ROW...] [--quick]       this library beside raw quinn, zenoh and iroh-gossip; a long first
                                  build. `--help` names the options. --check fails on a missed target;
                                  --record writes the figures into docs/performance.md

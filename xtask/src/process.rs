@@ -80,9 +80,9 @@ pub(crate) fn debug_command() -> Result<PathBuf, String> {
     Ok(target_dir()?.join(format!("debug/peerchannel{}", std::env::consts::EXE_SUFFIX)))
 }
 
-/// Builds that command and returns its path.
+/// Builds that command as the tests do, and returns its path.
 pub(crate) fn build_command() -> Result<PathBuf, String> {
-    run(&mut cargo(&["build", "--locked", "--package", "peerchannel-cli"]))?;
+    run(&mut cargo(&["test", "--no-run", "--locked", "--workspace", "--test", "processes"]))?;
     debug_command()
 }
 

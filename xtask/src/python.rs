@@ -10,13 +10,22 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::process::{self, at, cargo, is_there, target_dir};
+use crate::process::{self, at, is_there, target_dir};
 use crate::root;
 
 // Pinned, so that a new release does not fail an unrelated change.
-const TOOLS: [&str; 3] = ["maturin==1.17.*", "ruff==0.17.*", "mypy==2.5.*"];
+const TOOLS: [&str; 4] = ["maturin==1.17.*", "ruff==0.17.*", "mypy==2.5.*", "griffe==2.5.*"];
 const TEST_TOOLS: [&str; 2] = ["pytest==9.2.*", "pytest-timeout==2.4.*"];
 const RIVALS: [&str; 2] = ["eclipse-zenoh==1.10.*", "nats-py==2.17.*"];
+
+/// Maturin's options for a wheel of the crates that the tests compiled. It cannot use the profile `test`, with
+/// which `cargo rustc` builds a test harness, so that profile's settings are repeated.
+const TEST_BUILD: [&str; 4] = [
+    "--profile=dev",
+    "--features=dev",
+    "--config=profile.dev.package.peerchannel-mesh.opt-level=2",
+    "--config=profile.dev.package.peerchannel-wire.opt-level=1",
+];
 
 const PYTHON: &str = if cfg!(windows) { "python" } else { "python3" };
 
@@ -28,8 +37,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         ["test", "--command", command, rest @ ..] => test(Path::new(command), rest),
         ["test", rest @ ..] => {
             require_python()?;
-            process::run(&mut cargo(&["build", "--locked", "--package", "peerchannel-cli"]))?;
-            test(&target_dir()?.join(format!("debug/peerchannel{EXE_SUFFIX}")), rest)
+            test(&process::build_command()?, rest)
         }
         _ => Err(format!("python: unknown arguments {args:?}: use `test [--command FILE]` or `lint`")),
     }
@@ -43,10 +51,10 @@ pub(crate) fn missing() -> Option<String> {
 }
 
 /// Tests the wheel against `command`, the `peerchannel` executable.
-pub(crate) fn test(command: &Path, pytest_args: &[&str]) -> Result<(), String> {
+fn test(command: &Path, pytest_args: &[&str]) -> Result<(), String> {
     let command = path::absolute(command).map_err(at(command))?;
     fs::metadata(&command).map_err(at(&command))?;
-    let installed = Installed::build("dev", &TEST_TOOLS)?;
+    let installed = Installed::build(&TEST_BUILD, &TEST_TOOLS)?;
 
     // mypy comes from the tools, and the package from the wheel.
     let mut stubtest = tools()?.module("mypy.stubtest");
@@ -68,6 +76,15 @@ pub(crate) fn lint() -> Result<(), String> {
     process::run(tools.module("mypy").arg("--strict").arg("--cache-dir").arg(tools.0.join("mypy-cache")))
 }
 
+/// Fails if the package breaks the API that it has in the workspace `release`, if it exists there.
+pub(crate) fn check_api(release: &Path) -> Result<(), String> {
+    let old = release.join("crates/python/python");
+    if !old.exists() {
+        return Ok(());
+    }
+    process::run(tools()?.python().arg("tools/check_api.py").arg(old).arg("python"))
+}
+
 /// Runs `cargo xtask bench python ARGS`.
 pub(crate) fn bench(args: &[&str]) -> Result<(), String> {
     require_python()?;
@@ -79,7 +96,7 @@ pub(crate) fn bench(args: &[&str]) -> Result<(), String> {
             return Err(format!("bench python: `{program}` is not installed"));
         }
     }
-    let installed = Installed::build("release", &RIVALS)?;
+    let installed = Installed::build(&["--profile=dist"], &RIVALS)?;
     process::run(installed.environment.python().arg("bench/compare.py").args(args))
 }
 
@@ -112,13 +129,13 @@ struct Installed {
 }
 
 impl Installed {
-    fn build(profile: &str, requirements: &[&str]) -> Result<Self, String> {
+    fn build(options: &[&str], requirements: &[&str]) -> Result<Self, String> {
         let tools = tools()?;
         let folder = tempfile::tempdir().map_err(|error| format!("no temporary folder: {error}"))?;
         let wheels = folder.path().join("wheels");
         let mut maturin = Command::new(tools.program("maturin"));
         maturin.current_dir(package()).env("CARGO_TARGET_DIR", target_dir()?);
-        maturin.args(["build", "--profile", profile, "--interpreter"]).arg(tools.interpreter());
+        maturin.arg("build").args(options).arg("--interpreter").arg(tools.interpreter());
         process::run(maturin.arg("--out").arg(&wheels))?;
 
         let environment = Environment(folder.path().join("venv"));

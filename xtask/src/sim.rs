@@ -29,7 +29,10 @@ fn command(args: &[&str]) -> Command {
         cargo_here(&["run", "--locked", "--package", "peerchannel-sim", "--bin", "peerchannel-sim"]);
     command.arg("--manifest-path").arg(root().join("Cargo.toml"));
     let args = match args {
-        ["--debug", rest @ ..] => rest,
+        ["--debug", rest @ ..] => {
+            command.arg("--profile=test");
+            rest
+        }
         all => {
             command.arg("--release");
             all

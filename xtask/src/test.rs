@@ -1,7 +1,9 @@
 //! Builds and runs every test, example and doc test of the workspace.
 //!
-//! A run without a filter goes on to the tests of the Python package and of the dashboard's page, or lists
-//! them as skipped if their tools are missing.
+//! Tests in a module named `full`, the large simulations and soak tests, run only with `--full`.
+//!
+//! A run without a filter includes the tests of the Python package and of the dashboard's page, or lists
+//! them as skipped if their tools are missing. These and the doc tests run beside the other Rust tests.
 //!
 //! Uses cargo-nextest if it is installed and `cargo test` otherwise. Neither retries a test.
 //!
@@ -10,8 +12,10 @@
 //! documentation states appends `name<TAB>stated ms<TAB>measured ms` to the file named by
 //! `PEERCHANNEL_TIMINGS`. Both are collected here, after cargo's own lines.
 //!
-//! A run of all of them leaves a report of each test's outcome, by which `tidy` judges the tests
+//! A full run leaves a report of each test's outcome, by which `tidy` judges the tests
 //! that documents name.
+
+mod background;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,19 +25,24 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-use crate::process::{cargo, debug_command, is_there, shown, target_dir};
+use self::background::Background;
+use crate::process::{self, cargo, debug_command, is_there, shown, target_dir};
 use crate::{nextest, python, tidy, web};
 
 /// Everything but doc tests, which only cargo can run, and benches, which clippy builds.
 const TARGETS: &[&str] = &["--workspace", "--locked", "--tests", "--examples"];
 
-/// Tests outside cargo: a name, what this machine lacks for them, and a run against the built command.
-type Suite = (&'static str, fn() -> Option<String>, fn(&Path) -> Result<(), String>);
+/// Part of the name of every test that runs only with `--full`.
+const FULL_ONLY: &str = "::full::";
 
-const OTHER_SUITES: [Suite; 2] = [
-    ("Python tests", python::missing, |command| python::test(command, &[])),
-    ("browser tests", web::missing, web::test),
-];
+/// Tests outside cargo: a name, the `xtask` command that runs them, and what this machine lacks for them.
+type Suite = (&'static str, &'static str, fn() -> Option<String>);
+
+/// The name and process of a [`Suite`].
+type RunningSuite = (&'static str, Background);
+
+const OTHER_SUITES: [Suite; 2] =
+    [("Python tests", "python", python::missing), ("browser tests", "web", web::missing)];
 
 /// The results of a run.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -68,48 +77,60 @@ fn report_file() -> Result<PathBuf, String> {
 
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     let (options, filters): (Vec<&str>, Vec<&str>) = args.iter().partition(|arg| arg.starts_with('-'));
-    if let Some(unknown) = options.iter().find(|option| !["--timings", "--no-nextest"].contains(option)) {
-        return Err(format!("test: unknown option {unknown}: use --timings, --no-nextest or test names"));
+    if let Some(unknown) =
+        options.iter().find(|option| !["--full", "--timings", "--no-nextest"].contains(option))
+    {
+        return Err(format!(
+            "test: unknown option {unknown}: use --full, --timings, --no-nextest or test names"
+        ));
     }
-    let timings = options.contains(&"--timings");
+    let (timings, full) = (options.contains(&"--timings"), options.contains(&"--full"));
     c_compiler()?;
-    let notes = Notes::fresh(&target_dir()?.join("xtask"))?;
+    let folder = target_dir()?.join("xtask");
+    let notes = Notes::fresh(&folder)?;
     let mut totals = Totals::default();
     let began = SystemTime::now();
+    let selecting = |mut command: Command| {
+        command.arg("--").args(&filters).args(["--skip", FULL_ONLY].iter().filter(|_| !full));
+        command.env("PEERCHANNEL_SKIPS", &notes.skips).env("PEERCHANNEL_TIMINGS", &notes.timings);
+        command
+    };
     let cargo_test = |targets: &[&str]| {
         let mut command = cargo(&["test", "--no-fail-fast"]);
         command.args(targets).env("RUST_TEST_THREADS", threads().to_string());
         command
     };
-    let mut runs: Vec<(Command, Runner)> = Vec::new();
-    if !options.contains(&"--no-nextest") && nextest::is_installed() {
-        let listing = nextest::list(TARGETS, &filters)?;
-        totals.add_listing(&listing);
+    // Both branches build everything, including the command that the other suites run.
+    let (command, runner) = if !options.contains(&"--no-nextest") && nextest::is_installed() {
+        totals.add_listing(&nextest::list(TARGETS, &filters)?);
         let mut command = nextest::run_command(TARGETS);
         command.arg(format!("--test-threads={}", threads()));
-        runs.push((command, Runner::Nextest));
+        (command, Runner::Nextest)
     } else {
-        runs.push((cargo_test(TARGETS), Runner::Cargo));
+        process::run(cargo(&["test", "--no-run"]).args(TARGETS))?;
+        (cargo_test(TARGETS), Runner::Cargo)
+    };
+    let doc_tests = selecting(cargo_test(&["--workspace", "--locked", "--doc"]));
+    let doc_tests = Background::start(doc_tests, &folder.join("doc.log"))?;
+    let (others, unavailable) =
+        if filters.is_empty() { start_other_suites(&folder)? } else { Default::default() };
+
+    let mut outcome = counted(selecting(command), runner, &mut totals);
+    let (output, result) = doc_tests.finish();
+    print!("{output}");
+    output.lines().for_each(|line| totals.add(line));
+    outcome = outcome.and(result);
+    let mut suites = Vec::new();
+    for (name, suite) in others {
+        let (output, result) = suite.finish();
+        print!("{output}");
+        suites.push((name, result));
     }
-    runs.push((cargo_test(&["--workspace", "--locked", "--doc"]), Runner::Cargo));
-    let mut outcome = Ok(());
-    for (mut command, runner) in runs {
-        command.arg("--").args(&filters);
-        command.env("PEERCHANNEL_SKIPS", &notes.skips).env("PEERCHANNEL_TIMINGS", &notes.timings);
-        if let Err(error) = counted(command, runner, &mut totals) {
-            outcome = Err(error);
-        }
-    }
+
     let Totals { binaries, passed, failed, ignored, names_of_failed, outcomes } = totals;
-    let (mut skips, mut suites) = (read(&notes.skips), Vec::new());
-    if filters.is_empty() {
+    let skips = read(&notes.skips) + &unavailable;
+    if full && filters.is_empty() {
         keep_report(began, &with_skips(&outcomes, &skips))?;
-        for (name, missing, test) in OTHER_SUITES {
-            match missing() {
-                Some(reason) => skips += &format!("{name}: {reason}\n"),
-                None => suites.push((name, test(&debug_command()?))),
-            }
-        }
     }
     println!("\ntests: {passed} passed, {failed} failed, {ignored} ignored in {binaries} binaries");
     for name in names_of_failed {
@@ -127,13 +148,35 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
             outcome = Err(format!("{exceeded} measured times exceed what is stated"));
         }
     }
-    if outcome.is_ok() && filters.is_empty() { tidy::run_named_tests() } else { outcome }
+    if passed + failed == 0 {
+        outcome = outcome.and(Err(format!("test: no test matches {filters:?}")));
+    }
+    if !full {
+        println!("not run: the large simulations and soak tests, which need --full");
+    }
+    if outcome.is_ok() && full && filters.is_empty() { tidy::run_named_tests() } else { outcome }
 }
 
-/// Tests at a time: many wait for real processes, so four more than there are processors.
-fn threads() -> usize {
+/// Starts the suites that this machine can run. Also returns a line `name: reason` for each of the others.
+fn start_other_suites(logs: &Path) -> Result<(Vec<RunningSuite>, String), String> {
+    let this = std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
+    let (mut started, mut unavailable) = (Vec::new(), String::new());
+    for (name, task, missing) in OTHER_SUITES {
+        if let Some(reason) = missing() {
+            unavailable += &format!("{name}: {reason}\n");
+            continue;
+        }
+        let mut command = Command::new(&this);
+        command.args([task, "test", "--command"]).arg(debug_command()?);
+        started.push((name, Background::start(command, &logs.join(format!("{task}.log")))?));
+    }
+    Ok((started, unavailable))
+}
+
+/// Tests at a time: many wait for real processes, so six more than there are processors.
+pub(crate) fn threads() -> usize {
     let said = std::env::var("RUST_TEST_THREADS").ok().and_then(|count| count.parse().ok());
-    said.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, NonZero::get) + 4)
+    said.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, NonZero::get) + 6)
 }
 
 /// The outcomes, in which a test that said that it cannot run here is no longer `ok`.

@@ -5,6 +5,7 @@
 
 mod api;
 mod edges;
+mod features;
 mod layers;
 mod links;
 mod named_tests;
@@ -53,6 +54,7 @@ pub(crate) struct Source {
 pub(crate) fn run() -> Result<(), String> {
     let files = read_all(&root())?;
     let mut findings = edges::check(&process::metadata()?);
+    findings.extend(features::check(&files)?);
     findings.extend(layers::check(&files));
     for file in &files {
         findings.extend(sources::check(file));

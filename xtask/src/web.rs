@@ -44,7 +44,7 @@ pub(crate) fn lint() -> Result<(), String> {
 }
 
 /// Runs the browser tests against `command`, the `peerchannel` executable.
-pub(crate) fn test(command: &Path) -> Result<(), String> {
+fn test(command: &Path) -> Result<(), String> {
     install()?;
     process::run(npm(&["test"]).env("PEERCHANNEL", path::absolute(command).map_err(at(command))?))
 }

@@ -1,4 +1,4 @@
-//! Compares the API of the published libraries with the release, using `cargo-semver-checks`.
+//! Compares the API of the published libraries with each release, using `cargo-semver-checks`.
 //!
 //! On its own, that tool builds the dependencies once per crate and side. It is given rustdoc JSON
 //! instead, from one build per side in a shared target directory. It then sees neither cargo features
@@ -10,27 +10,49 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::Release;
+use super::release::{Release, clean_members};
 use crate::package::is_published;
 use crate::process::{self, at, cargo, cargo_here};
-use crate::root;
+use crate::{cross, root};
 
 /// The flags that `cargo-semver-checks` passes when it runs rustdoc itself.
 const RUSTDOCFLAGS: &str = "-Z unstable-options --document-private-items --document-hidden-items \
                             --output-format=json --cap-lints=allow";
 
-pub(super) fn check(release: &Release, cache: &Path) -> Result<(), String> {
-    if !cargo(&["semver-checks", "--version"]).output().is_ok_and(|output| output.status.success()) {
-        return Err("cargo-semver-checks is missing: run `cargo install --locked cargo-semver-checks`".into());
+pub(super) fn check(releases: &[Release], target_dir: &Path) -> Result<(), String> {
+    if let Some(reason) = missing() {
+        return Err(reason);
     }
-    let build = cache.join("rustdoc");
-    let (old, new) = (Workspace::open(release.source()?)?, Workspace::open(root())?);
-    let old_docs = release.cache.join(format!("api-{}", toolchain()?));
-    if !old_docs.exists() {
-        fs::rename(old.document(&build)?, &old_docs).map_err(at(&old_docs))?;
+    let (new, mut sides) = (Workspace::open(root())?, Vec::new());
+    for release in releases {
+        let old = Workspace::open(release.source()?)?;
+        let docs =
+            release.cached(&format!("api-{}", toolchain()?), |folder| old.document(target_dir, folder))?;
+        sides.push((release.version(), old, docs));
     }
-    let new_docs = new.document(&build)?;
+    let new_docs = tempfile::tempdir().map_err(|error| format!("no temporary folder: {error}"))?;
+    new.document(target_dir, new_docs.path())?;
 
+    let mut failures = Vec::new();
+    for (version, old, old_docs) in sides {
+        let found = compare((&old, &old_docs), (&new, new_docs.path()))?;
+        failures.extend(found.iter().map(|failure| format!("{version}: {failure}")));
+    }
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n  ")) }
+}
+
+/// What this machine lacks for the check, if anything.
+pub(crate) fn missing() -> Option<String> {
+    let is_installed = cargo(&["semver-checks", "--version"]).output().is_ok_and(|ran| ran.status.success());
+    (!is_installed)
+        .then(|| "cargo-semver-checks is missing: run `cargo install --locked cargo-semver-checks`".into())
+}
+
+/// Lists the breaking changes between two workspaces, each with the folder of its rustdoc JSON.
+fn compare(
+    (old, old_docs): (&Workspace, &Path),
+    (new, new_docs): (&Workspace, &Path),
+) -> Result<Vec<String>, String> {
     let mut failures = Vec::new();
     for (name, old_features) in &old.libraries {
         let Some(new_features) = new.libraries.get(name) else {
@@ -40,7 +62,7 @@ pub(super) fn check(release: &Release, cache: &Path) -> Result<(), String> {
         for feature in old_features.difference(new_features) {
             failures.push(format!("{name}: feature `{feature}` was removed"));
         }
-        let file = format!("{}.json", name.replace('-', "_"));
+        let file = json_file(name);
         let (old_json, new_json) = (old_docs.join(&file), new_docs.join(&file));
         for path in exports(&read_json(&old_json)?).difference(&exports(&read_json(&new_json)?)) {
             failures.push(format!("{name}: `{path}` is no longer exported"));
@@ -52,7 +74,11 @@ pub(super) fn check(release: &Release, cache: &Path) -> Result<(), String> {
             failures.push(format!("{name}: cargo-semver-checks failed, see its report above"));
         }
     }
-    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n  ")) }
+    Ok(failures)
+}
+
+fn json_file(package: &str) -> String {
+    format!("{}.json", package.replace('-', "_"))
 }
 
 /// One side of the comparison.
@@ -79,24 +105,27 @@ impl Workspace {
         Ok(Self { root, libraries })
     }
 
-    /// Builds rustdoc JSON for every library and returns the directory that holds it.
-    fn document(&self, build: &Path) -> Result<PathBuf, String> {
-        let command = |args: &[&str]| {
-            let mut command = cargo_here(args);
-            command.current_dir(&self.root).arg("--target-dir").arg(build);
-            command.args(self.libraries.keys().flat_map(|name| ["--package", name]));
-            command
-        };
-        // Cargo identifies workspace members by relative path and would reuse the other side's.
-        process::run(&mut command(&["clean", "--locked"]))?;
+    /// Writes rustdoc JSON for every library into `folder`.
+    fn document(&self, target_dir: &Path, folder: &Path) -> Result<(), String> {
+        clean_members(&self.root, target_dir)?;
+        let mut doc =
+            cargo_here(&["doc", "--locked", "--lib", "--no-deps", "--all-features", "--target-dir"]);
+        doc.arg(target_dir).args(self.libraries.keys().flat_map(|name| ["--package", name]));
+        cross::skip_c_code(&mut doc, &[""])?;
         process::run(
-            command(&["doc", "--locked", "--lib", "--no-deps", "--all-features"])
+            doc.current_dir(&self.root)
                 .env("CARGO_INCREMENTAL", "0")
                 .env("RUSTC_BOOTSTRAP", "1") // JSON output is unstable.
                 .env("RUSTDOCFLAGS", RUSTDOCFLAGS)
                 .env_remove("CARGO_ENCODED_RUSTDOCFLAGS"),
         )?;
-        Ok(build.join("doc"))
+        for file in self.libraries.keys().map(|name| json_file(name)) {
+            let built = target_dir.join("doc").join(&file);
+            fs::copy(&built, folder.join(file)).map_err(at(&built))?;
+            // Otherwise the next side could pass this one's file for its own.
+            fs::remove_file(&built).map_err(at(&built))?;
+        }
+        Ok(())
     }
 }
 

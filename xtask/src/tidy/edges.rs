@@ -88,9 +88,15 @@ const TABLE: &[Allowed] = &[
     },
     // An application like others: what it needs, all of them get from the facade.
     Allowed { package: "peerchannel-content", normal: &["peerchannel"], dev: &[], never: &["quinn"] },
-    Allowed { package: "peerchannel-python", normal: &["peerchannel"], dev: &[], never: &["quinn"] },
-    // Runs in build scripts: what it makes is text about the facade, tested with the facade.
-    Allowed { package: "peerchannel-build", normal: &[], dev: &["peerchannel"], never: &["quinn"] },
+    Allowed {
+        package: "peerchannel-python",
+        // The last two only for the feature `dev`, which uses none of their code.
+        normal: &["peerchannel", "peerchannel-dashboard", "peerchannel-resolver-service"],
+        dev: &[],
+        never: &["quinn"],
+    },
+    // Runs in build scripts: what it makes is text about the facade, tested in `classic-chat`.
+    Allowed { package: "peerchannel-build", normal: &[], dev: &[], never: &["quinn"] },
     Allowed {
         package: "classic-chat",
         normal: &["peerchannel", "peerchannel-build"],

@@ -1,0 +1,130 @@
+//! The pinned releases, and a cache of their sources and binaries.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+use crate::process::{self, at, cargo_here};
+use crate::root;
+
+/// The released commits that the working tree must stay compatible with, oldest first.
+pub(super) const PINS: &[Pin] = &[
+    Pin {
+        version: "0.1.0",
+        commit: "586ad7057ced2f1c4bef4d53fb3de68ea329d078",
+        tests_not_applicable: &["::since_0_2::"],
+    },
+    Pin {
+        version: "0.2.0",
+        commit: "d8cb6d52f72be113bb91fc8ff5a949a319fc4151",
+        tests_not_applicable: &["::before_0_2::"],
+    },
+];
+
+/// Packages that the releases optimize for the sake of simulations. Their binaries do not need that.
+const UNOPTIMIZED: [&str; 8] = [
+    "peerchannel-mesh",
+    "peerchannel-transport",
+    "peerchannel-wire",
+    "quinn",
+    "quinn-proto",
+    "redb",
+    "rustls",
+    "tokio",
+];
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Pin {
+    pub(super) version: &'static str,
+    commit: &'static str,
+    /// Modules of the mixed-version tests that are about other releases.
+    tests_not_applicable: &'static [&'static str],
+}
+
+/// The cached files of one release. Each entry is renamed into place once it is complete, so an interrupted
+/// run cannot leave a partial one.
+pub(super) struct Release {
+    pin: &'static Pin,
+    cache: PathBuf,
+}
+
+impl Release {
+    pub(super) fn new(pin: &'static Pin, cache: &Path) -> Self {
+        Self { pin, cache: cache.join(pin.commit) }
+    }
+
+    pub(super) const fn version(&self) -> &'static str {
+        self.pin.version
+    }
+
+    pub(super) const fn tests_not_applicable(&self) -> &'static [&'static str] {
+        self.pin.tests_not_applicable
+    }
+
+    /// Returns the cache entry `name`. On first use, `fill` writes it into the empty folder that it is given.
+    pub(super) fn cached(
+        &self,
+        name: &str,
+        fill: impl FnOnce(&Path) -> Result<(), String>,
+    ) -> Result<PathBuf, String> {
+        let entry = self.cache.join(name);
+        if !entry.exists() {
+            fs::create_dir_all(&self.cache).map_err(at(&self.cache))?;
+            let partial = tempfile::tempdir_in(&self.cache).map_err(at(&self.cache))?;
+            fill(partial.path())?;
+            fs::rename(&partial, &entry).map_err(at(&entry))?;
+        }
+        Ok(entry)
+    }
+
+    /// Returns the source tree, extracted from git.
+    pub(super) fn source(&self) -> Result<PathBuf, String> {
+        self.cached("source", |folder| {
+            let archive = folder.join("source.tar");
+            let mut git = Command::new("git");
+            git.current_dir(root()).args(["archive", "--output"]).arg(&archive).arg(self.pin.commit);
+            process::run(&mut git)
+                .map_err(|error| format!("{error}; in a shallow clone, run `git fetch --unshallow`"))?;
+            process::run(Command::new("tar").arg("-xf").arg(&archive).current_dir(folder))?;
+            fs::remove_file(&archive).map_err(at(&archive))
+        })
+    }
+
+    /// Returns the `peerchannel` binary. The releases share compiled dependencies in `target_dir`.
+    pub(super) fn binary(&self, target_dir: &Path) -> Result<PathBuf, String> {
+        let name = format!("peerchannel{}", env::consts::EXE_SUFFIX);
+        let folder = self.cached("bin", |folder| {
+            let source = self.source()?;
+            clean_members(&source, target_dir)?;
+            let mut build = cargo_here(&["build", "--locked", "--bin", "peerchannel", "--target-dir"]);
+            build.arg(target_dir).arg("--config=profile.dev.debug=false");
+            build.args(UNOPTIMIZED.map(|name| format!("--config=profile.dev.package.{name}.opt-level=0")));
+            process::run(build.current_dir(source).env("CARGO_INCREMENTAL", "0"))?;
+            let built = target_dir.join("debug").join(&name);
+            fs::copy(&built, folder.join(&name)).map(drop).map_err(at(&built))
+        })?;
+        Ok(folder.join(name))
+    }
+}
+
+/// Removes a workspace's own crates from a target directory that it shares with other versions of itself.
+/// Cargo identifies them by version and relative path, and would reuse those of another release.
+pub(super) fn clean_members(workspace: &Path, target_dir: &Path) -> Result<(), String> {
+    let mut clean = cargo_here(&["clean", "--quiet", "--locked", "--workspace", "--target-dir"]);
+    process::run(clean.arg(target_dir).current_dir(workspace))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_is_cached_only_once_it_is_complete() {
+        let cache = tempfile::tempdir().unwrap();
+        let release = Release::new(&PINS[0], cache.path());
+        let write = |folder: &Path| fs::write(folder.join("file"), "").map_err(at(folder));
+        assert!(release.cached("entry", |folder| write(folder).and(Err("interrupted".into()))).is_err());
+        assert!(release.cached("entry", write).unwrap().join("file").exists());
+        assert!(release.cached("entry", |_| Err("filled again".into())).is_ok());
+    }
+}

@@ -1,0 +1,78 @@
+//! `cargo peerchannel` and the Python test wheel use the dependencies that the tests compiled.
+//!
+//! Cargo compiles a crate once for each set of features, and with it everything that depends on it. Both
+//! builds therefore enable the features that the workspace's tests enable.
+
+use std::collections::BTreeSet;
+use std::process::Stdio;
+
+use super::{Finding, Source};
+use crate::process::{cargo, shown};
+
+const ALIASES: &str = ".cargo/config.toml";
+const PYTHON: &str = "crates/python/Cargo.toml";
+
+/// Packages that only the wheel's build compiles, or compiles with its own feature.
+const WHEEL_ONLY: &str = "peerchannel-python ";
+
+pub(super) fn check(files: &[Source]) -> Result<Vec<Finding>, String> {
+    let aliases = files.iter().find(|file| file.name == ALIASES).map_or("", |file| &file.text);
+    let features =
+        alias_features(aliases).ok_or(format!("{ALIASES}: no alias `peerchannel` with features"))?;
+    let tests = tree(&["--workspace", "--edges=normal,build,dev"])?;
+    let command = tree(&["--package=peerchannel-cli", "--edges=normal,build", "--features", features])?;
+    let wheel = tree(&["--package=peerchannel-python", "--edges=normal,build", "--features=dev"])?;
+    Ok([(ALIASES, command), (PYTHON, wheel)]
+        .iter()
+        .flat_map(|(file, it)| compare(file, it, &tests))
+        .collect())
+}
+
+fn alias_features(aliases: &str) -> Option<&str> {
+    let alias = aliases.lines().find(|line| line.starts_with("peerchannel ="))?;
+    alias.split_whitespace().skip_while(|word| *word != "--features").nth(1)
+}
+
+/// A line `name version|features` for each way in which a package is compiled.
+fn tree(selection: &[&str]) -> Result<String, String> {
+    let mut command = cargo(&["tree", "--locked", "--prefix=none", "--format={p}|{f}"]);
+    let name = shown(command.args(selection));
+    let output = command.stderr(Stdio::inherit()).output().map_err(|e| format!("`{name}`: {e}"))?;
+    if !output.status.success() {
+        return Err(format!("`{name}` ended with {}", output.status));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).replace(" (*)", ""))
+}
+
+fn compare(file: &str, build: &str, tests: &str) -> Vec<Finding> {
+    let (build, tests): (BTreeSet<&str>, BTreeSet<&str>) = (build.lines().collect(), tests.lines().collect());
+    let unshared = build.difference(&tests).filter(|line| !line.starts_with(WHEEL_ONLY));
+    unshared
+        .filter_map(|line| {
+            let (package, features) = line.split_once('|')?;
+            let wanted: Vec<&str> =
+                tests.iter().filter_map(|line| line.strip_prefix(package)?.strip_prefix('|')).collect();
+            let wanted = wanted.join("] or [");
+            let advice = format!("{package} has [{features}] here and [{wanted}] in tests: enable the same");
+            Some(Finding { file: file.to_owned(), line: 0, rule: "shared dependencies", advice })
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_packages_with_other_features_are_reported() {
+        let findings = compare("f", "a v1|x\nb v1|x\n", "a v1|x\na v1|y\nb v1|x,y\nc v1|\n");
+        let advice: Vec<_> = findings.iter().map(|finding| finding.advice.as_str()).collect();
+        assert_eq!(advice, ["b v1 has [x] here and [x,y] in tests: enable the same"]);
+    }
+
+    #[test]
+    fn features_are_read_from_the_alias() {
+        assert_eq!(alias_features("peerchannel = \"run --features a/b,c --\"\n"), Some("a/b,c"));
+        assert_eq!(alias_features("xtask = \"run --features a --\"\n"), None);
+    }
+}
