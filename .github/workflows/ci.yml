@@ -21,9 +21,11 @@ env:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the compatibility checks build the released commits
       - run: rustup toolchain install stable --profile minimal --component rustfmt --component clippy
       # The other systems run the tests with cargo alone, which keeps that path tested.
       - run: cargo install cargo-nextest --locked --version '^0.9'
@@ -37,7 +39,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal --component rustfmt --component clippy
       - run: cargo clippy --workspace --all-targets --locked -- --deny warnings
-      - run: cargo xtask test
+      - run: cargo xtask test --full
 
   windows:
     runs-on: windows-latest
@@ -46,7 +48,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal --component rustfmt --component clippy
       - run: cargo clippy --workspace --all-targets --locked -- --deny warnings
-      - run: cargo xtask test
+      - run: cargo xtask test --full
 
   # The oldest toolchain the workspace promises (rust-version in Cargo.toml).
   msrv:
