@@ -101,15 +101,18 @@ fn relay_forwards_messages(relay: Build, ends: Build) {
         node.wait_neighbors(neighbors, ONLINE);
     }
     exchange(&mut nodes);
+    // Senders are identified by id, because a forwarded message can arrive before its sender's name.
     let [ann, _, bob] = &nodes;
-    for (receiver, sender) in [(ann, "bob"), (bob, "ann")] {
-        let message = receiver.wait_from(0, "message", ONLINE, |event| event["name"] == sender);
+    for (receiver, sender) in [(ann, bob.id()), (bob, ann.id())] {
+        let message = receiver.wait_from(0, "message", ONLINE, |event| event["from"] == sender);
         assert_eq!(message.event["hops"], 2, "the message bypassed the relay");
     }
 
     // A one-shot publisher joins at the far end of the line.
-    succeed(ends.open("publish m --channel c --name cy", &resolver), &lines("", 0..20));
-    assert_receives(ann, "cy", 0..20);
+    succeed(ends.open("publish m --channel c", &resolver), &lines("", 0..20));
+    let ids = nodes.each_ref().map(Proc::id);
+    let message = ann.wait_from(0, "message", ONLINE, |event| ids.iter().all(|id| event["from"] != *id));
+    assert_receives(ann, message.event["from"].as_str().unwrap(), 0..20);
 }
 
 fn unnormalized_password_and_channel_work_as_written(member: Build, newcomer: Build) {
