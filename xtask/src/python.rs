@@ -20,7 +20,8 @@ const RIVALS: [&str; 2] = ["eclipse-zenoh==1.10.*", "nats-py==2.17.*"];
 
 /// Maturin's options for a wheel of the crates that the tests compiled. It cannot use the profile `test`, with
 /// which `cargo rustc` builds a test harness, so that profile's settings are repeated.
-const TEST_BUILD: [&str; 4] = [
+const TEST_BUILD: [&str; 5] = [
+    "--compression-method=stored",
     "--profile=dev",
     "--features=dev",
     "--config=profile.dev.package.peerchannel-mesh.opt-level=2",
