@@ -194,8 +194,8 @@ pub(crate) enum BroadcastEvent {
     DigestSent(LinkId),
     /// All neighbors so far are joining too, so the baseline is still being looked for.
     BaselineWanted,
-    /// No better baseline is to be expected.
-    BaselineComplete,
+    /// No better baseline is to be expected. `from` sent it; without one, a time limit ended the wait.
+    BaselineComplete { from: Option<LinkId> },
     /// A neighbor forwarded messages of an epoch that is over.
     StaleStream { link: LinkId, stream: StreamId },
     /// A neighbor forwarded messages of a publisher whose certificate is not known.

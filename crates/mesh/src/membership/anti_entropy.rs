@@ -100,6 +100,17 @@ impl Membership {
         }
     }
 
+    /// Joining neighbors can confirm the table from now on, so a request to one of them is repeated.
+    pub(crate) fn on_baseline_known(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>) {
+        self.knows_baseline = true;
+        if let Some(link) = from.and_then(|id| env.links.get(id)) {
+            self.peers.of_mut(link).sent_baseline = true;
+        }
+        if env.links.iter().filter(|link| link.compares()).all(|link| self.peers.of(link).newcomer) {
+            self.request_table_again(env, now);
+        }
+    }
+
     pub(super) fn request_table_again(&mut self, env: &mut Env<'_>, now: Time) {
         let Some(snapshot) = self.snapshot.as_ref().filter(|_| !env.cx.is_closing()) else { return };
         let sources = env.links.iter().filter(|link| link.compares()).map(|link| self.source(link));
@@ -116,7 +127,7 @@ impl Membership {
     }
 
     fn source(&self, link: &Link) -> Source {
-        Source { link: link.id, is_joining: self.peers.of(link).newcomer }
+        Source { link: link.id, is_joining: !self.peers.of(link).is_upstream() }
     }
 
     /// Ends a joining node's wait if the record of `node` completes its table.
@@ -135,13 +146,13 @@ impl Membership {
         self.snapshot.as_mut().filter(|_| is_established)
     }
 
-    /// Whether both ends are joining, and this one awaits the table from an established neighbor. A comparison
+    /// Whether both ends are joining, and this one awaits the table from an upstream neighbor. A comparison
     /// could make either take a partial table for complete. The peer repeats its request.
     fn is_comparison_premature(&self, links: &Links, id: LinkId) -> bool {
-        let is_joining = |link: &Link| self.peers.of(link).newcomer;
+        let is_upstream = |link: &Link| self.peers.of(link).is_upstream();
         self.snapshot.is_some()
-            && links.get(id).is_some_and(is_joining)
-            && links.iter().any(|link| link.compares() && !is_joining(link))
+            && !links.get(id).is_some_and(is_upstream)
+            && links.iter().any(|link| link.compares() && is_upstream(link))
     }
 
     /// Compares tables on a link, if it is time.
@@ -244,6 +255,9 @@ impl Membership {
         if digest.ranges.is_empty() {
             return self.note_agreement(env, now, from, true);
         }
+        // Equal tables prove nothing while both ends may still find established members.
+        let is_conclusive =
+            self.knows_baseline || self.synced || self.snapshot_from(env.links, from).is_some();
         let mine = self.members.level();
         let level = mine.max(digest.level);
         let mut answer = Vec::new();
@@ -261,6 +275,9 @@ impl Membership {
                 MemberContent::Sum(theirs) => {
                     let ours = self.sum_of_range(env.cx, now, level, ids);
                     let same = ours == theirs;
+                    if same && !is_conclusive {
+                        continue;
+                    }
                     if ids == (None, None) {
                         self.note_agreement(env, now, from, same);
                         if let Some(snapshot) = self.snapshot_from(env.links, from) {
@@ -280,7 +297,7 @@ impl Membership {
                 MemberContent::Marks { marks: theirs, reply } => {
                     let whole = reply.then_some(ids);
                     let (same, conflicts) = self.settle_marks(env, now, from, level, &theirs, whole);
-                    if same && whole == Some((None, None)) {
+                    if same && is_conclusive && whole == Some((None, None)) {
                         self.note_agreement(env, now, from, true);
                         self.tell_agreement(env, from, level);
                     }

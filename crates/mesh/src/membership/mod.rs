@@ -73,6 +73,8 @@ pub(crate) struct Membership {
     synced: bool,
     /// The wait for that, from the first link on.
     snapshot: Option<Snapshot>,
+    /// The search for an established member is over: one has answered, directly or not, or there is none.
+    knows_baseline: bool,
     rumors: Rumors,
     withheld: Withheld,
     suspects: Suspects,
@@ -110,6 +112,7 @@ impl Membership {
             refuting: Refuting::default(),
             certificates: Certificates::default(),
             synced: false,
+            knows_baseline: false,
             snapshot: None,
             rumors: Rumors::default(),
             withheld: Withheld::default(),

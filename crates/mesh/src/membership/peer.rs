@@ -23,12 +23,21 @@ pub(crate) struct Peer {
     pub(super) claims: Option<(u32, bool)>,
     /// The neighbor was joining when the link came up: it knew as little as any newcomer.
     pub(super) newcomer: bool,
+    /// It sent this node's baseline, so it is closer to the established members than this node is.
+    pub(super) sent_baseline: bool,
     /// Limits its reports that members are gone.
     pub(super) ends: TokenBucket,
     /// Limits its doubts about members.
     pub(super) questioned: TokenBucket,
     /// Limits its probes of suspects.
     pub(super) asks: TokenBucket,
+}
+
+impl Peer {
+    /// Whether the neighbor's table is complete, or will be before this node's.
+    pub(super) const fn is_upstream(&self) -> bool {
+        !self.newcomer || self.sent_baseline
+    }
 }
 
 impl Membership {

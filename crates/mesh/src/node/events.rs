@@ -105,13 +105,14 @@ impl Node {
             BroadcastEvent::BaselineWanted => {
                 self.overlay.set_awaits_baseline(self.broadcast.looks_for_baseline());
             }
-            BroadcastEvent::BaselineComplete => {
+            BroadcastEvent::BaselineComplete { from } => {
                 if self.broadcast.fix_baseline(&mut self.cx) {
                     self.overlay.set_awaits_baseline(false);
                     // Histories take their cut before anything is delivered.
                     self.history.begin_histories(&mut history_env!(self), now);
                     self.broadcast.release_held(&mut broadcast_env!(self), now);
                     self.publish.ack_baseline(&mut publish_env!(self));
+                    self.membership.on_baseline_known(&mut membership_env!(self), now, from);
                 }
             }
             BroadcastEvent::StaleStream { link, stream } => self.epochs.report_remembered_epoch(

@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// Seed, nodes and hash.
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0xfe1a51db30d7db77),
-    (2, 14, 0x4f81e10cde0d0a7a),
-    (3, 20, 0xc4b0a505a8f8d264),
-    (4, 32, 0x84e743525b8f0621),
+    (1, 5, 0x52861954141ff5b8),
+    (2, 14, 0x13ff6042d76b78c5),
+    (3, 20, 0x9d312e6c00b02501),
+    (4, 32, 0x592558b36e1ed9d6),
 ];
 
 #[test]

@@ -157,7 +157,7 @@ impl Broadcast {
         if self.baseline != Baseline::Known {
             let grows = self.baseline_grew.is_some_and(|at| now.since(at) < BASELINE_LIMIT);
             if now.since(since) >= if grows { LONG_BASELINE_LIMIT } else { BASELINE_LIMIT } {
-                self.events.push_back(BroadcastEvent::BaselineComplete);
+                self.events.push_back(BroadcastEvent::BaselineComplete { from: None });
             }
             return;
         }

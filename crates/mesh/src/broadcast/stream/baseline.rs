@@ -80,7 +80,7 @@ impl Broadcast {
             return;
         };
         if link.status.is_custodian() || !self.custodian {
-            return self.events.push_back(BroadcastEvent::BaselineComplete);
+            return self.events.push_back(BroadcastEvent::BaselineComplete { from: Some(id) });
         }
         self.peers.of_mut(link).provisional_baseline = true;
         self.await_baseline(env.cx, now);
@@ -108,7 +108,7 @@ impl Broadcast {
         if (discovery.asking && waited < for_answers) || (dialing && waited < for_links) {
             return env.cx.timers.set(Timer::Baseline, now + BASELINE_POLL);
         }
-        self.events.push_back(BroadcastEvent::BaselineComplete);
+        self.events.push_back(BroadcastEvent::BaselineComplete { from: None });
     }
 
     /// Own messages that nobody has yet are not history to anyone.
@@ -186,7 +186,7 @@ impl Broadcast {
             }
         }
         if last {
-            self.events.push_back(BroadcastEvent::BaselineComplete);
+            self.events.push_back(BroadcastEvent::BaselineComplete { from: Some(id) });
         }
     }
 

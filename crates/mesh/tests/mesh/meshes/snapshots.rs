@@ -67,6 +67,26 @@ fn joining_nodes_do_not_confirm_each_other_while_one_awaits_an_established_neigh
     }
 }
 
+#[test]
+fn joining_nodes_do_not_confirm_each_other_while_a_dial_is_pending() {
+    for count in 2..=5 {
+        let mut world = grown(10, &Config::default());
+        // The joiners form a chain before any of them is linked to the mesh. The first is closest to it.
+        let joiners = 10..10 + count;
+        for joiner in joiners.clone() {
+            let delay = if joiner == 10 { SECOND / 10 } else { SECOND };
+            let paths = (0..10).flat_map(|other| [(joiner, other), (other, joiner)]);
+            world.distance.extend(paths.map(|path| (path, delay)));
+        }
+        for joiner in joiners.clone() {
+            add(&mut world, if joiner == 10 { vec![0] } else { vec![0, joiner - 1] });
+        }
+        for joiner in joiners {
+            assert_members_known(&mut world, joiner, 10 + count, 4 * SECOND);
+        }
+    }
+}
+
 /// One member that stays, after `count` short-lived nodes have joined and left.
 fn after_visitors(count: usize) -> World {
     let mut world = grown(1, &Config::default());
@@ -94,6 +114,8 @@ fn dial(world: &mut World, from: usize, to: usize) {
 
 #[track_caller]
 fn assert_members_known(world: &mut World, index: usize, count: usize, within: Duration) {
-    let is_known = |event: &Event| matches!(event, Event::MembersKnown { members, .. } if *members == count);
+    let is_known = |event: &Event| matches!(event, Event::MembersKnown { .. });
     world.run_until(within, "the members are known", |world| world.saw(index, is_known));
+    let known = world.members[index].events.iter().find(|event| is_known(event));
+    assert_eq!(known, Some(&Event::MembersKnown { members: count, complete: true }), "node {index}");
 }
