@@ -153,7 +153,7 @@ pub struct MemberRange {
 pub struct MemberDigest {
     /// The sender keeps members whose hash is below (7/8)^level of all; 0 = everybody.
     pub level: u32,
-    /// How many it keeps, itself included.
+    /// How many it keeps, itself included; 0 while it waits for its first complete table.
     pub members: u32,
     /// The ranges, at most 256.
     pub ranges: Vec<MemberRange>,

@@ -16,8 +16,7 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// After the first link the members come within a round trip; this long without news means
-/// that they are all there (a guess).
+/// This long without an event means that the first links are up (a guess).
 const QUIET: Duration = Duration::from_millis(400);
 
 /// A mesh that never gets quiet is looked at after this long.
@@ -127,6 +126,7 @@ pub(super) async fn found(mesh: &Mesh, patience: Duration) -> Result<(), Failure
         failure = watch(mesh, watched, Some(patience)) => return Err(failure),
     }
     let limit = Instant::now() + QUIET_LIMIT;
+    mesh.wait_members().await?;
     while Instant::now() < limit && matches!(timeout(QUIET, events.next()).await, Ok(Some(_))) {}
     Ok(())
 }

@@ -14,7 +14,7 @@ use peerchannel_wire::{
     ControlFrame, MemberContent, MemberDigest, MemberMark, MemberRange, MemberStatus, MemberSum, NodeId,
 };
 
-use super::digest_ranges::{LISTED, Marks, are_in_order, by_weight, is_hint, narrower};
+use super::digest_ranges::{LISTED, Marks, are_in_order, by_weight, is_hint, is_of_large_table, narrower};
 use super::members::rank_of;
 use super::range_sums::Range;
 use super::snapshot::{self, Progress, Snapshot, Source, TableSize};
@@ -57,6 +57,9 @@ const ANSWER_SPREAD: Duration = Duration::from_millis(2);
 
 /// Most marks in a frame of hints: what `by_weight` allows with some room.
 const HINTS_MAX: usize = 200;
+
+/// The member count in the digests of a node that still waits for its first complete table.
+const PARTIAL: u32 = 0;
 
 impl Membership {
     /// Starts the comparison on a new link. The opener begins it, and so does a joining node that needs a
@@ -107,7 +110,36 @@ impl Membership {
             self.peers.of_mut(link).sent_baseline = true;
         }
         if env.links.iter().filter(|link| link.compares()).all(|link| self.peers.of(link).newcomer) {
+            self.is_founder = from.is_none();
             self.request_table_again(env, now);
+        }
+    }
+
+    /// Tells the neighbors that still wait for a complete table that this node has one now.
+    pub(crate) fn offer_table(&mut self, env: &mut Env<'_>, now: Time) {
+        for id in env.links.flooding_ids() {
+            if self.peers.by_id(id).has_partial_table {
+                self.compare_members(env, now, id);
+            }
+        }
+    }
+
+    /// Whether no established member can be missing from the own table.
+    const fn is_authoritative(&self) -> bool {
+        self.synced || self.is_founder
+    }
+
+    /// Records what a digest says about its sender's table.
+    fn note_table(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, digest: &MemberDigest) {
+        let Some(link) = env.links.get(from) else { return };
+        let completed = self.peers.of_mut(link).note_table(digest.members == PARTIAL);
+        let Some(snapshot) = self.snapshot_from(env.links, from) else { return };
+        if is_of_large_table(digest) {
+            snapshot.on_size(TableSize { level: digest.level, members: digest.members });
+        }
+        let source = Source { link: from, is_joining: false };
+        if completed && (snapshot.awaits(from) || snapshot.should_request(now, source)) {
+            self.request_table(env, now, source);
         }
     }
 
@@ -127,7 +159,8 @@ impl Membership {
     }
 
     fn source(&self, link: &Link) -> Source {
-        Source { link: link.id, is_joining: !self.peers.of(link).is_upstream() }
+        let peer = self.peers.of(link);
+        Source { link: link.id, is_joining: !peer.is_upstream() || peer.has_partial_table }
     }
 
     /// Ends a joining node's wait if the record of `node` completes its table.
@@ -142,7 +175,7 @@ impl Membership {
 
     /// The wait for the table, if the neighbor on this link can end it: one that is joining knows too little.
     pub(super) fn snapshot_from(&mut self, links: &Links, id: LinkId) -> Option<&mut Snapshot> {
-        let is_established = links.get(id).is_some_and(|link| !self.peers.of(link).newcomer);
+        let is_established = links.get(id).is_some_and(|link| self.peers.of(link).is_established());
         self.snapshot.as_mut().filter(|_| is_established)
     }
 
@@ -187,7 +220,7 @@ impl Membership {
     /// Sends ranges with the level they were looked at: an answer to a neighbor that keeps a
     /// coarser sample is about that sample, or the two would begin anew with every frame.
     fn send_member_ranges(&mut self, cx: &mut Context, id: LinkId, level: u32, ranges: Vec<MemberRange>) {
-        let members = self.table_size().members;
+        let members = if self.is_authoritative() { self.table_size().members } else { PARTIAL };
         for ranges in by_weight(ranges) {
             cx.send_control(id, ControlFrame::MemberDigest(MemberDigest { level, members, ranges }));
         }
@@ -246,9 +279,7 @@ impl Membership {
             return env.cx.report_violation(from, "ranges of a member digest out of order");
         }
         self.hear_level(env, now, from, &digest);
-        if let Some(snapshot) = self.snapshot_from(env.links, from) {
-            snapshot.on_size(TableSize { level: digest.level, members: digest.members });
-        }
+        self.note_table(env, now, from, &digest);
         if !is_hint(&digest) && self.is_comparison_premature(env.links, from) {
             return;
         }
@@ -256,8 +287,9 @@ impl Membership {
             return self.note_agreement(env, now, from, true);
         }
         // Equal tables prove nothing while both ends may still find established members.
-        let is_conclusive =
-            self.knows_baseline || self.synced || self.snapshot_from(env.links, from).is_some();
+        let is_conclusive = self.is_authoritative()
+            || (self.knows_baseline && digest.members != PARTIAL)
+            || self.snapshot_from(env.links, from).is_some();
         let mine = self.members.level();
         let level = mine.max(digest.level);
         let mut answer = Vec::new();
@@ -275,7 +307,7 @@ impl Membership {
                 MemberContent::Sum(theirs) => {
                     let ours = self.sum_of_range(env.cx, now, level, ids);
                     let same = ours == theirs;
-                    if same && !is_conclusive {
+                    if same && (part || !is_conclusive) {
                         continue;
                     }
                     if ids == (None, None) {

@@ -19,6 +19,14 @@ pub(super) fn is_hint(digest: &MemberDigest) -> bool {
     matches!(digest.ranges[..], [MemberRange { content: MemberContent::Marks { reply: false, .. }, .. }])
 }
 
+/// Whether a digest is a step in the comparison of a table that is too large to be listed whole.
+pub(super) fn is_of_large_table(digest: &MemberDigest) -> bool {
+    digest.ranges.iter().any(|range| {
+        (range.from, range.until) != (None, None)
+            || matches!(range.content, MemberContent::Sum(sum) if sum.count() as usize > LISTED)
+    })
+}
+
 /// Whether each range begins where the one before ends, or after: what is asked of a node once
 /// costs it one look at its table.
 pub(super) fn are_in_order(ranges: &[MemberRange]) -> bool {

@@ -75,6 +75,8 @@ pub(crate) struct Membership {
     snapshot: Option<Snapshot>,
     /// The search for an established member is over: one has answered, directly or not, or there is none.
     knows_baseline: bool,
+    /// That search found none, so there is no table to wait for.
+    is_founder: bool,
     rumors: Rumors,
     withheld: Withheld,
     suspects: Suspects,
@@ -113,6 +115,7 @@ impl Membership {
             certificates: Certificates::default(),
             synced: false,
             knows_baseline: false,
+            is_founder: false,
             snapshot: None,
             rumors: Rumors::default(),
             withheld: Withheld::default(),

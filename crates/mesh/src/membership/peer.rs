@@ -23,6 +23,8 @@ pub(crate) struct Peer {
     pub(super) claims: Option<(u32, bool)>,
     /// The neighbor was joining when the link came up: it knew as little as any newcomer.
     pub(super) newcomer: bool,
+    /// Its last digest said that it still waits for a complete table.
+    pub(super) has_partial_table: bool,
     /// It sent this node's baseline, so it is closer to the established members than this node is.
     pub(super) sent_baseline: bool,
     /// Limits its reports that members are gone.
@@ -34,6 +36,18 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
+    /// Records whether the neighbor's table is partial. Returns whether it has just become complete.
+    pub(super) const fn note_table(&mut self, is_partial: bool) -> bool {
+        let completed = std::mem::replace(&mut self.has_partial_table, is_partial) && !is_partial;
+        self.newcomer &= !completed;
+        completed
+    }
+
+    /// Whether the neighbor's table is complete.
+    pub(super) const fn is_established(&self) -> bool {
+        !self.newcomer && !self.has_partial_table
+    }
+
     /// Whether the neighbor's table is complete, or will be before this node's.
     pub(super) const fn is_upstream(&self) -> bool {
         !self.newcomer || self.sent_baseline

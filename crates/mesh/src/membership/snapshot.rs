@@ -128,7 +128,7 @@ impl Snapshot {
         was_last || self.expected.is_some_and(|(level, sum)| sum_at(level) == sum)
     }
 
-    /// An established neighbor reported the size of its table.
+    /// An established neighbor reported the size of a table that is too large to be listed.
     pub(super) fn on_size(&mut self, size: TableSize) {
         self.reported = Some(size);
     }
@@ -141,14 +141,18 @@ impl Snapshot {
     }
 
     /// Judges the table by its size. Under churn its sum may never match a neighbor's, since nodes stop
-    /// counting a departed member at different times.
+    /// counting a departed member at different times. A table that still grows is not judged: other joining
+    /// nodes may stand in for members whose records are in flight.
     pub(super) fn check(&mut self, now: Time, size: TableSize) -> Progress {
         let previous = std::mem::replace(&mut self.size, size);
         let is_reached =
             |reported: TableSize| reported.level == size.level && reported.members <= size.members;
-        if now >= self.deadline || (self.missing.is_empty() && self.reported.is_some_and(is_reached)) {
+        let has_grown = size.members > previous.members;
+        if now >= self.deadline
+            || (!has_grown && self.missing.is_empty() && self.reported.is_some_and(is_reached))
+        {
             Progress::Done
-        } else if size.members > previous.members {
+        } else if has_grown {
             Progress::Advancing
         } else {
             Progress::Stalled
@@ -159,7 +163,7 @@ impl Snapshot {
         self.deadline.min(now + RETRY)
     }
 
-    fn awaits(&self, link: LinkId) -> bool {
+    pub(super) fn awaits(&self, link: LinkId) -> bool {
         self.request.as_ref().is_some_and(|request| request.source.link == link)
     }
 }
@@ -244,7 +248,8 @@ mod tests {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         snapshot.on_size(size(70));
         assert_eq!(snapshot.check(Time::ZERO + RETRY, size(69)), Progress::Advancing);
-        assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(70)), Progress::Done);
+        assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(70)), Progress::Advancing);
+        assert_eq!(snapshot.check(Time::ZERO + RETRY * 3, size(70)), Progress::Done);
     }
 
     #[test]

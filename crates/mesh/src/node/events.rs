@@ -61,7 +61,10 @@ impl Node {
                 self.broadcast.note_publisher_failed(now, node);
                 self.overlay.note_member_failed(&mut overlay_env!(self), now, alive);
             }
-            MembershipEvent::Synced => self.overlay.leave_half_the_dials(&mut overlay_env!(self), now),
+            MembershipEvent::Synced => {
+                self.membership.offer_table(&mut membership_env!(self), now);
+                self.overlay.leave_half_the_dials(&mut overlay_env!(self), now);
+            }
             MembershipEvent::SuspectVouched => self.overlay.maintain_soon(&mut self.cx, now),
             MembershipEvent::Certified(node) => {
                 self.broadcast.release_uncertified(&mut broadcast_env!(self), now, node);

@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// Seed, nodes and hash.
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x52861954141ff5b8),
-    (2, 14, 0x13ff6042d76b78c5),
-    (3, 20, 0x9d312e6c00b02501),
-    (4, 32, 0x592558b36e1ed9d6),
+    (1, 5, 0x73ae04035155bbff),
+    (2, 14, 0xfe2ec1853f88a730),
+    (3, 20, 0x6bacaf0bdd49eaee),
+    (4, 32, 0x8e5b719d6f220b19),
 ];
 
 #[test]

@@ -929,7 +929,7 @@ pub struct MemberDigest {
     /// The sender keeps members whose hash is below (7/8)^level of all; 0 = everybody.
     #[prost(uint32, tag = "1")]
     pub level: u32,
-    /// How many members it keeps, itself included.
+    /// How many members it keeps, itself included; 0 while it waits for its first complete table.
     #[prost(uint32, tag = "2")]
     pub members: u32,
     #[prost(message, repeated, tag = "3")]

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use peerchannel_mesh::{Candidate, Config, Event, Input, Node};
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng as _, SeedableRng as _};
 
 use crate::grown::grown;
-use crate::world::{DELAY, World, address};
+use crate::world::{DELAY, World, address, node_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -83,6 +85,37 @@ fn joining_nodes_do_not_confirm_each_other_while_a_dial_is_pending() {
         }
         for joiner in joiners {
             assert_members_known(&mut world, joiner, 10 + count, 4 * SECOND);
+        }
+    }
+}
+
+#[test]
+fn concurrent_joins_over_slow_links_learn_every_established_member() {
+    for (seed, established) in (0..40).map(|seed| (seed, if seed < 2 { 70 } else { 15 })) {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut below = |end: usize| rng.next_u32() as usize % end;
+        let mut world = grown(established, &Config::default());
+        let joiners = established..established + 10;
+        for joiner in joiners.clone() {
+            for other in 0..joiner {
+                let delay = Duration::from_millis(below(if other < established { 400 } else { 100 }) as u64);
+                world.distance.extend([((joiner, other), delay), ((other, joiner), delay)]);
+            }
+            let earlier = (established..joiner).rev().take(below(3));
+            add(&mut world, earlier.chain([below(established)]).collect());
+            world.node(joiner).resolve_in_parts(true);
+            world.run_for(Duration::from_millis(below(200) as u64));
+        }
+        world.run_for(10 * SECOND);
+        for joiner in joiners {
+            let events = &world.members[joiner].events;
+            let end = events.iter().position(|event| matches!(event, Event::MembersKnown { .. })).unwrap();
+            let is_known = |other: &usize| {
+                let is_up =
+                    |event: &Event| matches!(event, Event::MemberUp { node, .. } if *node == node_id(*other));
+                events[..end].iter().any(is_up)
+            };
+            assert_eq!((0..established).filter(is_known).count(), established, "seed {seed}, node {joiner}");
         }
     }
 }
