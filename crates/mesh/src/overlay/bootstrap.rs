@@ -37,6 +37,15 @@ impl Overlay {
         low.saturating_sub(1).max(2).min(low)
     }
 
+    /// Whether to dial beyond the first links because all of them lead to joining nodes. On a LAN, nodes
+    /// that start together discover each other before the established members.
+    pub(super) fn seeks_established(&self, env: &Env<'_>, now: Time, links: usize) -> bool {
+        self.resolves_in_parts
+            && self.neighborhood.awaits_baseline
+            && self.passive.promising(now) == 0
+            && links < env.cx.config.neighbors_high
+    }
+
     /// This node knows all the members there are, and so do those that joined with it: in a small mesh
     /// each now looks for a link to each.
     pub(crate) fn leave_half_the_dials(&mut self, env: &mut Env<'_>, now: Time) {

@@ -205,7 +205,7 @@ impl Overlay {
         let have = linked.filter(own).count() + self.passive.promising(now);
         let healing = env.links.flooding().filter(own).filter(|link| link.is_healing(now)).count();
         if self.arrives_until(env).is_some_and(|end| now < end) {
-            return have < self.links_at_first(env.cx);
+            return have < self.links_at_first(env.cx) || self.seeks_established(env, now, have);
         }
         if !env.membership.is_large(env.cx) {
             self.neighborhood.top_up = None;

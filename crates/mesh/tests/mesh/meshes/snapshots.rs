@@ -120,6 +120,21 @@ fn concurrent_joins_over_slow_links_learn_every_established_member() {
     }
 }
 
+#[test]
+fn joining_nodes_with_enough_links_to_each_other_still_dial_members_discovered_later() {
+    let mut world = grown(10, &Config::default());
+    for joiner in 10..18 {
+        world.add(&Config::default(), (10..18).filter(|other| *other != joiner).collect());
+    }
+    for joiner in 10..18 {
+        world.start(joiner);
+        world.node(joiner).resolve_in_parts(true);
+    }
+    world.run_for(SECOND / 2);
+    (10..18).for_each(|joiner| world.members[joiner].knows.push(joiner - 10));
+    (10..18).for_each(|joiner| assert_members_known(&mut world, joiner, 18, 3 * SECOND));
+}
+
 /// One member that stays, after `count` short-lived nodes have joined and left.
 fn after_visitors(count: usize) -> World {
     let mut world = grown(1, &Config::default());
