@@ -54,6 +54,7 @@
 
 mod address;
 mod admission;
+mod archive_scope;
 mod aside;
 mod batch;
 mod certificate;
@@ -98,6 +99,7 @@ pub use admission::{
     AdmissionFrame, AdmissionRefusal, CredentialKind, FormerProof, Hello, HelloCredential, HelloReply,
     PROTOCOL_VERSION, PasswordKey, ReplyCredential, VersionRange,
 };
+pub use archive_scope::ArchiveScope;
 pub use aside::{Aside, AsideContent, AsideKind, UnsignedAside};
 pub use batch::{Batch, Body, UnsignedBatch};
 pub use certificate::{Delegation, MemberCertificate};

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::address::{NodeAddress, socket_to_proto, sockets_from_proto};
+use crate::archive_scope::ArchiveScope;
 use crate::certificate::MemberCertificate;
 use crate::error::{DecodeError, limit};
 use crate::frame::framed_len;
@@ -98,9 +99,10 @@ impl MemberFacts {
             certificate: self.certificate.as_ref().map(|certificate| certificate.to_proto()),
             instance: instance.map_or(0, NonZeroU32::get),
             archive,
+            scope: None,
         }
         .encode_to_vec();
-        UnsignedMember { facts: self, instance, archive, encoded: encoded.into() }
+        UnsignedMember { facts: self, instance, archive, scope: None, encoded: encoded.into() }
     }
 }
 
@@ -108,12 +110,29 @@ impl MemberFacts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsignedMember {
     archive: bool,
+    scope: Option<Box<ArchiveScope>>,
     instance: Option<NonZeroU32>,
     facts: MemberFacts,
     encoded: Bytes,
 }
 
 impl UnsignedMember {
+    /// Adds as much of an archive's scope as fits into a record, unless it has one.
+    #[must_use]
+    pub fn with_scope(self, scope: &ArchiveScope) -> Self {
+        for scope in [scope.clone(), ArchiveScope::new(scope.store, Vec::new())] {
+            // Concatenated protobuf messages merge.
+            let field = proto::MemberFacts { scope: Some(scope.to_proto()), ..Default::default() };
+            let encoded = [&self.encoded[..], &field.encode_to_vec()].concat();
+            let fits =
+                encoded.len() <= MEMBER_FACTS_MAX && scope.channels.len() <= ArchiveScope::ADVERTISED_MAX;
+            if fits && self.scope.is_none() {
+                return Self { scope: Some(Box::new(scope)), encoded: encoded.into(), ..self };
+            }
+        }
+        self
+    }
+
     /// What the node signs.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId) -> Transcript {
@@ -127,6 +146,7 @@ impl UnsignedMember {
             facts: self.facts,
             instance: self.instance,
             archive: self.archive,
+            scope: self.scope,
             encoded: self.encoded,
             signature,
         }))
@@ -151,6 +171,7 @@ impl Eq for MemberRecord {}
 #[derive(Debug)]
 struct Signed {
     archive: bool,
+    scope: Option<Box<ArchiveScope>>,
     instance: Option<NonZeroU32>,
     facts: MemberFacts,
     encoded: Bytes,
@@ -175,6 +196,12 @@ impl MemberRecord {
     #[must_use]
     pub fn is_archive(&self) -> bool {
         self.0.archive
+    }
+
+    /// What an archive keeps. `None` in records of release 0.2.0.
+    #[must_use]
+    pub fn archive_scope(&self) -> Option<&ArchiveScope> {
+        self.0.scope.as_deref()
     }
 
     /// The record as bytes, for a file.
@@ -230,7 +257,9 @@ impl MemberRecord {
         let encoded = Bytes::copy_from_slice(&message.facts);
         let facts = proto::MemberFacts::decode(encoded.clone())?;
         let (instance, archive) = (NonZeroU32::new(facts.instance), facts.archive);
-        Ok(Self(Arc::new(Signed { facts: facts_from(facts)?, instance, archive, encoded, signature })))
+        let scope = facts.scope.as_ref().filter(|scope| scope.channels.len() <= ArchiveScope::ADVERTISED_MAX);
+        let scope = scope.and_then(ArchiveScope::from_proto).map(Box::new);
+        Ok(Self(Arc::new(Signed { facts: facts_from(facts)?, instance, archive, scope, encoded, signature })))
     }
 }
 

@@ -173,6 +173,26 @@ impl Channels {
         }
     }
 
+    /// Whether a channel may be in both selections. `false` is certain.
+    #[must_use]
+    pub fn may_overlap(&self, other: &Self) -> bool {
+        let (a, b) = match (self, other) {
+            (Self::All, _) | (_, Self::All) => return true,
+            (Self::One(name), wide) | (wide, Self::One(name)) => return wide.contains(name),
+            (Self::Matching(a), Self::Matching(b)) => (a, b),
+        };
+        let (mut a, mut b) = (a.as_str().split('/'), b.as_str().split('/'));
+        // A level that is not ASCII has other spellings.
+        let is_open = |level: &str| level == "+" || !level.is_ascii();
+        loop {
+            match (a.next(), b.next()) {
+                (None, None) | (Some("#"), _) | (_, Some("#")) => return true,
+                (Some(a), Some(b)) if a == b || is_open(a) || is_open(b) => {}
+                _ => return false,
+            }
+        }
+    }
+
     /// What all selected names begin with, to narrow a search in sorted names.
     #[must_use]
     pub fn prefix(&self) -> &str {

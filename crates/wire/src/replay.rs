@@ -59,7 +59,7 @@ pub struct ReplayQuery {
     pub publisher: Option<NodeId>,
     /// Leaves out what has not changed since this revision of the store.
     pub changed_after: u64,
-    /// What [`Listed::start`] refers to.
+    /// What [`Listed::start`] refers to. Values from before a [`Window::Since`] may be left out.
     pub window: Window,
     /// Values begin after this key of this channel.
     pub after: Option<(ChannelName, Bytes)>,

@@ -894,6 +894,19 @@ pub struct MemberFacts {
     /// The node keeps messages on disk and serves them in replay sessions.
     #[prost(bool, tag = "11")]
     pub archive: bool,
+    /// Absent: an archive may keep any channel.
+    #[prost(message, optional, tag = "12")]
+    pub scope: ::core::option::Option<ArchiveScope>,
+}
+/// The store of an archive, and the channels that it keeps.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveScope {
+    /// As in ReplayEnd.
+    #[prost(fixed64, tag = "1")]
+    pub store: u64,
+    /// Patterns; an empty one stands for every channel. None: not stated.
+    #[prost(string, repeated, tag = "2")]
+    pub channels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Tells a node about another join of its identity (feature EPOCH_RECOVERY).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

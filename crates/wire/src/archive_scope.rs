@@ -1,0 +1,109 @@
+//! What an archive advertises in its member record (docs/protocol.md section 9).
+
+use std::num::NonZeroU64;
+
+use prost::Message as _;
+
+use crate::generated as proto;
+use crate::pattern::{ChannelPattern, Channels};
+
+/// The store of an archive, and the channels that it keeps.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ArchiveScope {
+    /// Identifies the archive across restarts.
+    pub store: NonZeroU64,
+    /// Empty if they are not stated, because they do not fit into a member record.
+    pub channels: Vec<Channels>,
+}
+
+impl ArchiveScope {
+    /// Most selections in a member record. It bounds what a decoded record takes in every member table.
+    pub(crate) const ADVERTISED_MAX: usize = 64;
+
+    /// The scope of a store that keeps these channels.
+    #[must_use]
+    pub const fn new(store: NonZeroU64, channels: Vec<Channels>) -> Self {
+        Self { store, channels }
+    }
+
+    /// The scope as bytes, for a file.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.to_proto().encode_to_vec()
+    }
+
+    /// Parses what [`to_bytes`](Self::to_bytes) returned.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Self::from_proto(&proto::ArchiveScope::decode(bytes).ok()?)
+    }
+
+    pub(crate) fn to_proto(&self) -> proto::ArchiveScope {
+        let text = |channels: &Channels| match channels {
+            Channels::All => String::new(),
+            Channels::Matching(pattern) => pattern.as_str().to_owned(),
+            Channels::One(name) => name.as_str().to_owned(),
+        };
+        proto::ArchiveScope { store: self.store.get(), channels: self.channels.iter().map(text).collect() }
+    }
+
+    /// An invalid scope counts as absent: older releases forward records without checking it.
+    pub(crate) fn from_proto(message: &proto::ArchiveScope) -> Option<Self> {
+        let parse = |text: &String| match text.as_str() {
+            "" => Some(Channels::All),
+            text => ChannelPattern::decode(text).ok().map(Channels::Matching),
+        };
+        Some(Self::new(
+            NonZeroU64::new(message.store)?,
+            message.channels.iter().map(parse).collect::<Option<_>>()?,
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Epoch, MemberFacts, MemberName, MemberRecord, NodeId, Signature};
+
+    fn matching(pattern: &str) -> Channels {
+        Channels::Matching(ChannelPattern::new(pattern).unwrap())
+    }
+
+    #[test]
+    fn a_record_states_the_channels_that_fit_and_always_the_store() {
+        let few = vec![matching("a/#"), Channels::All];
+        let (long, many) = (vec![matching(&"a".repeat(100)); 50], vec![matching("a"); 65]);
+        for (channels, stated) in [(few.clone(), few), (long, vec![]), (many, vec![])] {
+            let facts = MemberFacts::new(
+                NodeId::from_bytes([1; 32]),
+                Epoch::new(1).unwrap(),
+                0,
+                MemberName::default(),
+            );
+            let unsigned =
+                facts.unsigned_archive(None).with_scope(&ArchiveScope::new(NonZeroU64::MIN, channels));
+            let record =
+                MemberRecord::from_bytes(&unsigned.sign(Signature::from_bytes([0; 64])).to_bytes()).unwrap();
+            assert_eq!(record.archive_scope(), Some(&ArchiveScope::new(NonZeroU64::MIN, stated)));
+        }
+    }
+
+    #[test]
+    fn patterns_overlap_if_a_channel_can_match_both() {
+        for (a, b, expected) in [
+            ("a/+", "+/b", true),
+            ("a/+/#", "+/b", true),
+            ("a/#", "a", true),
+            ("a/#", "b/#", false),
+            ("a/+", "a/+/c", false),
+            ("d/1", "d/10", false),
+        ] {
+            assert_eq!(
+                [matching(a).may_overlap(&matching(b)), matching(b).may_overlap(&matching(a))],
+                [expected; 2],
+                "{a} {b}"
+            );
+        }
+    }
+}
