@@ -102,7 +102,11 @@ impl Answer {
             }
             Rest::Values { query, after } => {
                 let (page, mut described) = (log.values(query, after.as_ref())?, HashSet::new());
+                let since_ms = if let Window::Since(ms) = query.window { ms } else { 0 };
                 for (value, publisher) in page.items {
+                    if value.batch.published_ms() < since_ms {
+                        continue;
+                    }
                     let publisher = publisher.filter(|_| described.insert(value.stream.origin));
                     frames.extend(publisher.map(ReplayReply::Publisher));
                     frames.push(ReplayReply::Batch(value));

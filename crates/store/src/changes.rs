@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    ChannelName, Epoch, Listed, LoggedBatch, NodeId, PublisherRecord, Revocation, Sequence,
+    ArchiveScope, ChannelName, Epoch, Listed, LoggedBatch, NodeId, PublisherRecord, Revocation, Sequence,
 };
 
 /// What an outbox entry counts beyond its key and payload.
@@ -18,7 +18,8 @@ pub struct Changes {
     pub(crate) publishers: HashMap<NodeId, PublisherRecord>,
     pub(crate) revocations: Vec<Revocation>,
     /// `None` removes the entry.
-    pub(crate) outbox: BTreeMap<u64, Option<OutboxEntry>>,
+    pub(crate) outbox: BTreeMap<u64, Option<(OutboxEntry, Option<u64>)>>,
+    pub(crate) archives: Option<Vec<ArchiveScope>>,
     /// Applied after `outbox`.
     pub(crate) marks: BTreeMap<u64, Option<(NodeId, Epoch, Sequence)>>,
 }
@@ -47,7 +48,17 @@ impl Changes {
 
     /// Adds or replaces an outbox entry. Entries are read in the order of their ids.
     pub fn put_outbox(&mut self, id: u64, entry: OutboxEntry) {
-        self.outbox.insert(id, Some(entry));
+        self.put_outbox_stamped(id, entry, None);
+    }
+
+    /// Like [`put_outbox`](Self::put_outbox), with the publish time of a value in ms since 1970.
+    pub fn put_outbox_stamped(&mut self, id: u64, entry: OutboxEntry, stamp_ms: Option<u64>) {
+        self.outbox.insert(id, Some((entry, stamp_ms)));
+    }
+
+    /// Replaces the archives that the outbox has seen.
+    pub fn set_seen_archives(&mut self, archives: Vec<ArchiveScope>) {
+        self.archives = Some(archives);
     }
 
     /// Replaces the [`sent_as`](OutboxEntry::sent_as) of an outbox entry, if there is one.
@@ -69,10 +80,13 @@ impl Changes {
             && self.revocations.is_empty()
             && self.outbox.is_empty()
             && self.marks.is_empty()
+            && self.archives.is_none()
     }
 
-    /// Takes over what nobody would submit again after a failed commit: revocations, marks and removals.
+    /// Takes over what nobody would submit again after a failed commit: revocations, seen archives, marks
+    /// and removals.
     pub fn carry_over(&mut self, failed: &Self) {
+        self.archives = self.archives.take().or_else(|| failed.archives.clone());
         self.revocations.extend(&failed.revocations);
         failed.marks.iter().for_each(|(id, mark)| _ = self.marks.entry(*id).or_insert(*mark));
         self.outbox

@@ -85,7 +85,13 @@ impl ValueStamp {
     /// The stamp of one message of a batch.
     #[must_use]
     pub const fn new(stream: &StreamId, batch: &Batch, sequence: Sequence) -> Self {
-        Self { origin: stream.origin, epoch: stream.epoch, sequence, published_ms: batch.published_ms() }
+        Self::from_parts(stream.origin, stream.epoch, sequence, batch.published_ms())
+    }
+
+    /// The stamp of a message with this publish time, in ms since 1970.
+    #[must_use]
+    pub const fn from_parts(origin: NodeId, epoch: Epoch, sequence: Sequence, published_ms: u64) -> Self {
+        Self { origin, epoch, sequence, published_ms }
     }
 
     /// A publisher's later value beats its earlier one, whatever its clock said. Between publishers, the

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use peerchannel_wire::{
-    Channels, Listed, LoggedBatch, MeshId, PublisherRecord, ReplayEnd, ReplayQuery, Revocation, Sequence,
-    StreamId,
+    ArchiveScope, Channels, Listed, LoggedBatch, MeshId, PublisherRecord, ReplayEnd, ReplayQuery, Revocation,
+    Sequence, StreamId,
 };
 
 use crate::{Changes, Committed, Disk, Head, Log, OutboxEntry, Page, Rules, StoreError, Usage, ValueKey};
@@ -46,6 +46,14 @@ impl Store {
 
     /// Returns the entries from an id on.
     pub fn outbox(&self, _: u64) -> Result<Vec<(u64, OutboxEntry)>, StoreError> {
+        match self.0 {}
+    }
+
+    pub fn outbox_stamped(&self, _: u64) -> Result<Vec<(u64, OutboxEntry, Option<u64>)>, StoreError> {
+        match self.0 {}
+    }
+
+    pub fn seen_archives(&self) -> Result<Vec<ArchiveScope>, StoreError> {
         match self.0 {}
     }
 

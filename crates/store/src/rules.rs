@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, ChannelPattern, Channels};
 
-/// Latest values may take this part of a rule's bytes, beside its messages: the same as in memory.
+/// Latest values may take this part of a rule's bytes, beside its messages.
 const VALUES_SHARE: u64 = 8;
 
 /// Latest values may always take this many bytes, so that a rule can keep values and no history.

@@ -80,6 +80,9 @@ pub(crate) struct Meta {
     pub(crate) lost_values: Vec<String>,
     #[prost(uint64, tag = "9")]
     pub(crate) outbox_bytes: u64,
+    /// The encoded scopes of the archives that the outbox has seen.
+    #[prost(bytes = "vec", repeated, tag = "10")]
+    pub(crate) archives: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, Message)]
@@ -157,6 +160,9 @@ pub(crate) struct OutboxRow {
     payload: Bytes,
     #[prost(message, optional, tag = "4")]
     sent_as: Option<MessageId>,
+    /// The publish time of a value.
+    #[prost(uint64, optional, tag = "5")]
+    stamp_ms: Option<u64>,
 }
 
 pub(crate) fn decode<T: Message + Default>(row: &[u8]) -> Result<T, Fault> {
@@ -269,14 +275,19 @@ impl ValueRow {
 }
 
 impl OutboxRow {
-    pub(crate) fn new(entry: &OutboxEntry) -> Self {
+    pub(crate) fn new(entry: &OutboxEntry, stamp_ms: Option<u64>) -> Self {
         let OutboxEntry { channel, key, payload, sent_as } = entry.clone();
-        Self { channel: channel.to_string(), key, payload, sent_as: sent_as.map(MessageId::new) }
+        Self { channel: channel.to_string(), key, payload, sent_as: sent_as.map(MessageId::new), stamp_ms }
     }
 
-    pub(crate) fn parse(row: &[u8]) -> Result<OutboxEntry, Fault> {
-        let Self { channel, key, payload, sent_as } = decode(row)?;
+    pub(crate) fn marked(self, sent_as: Option<(NodeId, Epoch, Sequence)>) -> Self {
+        Self { sent_as: sent_as.map(MessageId::new), ..self }
+    }
+
+    pub(crate) fn parse(row: &[u8]) -> Result<(OutboxEntry, Option<u64>), Fault> {
+        let Self { channel, key, payload, sent_as, stamp_ms } = decode(row)?;
         let channel = ChannelName::new(&channel).map_err(|_| Fault::invalid("channel"))?;
-        Ok(OutboxEntry { channel, key, payload, sent_as: sent_as.map(|id| id.parse()).transpose()? })
+        let sent_as = sent_as.map(|id| id.parse()).transpose()?;
+        Ok((OutboxEntry { channel, key, payload, sent_as }, stamp_ms))
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use peerchannel_wire::{GrantId, Listed, MeshId, Revocation, StreamId};
+use peerchannel_wire::{ArchiveScope, GrantId, Listed, MeshId, Revocation, StreamId};
 use prost::Message as _;
 use redb::{
     Builder, Database, ReadTransaction, ReadableDatabase as _, ReadableTable as _,
@@ -150,18 +150,36 @@ impl Store {
     /// # Errors
     /// [`StoreError`].
     pub fn outbox(&self, from: u64) -> Result<Vec<(u64, OutboxEntry)>, StoreError> {
+        Ok(self.outbox_stamped(from)?.into_iter().map(|(id, entry, _)| (id, entry)).collect())
+    }
+
+    /// Like [`outbox`](Self::outbox), with the [stamp](Changes::put_outbox_stamped) of each entry.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn outbox_stamped(&self, from: u64) -> Result<Vec<(u64, OutboxEntry, Option<u64>)>, StoreError> {
         self.read(|transaction| {
             let (mut entries, mut bytes) = (Vec::new(), 0);
             for entry in transaction.open_table(schema::OUTBOX)?.range(from..)?.take(PAGE_ENTRIES) {
                 let (id, row) = entry?;
                 bytes += row.value().len();
-                entries.push((id.value(), OutboxRow::parse(row.value())?));
+                let (entry, stamp_ms) = OutboxRow::parse(row.value())?;
+                entries.push((id.value(), entry, stamp_ms));
                 if bytes >= PAGE_BYTES {
                     break;
                 }
             }
             Ok(entries)
         })
+    }
+
+    /// The archives that the outbox has seen.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn seen_archives(&self) -> Result<Vec<ArchiveScope>, StoreError> {
+        let meta = self.read(|transaction| Meta::load(&transaction.open_table(schema::META)?))?;
+        Ok(meta.archives.iter().filter_map(|bytes| ArchiveScope::from_bytes(bytes)).collect())
     }
 
     /// The revoked tickets, perhaps with some that have ended.

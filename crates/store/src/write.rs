@@ -9,11 +9,11 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{Batch, Listed, LoggedBatch, PublisherRecord, Sequence, StreamId};
+use peerchannel_wire::{ArchiveScope, Batch, Listed, LoggedBatch, PublisherRecord, Sequence, StreamId};
 use prost::Message as _;
 use redb::{ReadableTable as _, Table, TableDefinition, WriteTransaction};
 
-use crate::changes::{Changes, Committed, OutboxEntry};
+use crate::changes::{Changes, Committed};
 use crate::error::Fault;
 use crate::log::ValueStamp;
 use crate::rules::{Pool, Rules};
@@ -51,22 +51,25 @@ pub(crate) fn apply(
     let mut outbox = transaction.open_table(schema::OUTBOX)?;
     for (id, entry) in &changes.outbox {
         let old = match entry {
-            Some(entry) => {
+            Some((entry, stamp_ms)) => {
                 meta.outbox_bytes += entry.cost();
-                outbox.insert(id, &OutboxRow::new(entry).encode_to_vec()[..])?
+                outbox.insert(id, &OutboxRow::new(entry, *stamp_ms).encode_to_vec()[..])?
             }
             None => outbox.remove(id)?,
         };
         if let Some(old) = old {
-            meta.outbox_bytes = meta.outbox_bytes.saturating_sub(OutboxRow::parse(old.value())?.cost());
+            meta.outbox_bytes = meta.outbox_bytes.saturating_sub(OutboxRow::parse(old.value())?.0.cost());
         }
     }
     for (id, sent_as) in &changes.marks {
-        let Some(entry) = outbox.get(id)?.map(|row| OutboxRow::parse(row.value())).transpose()? else {
+        let Some(row) = outbox.get(id)?.map(|row| schema::decode::<OutboxRow>(row.value())).transpose()?
+        else {
             continue;
         };
-        outbox
-            .insert(id, &OutboxRow::new(&OutboxEntry { sent_as: *sent_as, ..entry }).encode_to_vec()[..])?;
+        outbox.insert(id, &row.marked(*sent_as).encode_to_vec()[..])?;
+    }
+    if let Some(archives) = &changes.archives {
+        meta.archives = archives.iter().map(ArchiveScope::to_bytes).collect();
     }
     let mut revocations = transaction.open_table(schema::REVOCATIONS)?;
     for revocation in &changes.revocations {
