@@ -30,7 +30,7 @@ use std::collections::VecDeque;
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-use peerchannel_wire::{Epoch, Member, MemberRecord, NodeId};
+use peerchannel_wire::{ArchiveScope, Epoch, Member, MemberRecord, NodeId};
 
 use self::certificates::Certificates;
 pub(crate) use self::certificates::Certification;
@@ -63,6 +63,7 @@ pub(crate) struct Membership {
     metadata: Bytes,
     /// This node keeps messages on disk and serves them.
     archive: bool,
+    scope: Option<ArchiveScope>,
     /// Another node has dialed this one.
     dialable: bool,
     /// When the own record last changed.
@@ -109,6 +110,7 @@ impl Membership {
             instance,
             metadata: Bytes::default(),
             archive: false,
+            scope: None,
             dialable: false,
             own_changed: cx.started,
             refuting: Refuting::default(),

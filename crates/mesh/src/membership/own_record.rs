@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::limits::MEMBER_METADATA_MAX;
-use peerchannel_wire::{MemberCertificate, MemberFacts, MemberName, MemberRecord, MemberStatus};
+use peerchannel_wire::{
+    ArchiveScope, MemberCertificate, MemberFacts, MemberName, MemberRecord, MemberStatus,
+};
 use thiserror::Error;
 
 use super::{Env, Membership};
@@ -87,8 +89,8 @@ impl Membership {
     }
 
     /// Implements `Node::set_archive`.
-    pub(crate) fn set_archive(&mut self, cx: &mut Context, now: Time) {
-        self.archive = true;
+    pub(crate) fn set_archive(&mut self, cx: &mut Context, now: Time, scope: Option<ArchiveScope>) {
+        (self.archive, self.scope) = (true, scope);
         self.amend_own_record(cx, now);
     }
 
@@ -115,7 +117,9 @@ impl Membership {
 
     pub(crate) fn sign_own_record(&mut self, cx: &mut Context) {
         let (facts, instance) = (self.own_facts(cx), Some(self.instance));
-        let unsigned = if self.archive {
+        let unsigned = if let Some(scope) = &self.scope {
+            facts.unsigned_archive(instance).with_scope(scope)
+        } else if self.archive {
             facts.unsigned_archive(instance)
         } else {
             facts.unsigned_with_instance(instance)

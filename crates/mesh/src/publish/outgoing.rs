@@ -31,6 +31,25 @@ pub(super) const BATCH_COST_MIN: usize = 192;
 /// Bytes that are signed however soon: no more fit into a batch.
 const WORTH_SIGNING: usize = BATCH_BYTES_MAX;
 
+/// How far a value's stamp may be from the clock for messages without a key to share its batch, in ms.
+const STAMP_SHARED_MS: u64 = 1000;
+
+/// A reliable message that is in no batch yet.
+#[derive(Debug)]
+pub(crate) struct Unsent {
+    /// Empty if there is none.
+    pub(crate) key: Bytes,
+    pub(crate) payload: Bytes,
+    /// The publish time of a value. Other messages are dated when their batch is signed.
+    pub(crate) stamp_ms: Option<u64>,
+}
+
+impl Unsent {
+    pub(crate) const fn new(key: Bytes, payload: Bytes) -> Self {
+        Self { key, payload, stamp_ms: None }
+    }
+}
+
 /// One channel this node publishes in.
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing {
@@ -43,8 +62,8 @@ pub(crate) struct Outgoing {
 
     /// The last message every neighbor that keeps up acknowledged.
     confirmed: Sequence,
-    // Accepted, not yet in a batch: keys and payloads.
-    gathering: VecDeque<(Bytes, Bytes)>,
+    // Accepted, not yet in a batch.
+    gathering: VecDeque<Unsent>,
     gathered_bytes: usize,
     // When a batch would be due if each had waited for its turn.
     turn: Time,
@@ -96,20 +115,25 @@ impl Outgoing {
         Self { accepted: last, flooded: last, committed: last, confirmed: last, ..Self::default() }
     }
 
-    /// Numbers a message. An empty key is none.
-    pub(super) fn accept(&mut self, key: Bytes, payload: Bytes) -> Sequence {
+    /// Numbers a message.
+    pub(super) fn accept(&mut self, message: Unsent) -> Sequence {
         self.accepted = self.accepted.next();
-        let cost = payload.len().max(MESSAGE_COST_MIN);
+        let cost = message.payload.len().max(MESSAGE_COST_MIN);
         self.unconfirmed_bytes += cost;
         self.unconfirmed.push_back((self.accepted, cost));
-        self.gathered_bytes += payload.len();
-        self.gathering.push_back((key, payload));
+        self.gathered_bytes += message.payload.len();
+        self.gathering.push_back(message);
         self.accepted
     }
 
     /// When the next batch may be signed, if it is worth waiting for more messages.
     pub(super) fn gather_until(&self, now: Time) -> Option<Time> {
         if self.committed == self.flooded || self.gathering.is_empty() {
+            return None;
+        }
+        let stamps = self.gathering.front()?.stamp_ms.zip(self.gathering.back()?.stamp_ms);
+        if stamps.is_some_and(|(first, last)| first != last) {
+            // The next batch cannot grow any more.
             return None;
         }
         let early = self.turn.since(now).saturating_sub((BURST - 1) * PACE);
@@ -119,7 +143,7 @@ impl Outgoing {
     /// Bytes of the message that the next batch begins with, if none is being signed.
     pub(super) fn next_size(&self) -> Option<usize> {
         let first = self.gathering.front().filter(|_| self.signing.is_none());
-        first.map(|(_, payload)| payload.len())
+        first.map(|message| message.payload.len())
     }
 
     /// Bytes of all that waits to be in a batch.
@@ -135,18 +159,25 @@ impl Outgoing {
         let first = self.accepted.get() - self.gathering.len() as u64 + 1;
         let (mut bytes, mut after_large) = (0, false);
         let (mut payloads, mut keys) = (Vec::new(), Vec::new());
-        while let Some((key, payload)) = self.gathering.front() {
+        let mut stamp: Option<u64> = None;
+        while let Some(Unsent { key, payload, stamp_ms }) = self.gathering.front() {
+            let shares_time = match (stamp, *stamp_ms) {
+                (Some(ours), Some(theirs)) => ours == theirs,
+                (ours, theirs) => {
+                    ours.or(theirs).is_none_or(|ms| ms.abs_diff(published_ms) <= STAMP_SHARED_MS)
+                }
+            };
             let keyed = !key.is_empty() || !keys.is_empty();
             let most = if keyed { KEYED_BATCH_MAX } else { BATCH_MESSAGES_MAX };
             let full = bytes + payload.len() > BATCH_BYTES_MAX || payloads.len() >= most;
             // A large message stands alone: it travels in chunks.
             let large = payload.len() > INTERACTIVE_BODY_MAX;
-            if (full || large || after_large) && !payloads.is_empty() {
+            if (full || large || after_large || !shares_time) && !payloads.is_empty() {
                 break;
             }
-            after_large = large;
+            (after_large, stamp) = (large, stamp.or(*stamp_ms));
             bytes += payload.len();
-            let Some((key, payload)) = self.gathering.pop_front() else { break };
+            let Some(Unsent { key, payload, .. }) = self.gathering.pop_front() else { break };
             if !key.is_empty() {
                 keys.push((u32::try_from(payloads.len()).unwrap_or(u32::MAX), key));
             }
@@ -161,7 +192,7 @@ impl Outgoing {
         }
         // Full batches do not wait for their turn, and must not use up that of later ones.
         self.turn = (self.turn.max(now) + PACE).min(now + BURST * PACE);
-        let batch = UnsignedBatch::new(Sequence::new(first)?, published_ms, payloads)?
+        let batch = UnsignedBatch::new(Sequence::new(first)?, stamp.unwrap_or(published_ms), payloads)?
             .with_keys(keys)
             .in_background(self.priority == Priority::Background);
         Some(self.signing.insert(batch))
@@ -180,7 +211,9 @@ impl Outgoing {
         for batch in signed.into_iter().chain(old.signing.map(|batch| Arc::new(batch.sign(None)))) {
             for (sequence, body) in batch.messages().filter(|(sequence, _)| *sequence > old.committed) {
                 if let Body::Payload(payload) = body {
-                    messages.push((batch.key(sequence).cloned().unwrap_or_default(), payload.clone()));
+                    let key = batch.key(sequence).cloned().unwrap_or_default();
+                    let stamp_ms = (!key.is_empty()).then(|| batch.published_ms());
+                    messages.push(Unsent { key, payload: payload.clone(), stamp_ms });
                 }
             }
         }
@@ -192,8 +225,8 @@ impl Outgoing {
         // The byte count goes on, because open roll calls refer to it.
         let sent = old.spread.flooded;
         self.spread = Spread { flooded: sent, called: sent, reached: sent, own_uncalled: 0 };
-        for (key, payload) in messages {
-            self.accept(key, payload);
+        for message in messages {
+            self.accept(message);
         }
     }
 
@@ -222,10 +255,10 @@ mod tests {
     #[test]
     fn messages_gather_while_a_batch_is_signed() {
         let mut outgoing = Outgoing::default();
-        outgoing.accept(Bytes::new(), Bytes::from_static(b"1"));
+        outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"1")));
         assert!(outgoing.next_batch(Time::ZERO, 0).is_some());
         for _ in 0..3 {
-            outgoing.accept(Bytes::new(), Bytes::from_static(b"x"));
+            outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"x")));
         }
         assert!(outgoing.next_batch(Time::ZERO, 0).is_none(), "one at a time, so that order is kept");
         assert_eq!(outgoing.take_signing().unwrap().sign(None).last().get(), 1);
@@ -238,19 +271,19 @@ mod tests {
     fn a_burst_of_batches_makes_the_next_messages_gather_for_a_moment() {
         let mut outgoing = Outgoing::default();
         for _ in 0..BURST {
-            outgoing.accept(Bytes::new(), Bytes::from_static(b"x"));
+            outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"x")));
             assert_eq!(outgoing.gather_until(Time::ZERO), None, "the first ones go at once");
             outgoing.next_batch(Time::ZERO, 0);
             outgoing.flooded = outgoing.take_signing().unwrap().sign(None).last();
         }
-        outgoing.accept(Bytes::new(), Bytes::from_static(b"x"));
+        outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"x")));
         let until = Time::ZERO + PACE;
         assert_eq!(outgoing.gather_until(Time::ZERO), Some(until));
         assert_eq!(outgoing.gather_until(until), None);
         let flooded = std::mem::replace(&mut outgoing.committed, outgoing.flooded);
         assert_eq!(outgoing.gather_until(Time::ZERO), None, "a neighbor has all that was sent");
         outgoing.committed = flooded;
-        outgoing.accept(Bytes::new(), Bytes::from(vec![0; WORTH_SIGNING]));
+        outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; WORTH_SIGNING])));
         assert_eq!(outgoing.gather_until(Time::ZERO), None, "enough gathered already");
     }
 
@@ -258,11 +291,11 @@ mod tests {
     fn a_partial_batch_waits_at_most_one_pace_after_many_full_ones() {
         let mut outgoing = Outgoing::default();
         for _ in 0..100 {
-            outgoing.accept(Bytes::new(), Bytes::from(vec![0; WORTH_SIGNING]));
+            outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; WORTH_SIGNING])));
             outgoing.next_batch(Time::ZERO, 0);
             outgoing.flooded = outgoing.take_signing().unwrap().sign(None).last();
         }
-        outgoing.accept(Bytes::new(), Bytes::from_static(b"x"));
+        outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"x")));
         assert_eq!(outgoing.gather_until(Time::ZERO), Some(Time::ZERO + PACE));
     }
 
@@ -270,9 +303,9 @@ mod tests {
     fn a_batch_is_cut_by_bytes_but_never_empty() {
         let mut outgoing = Outgoing::default();
         for _ in 0..3 {
-            outgoing.accept(Bytes::new(), Bytes::from(vec![0; BATCH_BYTES_MAX / 2 + 1]));
+            outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; BATCH_BYTES_MAX / 2 + 1])));
         }
-        outgoing.accept(Bytes::new(), Bytes::from(vec![0; BATCH_BYTES_MAX * 2]));
+        outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; BATCH_BYTES_MAX * 2])));
         let mut counts = Vec::new();
         while outgoing.next_batch(Time::ZERO, 0).is_some() {
             counts.push(outgoing.take_signing().unwrap().sign(None).count());
@@ -284,7 +317,7 @@ mod tests {
     fn a_batch_with_keys_is_short() {
         let mut outgoing = Outgoing::default();
         for n in 0..60 {
-            outgoing.accept(if n < 30 { Bytes::new() } else { "key".into() }, "x".into());
+            outgoing.accept(Unsent::new(if n < 30 { Bytes::new() } else { "key".into() }, "x".into()));
         }
         let mut counts = Vec::new();
         while outgoing.next_batch(Time::ZERO, 0).is_some() {
@@ -298,7 +331,7 @@ mod tests {
     fn confirmed_bytes_leave_the_window() {
         let mut outgoing = Outgoing::default();
         for _ in 0..4 {
-            outgoing.accept(Bytes::new(), Bytes::from_static(b"12345"));
+            outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"12345")));
         }
         outgoing.confirm(Sequence::new(3).unwrap());
         outgoing.confirm(Sequence::new(1).unwrap());
@@ -313,16 +346,30 @@ mod tests {
         let mut signed = Vec::new();
         for payload in ["committed", "evicted", "signed", "signing"] {
             signed.extend(outgoing.take_signing().map(|batch| Arc::new(batch.sign(None))));
-            outgoing.accept("key".into(), payload.into());
+            outgoing.accept(Unsent::new("key".into(), payload.into()));
             outgoing.next_batch(Time::ZERO, 0);
         }
         assert_eq!(outgoing.unconfirmed_bytes, 4 * BATCH_COST_MIN);
-        outgoing.accept("key".into(), "gathered".into());
+        outgoing.accept(Unsent::new("key".into(), "gathered".into()));
         outgoing.committed = Sequence::ZERO.next();
         outgoing.restart(signed.split_off(2));
         let batch = outgoing.next_batch(Time::ZERO, 0).unwrap().clone().sign(None);
         let payloads: Vec<_> = batch.keys().filter_map(|(sequence, _)| batch.payload_of(sequence)).collect();
         assert_eq!(payloads, ["signed", "signing", "gathered"]);
         assert_eq!(batch.first().get(), 2);
+    }
+
+    #[test]
+    fn a_value_keeps_its_stamp_and_lends_no_distant_one_to_other_messages() {
+        let mut outgoing = Outgoing::default();
+        for stamp_ms in [None, Some(4999), Some(4999), None, Some(7), None, Some(9000)] {
+            outgoing.accept(Unsent { stamp_ms, ..Unsent::new(Bytes::new(), "x".into()) });
+        }
+        let mut batches = Vec::new();
+        while outgoing.next_batch(Time::ZERO, 5000).is_some() {
+            let batch = outgoing.take_signing().unwrap().sign(None);
+            batches.push((batch.count(), batch.published_ms()));
+        }
+        assert_eq!(batches, [(4, 4999), (1, 7), (1, 5000), (1, 9000)]);
     }
 }

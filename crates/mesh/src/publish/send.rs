@@ -8,7 +8,7 @@ use peerchannel_wire::limits::{HOPS_MAX, INTERACTIVE_BODY_MAX, KEY_MAX};
 use peerchannel_wire::{AsideContent, AsideKind, ChannelName, Sequence, Signature, StreamId, UnsignedAside};
 
 use super::budget::Cost;
-use super::outgoing::window_cost;
+use super::outgoing::{Unsent, window_cost};
 use super::{Env, Publisher};
 use crate::broadcast::broadcast_env;
 use crate::context::{Context, Job, Leaving, Timer};
@@ -42,7 +42,7 @@ impl Publisher {
         key: Bytes,
         payload: Bytes,
     ) -> Result<Published, PublishError> {
-        let published = self.accept(env, now, channel, key, payload)?;
+        let published = self.accept(env, now, channel, Unsent::new(key, payload))?;
         self.sign_next(env, now, channel);
         Ok(published)
     }
@@ -53,10 +53,9 @@ impl Publisher {
         env: &mut Env<'_>,
         now: Time,
         channel: &ChannelName,
-        key: Bytes,
-        payload: Bytes,
+        message: Unsent,
     ) -> Result<Published, PublishError> {
-        let published = self.accept(env, now, channel, key, payload)?;
+        let published = self.accept(env, now, channel, message)?;
         if let Some(cost) = self.next_cost(channel) {
             self.get_in_line(env.cx, now, cost.lane, channel);
         } else {
@@ -71,8 +70,7 @@ impl Publisher {
         env: &mut Env<'_>,
         now: Time,
         channel: &ChannelName,
-        key: Bytes,
-        payload: Bytes,
+        Unsent { key, payload, stamp_ms }: Unsent,
     ) -> Result<Published, PublishError> {
         if key.len() > KEY_MAX {
             return Err(PublishError::KeyTooLong { size: key.len(), limit: KEY_MAX });
@@ -84,9 +82,13 @@ impl Publisher {
         self.check_window(env, now, channel, payload.len())?;
         let verdict = self.judge_own(env, channel, &key, &payload);
         let stream = env.cx.own_stream(channel);
-        let published_ms = env.cx.wall_ms(now);
+        let wall_ms = env.cx.wall_ms(now);
+        let stamp_ms = (!key.is_empty())
+            .then(|| stamp_ms.unwrap_or_else(|| env.store.value_stamp(&stream, &key, wall_ms)));
+        let published_ms = stamp_ms.unwrap_or(wall_ms);
         let sequence = if verdict.propagates() {
-            self.use_channel(env, channel, |outgoing| outgoing.accept(key.clone(), payload.clone()))
+            let message = Unsent { key: key.clone(), payload: payload.clone(), stamp_ms };
+            self.use_channel(env, channel, |outgoing| outgoing.accept(message))
         } else {
             Sequence::ZERO
         };

@@ -31,8 +31,9 @@ use crate::context::StreamList;
 /// allocator headers. Measured by `tests/mesh/memory.rs`.
 const ENTRY_OVERHEAD: usize = 160;
 
-/// The latest values of keys take at most this part of it (a guess).
-const VALUES_SHARE: usize = 8;
+/// The latest values of keys take at most so many eighths of it. A small value from a full batch costs 3 KB, so
+/// the default holds 12,500 of them, and still a full publish window of small batches.
+const VALUES_EIGHTHS: usize = 5;
 
 /// Most streams named when somebody asks for history: those of the newest messages (a guess).
 pub(crate) const LISTED_MAX: usize = 1024;
@@ -116,7 +117,7 @@ impl Store {
             fronts: BTreeMap::new(),
             origins: BTreeMap::new(),
             largest: BTreeSet::new(),
-            values: Values::new(limit / VALUES_SHARE),
+            values: Values::new(limit / 8 * VALUES_EIGHTHS),
             journal: None,
         }
     }
@@ -181,6 +182,11 @@ impl Store {
     pub(crate) fn keep_values(&mut self, stream: &StreamId, retained: &Retained) {
         self.values.keep(stream, retained);
         self.shrink();
+    }
+
+    /// See [`Values::stamp`].
+    pub(crate) fn value_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> u64 {
+        self.values.stamp(stream, key, wall_ms)
     }
 
     /// A message alone, if it is the latest value of its key.

@@ -115,6 +115,17 @@ impl Values {
         }
     }
 
+    /// The publish time for a new value in a stream: the wall clock, or later if that is needed to supersede
+    /// the known value. This is a hybrid logical clock per key (Kulkarni et al., 2014).
+    pub(super) fn stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> u64 {
+        let Some(known) = self.channels.get(&stream.channel).and_then(|values| values.get(key)) else {
+            return wall_ms;
+        };
+        // One publisher's values are ordered by sequence, so a fast writer does not outrun its clock.
+        let tick = u64::from(known.stream.origin != stream.origin);
+        wall_ms.max(known.retained.batch.published_ms().saturating_add(tick))
+    }
+
     /// Whether the channel may have values that [`list`](Self::list) omits.
     pub(super) fn is_truncated(&self, channel: &ChannelName) -> bool {
         self.evicted.affects(channel)

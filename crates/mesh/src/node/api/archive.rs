@@ -1,21 +1,45 @@
 //! The public methods for a driver that keeps messages on disk, or replays them from other members.
 
 use peerchannel_wire::{
-    Batch, Body, ChannelName, Channels, LoggedBatch, NodeId, Position, Sequence, StreamId,
+    ArchiveScope, Batch, Body, ChannelName, Channels, LoggedBatch, Member, MemberStatus, NodeId, Position,
+    Route, Sequence, StreamId,
 };
 
 use crate::node::Node;
 use crate::policy::{FilterView, Origination, Verdict};
-use crate::store::Retention;
+use crate::store::{Retained, Retention};
 use crate::time::Time;
 
 impl Node {
     /// Announces this node as an archive, and starts to collect batches for
     /// [`take_retained`](Self::take_retained). Call it right after [`new`](Self::new).
     pub fn set_archive(&mut self, now: Time) {
+        self.set_archive_with(now, None);
+    }
+
+    /// Like [`set_archive`](Self::set_archive), and advertises what the archive keeps.
+    pub fn set_archive_with(&mut self, now: Time, scope: Option<ArchiveScope>) {
         self.store.start_journal();
-        self.membership.set_archive(&mut self.cx, now);
+        self.membership.set_archive(&mut self.cx, now, scope);
         self.dispatch(now);
+    }
+
+    /// Retains a replayed batch for later readers. The caller has verified and filtered it.
+    pub fn retain(&mut self, logged: &LoggedBatch) {
+        self.store.keep(&logged.stream, replayed(logged));
+    }
+
+    /// Like [`retain`](Self::retain), for only the latest values in a batch.
+    pub fn retain_values(&mut self, logged: &LoggedBatch) {
+        self.store.keep_values(&logged.stream, &replayed(logged));
+    }
+
+    /// Whether a live member is of release 0.1.0, which serves no replay.
+    #[must_use]
+    pub fn has_legacy_member(&self) -> bool {
+        let is_legacy =
+            |member: &Member| member.status == MemberStatus::Alive && member.record.instance().is_none();
+        self.has_legacy_neighbor() || self.membership.members().iter().any(is_legacy)
     }
 
     /// The verified batches that entered retention since the last call. An archive must take them
@@ -99,4 +123,8 @@ impl Node {
         };
         Some(batch.messages().map(judge).collect())
     }
+}
+
+fn replayed(logged: &LoggedBatch) -> Retained {
+    Retained { batch: logged.batch.clone(), hops: 1, route: Route::AllLinks }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use peerchannel_wire::{ChannelName, Sequence};
 
 use crate::node::Node;
-use crate::publish::{Priority, Role, TooManyCounts, publish_env};
+use crate::publish::{Priority, Role, TooManyCounts, Unsent, publish_env};
 use crate::publish_error::{PublishError, Published};
 use crate::time::Time;
 
@@ -103,9 +103,33 @@ impl Node {
         key: Bytes,
         payload: Bytes,
     ) -> Result<Published, PublishError> {
-        let published = self.publish.enqueue(&mut publish_env!(self), now, channel, key, payload);
+        self.enqueue_stamped(now, channel, key, payload, None)
+    }
+
+    /// Like [`enqueue`](Self::enqueue), for a value that got its [stamp](Self::value_stamp) earlier.
+    /// A message without a key ignores the stamp.
+    ///
+    /// # Errors
+    /// [`PublishError`]; nothing was changed then.
+    pub fn enqueue_stamped(
+        &mut self,
+        now: Time,
+        channel: &ChannelName,
+        key: Bytes,
+        payload: Bytes,
+        stamp_ms: Option<u64>,
+    ) -> Result<Published, PublishError> {
+        let published =
+            self.publish.enqueue(&mut publish_env!(self), now, channel, Unsent { key, payload, stamp_ms });
         self.dispatch(now);
         published
+    }
+
+    /// The publish time of a value written now, in ms since 1970: this node's wall clock, or later if that is
+    /// needed to supersede the value of the key that it knows.
+    #[must_use]
+    pub fn value_stamp(&self, now: Time, channel: &ChannelName, key: &[u8]) -> u64 {
+        self.store.value_stamp(&self.cx.own_stream(channel), key, self.cx.wall_ms(now))
     }
 
     /// Sends a message to the nodes at most `hops` links away; 0 reaches only this node.
