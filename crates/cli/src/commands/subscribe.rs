@@ -1,5 +1,6 @@
 //! `subscribe`: messages on stdout as they come.
 
+mod cursor_file;
 mod format;
 mod place;
 mod selection;
@@ -37,7 +38,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let mut place = args.cursor.map(read).transpose()?;
     let history = args.history.map(History::Last).or(args.latest.then_some(History::Latest));
     if let Some(place) = place.as_mut().filter(|_| history.is_none()) {
-        place.start_now(&selections)?;
+        place.start_now(&selections).await?;
     }
     let mut options = args.options;
     if history.is_some() || place.is_some() {

@@ -1,13 +1,17 @@
 //! The file in which `subscribe --cursor` keeps its place.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel::{Cursor, ParseCursorError, Text};
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::cursor_file::CursorFile;
 use super::selection::Selection;
 use crate::failure::Failure;
 use crate::printable::printable;
@@ -24,6 +28,12 @@ const NO_CURSOR: &str = "-";
 /// A place and its file, which has two lines for each selection: the cursor, and what it is a place in.
 pub(super) struct Place {
     file: PathBuf,
+    // Held until a save has ended, even if its caller was cancelled.
+    writer: Arc<Mutex<CursorFile>>,
+    // The lines of selections that this run does not read.
+    unused: String,
+    // A selection is in the file without a cursor.
+    is_unfinished: bool,
     // Invariant: both have one entry for each selection.
     of: Vec<String>,
     kept: Vec<Option<Cursor>>,
@@ -33,43 +43,41 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Reads the file, if there is one. A place in other channels would be none in these.
+    /// Locks the file, and reads it if it exists.
     pub(super) fn read(file: PathBuf, mesh: &str, selections: &[Selection]) -> Result<Self, Failure> {
         // The names of meshes ignore case.
         let describe = |selection| format!("{selection} of mesh {:?}", mesh.to_lowercase());
         let of: Vec<String> = selections.iter().map(describe).collect();
-        let fault = |why: String| {
-            Failure::runtime(format!("--cursor {}: {why}; remove the file to start over", file.display()))
-        };
-        let kept = match File::open(&file)
+        let fault = |why: String| Failure::runtime(format!("--cursor {}: {why}", file.display()));
+        let writer = Arc::new(Mutex::new(CursorFile::lock(&file).map_err(fault)?));
+        let mut entries = match File::open(&file)
             .and_then(|file| Text::read(file, FILE_BYTES_MAX.saturating_mul(of.len())))
         {
-            Ok(text) => parse(text.as_str(), &of).map_err(fault)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                // Now rather than after the first message.
-                let new = beside(&file);
-                File::create(&new).and_then(|_| fs::remove_file(&new)).map_err(|error| {
-                    Failure::runtime(format!("--cursor {}: cannot write it: {error}", file.display()))
-                })?;
-                vec![None; of.len()]
-            }
-            Err(error) => return Err(Failure::runtime(format!("--cursor {}: {error}", file.display()))),
+            Ok(text) => parse(text.as_str(), &of)
+                .map_err(|why| fault(format!("{why}; remove the file to start over")))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
+            Err(error) => return Err(fault(error.to_string())),
         };
-        Ok(Self { file, of, kept, at: Instant::now(), starts: Vec::new() })
+        let is_unfinished = of.iter().any(|of| entries.get(of) == Some(&None));
+        let kept = of.iter().map(|of| entries.remove(of).flatten()).collect();
+        let unused = entries.iter().map(entry).collect();
+        Ok(Self { file, writer, unused, is_unfinished, of, kept, at: Instant::now(), starts: Vec::new() })
     }
 
-    /// Notes that this run starts with new messages. If it ends when only some selections have a cursor,
-    /// the next run must not skip what the others missed.
-    pub(super) fn start_now(&mut self, selections: &[Selection]) -> Result<(), Failure> {
-        if self.kept.iter().any(Option::is_some) && self.kept.iter().any(Option::is_none) {
+    /// Saves that selections without a cursor start now. The next run then skips nothing, even if this one finds
+    /// nobody or is killed.
+    pub(super) async fn start_now(&mut self, selections: &[Selection]) -> Result<(), Failure> {
+        if self.is_unfinished {
             return Err(Failure::runtime(format!(
                 "--cursor {}: the first run did not finish: repeat its --history or --latest",
                 self.file.display()
             )));
         }
-        if selections.len() > 1 {
-            self.starts = selections.iter().map(Selection::cursor_at_now).collect();
-        }
+        self.starts = selections.iter().map(Selection::cursor_at_now).collect();
+        let resumed = self.kept.clone();
+        self.keep(resumed.clone()).await?;
+        // This run can start more exactly than a time allows.
+        self.kept = resumed;
         Ok(())
     }
 
@@ -89,13 +97,9 @@ impl Place {
             cursor.clone_from(start);
         }
         if self.kept != cursors && cursors.iter().any(Option::is_some) {
-            let entry = |(cursor, of): (&Option<Cursor>, &String)| match cursor {
-                Some(cursor) => format!("{cursor}\n{of}\n"),
-                None => format!("{NO_CURSOR}\n{of}\n"),
-            };
-            let (file, text) =
-                (self.file.clone(), cursors.iter().zip(&self.of).map(entry).collect::<String>());
-            let written = tokio::task::spawn_blocking(move || write(&file, &text)).await;
+            let text = self.of.iter().zip(&cursors).map(entry).collect::<String>() + &self.unused;
+            let mut writer = self.writer.clone().lock_owned().await;
+            let written = tokio::task::spawn_blocking(move || writer.replace(&text)).await;
             written.map_err(io::Error::other).and_then(|written| written).map_err(|error| {
                 Failure::runtime(format!("--cursor {}: cannot write it: {error}", self.file.display()))
             })?;
@@ -106,14 +110,22 @@ impl Place {
     }
 }
 
-fn parse(text: &str, of: &[String]) -> Result<Vec<Option<Cursor>>, String> {
+fn entry((of, cursor): (&String, &Option<Cursor>)) -> String {
+    match cursor {
+        Some(cursor) => format!("{cursor}\n{of}\n"),
+        None => format!("{NO_CURSOR}\n{of}\n"),
+    }
+}
+
+/// The cursors by selection. A file that has none of those in `of` is probably the wrong one.
+fn parse(text: &str, of: &[String]) -> Result<BTreeMap<String, Option<Cursor>>, String> {
     let lines: Vec<&str> = text.trim_end().split('\n').collect();
     let cursor = |line: &&str| match *line {
         NO_CURSOR => Ok(None),
         line => line.parse().map(Some).map_err(|error: ParseCursorError| error.to_string()),
     };
-    let others: Vec<&str> = lines.iter().copied().skip(1).step_by(2).collect();
-    if !others.is_empty() && others != of {
+    let others: Vec<String> = lines.iter().skip(1).step_by(2).map(|line| line.trim().to_owned()).collect();
+    if !others.is_empty() && !others.iter().any(|other| of.contains(other)) {
         return Err(format!(
             "it holds a position in {}, not in {}",
             printable(&others.join(", ")),
@@ -122,29 +134,31 @@ fn parse(text: &str, of: &[String]) -> Result<Vec<Option<Cursor>>, String> {
     }
     // A file may also be a bare cursor, as the library prints it.
     let cursors: Vec<_> = lines.iter().step_by(2).map(cursor).collect::<Result<_, _>>()?;
-    if cursors.len() != of.len() {
+    let names = if others.is_empty() { of } else { &others };
+    if cursors.len() != names.len() {
         return Err(format!("it does not hold one position for each of {}", of.join(", ")));
     }
-    Ok(cursors)
-}
-
-/// Where a new place is written before it takes the old one's.
-fn beside(file: &Path) -> PathBuf {
-    let mut name = file.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    file.with_file_name(name)
-}
-
-fn write(file: &Path, text: &str) -> io::Result<()> {
-    let new = beside(file);
-    let mut written = File::create(&new)?;
-    written.write_all(text.as_bytes())?;
-    written.sync_all()?;
-    fs::rename(&new, file)
+    // A damaged name must not pass for another selection, which would start this one anew.
+    let entries: BTreeMap<_, _> = names.iter().cloned().zip(cursors).collect();
+    let mesh = |name: &String| name.rsplit_once("\" of mesh \"").map(|(_, mesh)| mesh.to_owned());
+    let is_damaged = |(name, cursor): &(&String, &Option<Cursor>)| {
+        let names = |cursor: &Cursor| {
+            ["channel", "pattern"]
+                .iter()
+                .any(|kind| name.starts_with(&format!("{kind} {:?} ", cursor.channel.as_str())))
+        };
+        !of.contains(name) && (mesh(name) != of.first().and_then(mesh) || !cursor.as_ref().is_none_or(names))
+    };
+    match entries.iter().find(is_damaged) {
+        Some((name, _)) => Err(format!("the line `{}` is damaged", printable(name))),
+        None => Ok(entries),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::write;
+
     use peerchannel::ChannelName;
 
     use super::*;
@@ -157,17 +171,17 @@ mod tests {
             Place::read(file.clone(), mesh, &[Selection::Channel(ChannelName::new(channel).unwrap())])
         };
         assert!(read("kitchen", "chat").unwrap().cursor(0).is_none(), "there is no file yet");
-        let place = read("kitchen", "chat").unwrap();
+        let of = read("kitchen", "chat").unwrap().of;
         let positions = std::collections::BTreeMap::new();
         let cursor = Cursor { channel: ChannelName::new("chat").unwrap(), since_ms: 0, positions };
-        write(&file, &format!("{cursor}\n{}\n", place.of[0])).unwrap();
+        write(&file, format!("{cursor}\n{}\n", of[0])).unwrap();
         assert_eq!(read("Kitchen", "chat").unwrap().cursor(0), Some(cursor.clone()));
         for (mesh, channel) in [("cellar", "chat"), ("kitchen", "news")] {
             let why = read(mesh, channel).err().unwrap().to_string();
             assert!(why.contains("\"chat\" of mesh \"kitchen\""), "{why}");
         }
         // What an earlier version wrote says nothing of its channel.
-        write(&file, &cursor.to_string()).unwrap();
+        write(&file, cursor.to_string()).unwrap();
         assert!(read("cellar", "chat").is_ok());
     }
 
@@ -179,7 +193,56 @@ mod tests {
         let read = || Place::read(folder.path().join("place"), "m", &selections).unwrap();
         let cursor = Cursor { channel: b, since_ms: 0, positions: std::collections::BTreeMap::new() };
         read().keep(vec![None, Some(cursor.clone())]).await.unwrap();
-        assert_eq!([read().cursor(0), read().cursor(1)], [None, Some(cursor)]);
-        assert!(read().start_now(&selections).unwrap_err().to_string().contains("did not finish"));
+        assert_eq!(read().kept, [None, Some(cursor)]);
+        assert!(read().start_now(&selections).await.unwrap_err().to_string().contains("did not finish"));
+    }
+
+    fn open(folder: &tempfile::TempDir, channels: &[&str]) -> Result<(Place, Vec<Selection>), Failure> {
+        let selections: Vec<_> =
+            channels.iter().map(|name| Selection::Channel(ChannelName::new(name).unwrap())).collect();
+        Ok((Place::read(folder.path().join("place"), "m", &selections)?, selections))
+    }
+
+    #[tokio::test]
+    async fn a_start_is_saved_at_once_and_survives_added_and_omitted_channels() {
+        let folder = tempfile::tempdir().unwrap();
+        let run = async |channels| {
+            let (mut place, selections) = open(&folder, channels).unwrap();
+            place.start_now(&selections).await.unwrap();
+            place.kept
+        };
+        assert_eq!(run(&["b"]).await, [None]);
+        let added = run(&["a", "b"]).await;
+        assert!(added[0].is_none() && added[1].is_some());
+        run(&["a", "c"]).await;
+        assert_eq!(run(&["b"]).await, added[1..]);
+        let file = folder.path().join("place");
+        let text = std::fs::read_to_string(&file).unwrap();
+        write(&file, &text[..text.len() - 3]).unwrap();
+        assert!(open(&folder, &["a", "b"]).err().unwrap().to_string().contains("is damaged"));
+    }
+
+    #[test]
+    fn a_second_reader_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let _first = open(&folder, &["a"]).unwrap();
+        assert!(open(&folder, &["a"]).err().unwrap().to_string().contains("another process"));
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_save_does_not_race_with_the_next() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut place, selections) = open(&folder, &["a"]).unwrap();
+        let at = |since_ms| vec![Some(Cursor { since_ms, ..selections[0].cursor_at_now().unwrap() })];
+        for round in 0..50 {
+            tokio::select! {
+                biased;
+                result = place.keep(at(2 * round)) => result.unwrap(),
+                () = std::future::ready(()) => {}
+            }
+            place.keep(at(2 * round + 1)).await.unwrap();
+        }
+        drop(place);
+        assert_eq!(open(&folder, &["a"]).unwrap().0.kept, at(99));
     }
 }

@@ -1,0 +1,45 @@
+//! Exclusive access to a cursor file, and its atomic replacement.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+/// A cursor file that this process has locked. The lock is on a file beside it, because the cursor file itself
+/// is replaced by each save.
+pub(super) struct CursorFile {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl CursorFile {
+    /// The error is a sentence about the file.
+    pub(super) fn lock(path: &Path) -> Result<Self, String> {
+        let lock = File::options().create(true).append(true).open(with_suffix(path, ".lock"));
+        let lock = lock.map_err(|error| format!("cannot write it: {error}"))?;
+        match lock.try_lock() {
+            Err(TryLockError::WouldBlock) => {
+                Err("another process is using it; stop that process, or give each reader its own file"
+                    .to_owned())
+            }
+            Err(TryLockError::Error(error)) if error.kind() != io::ErrorKind::Unsupported => {
+                Err(format!("cannot lock it: {error}"))
+            }
+            _ => Ok(Self { path: path.to_owned(), _lock: lock }),
+        }
+    }
+
+    /// A process that is killed meanwhile leaves the old content.
+    pub(super) fn replace(&mut self, text: &str) -> io::Result<()> {
+        let new = with_suffix(&self.path, ".new");
+        let mut written = File::create(&new)?;
+        written.write_all(text.as_bytes())?;
+        written.sync_all()?;
+        fs::rename(&new, &self.path)
+    }
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.file_name().unwrap_or_default().to_owned();
+    name.push(suffix);
+    path.with_file_name(name)
+}
