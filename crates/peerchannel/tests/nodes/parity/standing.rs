@@ -96,14 +96,29 @@ async fn a_handle_says_which_node_it_is_and_where() {
     assert!(text.contains('m') && text.contains(&ann.node_id().short()), "{text}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_join_that_is_given_up_leaves_nothing_behind() {
+#[test]
+fn a_join_that_is_given_up_leaves_nothing_behind() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime
+        .enable_all()
+        .start_paused(true)
+        .max_blocking_threads(1)
+        .build()
+        .unwrap()
+        .block_on(cancel_a_join());
+}
+
+async fn cancel_a_join() {
     let metrics = tokio::runtime::Handle::current().metrics();
     let mut world = World::new();
     sleep(Duration::from_secs(1)).await;
     let before = metrics.num_alive_tasks();
+    // The join cannot finish while the only blocking thread is taken.
+    let (release, held) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || held.recv());
     let join = world.join("ann").into_future();
     assert!(tokio::time::timeout(Duration::ZERO, join).await.is_err(), "no join is that quick");
+    drop(release);
     within(async {
         while metrics.num_alive_tasks() > before {
             sleep(Duration::from_millis(10)).await;
