@@ -81,8 +81,8 @@ impl Channel {
     ) -> PyResult<Bound<'py, PyAny>> {
         let (shared, runtime) = (self.0.get()?, self.0.runtime());
         let (key, payload) = (key.unwrap_or_default().0, payload.as_bytes()?);
-        let payload = if let Some(mut arena) = shared.turn.try_take() {
-            // The common case, which needs neither a future nor the runtime.
+        let payload = if let Some(mut arena) = shared.turn.try_take().filter(|_| key.is_empty()) {
+            // The common case, which needs neither a future nor the runtime. A value may have to wait for its stamp.
             let payload = arena.copy(payload);
             let accepted = shared.channel.publish_now(&key, &payload);
             drop(arena);

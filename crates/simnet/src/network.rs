@@ -84,6 +84,8 @@ struct State {
     // The latest arrival by sender and receiver: jitter does not reorder.
     latest: BTreeMap<(SocketAddr, SocketAddr), Instant>,
     disturbed: BTreeMap<SocketAddr, Disturbance>,
+    // One side of a partition.
+    apart: BTreeSet<SocketAddr>,
     // What goes to or comes from an address that is held.
     held: Vec<Datagram>,
     // By the address behind it.
@@ -158,6 +160,7 @@ impl Network {
             hosts: BTreeMap::new(),
             latest: BTreeMap::new(),
             disturbed: BTreeMap::new(),
+            apart: BTreeSet::new(),
             held: Vec::new(),
             routers: BTreeMap::new(),
         };
@@ -211,6 +214,12 @@ impl Network {
         self.shared.state().disturbed.insert(address, Disturbance::Held);
     }
 
+    /// Drops what is sent between these addresses and all others. Replaces an earlier partition, so an empty
+    /// side heals the network.
+    pub fn partition(&self, side: impl IntoIterator<Item = SocketAddr>) {
+        self.shared.state().apart = side.into_iter().collect();
+    }
+
     /// Ends [`silence`](Self::silence) or [`hold`](Self::hold); what waited arrives now.
     pub fn restore(&self, address: SocketAddr) {
         let mut state = self.shared.state();
@@ -258,7 +267,7 @@ impl Shared {
         // Both are drawn for every datagram, so that a change of one condition alone leaves the
         // other's dice where they fell.
         let (lost, jitter) = (share(&mut state.chance), share(&mut state.chance));
-        if lost < self.conditions.loss {
+        if lost < self.conditions.loss || state.apart.contains(&from) != state.apart.contains(&to) {
             return;
         }
         let due = leaves + (self.delay)(from, to).mul_f64(1.0 + self.conditions.jitter * jitter);

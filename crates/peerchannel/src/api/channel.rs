@@ -222,8 +222,12 @@ impl Channel {
     /// deletes the value.
     ///
     /// If two members set the same key, the later publish time wins. Keys have 1 to 64 bytes; an empty key
-    /// means no key. Values use at most an eighth of the mesh's retention (8 MiB by default), beyond which
+    /// means no key. Values use at most 5/8 of the mesh's retention (40 MiB by default), beyond which
     /// the least recently changed are evicted.
+    ///
+    /// A value is dated later than the one that it replaces, even if that is ahead of this node's clock. For
+    /// that, the first call in a channel after a connect asks the archives and neighbors for such values, and a
+    /// call within 3 s of the join waits that long for a neighbor.
     ///
     /// ```no_run
     /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
@@ -259,6 +263,8 @@ impl Channel {
     ///
     /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
     /// while other publishers wait, and always with an outbox. Pass it to `publish_keyed` then.
+    ///
+    /// It cannot ask other members, so a value supersedes one from a faster clock only if this node has that one.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).

@@ -10,7 +10,7 @@ use futures_core::Stream;
 use peerchannel_mesh::{History, Reader};
 use peerchannel_wire::{Channels, Cursor, NameError};
 
-use crate::dispatch::{Next, Prelude, QueueReceiver};
+use crate::dispatch::{Next, Prelude, QueueReceiver, Registers};
 use crate::driver::{Begun, Command, DriverHandle};
 use crate::platform::wall_ms;
 use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
@@ -54,7 +54,13 @@ struct Progress<T> {
     from: Option<Cursor>,
     // It begins with the latest values. A cursor counts all of them as read, with what lies between them.
     latest: bool,
+    registers: Option<(Registers, Screen<T>)>,
+    // Yielded next.
+    report: Option<T>,
 }
+
+/// [`Registers::screen`], which exists for messages only.
+type Screen<T> = fn(&mut Registers, &T) -> (bool, Option<T>);
 
 impl<T> Subscribed<T> {
     pub(crate) const fn new(
@@ -83,6 +89,9 @@ impl<T> Subscribed<T> {
     /// Without a context, no task is woken later.
     fn poll(&mut self, mut context: Option<&mut Context<'_>>) -> Poll<Option<T>> {
         loop {
+            if let Some(report) = self.progress.as_mut().and_then(|progress| progress.report.take()) {
+                return Poll::Ready(Some(report));
+            }
             let next = match ready!(self.poll_prelude(context.as_deref_mut())) {
                 Some(item) => Some(item),
                 None => match &mut context {
@@ -90,7 +99,7 @@ impl<T> Subscribed<T> {
                     None => self.receiver.try_next(),
                 },
             };
-            if next.as_ref().is_none_or(|item| self.is_news(item)) {
+            if next.as_ref().is_none_or(|item| self.is_news(item) && self.is_current(item)) {
                 return Poll::Ready(next);
             }
         }
@@ -112,6 +121,17 @@ impl<T> Subscribed<T> {
             }
         }
         Poll::Ready(None)
+    }
+
+    fn is_current(&mut self, item: &T) -> bool {
+        let Some(Progress { registers: Some((registers, screen)), report, .. }) =
+            self.progress.as_deref_mut()
+        else {
+            return true;
+        };
+        let (is_current, overflow) = screen(registers, item);
+        *report = overflow;
+        is_current
     }
 
     fn is_news(&mut self, item: &T) -> bool {
@@ -232,11 +252,20 @@ impl Subscribed<Incoming> {
             _ => None,
         };
         let latest = history == History::Latest;
+        let registers = latest.then(|| (Registers::default(), Registers::screen as Screen<_>));
         let begin =
             |reply| Command::History { channels: channels.clone(), largest, lossless, history, reply };
         let Begun { prelude, receiver, start } = driver.ask(begin).await?;
-        let progress =
-            Progress { prelude: Some(prelude), compacts: false, start, reader: None, from, latest };
+        let progress = Progress {
+            prelude: Some(prelude),
+            compacts: false,
+            start,
+            reader: None,
+            from,
+            latest,
+            registers,
+            report: None,
+        };
         Ok(Self { receiver, driver, channels: Ok(channels), progress: Some(Box::new(progress)) })
     }
 

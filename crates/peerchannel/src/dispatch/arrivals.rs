@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
 use peerchannel_wire::{Sequence, StreamId};
 
-use crate::types::{Incoming, Incomplete, Lane};
+use crate::types::{Incoming, Incomplete};
 
 /// Reports that are kept: one of each reason for a few channels (a guess).
 const REPORTS_MAX: usize = 64;
@@ -24,27 +24,13 @@ struct State {
 
 impl Arrivals {
     pub(super) fn note(&self, item: &Incoming) {
-        match item {
-            Incoming::Message(message)
-                if message.lane == Lane::Reliable && message.sequence > Sequence::ZERO =>
-            {
-                let stream =
-                    StreamId { origin: message.from, epoch: message.epoch, channel: message.channel.clone() };
-                self.note_message(stream, message.sequence);
+        if let Some((stream, first, _)) = item.span() {
+            self.note_message(stream, first);
+        } else if let Incoming::Incomplete(report) = item {
+            let reports = &mut self.lock().reports;
+            if reports.len() < REPORTS_MAX && !reports.contains(report) {
+                reports.push(report.clone());
             }
-            Incoming::Gap(gap) => {
-                self.note_message(
-                    StreamId { origin: gap.from, epoch: gap.epoch, channel: gap.channel.clone() },
-                    gap.first,
-                );
-            }
-            Incoming::Incomplete(report) => {
-                let reports = &mut self.lock().reports;
-                if reports.len() < REPORTS_MAX && !reports.contains(report) {
-                    reports.push(report.clone());
-                }
-            }
-            _ => {}
         }
     }
 

@@ -1,12 +1,13 @@
 //! The driver's end of one message subscription: its queue, and the backlog behind a lossless one.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use peerchannel_mesh::PastItem;
 use peerchannel_wire::{Sequence, StreamId, StreamRange};
 
 use super::arrivals::Arrivals;
 use super::backlog::{Backlog, all_gone};
+use super::inlet::Inlet;
 use super::items::Messages;
 use super::queue::{Load, QueueSender, Queued};
 use crate::types::Incoming;
@@ -31,27 +32,27 @@ impl<T: Queued> Sink<T> for QueueSender<T> {
 
 #[derive(Debug)]
 pub(crate) struct Feed {
-    queue: QueueSender<Incoming>,
+    inlet: Arc<Inlet>,
     backlog: Backlog,
     // Keeps the feed open for as long as somebody holds it, also after the queue has ended.
     arrivals: Weak<Arrivals>,
 }
 
 impl Feed {
-    pub(crate) fn new(queue: QueueSender<Incoming>, arrivals: Weak<Arrivals>) -> Self {
-        Self { queue, backlog: Backlog::default(), arrivals }
+    pub(crate) fn new(inlet: Arc<Inlet>, arrivals: Weak<Arrivals>) -> Self {
+        Self { inlet, backlog: Backlog::default(), arrivals }
     }
 
     /// Like [`Sink::send`], for a batch.
     pub(crate) fn send_batch(&mut self, messages: Messages) -> bool {
         if let Some(arrivals) = self.arrivals.upgrade() {
-            let (stream, first) = messages.first();
+            let (stream, first, _) = messages.span();
             arrivals.note_message(stream, first);
-            if !self.queue.is_open() {
+            if !self.inlet.queue().is_open() {
                 return true;
             }
         }
-        self.queue.offer_run(messages).map_or_else(|messages| self.send(messages.collect()), |()| true)
+        self.inlet.offer_run(messages).map_or_else(|messages| self.send(messages.collect()), |()| true)
     }
 
     /// Moves the backlog into the queue while there is room.
@@ -59,21 +60,21 @@ impl Feed {
         if self.backlog.is_empty() {
             return;
         }
-        while !self.backlog.is_empty() && self.queue.has_room() {
+        while !self.backlog.is_empty() && self.inlet.queue().has_room() {
             let items = self.backlog.pop(&replay);
             if items.is_empty() {
                 return;
             }
-            self.queue.push(items);
+            self.inlet.push(items);
         }
-        if self.backlog.is_empty() || !self.queue.is_open() {
+        if self.backlog.is_empty() || !self.inlet.queue().is_open() {
             self.backlog = Backlog::default();
-            self.queue.caught_up();
+            self.inlet.queue().caught_up();
         }
     }
 
     pub(crate) fn load(&self) -> Load {
-        self.queue.load()
+        self.inlet.queue().load()
     }
 
     /// See [`Backlog::positions`].
@@ -88,23 +89,24 @@ impl Sink<Incoming> for Feed {
         if let Some(arrivals) = &arrivals {
             items.iter().for_each(|item| arrivals.note(item));
         }
-        let Some(rest) = self.queue.offer(items) else { return arrivals.is_some() };
+        let Some(rest) = self.inlet.offer(items) else { return arrivals.is_some() };
         let before = (self.backlog.is_empty(), self.backlog.positions().len());
         rest.for_each(|item| self.backlog.push(item));
         if before != (self.backlog.is_empty(), self.backlog.positions().len()) {
-            self.queue.request_catch_up();
+            self.inlet.queue().request_catch_up();
         }
         true
     }
 
     fn is_open(&self) -> bool {
-        self.queue.is_open() || self.arrivals.strong_count() > 0
+        self.inlet.queue().is_open() || self.arrivals.strong_count() > 0
     }
 }
 
 impl Drop for Feed {
     /// Retention ends with the mesh: the reader is told what it did not get to.
     fn drop(&mut self) {
-        while !self.backlog.is_empty() && self.queue.push(self.backlog.pop(all_gone)) {}
+        while !self.backlog.is_empty() && self.inlet.push(self.backlog.pop(all_gone)) {}
+        self.inlet.queue().close();
     }
 }

@@ -1,7 +1,5 @@
 //! How messages, direct messages and events are accounted for in a subscription queue.
 
-use std::time::UNIX_EPOCH;
-
 use peerchannel_mesh::{Deliveries, GapReason, Reader};
 use peerchannel_wire::{ChannelName, MemberName, Sequence, StreamId};
 
@@ -10,7 +8,7 @@ use super::runs::Run;
 use crate::types::{Gap, Incoming, IncomingDirect, Lane, MeshEvent, Message};
 
 /// What a queued item costs beside its payload: the struct, its queue slot, shared names.
-const ITEM_OVERHEAD: usize = 256;
+pub(super) const ITEM_OVERHEAD: usize = 256;
 
 /// The messages of one batch, with the name of their publisher.
 #[derive(Debug, Clone)]
@@ -24,8 +22,8 @@ impl Messages {
         Self { deliveries, name }
     }
 
-    pub(super) fn first(&self) -> (StreamId, Sequence) {
-        (self.deliveries.stream().clone(), self.deliveries.batch().first())
+    pub(super) fn span(&self) -> (StreamId, Sequence, Sequence) {
+        (self.deliveries.stream().clone(), self.deliveries.batch().first(), self.deliveries.batch().last())
     }
 
     pub(super) const fn channel(&self) -> &ChannelName {
@@ -93,11 +91,10 @@ impl Queued for Incoming {
     fn read(&self, reader: &mut Reader) -> bool {
         match self {
             Self::Message(message) if message.lane == Lane::Reliable && message.sequence > Sequence::ZERO => {
-                let published = message.published.duration_since(UNIX_EPOCH).unwrap_or_default();
-                let published_ms = u64::try_from(published.as_millis()).unwrap_or(u64::MAX);
                 // What a subscription begins with comes once, whatever else counts as read.
                 let author = reader.cursor().author(message.from, &message.channel);
-                reader.read(author, message.epoch, message.sequence, published_ms) || message.history
+                reader.read(author, message.epoch, message.sequence, message.published_ms())
+                    || message.history
             }
             Self::Gap(gap) => {
                 let author = reader.cursor().author(gap.from, &gap.channel);

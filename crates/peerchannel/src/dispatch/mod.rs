@@ -6,19 +6,26 @@
 //! # Invariants
 //! * Delivery never waits for the application, and no lock is held across an await.
 //! * Every queue and backlog is bounded. A reader is told how many items were dropped.
-//! * Items leave a subscription in the order in which they were delivered to it.
+//! * Items leave a subscription in the order in which they were delivered to it, except that a stream with a
+//!   hole waits for catch-up while the others go on.
 
 mod arrivals;
 mod backlog;
 mod feed;
+mod gate;
+mod inlet;
 mod items;
 mod prelude;
 mod queue;
+mod registers;
 mod registry;
 mod runs;
 
 pub(crate) use self::arrivals::Arrivals;
+pub(crate) use self::gate::Standing;
+pub(crate) use self::inlet::Inlet;
 pub(crate) use self::items::Messages;
 pub(crate) use self::prelude::{Next, Prelude, PreludeSender, Step, prelude};
 pub(crate) use self::queue::{Beginning, QueueLimits, QueueReceiver};
+pub(crate) use self::registers::Registers;
 pub(crate) use self::registry::Registry;

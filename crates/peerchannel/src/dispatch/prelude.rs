@@ -13,8 +13,9 @@ const STEPS_MAX: usize = 4;
 /// One step of a prelude.
 #[derive(Debug)]
 pub(crate) enum Step<T> {
-    /// Where the subscription stands before the following items.
-    Start(Reader),
+    /// Where the subscription stands before the following steps, and the last of the latest values: there is a
+    /// cursor as soon as that is read, and not before.
+    Start(Reader, Vec<T>),
     Items(Vec<T>),
     /// The end: everything else is in this queue, which may repeat some of the items.
     Live {
@@ -40,10 +41,10 @@ pub(crate) struct PreludeSender<T> {
 impl<T: Queued> PreludeSender<T> {
     /// Waits for room. Without effect if nobody reads.
     pub(crate) async fn send(&self, step: Step<T>) {
+        let within = |items: Vec<T>| items.into_iter().filter_map(|item| item.within(self.largest)).collect();
         let step = match step {
-            Step::Items(items) => {
-                Step::Items(items.into_iter().filter_map(|item| item.within(self.largest)).collect())
-            }
+            Step::Items(items) => Step::Items(within(items)),
+            Step::Start(reader, items) => Step::Start(reader, within(items)),
             other => other,
         };
         let _ = self.steps.send(step).await;
@@ -97,7 +98,10 @@ impl<T> Prelude<T> {
                     self.items = items.into_iter();
                     continue;
                 }
-                Some(Step::Start(reader)) => Next::Start(Box::new(reader)),
+                Some(Step::Start(reader, items)) => {
+                    self.items = items.into_iter();
+                    Next::Start(Box::new(reader))
+                }
                 Some(Step::Live { receiver, complete }) => Next::Live { receiver, complete },
                 None => Next::Abandoned,
             });

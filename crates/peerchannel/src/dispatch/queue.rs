@@ -98,7 +98,11 @@ pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueRec
         behind: false,
         draining: false,
         fallback: None,
+        last: None,
+        unpaid: 0,
         reader: None,
+        awaits_room: None,
+        awaits_close: None,
     };
     let shared = Arc::new(Mutex::new(state));
     (
@@ -131,6 +135,12 @@ struct State<T> {
     draining: bool,
     // Yielded if the queue ends while it is held.
     fallback: Option<T>,
+    // Yielded when the queue ends.
+    last: Option<T>,
+    // The cost of paced items, minus what the reader has taken since.
+    unpaid: usize,
+    awaits_room: Option<Waker>,
+    awaits_close: Option<Waker>,
 }
 
 /// The driver's end.
@@ -149,27 +159,39 @@ impl<T: Queued> QueueSender<T> {
     }
 
     /// Appends new items, and returns those that a lossless queue has no room for. From then on it
-    /// refuses all until [`caught_up`](Self::caught_up). `None` if nobody reads.
-    pub(crate) fn offer(&self, items: Vec<T>) -> Option<std::vec::IntoIter<T>> {
+    /// refuses all until [`caught_up`](Self::caught_up). `None` if nobody reads. `admit` filters those that
+    /// are not refused.
+    pub(crate) fn offer_with(
+        &self,
+        items: Vec<T>,
+        mut admit: impl FnMut(T) -> Option<T>,
+    ) -> Option<std::vec::IntoIter<T>> {
         self.update(|state| {
             let mut items = if state.draining { Vec::new() } else { items }.into_iter();
             while (state.lossless.is_none() || (!state.behind && state.has_room(self.limits)))
                 && let Some(item) = items.next()
             {
-                state.append(item, self.limits);
+                if let Some(item) = admit(item) {
+                    state.append(item, self.limits);
+                }
             }
             state.behind |= items.len() > 0;
             items
         })
     }
 
-    /// Appends a run as one entry if all of it fits. Otherwise gives it back, to be offered item by item.
-    pub(crate) fn offer_run<R: Run<T> + 'static>(&self, run: R) -> Result<(), R> {
+    /// Appends a run as one entry if all of it fits and is admitted. Otherwise gives it back, to be offered
+    /// item by item.
+    pub(crate) fn offer_run_if<R: Run<T> + 'static>(
+        &self,
+        run: R,
+        admit: impl FnOnce() -> bool,
+    ) -> Result<(), R> {
         let (state, limits) = (lock(&self.shared), self.limits);
         let fits = state.items.len() + run.len() <= limits.entries
             && state.bytes + run.total_size() <= limits.bytes
             && run.largest() <= limits.largest;
-        if !fits || state.closed || state.behind || state.draining {
+        if !fits || state.closed || state.behind || state.draining || !admit() {
             return Err(run);
         }
         Self::change(state, |state| {
@@ -177,6 +199,51 @@ impl<T: Queued> QueueSender<T> {
             state.items.push_run(run);
         });
         Ok(())
+    }
+
+    /// Appends an item of a producer that waits for [room](Self::poll_room). Returns whether anyone still reads.
+    pub(crate) fn push_paced(&self, item: T) -> bool {
+        let append = |state: &mut State<T>| {
+            state.unpaid += self.limits.cost(item.size());
+            state.append(item, self.limits);
+        };
+        self.update(append).is_some()
+    }
+
+    pub(crate) fn poll_room(&self, context: &Context<'_>) -> Poll<()> {
+        let mut state = lock(&self.shared);
+        if state.has_paced_room(self.limits) {
+            return Poll::Ready(());
+        }
+        state.awaits_room = Some(context.waker().clone());
+        Poll::Pending
+    }
+
+    /// Ready once the reader takes no new items.
+    pub(crate) fn poll_closed(&self, context: &Context<'_>) -> Poll<()> {
+        let mut state = lock(&self.shared);
+        if state.closed || state.draining {
+            return Poll::Ready(());
+        }
+        state.awaits_close = Some(context.waker().clone());
+        Poll::Pending
+    }
+
+    /// Sets what the reader gets after all other items if the queue ends.
+    pub(crate) fn set_last(&self, item: Option<T>) {
+        self.update(|state| state.last = item);
+    }
+
+    /// Ends the queue after the items that it has.
+    pub(crate) fn close(&self) {
+        self.update(|state| {
+            state.closed = true;
+            state.note_closed();
+        });
+    }
+
+    pub(crate) const fn limits(&self) -> QueueLimits {
+        self.limits
     }
 
     /// Everything that was refused has been pushed.
@@ -230,6 +297,18 @@ impl<T: Queued> QueueSender<T> {
 }
 
 impl<T> State<T> {
+    /// Half of the queue is left to live items. A lossless one may be kept full by its backlog, so there a paced
+    /// item also takes the place of one that was read.
+    fn has_paced_room(&self, limits: QueueLimits) -> bool {
+        (self.items.len() <= limits.entries / 2 && self.bytes <= limits.bytes / 2)
+            || (self.lossless.is_some() && self.unpaid == 0)
+    }
+
+    fn note_closed(&mut self) {
+        self.request_catch_up();
+        self.awaits_close.take().into_iter().for_each(Waker::wake);
+    }
+
     fn has_room(&self, limits: QueueLimits) -> bool {
         self.items.len() < limits.entries && self.bytes < limits.bytes
     }
@@ -278,7 +357,7 @@ impl<T: Queued> Beginning<T> {
     pub(crate) fn abandon(&self) {
         let mut state = lock(&self.shared);
         (state.closed, state.items, state.bytes) = (true, Items::default(), 0);
-        state.request_catch_up();
+        state.note_closed();
     }
 
     pub(crate) fn is_lossless(&self) -> bool {
@@ -311,14 +390,7 @@ impl<T: Queued> Beginning<T> {
 
 impl<T: Queued> Drop for QueueSender<T> {
     fn drop(&mut self) {
-        let waker = {
-            let mut state = lock(&self.shared);
-            state.closed = true;
-            state.reader.take()
-        };
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        self.close();
     }
 }
 
@@ -382,7 +454,7 @@ impl<T> QueueReceiver<T> {
         let mut state = lock(&self.shared);
         state.draining = true;
         state.closed |= state.held;
-        state.request_catch_up();
+        state.note_closed();
     }
 
     /// Whether something of what the queue begins with is still to be read.
@@ -404,9 +476,15 @@ impl<T> QueueReceiver<T> {
         if state.missed > 0 {
             return Some((self.lagged)(std::mem::take(&mut state.missed)));
         }
-        let item = state.items.pop()?;
+        let Some(item) = state.items.pop() else {
+            return state.last.take_if(|_| state.closed || (state.draining && !state.behind));
+        };
         state.beginning = state.beginning.saturating_sub(1);
-        state.bytes -= self.limits.cost((self.size)(&item));
+        let cost = self.limits.cost((self.size)(&item));
+        (state.bytes, state.unpaid) = (state.bytes - cost, state.unpaid.saturating_sub(cost));
+        if state.awaits_room.is_some() && state.has_paced_room(self.limits) {
+            state.awaits_room.take().into_iter().for_each(Waker::wake);
+        }
         if state.has_room(self.limits) {
             state.request_catch_up();
         }
@@ -419,7 +497,7 @@ impl<T> Drop for QueueReceiver<T> {
         let mut state = lock(&self.shared);
         state.closed = true;
         state.items = Items::default();
-        state.request_catch_up();
+        state.note_closed();
         state.bytes = 0;
     }
 }
@@ -501,7 +579,7 @@ mod tests {
     #[test]
     fn a_run_is_read_and_dropped_item_by_item() {
         let (sender, receiver) = queue(limits(4, 100));
-        sender.offer_run(run(1..5)).unwrap();
+        sender.offer_run_if(run(1..5), || true).unwrap();
         sender.push([Item::Bytes(5)]);
         assert_eq!(receiver.try_next(), Some(Item::Lagged(1)));
         let seen: Vec<Item> = std::iter::from_fn(|| receiver.try_next()).collect();
@@ -513,12 +591,12 @@ mod tests {
     fn a_run_that_exceeds_a_limit_or_would_overtake_is_given_back() {
         let (sender, receiver) = queue(QueueLimits { largest: 60, ..limits(4, 100) });
         for refused in [1..6, 50..52, 61..62] {
-            assert!(sender.offer_run(run(refused)).is_err());
+            assert!(sender.offer_run_if(run(refused), || true).is_err());
         }
         receiver.set_lossless(Arc::default());
-        assert_eq!(sender.offer(run(1..6).collect()).unwrap().len(), 1);
+        assert_eq!(sender.offer_with(run(1..6).collect(), Some).unwrap().len(), 1);
         receiver.try_next();
-        assert!(sender.offer_run(run(6..7)).is_err(), "the refused item comes first");
+        assert!(sender.offer_run_if(run(6..7), || true).is_err(), "the refused item comes first");
     }
 
     #[test]

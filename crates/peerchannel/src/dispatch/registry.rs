@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::arrivals::Arrivals;
 use super::feed::{Feed, Sink};
+use super::inlet::Inlet;
 use super::items::Messages;
 use super::queue::{Beginning, Load, QueueLimits, QueueReceiver, QueueSender, Queued as _, queue};
 use crate::types::{Incoming, IncomingDirect, Incomplete, MeshEvent, Refusal};
@@ -45,6 +46,7 @@ pub(crate) struct Registry {
     interest: Notify,
     // Wakes the driver when a lossless subscription fell behind or has room again.
     catch_up: Arc<Notify>,
+    recovered: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +57,7 @@ struct Subscribers {
     // Few, so a message is matched against each.
     patterns: Vec<(ChannelPattern, Vec<Feed>)>,
     all: Vec<Feed>,
+    unfollowed: Vec<Weak<Inlet>>,
     events: Vec<QueueSender<MeshEvent>>,
     directs: Vec<QueueSender<IncomingDirect>>,
     // What happened since the join, for the first who asks.
@@ -76,25 +79,51 @@ impl Registry {
         };
         let interest_changed = AtomicBool::new(false);
         let subscribed = Mutex::new(subscribed);
-        Self { limits, subscribed, interest_changed, interest: Notify::new(), catch_up: Arc::default() }
+        Self {
+            limits,
+            subscribed,
+            interest_changed,
+            interest: Notify::new(),
+            catch_up: Arc::default(),
+            recovered: AtomicU64::new(0),
+        }
     }
 
     /// Messages of some channels, of at most `largest` bytes each.
     pub(crate) fn messages(&self, channels: &Channels, largest: usize) -> QueueReceiver<Incoming> {
-        let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
+        let (inlet, receiver) = self.inlet(channels, largest);
         let mut subscribed = self.lock();
         if let Some(early) = subscribed.early() {
-            early.hand_over(channels, &sender);
+            early.hand_over(channels, &inlet);
         }
-        self.add_feed(&mut subscribed, channels, Feed::new(sender, Weak::new()));
+        subscribed.await_follower(&inlet);
+        self.add_feed(&mut subscribed, channels, Feed::new(inlet, Weak::new()));
         receiver
     }
 
-    /// The same without what was delivered right after the join.
-    pub(crate) fn messages_from_now(&self, channels: &Channels, largest: usize) -> QueueReceiver<Incoming> {
+    /// A queue that gets nothing until it is [attached](Self::attach).
+    pub(crate) fn inlet(&self, channels: &Channels, largest: usize) -> (Arc<Inlet>, QueueReceiver<Incoming>) {
         let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
-        self.add_feed(&mut self.lock(), channels, Feed::new(sender, Weak::new()));
-        receiver
+        (Arc::new(Inlet::new(sender, channels.clone())), receiver)
+    }
+
+    /// Delivers to a queue from now on. The caller catches it up.
+    pub(crate) fn attach(&self, inlet: &Arc<Inlet>) {
+        self.add_feed(&mut self.lock(), inlet.channels(), Feed::new(inlet.clone(), Weak::new()));
+    }
+
+    /// The subscriptions that nobody catches up yet.
+    pub(crate) fn take_unfollowed(&self) -> Vec<Arc<Inlet>> {
+        self.lock().unfollowed.drain(..).filter_map(|inlet| inlet.upgrade()).collect()
+    }
+
+    pub(crate) fn note_recovered(&self) {
+        self.recovered.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Messages that running subscriptions got by catching up.
+    pub(crate) fn recovered(&self) -> u64 {
+        self.recovered.load(Ordering::Relaxed)
     }
 
     fn add_feed(&self, subscribed: &mut Subscribers, channels: &Channels, feed: Feed) {
@@ -116,9 +145,10 @@ impl Registry {
         largest: usize,
         arrivals: &Arc<Arrivals>,
     ) -> (Beginning<Incoming>, QueueReceiver<Incoming>) {
-        let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
-        let beginning = sender.hold();
-        self.add_feed(&mut self.lock(), channels, Feed::new(sender, Arc::downgrade(arrivals)));
+        let (inlet, receiver) = self.inlet(channels, largest);
+        let (beginning, mut subscribed) = (inlet.queue().hold(), self.lock());
+        subscribed.await_follower(&inlet);
+        self.add_feed(&mut subscribed, channels, Feed::new(inlet, Arc::downgrade(arrivals)));
         (beginning, receiver)
     }
 
@@ -307,6 +337,13 @@ impl Registry {
 }
 
 impl Subscribers {
+    fn await_follower(&mut self, inlet: &Arc<Inlet>) {
+        if self.unfollowed.len() == self.unfollowed.capacity() {
+            self.unfollowed.retain(|inlet| inlet.strong_count() > 0);
+        }
+        self.unfollowed.push(Arc::downgrade(inlet));
+    }
+
     fn feeds(&mut self) -> impl Iterator<Item = &mut Feed> {
         let patterns = self.patterns.iter_mut().map(|(_, list)| list);
         self.channels.values_mut().chain(patterns).flatten().chain(&mut self.all)
@@ -395,7 +432,7 @@ impl Early {
 
     /// To the first subscription that wants them, and to no other: nothing is heard twice by
     /// a program that replaces one subscription by another.
-    fn hand_over(&mut self, channels: &Channels, to: &QueueSender<Incoming>) {
+    fn hand_over(&mut self, channels: &Channels, to: &Inlet) {
         let wanted = |other: &ChannelName| channels.contains(other);
         let dropped = self.dropped.extract_if(|other, _| wanted(other));
         let missed = dropped.fold(0, |sum: u64, (_, missed)| sum.saturating_add(missed));

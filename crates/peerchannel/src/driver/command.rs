@@ -1,13 +1,14 @@
 //! What handles ask of the driver.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_mesh::{BanError, Filter, History, MetadataTooLong, Priority, Reader};
 use peerchannel_security::StretchedPassword;
-use peerchannel_wire::{ChannelName, Channels, Diagnostics, NodeId, Revocation, Sequence};
+use peerchannel_wire::{ChannelName, Channels, Diagnostics, NodeId, Revocation, Sequence, StreamId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::certificate_files::Reloader;
@@ -91,6 +92,8 @@ pub(crate) enum Command {
     Stats(oneshot::Sender<MeshStats>),
     /// Report links and counters.
     Diagnostics(oneshot::Sender<Diagnostics>),
+    /// Where the streams of some channels stand.
+    Positions { channels: Channels, reply: oneshot::Sender<HashMap<StreamId, Sequence>> },
 }
 
 /// Asks the driver without keeping the mesh joined while the answer is awaited.

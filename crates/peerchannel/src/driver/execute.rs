@@ -109,6 +109,13 @@ impl Driver {
             Command::Stats(reply) => {
                 let _ = reply.send(self.stats());
             }
+            Command::Positions { channels, reply } => {
+                let positions = self.core.with(|core, _| {
+                    core.positions(&channels).map(|position| (position.stream, position.contiguous)).collect()
+                });
+                self.drain();
+                let _ = reply.send(positions);
+            }
             Command::Diagnostics(reply) => {
                 let _ = reply.send(self.diagnostics());
             }
@@ -224,6 +231,7 @@ impl Driver {
             queue_bytes: self.links.queue_bytes(),
             datagrams_dropped: self.links.datagrams_dropped,
             filter_panics: self.filter_panics.load(Ordering::Relaxed),
+            recovered: self.registry.recovered(),
             requests_refused: self.listeners.requests_refused(),
         }
     }

@@ -90,6 +90,9 @@ impl DriverHandle {
         lane: PublishLane,
         when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
+        if matches!(&lane, PublishLane::Reliable { key } if !key.is_empty()) {
+            Box::pin(self.durable().sync_value_clock(&channel)).await?;
+        }
         let (Some(outbox), PublishLane::Reliable { key }) = (self.durable().outbox(), &lane) else {
             return self.publish_live(channel, payload, lane, when_busy).await;
         };

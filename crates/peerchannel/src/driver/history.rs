@@ -1,5 +1,5 @@
-//! Subscriptions that begin with history. The core gathers that of one channel from the neighbors, which
-//! also works with release 0.1.0. Patterns, and meshes with an archive, get a [`Replay`] instead.
+//! Starts what subscriptions need beside live delivery: a [`Replay`] of their history, and a [`Follower`] where
+//! there are archives. The core gathers a history only if a replay cannot; see [`Driver::replays`].
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::Driver;
 use super::command::Begun;
-use super::replay::{Began, Replay, report};
+use super::replay::{Began, Follower, Replay, report};
 use crate::dispatch::{Beginning, PreludeSender, prelude};
 use crate::platform::wall_ms;
 use crate::types::{Gap, Incoming, Message};
@@ -66,13 +66,10 @@ impl Driver {
             beginning.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         }
         let ((output, prelude), start) = (prelude(largest), Arc::default());
-        let needs_replay = matches!(&history, History::From(cursor)
-            if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
-        let for_core = channels.name().is_some() && !needs_replay && !self.durable.host().knows_archive();
         let began = Began { channels, name, history, wall_ms: wall_ms(), arrivals };
         let waiting =
             Waiting { began, output, beginning, start: Arc::clone(&start), reports: Vec::new(), past: None };
-        if for_core {
+        if !self.replays(&waiting.began) {
             let (Began { name, history, .. }, most) = (&waiting.began, self.registry.history_bytes());
             let token = self.core.with(|core, now| core.history(now, name, history.clone(), most));
             self.beginnings.0.insert(token, waiting);
@@ -83,9 +80,38 @@ impl Driver {
         let _ = reply.send(Begun { prelude, receiver, start });
     }
 
-    /// An archive has turned up: it has more than the neighbors' memory.
+    /// Whether a history is replayed. Otherwise the core gathers it from the neighbors, which also works with
+    /// release 0.1.0, and without the certificates of departed publishers that only archives keep.
+    fn replays(&self, Began { channels, history, .. }: &Began) -> bool {
+        let host = self.durable.host();
+        let needs_replay = matches!(history, History::From(cursor)
+            if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
+        if needs_replay || channels.name().is_none() || host.knows_archive(&Channels::All) {
+            return true;
+        }
+        *history != History::Last(0)
+            && host.certification.is_none()
+            && host.knows_members()
+            && !self.core.with(|core, _| core.has_legacy_member())
+    }
+
+    /// Gives every subscription a follower, once the mesh has an archive.
+    pub(super) fn follow_archives(&mut self) {
+        let (host, turns) = (self.durable.host().clone(), self.durable.replay_turns().clone());
+        if host.knows_archive(&Channels::All) {
+            for inlet in self.registry.take_unfollowed() {
+                self.spawn_background(Follower::from_now(host.clone(), turns.clone(), inlet).run());
+            }
+        }
+    }
+
+    /// Takes from the core the histories that can be replayed by now.
     pub(super) fn replay_waiting_histories(&mut self) {
         for (token, waiting) in std::mem::take(&mut self.beginnings.0) {
+            if !self.replays(&waiting.began) {
+                self.beginnings.0.insert(token, waiting);
+                continue;
+            }
             self.core.with(|core, _| core.cancel_history(token));
             self.replay(waiting);
         }
@@ -118,7 +144,7 @@ impl Driver {
     }
 
     pub(super) fn tell_history(&mut self, token: u64, past: Past) {
-        if self.durable.host().knows_archive() {
+        if self.durable.host().knows_archive(&Channels::All) {
             self.replay_waiting_histories();
         }
         let Some(mut waiting) = self.beginnings.0.remove(&token) else { return };

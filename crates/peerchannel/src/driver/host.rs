@@ -1,21 +1,29 @@
 //! What the background tasks of a mesh may use. None of it keeps the mesh joined.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use peerchannel_mesh::{Node, Time};
 use peerchannel_security::{AdmissionRule, Certification};
 use peerchannel_store::Store;
-use peerchannel_wire::{Epoch, MemberStatus, NodeId};
+use peerchannel_wire::{ChannelName, Channels, NodeId, Sequence, StreamId};
 use tokio::sync::{mpsc, watch};
 
-use super::command::Command;
+use super::archives::{Archive, Archives};
+use super::command::{Command, ask};
 use super::info::{MeshInfo, Readiness};
 use super::shared::SharedCore;
 use crate::dispatch::Registry;
 use crate::types::Left;
 
-/// Most other archives that a node reads from or asks for receipts (a guess: three copies are usual).
-const ARCHIVES_MAX: usize = 16;
+/// Counts the events after which an archive may have messages that live delivery will not bring.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Disruptions {
+    /// This node came online.
+    pub(super) connects: u64,
+    /// An archive appeared or changed, or this node was paused or has lost track of a stream.
+    pub(super) others: u64,
+}
 
 /// A mesh as its background tasks see it.
 pub(crate) struct Host {
@@ -26,6 +34,7 @@ pub(crate) struct Host {
     pub(super) readiness: watch::Receiver<Readiness>,
     /// Changes when a neighbor or an archive comes or goes.
     pub(super) peers: watch::Receiver<()>,
+    pub(super) disruptions: watch::Receiver<Disruptions>,
     pub(super) config: peerchannel_mesh::Config,
     /// Only where the mesh asks for certificates.
     pub(super) certification: Option<Certification>,
@@ -48,24 +57,28 @@ impl Host {
         self.readiness.borrow().online
     }
 
-    /// The other archives that are alive, with their joins.
-    pub(super) fn archives(&self) -> Vec<(NodeId, Epoch)> {
-        let alive = |core: &mut Node, _| {
-            let alive = core.archives().filter(|(_, status)| *status == MemberStatus::Alive);
-            let facts = alive.filter_map(|(node, _)| Some(core.record_of(node)?.facts()));
-            facts
-                .filter(|facts| !facts.suspended)
-                .map(|facts| (facts.node, facts.epoch))
-                .take(ARCHIVES_MAX)
-                .collect()
-        };
-        self.with(alive).unwrap_or_default()
+    pub(super) fn archives(&self) -> Archives {
+        self.with(|core, _| Archives::of(core)).unwrap_or_default()
     }
 
-    /// Whether the mesh has an archive, even one that has failed and may come back.
-    pub(super) fn knows_archive(&self) -> bool {
-        let other = |core: &mut Node, _| core.archives().any(|(_, status)| status != MemberStatus::Left);
-        self.archive.is_some() || self.with(other).unwrap_or(false)
+    /// The other live archives that may keep a channel.
+    pub(super) fn archives_of(&self, channel: &ChannelName) -> Vec<NodeId> {
+        self.archives().live(&Channels::One(channel.clone())).map(Archive::node).collect()
+    }
+
+    /// Whether an archive may keep some channels: this node, a live one, or one that may come back.
+    pub(super) fn knows_archive(&self, channels: &Channels) -> bool {
+        self.keeps(channels) || self.archives().all(channels).next().is_some()
+    }
+
+    /// Whether this node archives any of some channels.
+    pub(super) fn keeps(&self, channels: &Channels) -> bool {
+        self.archive.iter().flat_map(|store| store.rules().channels()).any(|kept| kept.may_overlap(channels))
+    }
+
+    /// Where the core's streams stand, once everything before was passed to the subscriptions.
+    pub(super) async fn delivered(&self, channels: &Channels) -> Result<HashMap<StreamId, Sequence>, Left> {
+        ask(&self.commands, |reply| Command::Positions { channels: channels.clone(), reply }).await
     }
 
     pub(super) fn neighbors(&self) -> Vec<NodeId> {

@@ -23,6 +23,7 @@
 mod access;
 mod anchors;
 mod approach;
+mod archives;
 mod catch_up;
 mod certificate_files;
 mod certificates;
@@ -178,6 +179,7 @@ struct Driver {
     durable: Arc<Durable>,
     // Changes when a neighbor or an archive comes or goes.
     peers: watch::Sender<()>,
+    disruptions: watch::Sender<host::Disruptions>,
     leave_timeout: Duration,
     // Since when.
     leaving: Option<Instant>,
@@ -466,6 +468,7 @@ impl Driver {
     /// Tells the core what is subscribed to, before anything that comes later than a subscription.
     fn heed_interest(&mut self) {
         if self.registry.take_interest_change() {
+            self.follow_archives();
             let (mut interest, mut patterns) = (self.registry.interest(), self.registry.patterns());
             for archived in self.durable.archived() {
                 match archived {

@@ -23,6 +23,7 @@ impl Driver {
             return;
         }
         tracing::info!(?paused, mesh = %self.info.mesh_name, "resumed after a pause");
+        self.disruptions.send_modify(|count| count.others += 1);
         self.registry.event(MeshEvent::Paused { lasted: paused });
         let found = self.look_around();
         self.discovery.announce(found.as_deref());

@@ -100,18 +100,29 @@ impl Driver {
     /// Tells the store and the replays what concerns them.
     fn observe(&mut self, event: &Event) {
         match event {
-            Event::NeighborUp { .. } => self.peers.send_replace(()),
-            Event::MemberUp { node, .. }
+            Event::NeighborUp { node, .. }
+            | Event::MemberUp { node, .. }
             | Event::MemberChanged { node, .. }
             | Event::MemberDown { node, .. }
                 if self.core.with(|core, _| core.record_of(*node).is_some_and(MemberRecord::is_archive)) =>
             {
                 self.peers.send_replace(());
-                if self.durable.host().knows_archive() {
-                    self.replay_waiting_histories();
+                if !matches!(event, Event::MemberDown { .. }) {
+                    self.disruptions.send_modify(|count| count.others += 1);
                 }
+                self.replay_waiting_histories();
+                self.follow_archives();
             }
-            Event::Online | Event::Gap { .. } | Event::Incomplete { .. } => self.durable.note_missed(),
+            Event::NeighborUp { .. } => self.peers.send_replace(()),
+            Event::Online => {
+                self.disruptions.send_modify(|count| count.connects += 1);
+                self.durable.note_missed();
+            }
+            Event::Incomplete { .. } => {
+                self.disruptions.send_modify(|count| count.others += 1);
+                self.durable.note_missed();
+            }
+            Event::Gap { .. } => self.durable.note_missed(),
             Event::PublishReady => self.durable.note_publish_ready(),
             Event::GrantRevoked(revocation) => self.durable.keep_revocation(*revocation),
             _ => {}
@@ -152,6 +163,8 @@ impl Driver {
             }
             Event::MembersKnown { members, complete } => {
                 self.readiness.send_modify(|readiness| readiness.members_known = true);
+                self.replay_waiting_histories();
+                self.follow_archives();
                 self.tell_held_histories();
                 MeshEvent::MembersKnown { size: MeshSize { members, complete } }
             }

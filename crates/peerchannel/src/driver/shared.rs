@@ -105,14 +105,24 @@ impl SharedCore {
         Ok(accepted)
     }
 
+    /// See [`Node::value_stamp`].
+    pub(super) fn value_stamp(&self, channel: &ChannelName, key: &[u8]) -> u64 {
+        let state = self.lock_now();
+        state.core.value_stamp(state.now, channel, key)
+    }
+
     /// Publishes an entry of the outbox. `None` if it would get another number than it is marked with.
-    pub(super) fn publish_entry(&self, entry: &OutboxEntry) -> Option<Result<Accepted, Rejection>> {
+    pub(super) fn publish_entry(
+        &self,
+        entry: &OutboxEntry,
+        stamp_ms: Option<u64>,
+    ) -> Option<Result<Accepted, Rejection>> {
         let mut state = self.lock_now();
         let next = state.core.last_accepted(&entry.channel).next();
         let marked =
             entry.sent_as.filter(|(_, epoch, sequence)| (*epoch, *sequence) == (state.core.epoch(), next));
-        let accepted =
-            marked.map(|_| state.accept(&entry.channel, entry.key.clone(), entry.payload.clone()))?;
+        let accepted = marked
+            .map(|_| state.accept(&entry.channel, entry.key.clone(), entry.payload.clone(), stamp_ms))?;
         drop(state);
         self.published.notify_one();
         Some(accepted.inspect(|accepted| tell_published(accepted, entry.payload.len())))
@@ -189,13 +199,20 @@ fn tell_published(accepted: &Accepted, bytes: usize) {
 
 impl State {
     fn publish(&mut self, channel: &ChannelName, key: Bytes, payload: Bytes) -> Result<Accepted, Rejection> {
-        let Some(outbox) = self.outbox.clone() else { return self.accept(channel, key, payload) };
-        let accepted = self.accept(channel, key.clone(), payload.clone())?;
-        Ok(Accepted { synced: outbox.record(&accepted, key, payload), ..accepted })
+        let Some(outbox) = self.outbox.clone() else { return self.accept(channel, key, payload, None) };
+        let stamp_ms = (!key.is_empty()).then(|| self.core.value_stamp(self.now, channel, &key));
+        let accepted = self.accept(channel, key.clone(), payload.clone(), stamp_ms)?;
+        Ok(Accepted { synced: outbox.record(&accepted, key, payload, stamp_ms), ..accepted })
     }
 
-    fn accept(&mut self, channel: &ChannelName, key: Bytes, payload: Bytes) -> Result<Accepted, Rejection> {
-        let published = self.core.enqueue(self.now, channel, key, payload)?;
+    fn accept(
+        &mut self,
+        channel: &ChannelName,
+        key: Bytes,
+        payload: Bytes,
+        stamp_ms: Option<u64>,
+    ) -> Result<Accepted, Rejection> {
+        let published = self.core.enqueue_stamped(self.now, channel, key, payload, stamp_ms)?;
         let own = match self.channels.get(channel) {
             Some(own) => own,
             None => {

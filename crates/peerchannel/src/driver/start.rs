@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 
 use peerchannel_mesh::{Filter, Me, Role};
 use peerchannel_security::{Admission, AdmissionRule, Password, StretchError, StretchedPassword, mesh_id};
-use peerchannel_wire::{CredentialKind, GrantTerms, MemberName, MeshName};
+use peerchannel_wire::{ArchiveScope, CredentialKind, GrantTerms, MemberName, MeshName};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
@@ -166,8 +166,9 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     if let Some(certificates) = &certificates {
         core.set_certificate(now, certificates.own());
     }
-    if archive.is_some() {
-        core.set_archive(now);
+    if let Some(store) = &archive {
+        let scope = ArchiveScope::new(store.id(), store.rules().channels().cloned().collect());
+        core.set_archive_with(now, Some(scope));
     }
     for revocation in revocations.into_iter().flatten() {
         // Before anybody can be admitted.
@@ -224,7 +225,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     }
     let reachability = Reachability::start((&state, &entry), rendezvous, suggested, &span);
     let core = Arc::new(SharedCore::new(core, clock, store.as_ref().map(|store| store.outbox().clone())));
-    let peers = watch::Sender::new(());
+    let (peers, disruptions) = (watch::Sender::new(()), watch::Sender::default());
     let host = Host {
         info: info.clone(),
         core: Arc::downgrade(&core),
@@ -232,6 +233,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         registry: registry.clone(),
         readiness: readiness_receiver.clone(),
         peers: peers.subscribe(),
+        disruptions: disruptions.subscribe(),
         config: plan.config.mesh,
         certification,
         rule: plan.rule,
@@ -288,6 +290,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         consumers: super::Consumers::default(),
         durable: durable.clone(),
         peers,
+        disruptions,
         leave_timeout,
         leaving: None,
         left: false,

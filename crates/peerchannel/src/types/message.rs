@@ -93,6 +93,12 @@ impl Message {
         }
     }
 
+    /// The publish time in ms since 1970.
+    pub(crate) fn published_ms(&self) -> u64 {
+        u64::try_from(self.published.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis())
+            .unwrap_or(u64::MAX)
+    }
+
     /// The body as text; bytes that are not UTF-8 become `U+FFFD`.
     #[must_use]
     pub fn text(&self) -> Cow<'_, str> {
@@ -190,6 +196,20 @@ pub enum Incoming {
 }
 
 impl Incoming {
+    /// The stream and the range of a reliable message or a gap.
+    pub(crate) fn span(&self) -> Option<(StreamId, Sequence, Sequence)> {
+        let (origin, epoch, channel, first, last) = match self {
+            Self::Message(Message { from, epoch, channel, sequence, lane: Lane::Reliable, .. })
+                if *sequence > Sequence::ZERO =>
+            {
+                (from, epoch, channel, sequence, sequence)
+            }
+            Self::Gap(Gap { from, epoch, channel, first, last, .. }) => (from, epoch, channel, first, last),
+            _ => return None,
+        };
+        Some((StreamId { origin: *origin, epoch: *epoch, channel: channel.clone() }, *first, *last))
+    }
+
     /// The message, if it is one.
     #[must_use]
     pub fn message(self) -> Option<Message> {

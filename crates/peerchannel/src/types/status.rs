@@ -134,6 +134,8 @@ pub struct MeshStats {
     pub filter_panics: u64,
     /// Incoming requests refused as too many; see [`Channel::requests`](crate::Channel::requests).
     pub requests_refused: u64,
+    /// Messages that running subscriptions got by catching up, because live delivery had missed them.
+    pub recovered: u64,
 }
 
 /// A node that this one has banned: see [`Mesh::ban`](crate::Mesh::ban).

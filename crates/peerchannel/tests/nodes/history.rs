@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use peerchannel::resolver::{BoxFuture, Found, MeshKey, Resolver, ResolverError};
-use peerchannel::{
-    Config, Cursor, GapReason, History, HistoryError, Incoming, Join, Mesh, Message, Subscription,
-};
+use peerchannel::{Config, Cursor, History, HistoryError, Incoming, Join, Mesh, Message, Subscription};
 use peerchannel_simnet::{Conditions, Network};
 use tokio::sync::watch;
 
@@ -164,16 +162,14 @@ async fn there_is_no_cursor_in_the_middle_of_the_latest_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn latest_values_that_do_not_fit_are_a_gap() {
+async fn latest_values_may_exceed_the_queue() {
     let (network, ann, _bob) = simulated_pair().await;
     set_values(&ann, 40).await;
     let mut config = Config::default();
     config.subscription_bytes = 40_000;
     let cid = join_late(simulated(&network, 3).config(config)).await;
     let mut inbox = cid.channel("log").subscribe().history(History::Latest).await.unwrap();
-    let Some(Incoming::Gap(gap)) = within(inbox.next()).await else { panic!("no gap") };
-    assert_eq!((gap.first.get(), gap.reason, gap.history), (1, GapReason::TooMuch, true));
-    for key in gap.count()..40 {
-        assert_eq!(next_message(&mut inbox).await.key_text(), key.to_string());
+    for key in (0..40).map(|key| key.to_string()).collect::<std::collections::BTreeSet<_>>() {
+        assert_eq!(next_message(&mut inbox).await.key_text(), key);
     }
 }

@@ -17,6 +17,7 @@ mod outbox;
 mod pump;
 mod receipts;
 mod release;
+mod seen;
 mod sync;
 mod writer;
 
@@ -31,15 +32,16 @@ use tokio::sync::Semaphore;
 
 pub(crate) use self::outbox::Outbox;
 use self::receipts::Receipts;
+use self::seen::SeenArchives;
 use self::sync::Demands;
 pub(crate) use self::writer::Receipt;
 use self::writer::Writer;
 use super::host::Host;
-use super::replay::{FrameReader, SessionError, record_of};
+use super::replay::{FrameReader, SessionError, ValueClock, record_of};
 use super::shared::SharedCore;
 use crate::net::MemberStream;
 use crate::platform::blocking;
-use crate::types::{JoinError, StartError, StoreOptions};
+use crate::types::{JoinError, Left, StartError, StoreOptions};
 
 /// Replays of this node that have sessions open at once. Each has at most two per member.
 const REPLAYS_MAX: usize = 4;
@@ -63,12 +65,17 @@ impl Local {
         let limit = options.outbox_bytes;
         let open = move || {
             let store = options.open(mesh)?;
-            Ok::<_, StoreError>((store.usage()?, store.revocations()?, Arc::new(store)))
+            Ok::<_, StoreError>((
+                store.usage()?,
+                store.revocations()?,
+                store.seen_archives()?,
+                Arc::new(store),
+            ))
         };
-        let (usage, revocations, store) = blocking(open).await.map_err(StartError::from)??;
+        let (usage, revocations, seen, store) = blocking(open).await.map_err(StartError::from)??;
         let demands = Arc::new(Demands::default());
         let writer = Arc::new(Writer::new(store, demands.clone()));
-        let outbox = Arc::new(Outbox::new(writer.clone(), usage, limit));
+        let outbox = Arc::new(Outbox::new(writer.clone(), usage, limit, SeenArchives::new(seen)));
         Ok((Self { writer, outbox, demands }, revocations))
     }
 
@@ -88,12 +95,19 @@ pub(crate) struct Durable {
     local: Option<Local>,
     receipts: Arc<Receipts>,
     replay_turns: Arc<Semaphore>,
+    value_clock: ValueClock,
 }
 
 impl Durable {
     pub(super) fn new(host: Host, local: Option<Local>) -> Self {
         let replay_turns = Arc::new(Semaphore::new(REPLAYS_MAX));
-        Self { host: Arc::new(host), local, receipts: Arc::default(), replay_turns }
+        Self {
+            host: Arc::new(host),
+            local,
+            receipts: Arc::default(),
+            replay_turns,
+            value_clock: ValueClock::new(),
+        }
     }
 
     /// What the driver runs, and aborts when the mesh is left.
@@ -181,6 +195,11 @@ impl Durable {
             return Err(SessionError::Failed("this member is no archive".to_owned()));
         };
         archive::serve_receipts(&local.writer, &local.demands, frames).await
+    }
+
+    /// See [`ValueClock::sync`].
+    pub(crate) async fn sync_value_clock(&self, channel: &ChannelName) -> Result<(), Left> {
+        self.value_clock.sync(&self.host, channel).await
     }
 
     /// How much the store holds; `None` without a store.

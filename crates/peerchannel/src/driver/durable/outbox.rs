@@ -17,13 +17,15 @@ use bytes::Bytes;
 use peerchannel_mesh::{PublishError as Rejection, Published};
 use peerchannel_store::{OutboxEntry, Usage};
 use peerchannel_wire::limits::KEY_MAX;
-use peerchannel_wire::{ChannelName, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
 use tokio::sync::{Notify, RwLock, RwLockWriteGuard, watch};
 use tokio::time::sleep;
 
-use super::receipts::{REFRESH, Receipts};
+use super::receipts::{Custody, REFRESH, Receipts};
 use super::release::{Fate, Unreleased};
+use super::seen::SeenArchives;
 use super::writer::{Receipt, Writer};
+use crate::driver::archives::Archives;
 use crate::driver::command::{Accepted, WhenBusy};
 use crate::driver::host::Host;
 use crate::driver::shared::SharedCore;
@@ -44,6 +46,7 @@ pub(crate) struct Outbox {
     numbering: RwLock<()>,
     pump: Notify,
     unreleased: Unreleased,
+    seen: Mutex<SeenArchives>,
     /// The queue got shorter, or nothing is pending.
     emptied: watch::Sender<()>,
 }
@@ -65,11 +68,13 @@ struct State {
     prune_at: usize,
     /// The application was told that messages are sent without being kept.
     told_full: bool,
+    /// The pump waits for an archive, so publishers do not wait for the pump.
+    stalled: bool,
     closed: bool,
 }
 
 impl Outbox {
-    pub(super) fn new(writer: Arc<Writer>, usage: Usage, limit: u64) -> Self {
+    pub(super) fn new(writer: Arc<Writer>, usage: Usage, limit: u64, seen: SeenArchives) -> Self {
         let state = State {
             next_id: usage.outbox_next,
             bytes: usage.outbox_bytes,
@@ -85,6 +90,7 @@ impl Outbox {
             numbering: RwLock::new(()),
             pump,
             unreleased,
+            seen: Mutex::new(seen),
             emptied,
         }
     }
@@ -105,7 +111,8 @@ impl Outbox {
             if online && (queue.is_empty() || *failing.borrow_and_update()) {
                 break;
             }
-            if !online || queue.end - queue.start > SHORT_QUEUE || when_busy == WhenBusy::Fail {
+            let is_stalled = self.lock().stalled;
+            if !online || is_stalled || queue.end - queue.start > SHORT_QUEUE || when_busy == WhenBusy::Fail {
                 match self.enqueue(host, entry.clone()).await {
                     Err(PublishError::Store(_)) if online => break,
                     Err(PublishError::OutboxFull { .. }) if online && when_busy == WhenBusy::Wait => {}
@@ -159,6 +166,8 @@ impl Outbox {
             epoch: *host.info.epoch.borrow(),
             channel: entry.channel.clone(),
         };
+        let stamp_ms =
+            Some(host.core()?.value_stamp(&entry.channel, &entry.key)).filter(|_| !entry.key.is_empty());
         let (sender, queued) = watch::channel(None);
         let receipt = {
             let mut state = self.lock();
@@ -172,7 +181,7 @@ impl Outbox {
                 state.prune_at = 2 * state.waiting.len() + 64;
             }
             state.waiting.insert(id, sender);
-            let receipt = self.writer.submit(|changes| changes.put_outbox(id, entry));
+            let receipt = self.writer.submit(|changes| changes.put_outbox_stamped(id, entry, stamp_ms));
             state.writes.push_back((id, cost, receipt.clone()));
             receipt
         };
@@ -185,14 +194,20 @@ impl Outbox {
     }
 
     /// Keeps a message that the core has accepted from a publisher. `None` if it is not kept.
-    pub(crate) fn record(&self, accepted: &Accepted, key: Bytes, payload: Bytes) -> Option<Receipt> {
+    pub(crate) fn record(
+        &self,
+        accepted: &Accepted,
+        key: Bytes,
+        payload: Bytes,
+        stamp_ms: Option<u64>,
+    ) -> Option<Receipt> {
         let Published { stream, sequence } = &accepted.published;
         let sent_as =
             Some((stream.origin, stream.epoch, *sequence)).filter(|_| *sequence > Sequence::ZERO)?;
         let entry = OutboxEntry { channel: stream.channel.clone(), key, payload, sent_as: Some(sent_as) };
         let id = self.lock().admit(entry.cost(), self.limit)?;
         self.unreleased.add(id, entry.cost(), accepted);
-        Some(self.writer.submit(|changes| changes.put_outbox(id, entry)))
+        Some(self.writer.submit(|changes| changes.put_outbox_stamped(id, entry, stamp_ms)))
     }
 
     /// Waits until this run is done with every message, and that is on disk. Cancel safe.
@@ -286,6 +301,33 @@ impl Outbox {
         }
     }
 
+    pub(super) fn set_stalled(&self, stalled: bool) {
+        if std::mem::replace(&mut self.lock().stalled, stalled) != stalled {
+            self.emptied.send_replace(());
+        }
+    }
+
+    /// Whether this outbox has seen another archive for a channel, in this run or an earlier one.
+    pub(super) fn expects_archive(&self, archives: &Archives, channel: &ChannelName) -> bool {
+        self.with_seen(|seen| {
+            for archive in archives.all(&Channels::All) {
+                if let Some((store, kept)) = archive.store().zip(archive.stated()) {
+                    seen.note_stated(store, kept, channel);
+                }
+            }
+            seen.keep(channel)
+        })
+    }
+
+    fn with_seen<T>(&self, update: impl FnOnce(&mut SeenArchives) -> T) -> T {
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = update(&mut seen);
+        if let Some(scopes) = seen.take_change() {
+            self.writer.submit(|changes| changes.set_seen_archives(scopes));
+        }
+        result
+    }
+
     pub(super) fn wake_pump(&self) {
         self.pump.notify_one();
     }
@@ -332,7 +374,20 @@ impl Outbox {
     }
 
     pub(super) fn release(&self, host: &Host, receipts: &Receipts) {
-        let taken = host.core().map(|core| self.unreleased.take(host, &core, receipts));
+        let archives = host.archives();
+        let is_settled = |stream: &StreamId, sequence| {
+            let is_expected = self.expects_archive(&archives, &stream.channel);
+            match receipts.custody(host, &archives, stream, sequence) {
+                Custody::Own => true,
+                Custody::Stored(store) => {
+                    self.with_seen(|seen| seen.note_receipt(store, &stream.channel));
+                    true
+                }
+                Custody::NoArchive => !is_expected,
+                Custody::Pending => false,
+            }
+        };
+        let taken = host.core().map(|core| self.unreleased.take(&core, is_settled));
         for (sent, fate) in taken.unwrap_or_default() {
             self.finish(sent.id, sent.cost, fate);
         }

@@ -14,13 +14,17 @@ use peerchannel_wire::{ChannelName, Channels, NodeId, ReplayQuery, Sequence, Str
 use tokio::time::{sleep, timeout};
 
 use super::outbox::Outbox;
-use super::release::Fate;
+use super::receipts::REFRESH;
+use super::release::{Fate, Outcome, Trace};
 use crate::driver::host::Host;
 use crate::driver::replay::Survey;
 use crate::types::Left;
 
 /// How often a busy core or a store that cannot be read is tried again without a signal.
 const RETRY: Duration = Duration::from_millis(250);
+
+/// The id of an entry, the entry, and its stamp if it is a value.
+type Queued = (u64, OutboxEntry, Option<u64>);
 
 pub(super) async fn run(host: Arc<Host>, outbox: Arc<Outbox>) {
     let inherited = outbox.queue().end;
@@ -52,21 +56,23 @@ impl Pump {
             }
             self.host.readiness.clone().wait_for(|readiness| readiness.online).await.map_err(|_| Left)?;
             let (queue, void) = self.outbox.written_queue().await;
-            let Ok(mut page) = self.outbox.writer().read(move |store| store.outbox(queue.start)).await else {
+            let Ok(mut page) =
+                self.outbox.writer().read(move |store| store.outbox_stamped(queue.start)).await
+            else {
                 sleep(RETRY).await;
                 continue;
             };
-            page.retain(|(id, _)| *id < queue.end);
-            let next = page.last().map_or(queue.end, |(id, _)| id + 1);
+            page.retain(|(id, ..)| *id < queue.end);
+            let next = page.last().map_or(queue.end, |(id, ..)| id + 1);
             let mut unsent = VecDeque::new();
-            for (id, entry) in page {
+            for (id, entry, stamp_ms) in page {
                 let was_published_directly = entry.sent_as.is_some() && id >= self.inherited;
                 if was_published_directly || void.iter().any(|void| void.contains(&id)) {
                     continue;
                 }
                 match self.fate_of(&entry).await? {
                     Some(fate) => self.outbox.finish(id, entry.cost(), fate),
-                    None => unsent.push_back((id, entry)),
+                    None => unsent.push_back((id, entry, stamp_ms)),
                 }
             }
             self.send(unsent).await?;
@@ -78,21 +84,39 @@ impl Pump {
     async fn fate_of(&mut self, entry: &OutboxEntry) -> Result<Option<Fate>, Left> {
         let Some((origin, epoch, sequence)) = entry.sent_as else { return Ok(None) };
         let stream = StreamId { origin, epoch, channel: entry.channel.clone() };
-        let known = self.known(origin, Channels::All).await?;
-        if known.survey.has(Tier::Archive, &stream, sequence) {
-            return Ok(Some(Fate::Removed));
+        let mut peers = self.host.peers.clone();
+        loop {
+            peers.mark_unchanged();
+            let outcome = self.trace(&stream, sequence).await?.outcome();
+            self.outbox.set_stalled(outcome == Outcome::AwaitArchive);
+            match outcome {
+                Outcome::Done(fate) => return Ok(Some(fate)),
+                Outcome::Resend => return Ok(None),
+                Outcome::AwaitArchive => self.known.clear(),
+            }
+            let _ = timeout(REFRESH, peers.changed()).await;
+            sleep(RETRY).await;
         }
-        let has_passed = known.positions.get(&stream).is_some_and(|at| sequence <= *at);
-        if !has_passed && !known.survey.has(Tier::Memory, &stream, sequence) {
-            return Ok(None);
+    }
+
+    async fn trace(&mut self, stream: &StreamId, sequence: Sequence) -> Result<Trace, Left> {
+        let known = self.known(stream.origin, Channels::All).await?;
+        let has_passed = known.positions.get(stream).is_some_and(|at| sequence <= *at);
+        let mut trace = Trace {
+            is_stored: known.survey.has(Tier::Archive, stream, sequence),
+            is_delivered: has_passed || known.survey.has(Tier::Memory, stream, sequence),
+            custodian_answered: known.survey.has_custodian(),
+            archive_answered: false,
+            expects_archive: self.outbox.expects_archive(&self.host.archives(), &stream.channel),
+        };
+        let channels = Channels::One(stream.channel.clone());
+        if !trace.is_stored && self.host.knows_archive(&channels) {
+            let survey = &self.known(stream.origin, channels).await?.survey;
+            trace.is_stored = survey.has(Tier::Archive, stream, sequence);
+            trace.archive_answered = survey.is_archived();
+            trace.expects_archive |= survey.may_be_archived();
         }
-        // Members have it, so it is not sent again. It is kept for as long as this run would keep its own.
-        let mut is_safe = known.survey.has_custodian();
-        if self.host.archive.is_some() || !self.host.archives().is_empty() {
-            let survey = &self.known(origin, Channels::One(stream.channel.clone())).await?.survey;
-            is_safe = survey.has(Tier::Archive, &stream, sequence) || (is_safe && !survey.may_be_archived());
-        }
-        Ok(Some(if is_safe { Fate::Removed } else { Fate::Postponed }))
+        Ok(trace)
     }
 
     async fn known(&mut self, origin: NodeId, channels: Channels) -> Result<&Known, Left> {
@@ -112,13 +136,13 @@ impl Pump {
         }
     }
 
-    async fn send(&self, mut entries: VecDeque<(u64, OutboxEntry)>) -> Result<(), Left> {
+    async fn send(&self, mut entries: VecDeque<Queued>) -> Result<(), Left> {
         let _numbering = self.outbox.lock_numbering().await;
         while !entries.is_empty() {
             self.mark(&mut entries).await?;
             // A filter or a rejoin can upset the marks, and the rest is marked again.
-            while let Some((id, entry)) = entries.front()
-                && let Some(result) = self.host.core().map(|core| core.publish_entry(entry))?
+            while let Some((id, entry, stamp_ms)) = entries.front()
+                && let Some(result) = self.host.core().map(|core| core.publish_entry(entry, *stamp_ms))?
             {
                 match result {
                     Ok(accepted) => self.outbox.note_sent(*id, entry.cost(), &accepted),
@@ -145,10 +169,10 @@ impl Pump {
     }
 
     /// Writes the numbers that the entries will get.
-    async fn mark(&self, entries: &mut VecDeque<(u64, OutboxEntry)>) -> Result<(), Left> {
+    async fn mark(&self, entries: &mut VecDeque<Queued>) -> Result<(), Left> {
         self.host.with(|core, _| {
             let mut last: HashMap<ChannelName, Sequence> = HashMap::new();
-            for (_, entry) in &mut *entries {
+            for (_, entry, _) in &mut *entries {
                 let last =
                     last.entry(entry.channel.clone()).or_insert_with(|| core.last_accepted(&entry.channel));
                 *last = last.next();
@@ -156,7 +180,7 @@ impl Pump {
             }
         })?;
         let write = self.outbox.writer().submit(|changes| {
-            entries.iter().for_each(|(id, entry)| changes.mark_outbox(*id, entry.sent_as));
+            entries.iter().for_each(|(id, entry, _)| changes.mark_outbox(*id, entry.sent_as));
         });
         // A full disk must not keep the outbox from draining. Only a crash on top of it repeats messages.
         let _ = write.synced().await;

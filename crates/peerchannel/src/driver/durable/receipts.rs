@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerchannel_mesh::Published;
-use peerchannel_wire::{Listed, NodeId, ReplayReply, ReplayRequest, Sequence, SequenceSet, StreamId};
+use peerchannel_wire::{
+    Channels, Epoch, Listed, NodeId, ReplayReply, ReplayRequest, Sequence, SequenceSet, StreamId,
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
@@ -19,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
 use super::writer::Writer;
+use crate::driver::archives::{Archive, Archives};
 use crate::driver::command::Accepted;
 use crate::driver::host::Host;
 use crate::driver::replay::{FrameReader, SessionError, connect, write_frames};
@@ -41,6 +44,17 @@ const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// How long an archive may take to be reached.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Whether a message is on an archive's disk.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Custody {
+    /// In this node's own archive.
+    Own,
+    Stored(NonZeroU64),
+    /// No live archive keeps its channel.
+    NoArchive,
+    Pending,
+}
 
 #[derive(Default)]
 pub(crate) struct Receipts {
@@ -99,13 +113,14 @@ impl Receipts {
         if let Ok(result) = timeout(within, waiting).await {
             return result;
         }
-        let (stream, others) = (&accepted.published.stream, host.archives());
+        let stream = &accepted.published.stream;
+        let others = host.archives_of(&stream.channel);
         let state = self.lock();
         let declined =
             |node| state.streams.get(stream).is_some_and(|watched| watched.declined.contains(node));
         let archives =
-            others.iter().filter(|(node, _)| !declined(node)).count() + usize::from(keeps(host, stream));
-        let failure = others.iter().find_map(|(node, _)| state.failures.get(node).cloned());
+            others.iter().filter(|node| !declined(*node)).count() + usize::from(keeps(host, stream));
+        let failure = others.iter().find_map(|node| state.failures.get(node).cloned());
         Err(StoredError::TimedOut { stored, wanted, archives, failure })
     }
 
@@ -119,7 +134,11 @@ impl Receipts {
         if let Some(receipt) = accepted.synced.as_ref().filter(|_| keeps(host, &accepted.published.stream)) {
             match receipt.synced().await {
                 Ok(()) => *stored = 1,
-                Err(PublishError::Store(error)) if host.archives().is_empty() => return Err(error.into()),
+                Err(PublishError::Store(error))
+                    if host.archives_of(&accepted.published.stream.channel).is_empty() =>
+                {
+                    return Err(error.into());
+                }
                 Err(_) => {}
             }
         }
@@ -154,25 +173,47 @@ impl Receipts {
         }
     }
 
-    /// Whether an outbox may forget a message: this node's archive has had it, if that keeps its channel.
-    /// Otherwise one of the other archives has, or none of them keeps the channel.
-    pub(super) fn is_settled(
+    /// Which archive has had a message. If this node's keeps the channel, no other counts.
+    pub(super) fn custody(
         &self,
         host: &Host,
-        archives: &[NodeId],
+        archives: &Archives,
         stream: &StreamId,
         sequence: Sequence,
-    ) -> bool {
+    ) -> Custody {
         let own = host.archive.as_ref().filter(|_| keeps(host, stream)).map(|store| store.id());
+        let channels = Channels::One(stream.channel.clone());
+        if own.is_none()
+            && archives.live(&channels).next().is_none()
+            && !self.lock().streams.contains_key(stream)
+        {
+            return Custody::NoArchive;
+        }
         let has = |held: &Held| sequence <= held.expired || held.synced.contains(sequence);
-        let settled = |watched: &Watched| match own {
-            Some(own) => watched.stores.get(&own).is_some_and(has),
-            None => {
-                watched.stores.values().any(has)
-                    || archives.iter().all(|node| watched.declined.contains(node))
+        let custody = |watched: &Watched| {
+            let is_declined =
+                || archives.live(&channels).all(|archive| watched.declined.contains(&archive.node()));
+            match (own, watched.stores.iter().find(|(_, held)| has(held))) {
+                (Some(own), _) if watched.stores.get(&own).is_some_and(has) => Custody::Own,
+                (None, Some((store, _))) => Custody::Stored(*store),
+                (None, None) if is_declined() => Custody::NoArchive,
+                _ => Custody::Pending,
             }
         };
-        (own.is_none() && archives.is_empty()) || self.ask(stream, sequence, settled).unwrap_or(false)
+        self.ask(stream, sequence, custody).unwrap_or(Custody::Pending)
+    }
+
+    /// The live archives that may keep a watched stream, with their joins.
+    fn relevant(&self, host: &Host) -> Vec<(NodeId, Epoch)> {
+        let (archives, state) = (host.archives(), self.lock());
+        let is_relevant = |archive: &&Archive| {
+            state.order.iter().any(|stream| archive.may_keep(&Channels::One(stream.channel.clone())))
+        };
+        archives
+            .live(&Channels::All)
+            .filter(is_relevant)
+            .map(|archive| (archive.node(), archive.epoch()))
+            .collect()
     }
 
     pub(super) fn reports(&self) -> watch::Receiver<()> {
@@ -214,7 +255,7 @@ impl Receipts {
                     || (state.order.len() >= WATCHED_MAX && began.elapsed() >= REFRESH)
             };
             while !is_over(self.lock()) {
-                let archives = host.archives();
+                let archives = self.relevant(&host);
                 sessions
                     .extract_if(|archive, _| !archives.contains(archive))
                     .for_each(|(_, task)| task.abort());
@@ -224,8 +265,10 @@ impl Receipts {
                     let follow = || self.clone().follow(host.clone(), archive.0).in_current_span();
                     sessions.entry(archive).or_insert_with(|| tasks.spawn(follow()));
                 }
-                if matches!(timeout(REFRESH, peers.changed()).await, Ok(Err(_))) {
-                    return;
+                tokio::select! {
+                    changed = peers.changed() => if changed.is_err() { return },
+                    _ = wanted.changed() => {}
+                    () = sleep(REFRESH) => {}
                 }
             }
             tasks.shutdown().await;

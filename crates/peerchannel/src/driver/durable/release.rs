@@ -4,12 +4,10 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use peerchannel_mesh::Published;
-use peerchannel_wire::{ChannelName, Sequence};
+use peerchannel_wire::{ChannelName, Sequence, StreamId};
 use tokio::sync::Notify;
 
-use super::receipts::Receipts;
 use crate::driver::command::Accepted;
-use crate::driver::host::Host;
 use crate::driver::shared::SharedCore;
 
 /// Messages of a channel that an archive may lack before later ones are not looked at. It bounds the work
@@ -47,6 +45,39 @@ pub(super) enum Fate {
     Postponed,
 }
 
+/// What the mesh says of a message that an earlier run may have sent.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Trace {
+    pub(super) is_stored: bool,
+    /// Running members have had it.
+    pub(super) is_delivered: bool,
+    pub(super) custodian_answered: bool,
+    pub(super) archive_answered: bool,
+    pub(super) expects_archive: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Done(Fate),
+    Resend,
+    /// Only an archive can tell whether sending it would repeat it.
+    AwaitArchive,
+}
+
+impl Trace {
+    pub(super) const fn outcome(self) -> Outcome {
+        match self {
+            Self { is_stored: true, .. }
+            | Self { is_delivered: true, custodian_answered: true, expects_archive: false, .. } => {
+                Outcome::Done(Fate::Removed)
+            }
+            Self { is_delivered: true, .. } => Outcome::Done(Fate::Postponed),
+            Self { expects_archive: true, archive_answered: false, .. } => Outcome::AwaitArchive,
+            _ => Outcome::Resend,
+        }
+    }
+}
+
 impl Unreleased {
     pub(super) fn add(&self, id: u64, cost: u64, accepted: &Accepted) {
         let sent = Sent { id, cost, published: accepted.published.clone(), position: accepted.position };
@@ -70,8 +101,11 @@ impl Unreleased {
 
     /// Takes what is committed and, if the mesh has an archive for it, on an archive's disk. A message that
     /// has left retention before can no longer get there in this run.
-    pub(super) fn take(&self, host: &Host, core: &SharedCore, receipts: &Receipts) -> Vec<(Sent, Fate)> {
-        let archives: Vec<_> = host.archives().into_iter().map(|(node, _)| node).collect();
+    pub(super) fn take(
+        &self,
+        core: &SharedCore,
+        is_settled: impl Fn(&StreamId, Sequence) -> bool,
+    ) -> Vec<(Sent, Fate)> {
         let (due, mut taken) = (std::mem::take(&mut self.lock().due), Vec::new());
         for channel in due {
             let (through, mut unsettled) = (core.committed_through(&channel), Vec::new());
@@ -79,7 +113,7 @@ impl Unreleased {
                 && let Some(sent) = self.pop_committed(&channel, through)
             {
                 let Published { stream, sequence } = core.locate(&sent.published, sent.position);
-                if receipts.is_settled(host, &archives, &stream, sequence) {
+                if is_settled(&stream, sequence) {
                     taken.push((sent, Fate::Removed));
                 } else if core.with(|core, _| core.retention().at_or_before(&stream, sequence).is_none()) {
                     taken.push((sent, Fate::Postponed));

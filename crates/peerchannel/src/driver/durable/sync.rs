@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
 use super::writer::Writer;
+use crate::driver::archives::FEW_ARCHIVES;
 use crate::driver::host::Host;
 use crate::driver::replay::{Checked, Reading, SessionError, Source, Verifier};
 use crate::types::{Left, PublishError};
@@ -92,9 +93,11 @@ pub(super) async fn from_archives(host: Arc<Host>, writer: Arc<Writer>, demands:
     let mut revisions: HashMap<(NodeId, Channels), (NonZeroU64, u64)> = HashMap::new();
     while host.settled().await.is_ok() {
         let (archives, mut failed) = (host.archives(), false);
-        revisions.retain(|(known, _), _| archives.iter().any(|(node, _)| node == known));
-        for (node, _) in archives {
-            for channels in writer.store().rules().channels() {
+        revisions
+            .retain(|(known, _), _| archives.live(&Channels::All).any(|archive| archive.node() == *known));
+        for (index, archive) in archives.live(&Channels::All).enumerate() {
+            let (node, rules) = (archive.node(), writer.store().rules().channels());
+            for channels in rules.filter(|channels| index < FEW_ARCHIVES || archive.may_keep(channels)) {
                 let (key, source) =
                     ((node, channels.clone()), Source { member: Some(node), tier: Tier::Archive });
                 let known = revisions.remove(&key);

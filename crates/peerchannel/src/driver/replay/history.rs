@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The reader sets the pace, and no publisher waits for it: what the live queue drops meanwhile is read
-//! from the sources in the next pass.
+//! from the sources in the next pass. Once the subscription is live, a [`Follower`] takes over the position.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,15 @@ use peerchannel_wire::{ChannelName, Channels, ReplayQuery, Sequence, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::output::{Output, report};
+use super::follow::Follower;
+use super::output::{Output, Target, report};
 use super::plan::{Cut, Part, Progress};
 use super::read::{Missing, Pass};
 use super::source::Source;
 use super::survey::Survey;
-use super::values::{Latest, Scope};
-use crate::dispatch::{Arrivals, Beginning, PreludeSender, Step};
-use crate::driver::host::Host;
+use super::values::Latest;
+use crate::dispatch::{Arrivals, Beginning, Inlet, PreludeSender, Step};
+use crate::driver::host::{Disruptions, Host};
 use crate::types::{Incoming, Left};
 
 /// How long an archive looks for a neighbor before it yields what it has itself.
@@ -57,9 +58,11 @@ pub(crate) struct Replay {
     output: Output,
     /// The queue that the subscription had at first. It yields why the replay ended early, if it does.
     former: Beginning<Incoming>,
-    /// Until the latest values are yielded, if they were asked for.
+    /// If the latest values were asked for.
     latest: Option<Latest>,
     started: bool,
+    /// The disruptions before the last survey, if every live archive answered it.
+    surveyed: Option<Disruptions>,
 }
 
 /// A plan, with the sources that its offers refer to.
@@ -67,6 +70,7 @@ struct Plan {
     sources: Vec<Source>,
     parts: Vec<Part>,
     is_archived: bool,
+    awaited: Vec<Channels>,
 }
 
 impl Replay {
@@ -84,8 +88,9 @@ impl Replay {
         Self {
             latest: (history == History::Latest).then(|| Latest::new(channels.clone())),
             progress: Progress::new(name, history, wall_ms, silent),
-            output: Output::new(host.clone(), turns, sender.clone()),
+            output: Output::new(host.clone(), turns, Target::Prelude(sender.clone())),
             started: false,
+            surveyed: None,
             host,
             channels,
             arrivals,
@@ -94,27 +99,42 @@ impl Replay {
         }
     }
 
-    /// Ends when the subscription is live or dropped.
-    pub(crate) async fn run(self) {
+    /// Ends with the subscription.
+    pub(crate) async fn run(mut self) {
         let sender = self.sender.clone();
-        tokio::select! {
-            () = sender.closed() => {}
-            _ = self.replay() => {}
+        let live = tokio::select! {
+            biased;
+            live = self.replay() => live,
+            () = sender.closed() => return,
+        };
+        drop(sender);
+        if let Ok(inlet) = live {
+            self.into_follower(inlet).run().await;
         }
     }
 
-    async fn replay(mut self) -> Result<(), Left> {
+    fn into_follower(mut self, inlet: Arc<Inlet>) -> Follower {
+        self.output.go_live(inlet.clone());
+        Follower::after_history(self.host, inlet, (self.progress, self.output), self.latest, self.surveyed)
+    }
+
+    async fn replay(&mut self) -> Result<Arc<Inlet>, Left> {
         if self.host.archive.is_some() && timeout(ALONE_AFTER, self.host.settled()).await.is_err() {
             self.replay_alone().await?;
         }
         self.host.settled().await?;
-        let (registry, mut idle_passes) = (self.host.registry.clone(), 0);
+        let (registry, mut idle_passes, mut is_stalled) = (self.host.registry.clone(), 0, false);
         loop {
-            let receiver = registry.messages_from_now(&self.channels, self.sender.largest());
+            let (inlet, receiver) = registry.inlet(&self.channels, self.sender.largest());
+            inlet.set_parks(self.host.knows_archive(&self.channels));
+            if is_stalled {
+                self.park_unfinished(&inlet);
+            }
+            registry.attach(&inlet);
             // The queues that held these are gone.
             let reports: Vec<_> =
                 self.arrivals.take_reports().into_iter().map(Incoming::Incomplete).collect();
-            let Plan { sources, parts, is_archived } = self.plan().await?;
+            let Plan { sources, parts, is_archived, awaited } = self.plan().await?;
             self.sender.send(Step::Items(reports)).await;
             if !is_archived && self.former.is_lossless() {
                 // Memory is all there is, so publishers have to wait for this reader already.
@@ -123,32 +143,45 @@ impl Replay {
             let missing = if idle_passes < IDLE_PASSES_MAX { Missing::Retry } else { Missing::Gap };
             let steps = self.output.steps();
             let is_done = Pass::new(&self.host, &mut self.progress, &mut self.output)
+                .awaiting(awaited)
                 .read(&sources, parts, missing)
                 .await?;
             idle_passes = if self.output.steps() == steps { idle_passes + 1 } else { 0 };
             if is_done && self.former.is_lossless() {
                 registry.make_lossless(&receiver);
             }
-            if is_done && !receiver.has_lagged() {
+            is_stalled = is_done && self.progress.unfinished().next().is_some();
+            if is_stalled {
+                self.output.report(&self.channels, IncompleteReason::HistoryUnanswered).await;
+            }
+            if is_done && !receiver.has_lagged() && self.park_unfinished(&inlet) {
                 self.sender.send(Step::Live { receiver, complete: !self.output.has_reported() }).await;
-                return Ok(());
+                return Ok(inlet);
             }
             sleep(RETRY_PAUSES[0] * idle_passes.min(IDLE_PASSES_MAX)).await;
         }
+    }
+
+    /// Keeps live messages behind the holes that wait for an archive. `false` if one is already past its hole.
+    fn park_unfinished(&self, inlet: &Inlet) -> bool {
+        self.progress.unfinished().all(|(stream, read, end)| inlet.park(stream, read, end))
     }
 
     /// Yields what this node's own archive has.
     async fn replay_alone(&mut self) -> Result<(), Left> {
         let (mut survey, cut) = (self.survey().await, Cut::new());
         if let Some(latest) = &mut self.latest {
-            return latest.list(&self.host, &mut self.output, Latest::sources(&survey), Scope::Alone).await;
+            let last =
+                latest.list(&self.host, &mut self.output, Latest::sources(&survey), &|_, _| false).await?;
+            self.output.send_values(last).await;
+            return Ok(());
         }
         if survey.is_archived() {
             self.progress.rely_on_archive();
         }
         let draft = self.progress.draft(&mut survey, &cut, &self.arrivals.beginnings());
         let (parts, reader) = self.progress.adopt(draft, &cut);
-        self.start(reader).await;
+        self.start(reader, Vec::new()).await;
         let sources: Vec<Source> = survey.sources.iter().map(|(source, _)| *source).collect();
         Pass::new(&self.host, &mut self.progress, &mut self.output)
             .read(&sources, parts, Missing::Stop)
@@ -166,10 +199,17 @@ impl Replay {
         })?;
         let mut pauses = RETRY_PAUSES.into_iter();
         let (survey, is_unanswered, value_sources, draft) = loop {
+            let disruptions = *self.host.disruptions.borrow();
             let mut survey = self.survey().await;
-            let misses_archive = self.progress.relies_on_archive() && !survey.is_archived();
+            self.surveyed = (!survey.has_silent_archive()).then_some(disruptions);
+            // As the core does for the histories that it gathers. Listing archives twice would be costly.
+            let ends_at_cut = self.channels.name().is_some() && !survey.may_be_archived();
+            if ends_at_cut && self.progress.widen(&survey, &cut, &self.arrivals.beginnings()) {
+                continue;
+            }
+            let misses_archive = self.progress.misses_archive(&survey);
             let (is_unanswered, value_sources) =
-                (misses_archive || survey.is_unanswered(&self.host), Latest::sources(&survey));
+                (misses_archive || survey.is_unanswered(), Latest::sources(&survey));
             let draft = self.progress.draft(&mut survey, &cut, &self.arrivals.beginnings());
             match pauses.next().filter(|_| is_unanswered || draft.has_holes()) {
                 Some(pause) => sleep(pause).await,
@@ -187,25 +227,27 @@ impl Replay {
             self.progress.rely_on_archive();
         }
         let (parts, reader) = self.progress.adopt(draft, &cut);
-        if let Some(mut latest) = self.latest.take() {
+        let mut last_value = Vec::new();
+        if let Some(latest) = self.latest.as_mut().filter(|_| !self.started) {
             let comes_later = |stream: &StreamId, sequence: Sequence| {
                 self.progress
                     .position(stream)
                     .map_or_else(|| self.arrivals.has(stream), |read| sequence > read)
             };
-            latest.list(&self.host, &mut self.output, value_sources, Scope::Except(&comes_later)).await?;
+            last_value = latest.list(&self.host, &mut self.output, value_sources, &comes_later).await?;
         }
-        self.start(reader).await;
+        self.start(reader, last_value).await;
         Ok(Plan {
+            awaited: self.progress.awaited(&survey),
             sources: survey.sources.into_iter().map(|(source, _)| source).collect(),
             parts,
             is_archived,
         })
     }
 
-    async fn start(&mut self, reader: Reader) {
+    async fn start(&mut self, reader: Reader, last_value: Vec<Incoming>) {
         if !std::mem::replace(&mut self.started, true) {
-            self.sender.send(Step::Start(reader)).await;
+            self.sender.send(Step::Start(reader, last_value)).await;
             self.former.set_fallback(report(&self.channels, IncompleteReason::HistoryInterrupted));
         }
     }

@@ -6,23 +6,29 @@
 //!                                                         └─ archive: the message store
 //! ```
 //!
+//! `follow` repeats the passes of `history` for as long as the subscription runs.
+//!
 //! # Invariants
 //! * Nothing from a source is yielded or stored before its signature is verified here.
 //! * Memory depends on the number of streams, which is bounded, and not on the number of messages.
 //! * A source that fails costs time, and never a message without a report.
 
+mod follow;
 mod history;
 mod memory;
 mod output;
 mod plan;
 mod read;
+mod schedule;
 mod serve;
 mod session;
 mod source;
 mod survey;
+mod value_clock;
 mod values;
 mod verify;
 
+pub(super) use self::follow::Follower;
 pub(super) use self::history::{Began, Replay};
 pub(super) use self::memory::record_of;
 pub(super) use self::output::report;
@@ -30,4 +36,5 @@ pub(super) use self::serve::serve;
 pub(super) use self::session::{FrameReader, SessionError, connect, write_frames};
 pub(super) use self::source::{Reading, Source};
 pub(super) use self::survey::Survey;
+pub(super) use self::value_clock::ValueClock;
 pub(super) use self::verify::{Checked, Verifier};

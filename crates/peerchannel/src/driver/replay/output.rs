@@ -1,5 +1,6 @@
 //! What a replay yields to its subscription, and the turns that it takes with other replays.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::source::PATIENCE;
 use super::verify::Checked;
-use crate::dispatch::{PreludeSender, Step};
+use crate::dispatch::{Inlet, PreludeSender, Step};
 use crate::driver::host::Host;
 use crate::types::{Gap, Incoming, Incomplete, Message};
 
@@ -18,34 +19,75 @@ use crate::types::{Gap, Incoming, Incomplete, Message};
 const STALL_MAX: Duration = Duration::from_millis(100);
 const TURN_MAX: Duration = Duration::from_secs(2);
 
+/// Where items go.
+pub(super) enum Target {
+    /// Ahead of the live queue.
+    Prelude(Arc<PreludeSender<Incoming>>),
+    /// Into the queue of a running subscription. Only one that asked for history gets items marked as such.
+    Live { inlet: Arc<Inlet>, has_history: bool },
+}
+
 pub(super) struct Output {
     host: Arc<Host>,
     /// Limits the replays of this node that have sessions open.
     turns: Arc<Semaphore>,
-    sender: Arc<PreludeSender<Incoming>>,
+    target: Target,
+    /// Items of the last batch that wait for room in a live queue.
+    pending: VecDeque<Incoming>,
     reported: Vec<IncompleteReason>,
     steps: u64,
 }
 
 impl Output {
-    pub(super) const fn new(
-        host: Arc<Host>,
-        turns: Arc<Semaphore>,
-        sender: Arc<PreludeSender<Incoming>>,
-    ) -> Self {
-        Self { host, turns, sender, reported: Vec::new(), steps: 0 }
+    pub(super) const fn new(host: Arc<Host>, turns: Arc<Semaphore>, target: Target) -> Self {
+        Self { host, turns, target, pending: VecDeque::new(), reported: Vec::new(), steps: 0 }
     }
 
     pub(super) async fn send(&mut self, items: Vec<Incoming>) {
         self.steps += 1;
-        self.sender.send(Step::Items(items)).await;
+        self.put(items).await;
+    }
+
+    /// Sends latest values, which stand outside the order of their streams.
+    pub(super) async fn send_values(&mut self, values: Vec<Incoming>) {
+        match &self.target {
+            Target::Prelude(_) => self.send(values).await,
+            Target::Live { inlet, .. } => values.into_iter().for_each(|value| inlet.refresh(value)),
+        }
+    }
+
+    async fn put(&mut self, items: Vec<Incoming>) {
+        let (inlet, has_history) = match &self.target {
+            Target::Prelude(sender) => return sender.send(Step::Items(items)).await,
+            Target::Live { inlet, has_history } => (inlet, *has_history),
+        };
+        for mut item in items {
+            match &mut item {
+                Incoming::Message(message) => {
+                    message.history = has_history && message.published_ms() < inlet.began_ms()
+                }
+                Incoming::Gap(gap) => gap.history = false,
+                _ => {}
+            }
+            self.pending.push_back(item);
+        }
+    }
+
+    /// The subscription is live from here on.
+    pub(super) fn go_live(&mut self, inlet: Arc<Inlet>) {
+        self.target = Target::Live { inlet, has_history: true };
+    }
+
+    /// Has a reason reported again the next time.
+    pub(super) fn rearm(&mut self, reason: IncompleteReason) {
+        self.reported.retain(|other| *other != reason);
     }
 
     /// Reports each reason once.
     pub(super) async fn report(&mut self, channels: &Channels, reason: IncompleteReason) {
         if !self.reported.contains(&reason) {
             self.reported.push(reason);
-            self.sender.send(Step::Items(vec![report(channels, reason)])).await;
+            self.put(vec![report(channels, reason)]).await;
         }
     }
 
@@ -63,12 +105,24 @@ impl Output {
         self.turns.clone().acquire_owned().await.ok()
     }
 
-    pub(super) async fn room(&self) {
-        self.sender.room().await;
+    /// Waits until the reader has all that was sent, and room for more. Cancel safe.
+    pub(super) async fn room(&mut self) {
+        let inlet = match &self.target {
+            Target::Prelude(sender) => return sender.room().await,
+            Target::Live { inlet, .. } => inlet,
+        };
+        loop {
+            inlet.room().await;
+            let Some(item) = self.pending.pop_front() else { return };
+            let is_message = matches!(item, Incoming::Message(_));
+            if inlet.recover(item) && is_message {
+                self.host.registry.note_recovered();
+            }
+        }
     }
 
     /// Waits until the reader has room, unless the sessions should be closed first.
-    pub(super) async fn keeps_turn(&self, began: Instant) -> bool {
+    pub(super) async fn keeps_turn(&mut self, began: Instant) -> bool {
         let stalled_since = Instant::now();
         loop {
             let has_room = timeout(STALL_MAX, self.room()).await.is_ok();

@@ -4,11 +4,15 @@
 //! that of a cursor: a stream without a position is unread from that time on.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 
 use peerchannel_mesh::{CLOCKS_DIFFER_MS, History, Reader};
-use peerchannel_wire::{ChannelName, Cursor, Listed, NodeId, Sequence, SequenceSet, StreamId, Tier, Window};
+use peerchannel_wire::{
+    ChannelName, Channels, Cursor, Listed, LoggedBatch, NodeId, Sequence, SequenceSet, StreamId, Tier, Window,
+};
 
 use super::survey::{Offer, Survey};
+use crate::dispatch::Standing;
 
 /// Where the core's streams stood when the live queue was opened. Later messages arrive there.
 pub(super) type Cut = HashMap<StreamId, Sequence>;
@@ -24,6 +28,9 @@ pub(super) struct Progress {
     ends: HashMap<StreamId, Sequence>,
     /// A publisher whose messages are not wanted.
     silent: Option<NodeId>,
+    /// If set, streams without a position are read only from this time on, in ms since 1970.
+    floor_ms: Option<u64>,
+    is_widened: bool,
 }
 
 /// What is left to read of one stream.
@@ -35,6 +42,10 @@ pub(super) struct Part {
     /// Up to here messages exist for certain, or by the word of an archive.
     pub(super) proven: Sequence,
     pub(super) offers: Vec<Offer>,
+    /// Until a message is read: batches from before this time, in ms since 1970, are skipped.
+    pub(super) floor_ms: Option<u64>,
+    /// Later messages are not marked as history.
+    pub(super) live_after: Option<Sequence>,
 }
 
 impl Progress {
@@ -42,7 +53,15 @@ impl Progress {
     pub(super) fn new(name: ChannelName, history: History, now_ms: u64, silent: Option<NodeId>) -> Self {
         let window = match history {
             History::From(cursor) => {
-                return Self { window: None, cursor, read: HashMap::new(), ends: HashMap::new(), silent };
+                return Self {
+                    window: None,
+                    cursor,
+                    read: HashMap::new(),
+                    ends: HashMap::new(),
+                    silent,
+                    floor_ms: None,
+                    is_widened: false,
+                };
             }
             History::Last(count) => Window::Last(count),
             History::Latest => Window::Last(0),
@@ -51,7 +70,21 @@ impl Progress {
             }
         };
         let cursor = Cursor { channel: name, since_ms: now_ms, positions: BTreeMap::new() };
-        Self { window: Some(window), cursor, read: HashMap::new(), ends: HashMap::new(), silent: None }
+        Self {
+            window: Some(window),
+            cursor,
+            read: HashMap::new(),
+            ends: HashMap::new(),
+            silent: None,
+            floor_ms: None,
+            is_widened: false,
+        }
+    }
+
+    /// The progress of a subscription without history, which began at this time.
+    pub(super) fn live(began_ms: u64) -> Self {
+        let name = ChannelName::new("#").expect("a valid name");
+        Self { window: None, floor_ms: Some(began_ms), ..Self::new(name, History::Last(0), began_ms, None) }
     }
 
     /// What to ask the sources for.
@@ -99,6 +132,20 @@ impl Progress {
         self.read.insert(stream.clone(), through);
     }
 
+    /// Extends a window of the last messages by those that were published since the subscription began, which
+    /// would otherwise take their place. Returns whether to survey again, which is once at most.
+    pub(super) fn widen(&mut self, survey: &Survey, cut: &Cut, arrivals: &Cut) -> bool {
+        let Some(Window::Last(count @ 1..)) = self.window.filter(|_| !self.is_widened) else {
+            return false;
+        };
+        let live = survey.streams.iter().filter_map(|(stream, offers)| {
+            offers.iter().map(Offer::end).max()?.get().checked_sub(live_after(stream, cut, arrivals)?.get())
+        });
+        let live = u32::try_from(live.fold(0, u64::saturating_add)).unwrap_or(u32::MAX);
+        (self.window, self.is_widened) = (Some(Window::Last(count.saturating_add(live))), live > 0);
+        self.is_widened
+    }
+
     /// What is to be read, the oldest first. Changes nothing, so that it can be tried on a later survey.
     /// `arrivals` tells where live delivery began since the subscription was made.
     pub(super) fn draft(&self, survey: &mut Survey, cut: &Cut, arrivals: &Cut) -> Draft {
@@ -111,8 +158,8 @@ impl Progress {
             Some(Window::Since(ms)) => (None, ms),
             None => (None, u64::MAX),
         };
-        let part = |(stream, mut offers): (StreamId, Vec<Offer>)| {
-            let known = cut.get(&stream).copied();
+        let part = |(stream, offers): (StreamId, Vec<Offer>)| {
+            let (known, live_after) = (cut.get(&stream).copied(), live_after(&stream, cut, arrivals));
             let listed = offers.iter().map(Offer::end).max().unwrap_or_default();
             let end = known.into_iter().chain(self.ends.get(&stream).copied()).fold(listed, Sequence::max);
             let read = match self.position(&stream) {
@@ -122,19 +169,94 @@ impl Progress {
                 // What was delivered since, or follows the cut, was published after the subscription began.
                 None => {
                     let windowed = begin(&offers, leader, since_ms).unwrap_or(end);
-                    known.into_iter().chain(arrivals.get(&stream).copied()).fold(windowed, Sequence::min)
+                    live_after.map_or(windowed, |live| live.min(windowed))
                 }
             };
-            let archived = offers.iter().filter(|offer| survey.sources[offer.source].0.tier == Tier::Archive);
-            let proven = archived.map(Offer::end).chain(known).max().unwrap_or_default();
-            prefer_certain(&mut offers);
-            Part { stream, read, end, proven, offers }
+            // An archive may be ahead of the core with old messages too.
+            let live_after = live_after.filter(|_| !survey.may_be_archived());
+            Part { live_after, ..Part::new(stream, read..end, known, offers, survey) }
         };
-        let mut parts: Vec<Part> = streams.into_iter().map(part).collect();
-        let start_ms =
-            |part: &Part| part.offers.iter().filter_map(|offer| offer.start).map(|start| start.1).min();
-        parts.sort_by_cached_key(|part| (start_ms(part), part.stream.clone()));
-        Draft { parts, since_ms }
+        Draft::new(streams.into_iter().map(part).collect(), since_ms)
+    }
+
+    /// What a running subscription has missed. `cut` is where the core stood before `standing` was taken, and
+    /// the messages of `silent` are not wanted.
+    pub(super) fn missed(
+        &self,
+        survey: &mut Survey,
+        cut: &Cut,
+        standing: &Standing,
+        silent: Option<NodeId>,
+    ) -> Draft {
+        let mut streams = std::mem::take(&mut survey.streams);
+        streams.retain(|stream, _| silent != Some(stream.origin) || standing.holes.contains_key(stream));
+        for stream in standing.holes.keys().chain(self.ends.keys()) {
+            streams.entry(stream.clone()).or_default();
+        }
+        let part = |(stream, mut offers): (StreamId, Vec<Offer>)| {
+            let is_stored = |offer: &Offer| survey.sources[offer.source].0.tier == Tier::Archive;
+            let hole = standing.holes.get(&stream).max(self.ends.get(&stream)).copied();
+            // What only memory has arrives live, or becomes a hole.
+            let end = offers
+                .iter()
+                .filter(|offer| hole.is_some() || is_stored(offer))
+                .map(Offer::end)
+                .chain(hole)
+                .max()?;
+            let floor_ms = self.floor_ms.filter(|_| !standing.read.contains_key(&stream));
+            let read = match floor_ms {
+                None => self.position(&stream).or_else(|| self.resume(&stream, &offers))?,
+                Some(floor_ms) => {
+                    // Only archives tell when they got a batch.
+                    offers.retain(is_stored);
+                    let known = self.position(&stream).max(cut.get(&stream).copied());
+                    let is_new = stream.epoch.get() >= floor_ms;
+                    known.or(is_new.then_some(Sequence::ZERO)).or_else(|| begin(&offers, None, 0))?
+                }
+            };
+            (read < end).then(|| Part { floor_ms, ..Part::new(stream, read..end, hole, offers, survey) })
+        };
+        Draft::new(streams.into_iter().filter_map(part).collect(), u64::MAX)
+    }
+
+    /// Takes over the positions that live delivery has reached.
+    pub(super) fn follow(&mut self, standing: &Standing) {
+        // An archive stores a message a little after its delivery.
+        let floor_ms = standing.forgotten_ms.saturating_add(CLOCKS_DIFFER_MS);
+        if standing.forgotten_ms > 0 && Some(floor_ms) > self.floor_ms {
+            let relied = self.relies_on_archive();
+            *self = Self::live(floor_ms);
+            if relied {
+                self.rely_on_archive();
+            }
+        }
+        for (stream, read) in &standing.read {
+            self.advance(stream, self.position(stream).unwrap_or_default().max(*read));
+        }
+    }
+
+    /// Starts on what [`missed`](Self::missed) has found.
+    pub(super) fn pursue(&mut self, draft: Draft) -> Vec<Part> {
+        self.read.extend(draft.parts.iter().map(|part| (part.stream.clone(), part.read)));
+        self.ends = draft.parts.iter().map(|part| (part.stream.clone(), part.end)).collect();
+        draft.parts
+    }
+
+    /// The streams of the last plan that are not read to their end, with their position and that end.
+    pub(super) fn unfinished(&self) -> impl Iterator<Item = (&StreamId, Sequence, Sequence)> {
+        let streams =
+            self.ends.iter().filter_map(|(stream, end)| Some((stream, self.position(stream)?, *end)));
+        streams.filter(|(_, read, end)| read < end)
+    }
+
+    /// The channels in which a message that no source has is not a gap yet.
+    pub(super) fn awaited(&self, survey: &Survey) -> Vec<Channels> {
+        if self.misses_archive(survey) { vec![Channels::All] } else { survey.unanswered().to_vec() }
+    }
+
+    /// Whether the cursor was used with an archive, and none has answered.
+    pub(super) fn misses_archive(&self, survey: &Survey) -> bool {
+        self.relies_on_archive() && !survey.is_archived()
     }
 
     /// Fixes the positions of a draft. Returns what is unread, and a reader that stands before it.
@@ -195,6 +317,13 @@ pub(super) struct Draft {
 }
 
 impl Draft {
+    fn new(mut parts: Vec<Part>, since_ms: u64) -> Self {
+        let start_ms =
+            |part: &Part| part.offers.iter().filter_map(|offer| offer.start).map(|start| start.1).min();
+        parts.sort_by_cached_key(|part| (start_ms(part), part.stream.clone()));
+        Self { parts, since_ms }
+    }
+
     /// Whether messages are wanted that no source holds or has let expire. They may be in flight.
     pub(super) fn has_holes(&self) -> bool {
         self.parts.iter().any(|part| {
@@ -208,6 +337,30 @@ impl Draft {
 }
 
 impl Part {
+    /// Messages are `known` to exist up to there.
+    fn new(
+        stream: StreamId,
+        span: Range<Sequence>,
+        known: Option<Sequence>,
+        mut offers: Vec<Offer>,
+        survey: &Survey,
+    ) -> Self {
+        let archived = offers.iter().filter(|offer| survey.sources[offer.source].0.tier == Tier::Archive);
+        let proven = archived.map(Offer::end).chain(known).max().unwrap_or_default();
+        prefer_certain(&mut offers);
+        Self { stream, read: span.start, end: span.end, proven, offers, floor_ms: None, live_after: None }
+    }
+
+    /// Whether a batch predates the subscription, by the clocks of both its archive and its publisher. A
+    /// publish time in the future proves nothing.
+    pub(super) fn skips(&mut self, logged: &LoggedBatch, now_ms: u64) -> bool {
+        let is_old = |floor: &u64| {
+            logged.stored_ms < *floor && !(*floor..=now_ms).contains(&logged.batch.published_ms())
+        };
+        self.floor_ms = self.floor_ms.filter(is_old);
+        self.floor_ms.is_some()
+    }
+
     /// The last message that a source can give from here on without a hole.
     pub(super) fn run_of(&self, source: usize) -> Option<Sequence> {
         self.run(self.offers.iter().position(|offer| offer.source == source)?, self.read)
@@ -231,6 +384,11 @@ impl Part {
             offer.held.remove(Sequence::ZERO, through);
         }
     }
+}
+
+/// The last message of a stream before those that the core delivers to the subscription.
+fn live_after(stream: &StreamId, cut: &Cut, arrivals: &Cut) -> Option<Sequence> {
+    cut.get(stream).into_iter().chain(arrivals.get(stream)).min().copied()
 }
 
 /// Takes out of each offer what it may lack and another one has for certain.
@@ -283,139 +441,4 @@ fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> Option<Seque
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use peerchannel_wire::Epoch;
-
-    use super::super::source::Source;
-    use super::*;
-
-    const NOW_MS: u64 = 1_000_000;
-
-    fn seq(number: u64) -> Sequence {
-        Sequence::new(number).unwrap()
-    }
-
-    fn stream(origin: u8) -> StreamId {
-        let (origin, epoch) = (NodeId::from_bytes([origin; 32]), Epoch::new(1).unwrap());
-        StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() }
-    }
-
-    /// Source, publisher, held ranges, and the first message in the window. Message n has the time 1000 n.
-    type Row<'a> = (usize, u8, &'a [u64], Option<u64>);
-
-    fn draft(progress: &Progress, rows: &[Row<'_>], cut: &Cut) -> Draft {
-        let mut survey = Survey::default();
-        survey.sources = vec![(Source { member: None, tier: Tier::Archive }, None); 2];
-        for (source, origin, held, start) in rows {
-            let listed = Listed {
-                held: SequenceSet::from_bounds(held).unwrap(),
-                last_ms: 1000 * held.last().unwrap(),
-                start: start.map(|start| (seq(start), 1000 * start)),
-                ..Listed::new(stream(*origin))
-            };
-            survey.add(*source, listed, |_| true);
-        }
-        progress.draft(&mut survey, cut, &Cut::new())
-    }
-
-    /// Publisher, first and last message of what is read, and the cursor before it.
-    fn plan(history: History, rows: &[Row<'_>], cut: &[(u8, u64)]) -> (Vec<(u8, u64, u64)>, Cursor) {
-        let mut progress = Progress::new(stream(0).channel, history, NOW_MS, None);
-        let cut = cut.iter().map(|(origin, at)| (stream(*origin), seq(*at))).collect();
-        let (parts, reader) = progress.adopt(draft(&progress, rows, &cut), &cut);
-        let range = |part: &Part| (part.stream.origin.as_bytes()[0], part.read.get() + 1, part.end.get());
-        (parts.iter().map(range).collect(), reader.cursor().clone())
-    }
-
-    #[test]
-    fn the_last_messages_are_those_of_the_source_that_has_seen_the_newest() {
-        let rows: [Row<'_>; 3] =
-            [(0, 1, &[1, 8], Some(6)), (1, 1, &[1, 8], Some(8)), (1, 2, &[9, 10], Some(9))];
-        assert_eq!(plan(History::Last(3), &rows, &[]).0, [(1, 8, 8), (2, 9, 10)]);
-    }
-
-    #[test]
-    fn what_follows_the_cut_is_read_whatever_the_window() {
-        assert_eq!(plan(History::Last(0), &[(0, 1, &[1, 8], None)], &[(1, 6)]).0, [(1, 7, 8)]);
-    }
-
-    #[test]
-    fn a_cursor_from_before_the_first_message_resumes_with_the_same_plan() {
-        let rows: [Row<'_>; 3] =
-            [(0, 1, &[1, 200], Some(100)), (0, 2, &[1, 50], None), (0, 3, &[300, 400], Some(300))];
-        let (first, cursor) = plan(History::Since(Duration::from_secs(900)), &rows, &[]);
-        assert_eq!(first, [(1, 100, 200), (3, 300, 400)]);
-        assert_eq!(plan(History::From(cursor), &rows, &[]).0, first);
-    }
-
-    #[test]
-    fn a_cursor_wants_everything_of_a_new_stream_and_up_to_the_cut() {
-        let positions = [((stream(1).origin, stream(1).epoch), seq(3))].into();
-        let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions };
-        let rows: [Row<'_>; 2] = [(0, 1, &[5, 8], None), (0, 2, &[150, 200], Some(150))];
-        assert_eq!(plan(History::From(cursor), &rows, &[(1, 9)]).0, [(1, 4, 9), (2, 1, 200)]);
-    }
-
-    #[test]
-    fn what_was_delivered_since_the_subscription_began_is_read_whatever_the_window() {
-        let progress = Progress::new(stream(0).channel, History::Last(0), NOW_MS, None);
-        let (cut, arrivals) = ([(stream(1), seq(8))].into(), [(stream(1), seq(5))].into());
-        let part = &progress.draft(&mut Survey::default(), &cut, &arrivals).parts[0];
-        assert_eq!((part.read, part.end), (seq(5), seq(8)));
-    }
-
-    #[test]
-    fn a_stream_that_a_later_survey_lacks_keeps_its_position_and_its_end() {
-        let (mut progress, cut) =
-            (Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None), Cut::new());
-        let rows: [Row<'_>; 2] = [(0, 1, &[1, 9], Some(1)), (0, 2, &[1, 9], Some(1))];
-        progress.adopt(draft(&progress, &rows, &cut), &cut);
-        progress.advance(&stream(1), seq(3));
-        progress.advance(&stream(2), seq(9));
-        for rows in [&[][..], &[], &rows] {
-            let (parts, _) = progress.adopt(draft(&progress, rows, &cut), &cut);
-            assert_eq!(
-                parts.iter().map(|part| (part.read, part.end)).collect::<Vec<_>>(),
-                [(seq(3), seq(9))]
-            );
-        }
-    }
-
-    #[test]
-    fn a_cursor_misses_a_stream_that_only_the_cut_knows() {
-        let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions: BTreeMap::new() };
-        assert_eq!(plan(History::From(cursor), &[], &[(1, 500)]).0, [(1, 1, 500)]);
-    }
-
-    #[test]
-    fn a_withheld_body_is_read_from_a_source_that_has_it() {
-        let set = |bounds| SequenceSet::from_bounds(bounds).unwrap();
-        let offer = |held, doubtful| Offer {
-            source: 0,
-            expired: seq(0),
-            held: set(held),
-            doubtful: set(doubtful),
-            last_ms: 0,
-            start: None,
-        };
-        let mut offers = [offer(&[1, 9], &[2, 3, 8, 8]), offer(&[1, 5], &[])];
-        prefer_certain(&mut offers);
-        assert_eq!(offers[0].held.to_bounds(), [1, 1, 4, 9]);
-    }
-
-    #[test]
-    fn sources_fill_each_other_and_only_the_rest_is_a_hole() {
-        let progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
-        let rows: [Row<'_>; 2] = [(0, 1, &[1, 3, 7, 9], Some(1)), (1, 1, &[3, 6], Some(3))];
-        let mut draft = draft(&progress, &rows, &Cut::new());
-        assert!(!draft.has_holes());
-        let part = &mut draft.parts[0];
-        assert_eq!((part.run_of(0), part.run_of(1), part.hole()), (Some(seq(3)), None, None));
-        part.read = seq(3);
-        part.withdraw(1, seq(5));
-        assert_eq!(part.hole(), Some(seq(5)));
-        assert!(draft.has_holes());
-    }
-}
+mod tests;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use peerchannel_mesh::GapReason;
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
-use peerchannel_wire::{ReplayReply, ReplayRequest, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{Channels, ReplayReply, ReplayRequest, Sequence, StreamId, StreamRange};
 use tokio::time::Instant;
 
 use super::output::Output;
@@ -14,6 +14,7 @@ use super::session::SessionError;
 use super::source::Source;
 use super::verify::Verifier;
 use crate::driver::host::Host;
+use crate::platform::wall_ms;
 use crate::types::{Gap, Incoming, Left};
 
 /// What a pass does about messages that no source has.
@@ -22,6 +23,8 @@ pub(super) enum Missing {
     /// A gap, unless a source had less than it listed: then the pass ends.
     Retry,
     Gap,
+    /// A gap, although an archive that did not answer may have them.
+    Abandon,
     /// The stream stops there, because no other member was asked yet.
     Stop,
 }
@@ -32,11 +35,17 @@ pub(super) struct Pass<'a> {
     progress: &'a mut Progress,
     output: &'a mut Output,
     verifier: Verifier,
+    awaited: Vec<Channels>,
 }
 
 impl<'a> Pass<'a> {
     pub(super) fn new(host: &'a Arc<Host>, progress: &'a mut Progress, output: &'a mut Output) -> Self {
-        Self { host, progress, output, verifier: Verifier::default() }
+        Self { host, progress, output, verifier: Verifier::default(), awaited: Vec::new() }
+    }
+
+    /// In these channels an archive did not answer, so a stream stops at its first hole.
+    pub(super) fn awaiting(self, awaited: Vec<Channels>) -> Self {
+        Self { awaited, ..self }
     }
 
     /// Returns `false` if the sources must be surveyed again.
@@ -87,12 +96,19 @@ impl<'a> Pass<'a> {
         let mut gaps = Vec::new();
         for part in parts {
             let Some(last) = part.hole() else { continue };
-            if missing == Missing::Stop && part.offers.iter().all(|offer| offer.expired < last) {
+            let is_awaited = self.awaited.iter().any(|channels| channels.contains(&part.stream.channel));
+            let stops = match missing {
+                Missing::Stop => part.offers.iter().all(|offer| offer.expired < last),
+                Missing::Retry | Missing::Gap => is_awaited,
+                Missing::Abandon => false,
+            };
+            if stops {
                 part.end = part.read;
                 continue;
             }
             let name = self.host.core()?.name_of(part.stream.origin).unwrap_or_default();
-            let gap = Gap::new(part.stream.clone(), name, part.read.next(), last, GapReason::Gone);
+            let reason = if is_awaited { GapReason::TimedOut } else { GapReason::Gone };
+            let gap = Gap::new(part.stream.clone(), name, part.read.next(), last, reason);
             gaps.push(Incoming::Gap(Gap { history: true, hearsay: last > part.proven, ..gap }));
             part.read = last;
             self.progress.advance(&part.stream, last);
@@ -143,7 +159,19 @@ impl<'a> Pass<'a> {
             }
             let checked = self.verifier.check(self.host, &logged)?;
             let through = logged.batch.last().min(*last);
-            let items = self.output.items(&logged, &checked, part.read.next(), through);
+            if source.is_neighbor() && checked.propagates() {
+                self.host.with(|core, _| core.retain(&logged))?;
+            }
+            let mut items = if part.skips(&logged, wall_ms()) {
+                Vec::new()
+            } else {
+                self.output.items(&logged, &checked, part.read.next(), through)
+            };
+            for item in &mut items {
+                if let Incoming::Message(message) = item {
+                    message.history = part.live_after.is_none_or(|last| message.sequence <= last);
+                }
+            }
             part.read = through;
             self.progress.advance(&part.stream, through);
             self.output.send(items).await;

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_store::Answer;
-use peerchannel_wire::{NodeId, ReplayReply, ReplayRequest, Tier};
+use peerchannel_wire::{Channels, NodeId, ReplayReply, ReplayRequest, Tier};
 use tokio::time::timeout;
 
 use super::memory::Memory;
 use super::session::{FrameReader, SessionError, connect};
+use crate::driver::archives::{Archive, Archives, FEW_ARCHIVES};
 use crate::driver::host::Host;
 use crate::net::MemberStream;
 use crate::platform::blocking;
@@ -28,14 +29,30 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Every source there is, the cheapest first.
-    pub(super) fn all(host: &Host) -> Vec<Self> {
-        let own = [Tier::Memory].into_iter().chain(host.archive.as_ref().map(|_| Tier::Archive));
-        let archives =
-            host.archives().into_iter().map(|(node, _)| Self { member: Some(node), tier: Tier::Archive });
-        let neighbors =
-            host.neighbors().into_iter().map(|node| Self { member: Some(node), tier: Tier::Memory });
-        own.map(|tier| Self { member: None, tier }).chain(archives).chain(neighbors).collect()
+    /// The sources of some channels, the cheapest first.
+    pub(super) fn all(host: &Host, archives: &Archives, channels: &Channels) -> Vec<Self> {
+        let mut sources = vec![Self { member: None, tier: Tier::Memory }];
+        sources.extend(Self::archives(host, archives, channels));
+        let others = archives.live(&Channels::All).filter(|archive| !archive.may_keep(channels));
+        sources
+            .extend(others.map(Self::of).take(FEW_ARCHIVES.saturating_sub(archives.live(channels).count())));
+        sources
+            .extend(host.neighbors().into_iter().map(|node| Self { member: Some(node), tier: Tier::Memory }));
+        sources
+    }
+
+    /// This node's archive, and every live one that may keep some channels.
+    pub(super) fn archives(host: &Host, archives: &Archives, channels: &Channels) -> Vec<Self> {
+        let own = host.archive.as_ref().map(|_| Self { member: None, tier: Tier::Archive });
+        own.into_iter().chain(archives.live(channels).map(Self::of)).collect()
+    }
+
+    pub(super) fn of(archive: &Archive) -> Self {
+        Self { member: Some(archive.node()), tier: Tier::Archive }
+    }
+
+    pub(super) fn is_neighbor(self) -> bool {
+        self.member.is_some() && self.tier == Tier::Memory
     }
 
     /// Makes a request of its tier.

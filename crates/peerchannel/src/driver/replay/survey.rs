@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
 use peerchannel_wire::{
-    Listed, MemberStatus, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, Sequence, SequenceSet,
-    StreamId, Tier,
+    Channels, Listed, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, Sequence, SequenceSet, StreamId,
+    Tier,
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::session::SessionError;
 use super::source::{SEARCH_MAX, Source};
+use crate::driver::archives::Archives;
 use crate::driver::host::Host;
 use crate::types::StreamError;
 
@@ -41,6 +42,9 @@ pub(crate) struct Survey {
     custodians: Vec<usize>,
     /// One of these is of a release without replay sessions.
     is_refused: bool,
+    /// The channels of the archives that answered, and of those that are absent or did not.
+    answered: Vec<Channels>,
+    unanswered: Vec<Channels>,
 }
 
 /// What one source holds of one stream.
@@ -69,7 +73,18 @@ impl Survey {
         query: &ReplayQuery,
         matters: impl Fn(&Listed) -> bool,
     ) -> Self {
-        let sources = Source::all(host);
+        Self::of(Source::all, host, query, matters).await
+    }
+
+    /// The same of the sources that `choose` names.
+    pub(super) async fn of(
+        choose: fn(&Host, &Archives, &Channels) -> Vec<Source>,
+        host: &Arc<Host>,
+        query: &ReplayQuery,
+        matters: impl Fn(&Listed) -> bool,
+    ) -> Self {
+        let archives = host.archives();
+        let sources = choose(host, &archives, &query.channels);
         let (sender, mut frames) = mpsc::channel(FRAMES_MAX);
         let mut tasks = JoinSet::new();
         for (index, source) in sources.iter().copied().enumerate() {
@@ -91,7 +106,7 @@ impl Survey {
             sources: sources.into_iter().map(|source| (source, None)).collect(),
             ..Self::default()
         };
-        let (limit, wants_archive) = (Instant::now() + SEARCH_MAX, host.knows_archive());
+        let (limit, wants_archive) = (Instant::now() + SEARCH_MAX, host.knows_archive(&query.channels));
         let (mut open, mut answering, mut grace) =
             (survey.sources.len(), vec![false; survey.sources.len()], None);
         while open > 0 {
@@ -124,7 +139,22 @@ impl Survey {
                 break;
             }
         }
+        for archive in archives.all(&query.channels) {
+            survey.note_archive(Source::of(archive), archive.stated(), &query.channels);
+        }
+        if let Some(store) = &host.archive {
+            let kept: Vec<_> = store.rules().channels().cloned().collect();
+            survey.note_archive(Source { member: None, tier: Tier::Archive }, Some(&kept), &query.channels);
+        }
         survey
+    }
+
+    fn note_archive(&mut self, source: Source, stated: Option<&[Channels]>, asked: &Channels) {
+        let end = self.sources.iter().find(|(other, _)| *other == source).and_then(|(_, end)| *end);
+        let assumed = end.is_none_or(|end| end.archived).then(|| asked.clone());
+        let kept =
+            stated.unwrap_or(assumed.as_slice()).iter().filter(|kept| kept.may_overlap(asked)).cloned();
+        if end.is_some() { &mut self.answered } else { &mut self.unanswered }.extend(kept);
     }
 
     pub(super) fn add(&mut self, source: usize, listed: Listed, matters: impl Fn(&Listed) -> bool) {
@@ -157,23 +187,33 @@ impl Survey {
     }
 
     /// Whether an archive keeps the channels, or has not said that it does not.
-    pub(crate) fn may_be_archived(&self) -> bool {
-        self.sources
-            .iter()
-            .any(|(source, end)| source.tier == Tier::Archive && end.is_none_or(|end| end.archived))
+    pub(crate) const fn may_be_archived(&self) -> bool {
+        !self.answered.is_empty() || !self.unanswered.is_empty()
+    }
+
+    /// The channels in which a missing message may be in an archive that did not answer.
+    pub(super) fn unanswered(&self) -> &[Channels] {
+        &self.unanswered
+    }
+
+    /// Whether a live archive did not answer.
+    pub(super) fn has_silent_archive(&self) -> bool {
+        self.sources.iter().any(|(source, end)| source.tier == Tier::Archive && end.is_none())
+    }
+
+    /// Whether there are channels of which every archive is missing.
+    pub(super) fn lacks_archive(&self) -> bool {
+        let is_covered = |channels| self.answered.iter().any(|kept| kept.covers(channels));
+        !self.is_archived() && !self.unanswered.iter().all(is_covered)
     }
 
     /// Whether the sources that know the most may be missing.
-    pub(super) fn is_unanswered(&self, host: &Host) -> bool {
-        let failed = host.with(|core, _| core.archives().any(|(_, status)| status == MemberStatus::Failed));
+    pub(super) fn is_unanswered(&self) -> bool {
         // Short-lived neighbors that hold nothing know no more than this node.
         let has_neighbors = self.sources.iter().any(|(source, _)| source.member.is_some());
         let needs_custodian = !self.custodians.is_empty() || (has_neighbors && self.streams.is_empty());
         !self.is_archived()
-            && (self.may_be_archived()
-                || failed == Ok(true)
-                || self.is_refused
-                || (needs_custodian && !self.has_custodian()))
+            && (self.lacks_archive() || self.is_refused || (needs_custodian && !self.has_custodian()))
     }
 
     /// Whether a source of a tier holds a message, or has let it expire.

@@ -16,29 +16,27 @@ use super::source::{Reading, Source};
 use super::survey::Survey;
 use super::verify::{Checked, Verifier};
 use crate::driver::host::Host;
-use crate::types::Left;
+use crate::types::{Incoming, Left};
 
 /// Neighbors whose latest values are merged with those of the archives: each may send 8 MiB.
 const NEIGHBORS_MAX: usize = 2;
 
-/// The latest values that a subscription is yet to get.
+/// A listing of the latest values, deletions included. The subscription drops those that it has.
 pub(super) struct Latest {
     query: ReplayQuery,
-    /// What a lone archive has yielded already. The next listing adds only what supersedes it.
-    shown: HashMap<ValueKey, ValueStamp>,
+    /// The sources of the last listing, and the steps of the output after it.
+    listed: Vec<Source>,
+    steps: u64,
+    /// The last value of a listing, which is not sent yet.
+    last: Vec<Incoming>,
 }
 
-/// Which values a listing yields.
-pub(super) enum Scope<'a> {
-    /// All, and another listing follows.
-    Alone,
-    /// Those for which the function says `false`: the others come as ordinary messages.
-    Except(&'a (dyn Fn(&StreamId, Sequence) -> bool + Sync)),
-}
+/// Whether a value is left out of a listing because it comes as an ordinary message.
+pub(super) type ComesLater<'a> = &'a (dyn Fn(&StreamId, Sequence) -> bool + Sync);
 
 impl Latest {
     pub(super) fn new(channels: Channels) -> Self {
-        Self { query: ReplayQuery::new(channels), shown: HashMap::new() }
+        Self { query: ReplayQuery::new(channels), listed: Vec::new(), steps: 0, last: Vec::new() }
     }
 
     /// The archives that answered, this node's memory, and the neighbors that listed the most streams.
@@ -47,7 +45,7 @@ impl Latest {
         survey.streams.values().flatten().for_each(|offer| listed[offer.source] += 1);
         let answered = survey.sources.iter().zip(listed).filter(|((_, end), _)| end.is_some());
         let (mut neighbors, others): (Vec<_>, Vec<_>) =
-            answered.partition(|((source, _), _)| source.member.is_some() && source.tier == Tier::Memory);
+            answered.partition(|((source, _), _)| source.is_neighbor());
         neighbors.sort_by_key(|(_, streams)| std::cmp::Reverse(*streams));
         neighbors.truncate(NEIGHBORS_MAX);
         others.into_iter().chain(neighbors).map(|((source, _), _)| *source).collect()
@@ -63,13 +61,32 @@ impl Latest {
         }
     }
 
+    /// Lists the values again if an archive has answered that the last listing did not have, or if messages were
+    /// missed.
+    pub(super) async fn refresh(
+        &mut self,
+        host: &Arc<Host>,
+        output: &mut Output,
+        survey: &Survey,
+        comes_later: ComesLater<'_>,
+    ) -> Result<(), Left> {
+        let mut sources = Self::sources(survey);
+        sources.retain(|source| source.tier == Tier::Archive);
+        if self.steps != output.steps() || sources.iter().any(|source| !self.listed.contains(source)) {
+            let last = self.list(host, output, sources, comes_later).await?;
+            output.send_values(last).await;
+        }
+        Ok(())
+    }
+
+    /// Sends all values but the last, which it returns.
     pub(super) async fn list(
         &mut self,
         host: &Arc<Host>,
         output: &mut Output,
         mut sources: Vec<Source>,
-        scope: Scope<'_>,
-    ) -> Result<(), Left> {
+        comes_later: ComesLater<'_>,
+    ) -> Result<Vec<Incoming>, Left> {
         // One of these must be heard to the end.
         let has_archive = sources.iter().any(|source| source.tier == Tier::Archive);
         let is_main = |source: &Source| {
@@ -80,8 +97,11 @@ impl Latest {
         loop {
             output.room().await;
             let before = self.query.after.clone();
-            let (source, error) = match self.take_turn(host, output, &sources, &scope).await {
-                Ok(true) => return Ok(()),
+            let (source, error) = match self.take_turn(host, output, &sources, comes_later).await {
+                Ok(true) => {
+                    (self.listed, self.steps) = (sources, output.steps());
+                    return Ok(std::mem::take(&mut self.last));
+                }
                 Ok(false) => continue,
                 Err((_, SessionError::Left(left))) => return Err(left),
                 Err(failure) => failure,
@@ -104,18 +124,18 @@ impl Latest {
         host: &Arc<Host>,
         output: &mut Output,
         sources: &[Source],
-        scope: &Scope<'_>,
+        comes_later: ComesLater<'_>,
     ) -> Result<bool, (Source, SessionError)> {
         let _turn = output.turn().await;
         let (began, mut values) = (Instant::now(), Values::ask(host, sources, self.query.clone()).await?);
-        while let Some((Value { key, sequence, stamp, logged }, checked)) = values.next().await? {
+        while let Some((Value { key, sequence, logged, .. }, checked)) = values.next().await? {
             let is_deletion = logged.batch.payload_of(sequence).is_some_and(|payload| payload.is_empty());
-            let is_news = self.shown.get(&key).map_or(!is_deletion, |old| stamp.supersedes(old));
-            if is_news
-                && !matches!(scope, Scope::Except(comes_later) if comes_later(&logged.stream, sequence))
-            {
-                output.send(output.items(&logged, &checked, sequence, sequence)).await;
-                self.shown.extend(matches!(scope, Scope::Alone).then(|| (key.clone(), stamp)));
+            if !(comes_later(&logged.stream, sequence) || (is_deletion && checked.uncertified)) {
+                let mut items = output.items(&logged, &checked, sequence, sequence);
+                if !is_deletion && !items.is_empty() {
+                    std::mem::swap(&mut items, &mut self.last);
+                }
+                output.send_values(items).await;
             }
             self.query.after = Some(key);
             if !output.keeps_turn(began).await {
@@ -124,6 +144,17 @@ impl Latest {
         }
         Ok(true)
     }
+}
+
+/// Has the core retain the values of one source.
+pub(super) async fn learn(
+    host: &Arc<Host>,
+    source: Source,
+    query: ReplayQuery,
+) -> Result<(), (Source, SessionError)> {
+    let mut values = Values::ask(host, &[source], query).await?;
+    while values.next().await?.is_some() {}
+    Ok(())
 }
 
 /// The key and the sequence of the one message that has its body in the batch of a value.
@@ -165,7 +196,7 @@ impl Values {
         Ok(Self { host: host.clone(), query, verifier: Verifier::default(), open })
     }
 
-    /// The newest value of the next key.
+    /// The newest value of the next key, which the core retains too.
     async fn next(&mut self) -> Result<Option<(Value, Checked)>, (Source, SessionError)> {
         for (source, reading, next) in self.open.iter_mut().filter(|(.., next)| next.is_none()) {
             let read = read(&self.host, &self.query, &mut self.verifier, reading).await;
@@ -182,6 +213,11 @@ impl Values {
             rivals.reduce(|best, other| if other.1.stamp.supersedes(&best.1.stamp) { other } else { best });
         let Some((source, value)) = newest else { return Ok(None) };
         let checked = self.verifier.check(&self.host, &value.logged).map_err(|error| (source, error))?;
+        if checked.propagates() {
+            self.host
+                .with(|core, _| core.retain_values(&value.logged))
+                .map_err(|left| (source, left.into()))?;
+        }
         Ok(Some((value, checked)))
     }
 }

@@ -33,6 +33,11 @@ pub(crate) struct Checked {
 }
 
 impl Checked {
+    /// Whether this node may keep all of the batch for others.
+    pub(super) fn propagates(&self) -> bool {
+        !self.uncertified && self.verdicts.iter().flatten().all(|verdict| verdict.propagates())
+    }
+
     pub(crate) fn name(&self) -> MemberName {
         self.publisher.as_ref().map(|publisher| publisher.record.facts().name.clone()).unwrap_or_default()
     }

@@ -337,7 +337,7 @@ async fn a_cursor_that_is_resumed_without_its_archive_says_so_and_skips_nothing(
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_rest_of_a_replay_is_reported_if_its_archive_leaves() {
+async fn the_rest_of_a_replay_is_reported_if_its_archive_leaves_and_follows_when_it_returns() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
     let ann = beside(&archive, world.join("ann")).await;
@@ -353,12 +353,15 @@ async fn the_rest_of_a_replay_is_reported_if_its_archive_leaves() {
     expect(&mut all, [0]).await;
     archive.leave().await;
     let mut read = 1;
-    let gap = loop {
+    let report = loop {
         match within(all.next()).await.unwrap() {
             Incoming::Message(_) => read += 1,
-            Incoming::Gap(gap) => break gap,
-            _ => {}
+            Incoming::Incomplete(report) => break report,
+            other => panic!("{other}"),
         }
     };
-    assert_eq!(read + gap.count(), 300);
+    assert_eq!(report.reason, IncompleteReason::HistoryUnanswered);
+    expect_nothing(&mut all).await;
+    let _archive = beside(&bob, world.join("archive").store_with(on(&disk))).await;
+    expect(&mut all, read..300).await;
 }

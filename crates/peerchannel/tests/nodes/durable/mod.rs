@@ -1,8 +1,10 @@
 //! Archives, receipts, the outbox and patterns, on a simulated network with disks that fail.
 
 mod archives;
+mod catch_up;
 mod outbox;
 mod patterns;
+mod values;
 
 use std::ops::Range;
 use std::time::Duration;

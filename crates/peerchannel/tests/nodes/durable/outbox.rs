@@ -164,3 +164,27 @@ async fn an_outbox_that_cannot_be_read_holds_up_no_live_message() {
     expect(&mut live, [0]).await;
     expect_nothing(&mut live).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_outbox_that_has_seen_an_archive_waits_for_one() {
+    let (mut world, disk, outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let first = beside(&archive, sensor(&mut world, &outbox)).await;
+    publish(&first, "c", 0..1, 1).await;
+    first.leave().await;
+    archive.leave().await;
+    for number in 1..3 {
+        let unrelated = world.join("unrelated").await.unwrap();
+        let run = beside(&unrelated, sensor(&mut world, &outbox)).await;
+        publish(&run, "c", number..number + 1, 0).await;
+        assert!(tokio::time::timeout(Duration::from_secs(20), run.flush_outbox()).await.is_err());
+        run.leave().await;
+        unrelated.leave().await;
+    }
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let mut all = history(&archive, "c", ALL).await;
+    expect(&mut all, [0]).await;
+    within(beside(&archive, sensor(&mut world, &outbox)).await.flush_outbox()).await.unwrap();
+    expect(&mut all, 1..3).await;
+    expect_nothing(&mut all).await;
+}

@@ -17,7 +17,7 @@ pub(crate) const fn ms(count: u64) -> Duration {
 }
 
 pub(crate) fn address(host: u16) -> SocketAddr {
-    ([192, 0, 2, u8::try_from(host + 1).unwrap()], 4000 + host).into()
+    ([192, 0, 2, u8::try_from(host % 250 + 1).unwrap()], 4000 + host).into()
 }
 
 #[derive(Debug, Clone)]
@@ -31,7 +31,10 @@ pub(crate) struct World {
 impl World {
     /// Half of the pairs of hosts discover each other at once, the others within `discovery_max`.
     pub(crate) fn new(seed: u64, loss: f64, discovery_max: Duration) -> Self {
-        let conditions = Conditions { loss, jitter: 0.2, ..Conditions::default() };
+        Self::with(seed, Conditions { loss, jitter: 0.2, ..Conditions::default() }, discovery_max)
+    }
+
+    pub(crate) fn with(seed: u64, conditions: Conditions, discovery_max: Duration) -> Self {
         let delay =
             move |a: SocketAddr, b: SocketAddr| ms(1 + (seed + u64::from(a.port() ^ b.port()) * 7) % 20);
         Self {
@@ -40,6 +43,13 @@ impl World {
             discovery_max,
             registered: Arc::default(),
         }
+    }
+
+    /// Cuts a node's power.
+    pub(crate) fn kill(&self, mesh: Mesh) {
+        self.network.silence(mesh.local_address());
+        self.registered.lock().unwrap().remove(&mesh.local_address());
+        drop(mesh);
     }
 
     /// A join with default options.

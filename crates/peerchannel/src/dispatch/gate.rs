@@ -1,0 +1,272 @@
+//! Merges live delivery and catch-up into one ordered sequence per stream. No I/O.
+//!
+//! ```text
+//!  flowing ── a gap that an archive may fill ──► parked: later live items are held
+//!     ▲                                             │
+//!     └──── catch-up has supplied the hole, or reported it as a gap
+//! ```
+//!
+//! Live items are in order, and catch-up continues from a position that it read here. So whichever of the two
+//! brings a message first passes, and the other copy is dropped.
+
+use std::collections::{BTreeMap, HashMap};
+
+use peerchannel_mesh::GapReason;
+use peerchannel_wire::{Sequence, StreamId};
+
+use super::queue::Queued as _;
+use crate::types::Incoming;
+
+/// Most streams with a position, about 10 MiB. Beyond it the older half counts as read by its time.
+const STREAMS_MAX: usize = 1 << 16;
+
+/// Most parked streams, as many as the core follows by default. Further gaps are reported at once.
+const PARKED_MAX: usize = 1 << 14;
+
+/// The position of one subscription in each stream.
+#[derive(Debug)]
+pub(super) struct Gate {
+    streams: HashMap<StreamId, Track>,
+    parked: BTreeMap<StreamId, Parked>,
+    /// Bytes that may still be held.
+    room: usize,
+    /// Whether an archive may fill gaps.
+    parks: bool,
+    forgotten_ms: u64,
+    clock: fn() -> u64,
+}
+
+#[derive(Debug, Default)]
+struct Track {
+    /// The end of the last message or gap that passed.
+    passed: Sequence,
+    /// The last message that passed. One that arrives after it was reported lost is still news.
+    delivered: Sequence,
+    /// The last item that went into the subscription's backlog, and arrives here later.
+    deferred: Sequence,
+    /// When something last passed, in ms since 1970.
+    active_ms: u64,
+}
+
+#[derive(Debug, Default)]
+struct Parked {
+    /// The end of the hole.
+    through: Sequence,
+    held: Vec<Incoming>,
+}
+
+/// What catch-up starts from.
+#[derive(Debug, Default)]
+pub(crate) struct Standing {
+    pub(crate) read: HashMap<StreamId, Sequence>,
+    /// The end of the hole in each parked stream.
+    pub(crate) holes: HashMap<StreamId, Sequence>,
+    /// Streams that have been idle since this time, in ms since 1970, may lack a position.
+    pub(crate) forgotten_ms: u64,
+}
+
+impl Gate {
+    /// Holds at most `room` bytes. `clock` gives the time in ms since 1970.
+    pub(super) fn new(room: usize, clock: fn() -> u64) -> Self {
+        Self { streams: HashMap::new(), parked: BTreeMap::new(), room, parks: false, forgotten_ms: 0, clock }
+    }
+
+    pub(super) const fn set_parks(&mut self, parks: bool) {
+        self.parks = parks;
+    }
+
+    /// Returns what the subscription gets of a live item now.
+    pub(super) fn admit(&mut self, item: Incoming) -> Option<Incoming> {
+        let Some((stream, first, last)) = item.span() else { return Some(item) };
+        if let Some(parked) = self.parked.get_mut(&stream) {
+            if item.size() <= self.room && !is_recoverable(&item) {
+                self.room -= item.size();
+                parked.held.push(item);
+            } else {
+                // Catch-up fetches all of them again.
+                self.room += parked.held.drain(..).map(|item| item.size()).sum::<usize>();
+                parked.through = parked.through.max(last);
+            }
+            return None;
+        }
+        if self.parks && is_recoverable(&item) && self.parked.len() < PARKED_MAX {
+            let passed = self.track(&stream).passed.max(first.previous());
+            self.park(&stream, passed, last);
+            return None;
+        }
+        self.pass(item)
+    }
+
+    /// Admits consecutive live messages at once. `false` if they have to be admitted one by one.
+    pub(super) fn admit_run(&mut self, stream: &StreamId, first: Sequence, last: Sequence) -> bool {
+        if self.parked.contains_key(stream) {
+            return false;
+        }
+        let track = self.track(stream);
+        let is_new = first > track.delivered;
+        if is_new {
+            (track.passed, track.delivered) = (last, last);
+        }
+        is_new
+    }
+
+    /// Returns what is new of an item that is next in its stream.
+    pub(super) fn pass(&mut self, mut item: Incoming) -> Option<Incoming> {
+        let Some((stream, first, last)) = item.span() else { return Some(item) };
+        let track = self.track(&stream);
+        match &mut item {
+            Incoming::Gap(gap) if last > track.passed => gap.first = first.max(track.passed.next()),
+            Incoming::Message(_) if last > track.delivered => track.delivered = last,
+            _ => return None,
+        }
+        track.passed = last;
+        Some(item)
+    }
+
+    /// A live item went into the backlog.
+    pub(super) fn defer(&mut self, item: &Incoming) {
+        let Some((stream, first, last)) = item.span() else { return };
+        self.streams
+            .entry(stream.clone())
+            .or_insert_with(|| Track { passed: first.previous(), ..Track::default() });
+        self.track(&stream).deferred = last;
+    }
+
+    /// Parks a stream that was read up to a hole. `false` if something later has passed already.
+    pub(super) fn park(&mut self, stream: &StreamId, read: Sequence, through: Sequence) -> bool {
+        let track = self.track(stream);
+        if track.passed > read {
+            return false;
+        }
+        track.passed = read;
+        if through > read {
+            let parked = self.parked.entry(stream.clone()).or_default();
+            parked.through = parked.through.max(through);
+        }
+        true
+    }
+
+    /// Releases the streams whose hole catch-up has read. Returns the items that they held.
+    pub(super) fn release(&mut self, read: impl Fn(&StreamId) -> Option<Sequence>) -> Vec<Incoming> {
+        let filled = self.parked.extract_if(.., |stream, parked| read(stream) >= Some(parked.through));
+        let held: Vec<Incoming> = filled.flat_map(|(_, parked)| parked.held).collect();
+        self.room += held.iter().map(Incoming::size).sum::<usize>();
+        held.into_iter().filter_map(|item| self.pass(item)).collect()
+    }
+
+    /// `delivered` is where the core stood a moment ago. What lies between that and the last item of a flowing
+    /// stream was filtered.
+    pub(super) fn standing(&self, delivered: &HashMap<StreamId, Sequence>) -> Standing {
+        let read = |(stream, track): (&StreamId, &Track)| {
+            let is_flowing = track.deferred <= track.passed && !self.parked.contains_key(stream);
+            let filtered = delivered.get(stream).copied().filter(|_| is_flowing);
+            (stream.clone(), track.passed.max(filtered.unwrap_or_default()))
+        };
+        Standing {
+            read: self.streams.iter().map(read).collect(),
+            holes: self.parked.iter().map(|(stream, parked)| (stream.clone(), parked.through)).collect(),
+            forgotten_ms: self.forgotten_ms,
+        }
+    }
+
+    pub(super) fn parked(&self) -> usize {
+        self.parked.len()
+    }
+
+    fn track(&mut self, stream: &StreamId) -> &mut Track {
+        if self.streams.len() > STREAMS_MAX + self.parked.len() {
+            self.forget_idle(stream);
+        }
+        let track = self.streams.entry(stream.clone()).or_default();
+        track.active_ms = (self.clock)();
+        track
+    }
+
+    fn forget_idle(&mut self, active: &StreamId) {
+        let mut times: Vec<u64> = self.streams.values().map(|track| track.active_ms).collect();
+        let median = *times.select_nth_unstable(self.parked.len() + STREAMS_MAX / 2).1;
+        self.streams.retain(|stream, track| {
+            track.active_ms > median || stream == active || self.parked.contains_key(stream)
+        });
+        self.forgotten_ms = self.forgotten_ms.max(median);
+    }
+}
+
+/// Whether an item is a gap that an archive may fill.
+const fn is_recoverable(item: &Incoming) -> bool {
+    matches!(item, Incoming::Gap(gap) if matches!(gap.reason, GapReason::Gone | GapReason::TimedOut))
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_mesh::{Delivery, DeliveryLane};
+    use peerchannel_wire::{ChannelName, Epoch, MemberName, NodeId};
+
+    use super::*;
+    use crate::types::{Gap, Message};
+
+    fn seq(number: u64) -> Sequence {
+        Sequence::new(number).unwrap()
+    }
+
+    fn stream(epoch: u64) -> StreamId {
+        let channel = ChannelName::new("c").unwrap();
+        StreamId { origin: NodeId::from_bytes([1; 32]), epoch: Epoch::new(epoch).unwrap(), channel }
+    }
+
+    fn message(number: u64) -> Incoming {
+        let (key, payload) = Default::default();
+        let (stream, sequence, lane) = (stream(1), seq(number), DeliveryLane::Reliable);
+        let delivery =
+            Delivery { stream, sequence, lane, hops: 1, published_ms: 0, key, payload, own: false };
+        Incoming::Message(Message::new(delivery, MemberName::default()))
+    }
+
+    fn gap(first: u64, last: u64) -> Incoming {
+        Incoming::Gap(Gap::new(stream(1), MemberName::default(), seq(first), seq(last), GapReason::Gone))
+    }
+
+    /// A gate with room for two messages, and a hole from 2 to 3.
+    fn parked() -> Gate {
+        let mut gate = Gate::new(2 * message(1).size(), || 7);
+        gate.set_parks(true);
+        assert_eq!([message(1), gap(2, 3)].map(|item| gate.admit(item)), [Some(message(1)), None]);
+        gate
+    }
+
+    #[test]
+    fn held_messages_follow_the_hole_once() {
+        let mut gate = parked();
+        assert_eq!([4, 5].map(|number| gate.admit(message(number))), [None, None]);
+        assert_eq!(gate.release(|_| Some(seq(2))), []);
+        assert!((2..=4).all(|number| gate.pass(message(number)).is_some()));
+        assert_eq!(gate.release(|_| Some(seq(4))), [message(5)]);
+        assert!(!gate.admit_run(&stream(1), seq(5), seq(6)) && gate.admit_run(&stream(1), seq(6), seq(7)));
+    }
+
+    #[test]
+    fn what_cannot_be_held_widens_the_hole() {
+        let mut gate = parked();
+        assert!((4..=7).all(|number| gate.admit(message(number)).is_none()));
+        let standing = gate.standing(&[(stream(1), seq(7))].into());
+        assert_eq!((standing.read[&stream(1)], standing.holes[&stream(1)]), (seq(1), seq(6)));
+        assert_eq!(gate.release(|_| Some(seq(6))), [message(7)]);
+    }
+
+    #[test]
+    fn a_gap_names_only_what_has_not_passed_and_hides_no_later_message() {
+        let mut gate = Gate::new(0, || 7);
+        let passed = [message(1), gap(1, 9), gap(2, 9), message(2)].map(|item| gate.admit(item));
+        assert_eq!(passed, [Some(message(1)), Some(gap(2, 9)), None, Some(message(2))]);
+    }
+
+    #[test]
+    fn positions_are_bounded_and_parked_streams_keep_theirs() {
+        let mut gate = parked();
+        (2..STREAMS_MAX as u64 + 10)
+            .for_each(|epoch| assert!(gate.admit_run(&stream(epoch), seq(1), seq(1))));
+        let standing = gate.standing(&HashMap::new());
+        assert!(standing.read.len() < STREAMS_MAX && standing.read.contains_key(&stream(1)));
+        assert_eq!(standing.forgotten_ms, 7);
+    }
+}

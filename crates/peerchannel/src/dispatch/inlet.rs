@@ -1,0 +1,150 @@
+//! The entrance of a subscription's queue, shared by live delivery and catch-up.
+
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerchannel_mesh::IncompleteReason;
+use peerchannel_wire::{Channels, Sequence, StreamId};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::gate::{Gate, Standing};
+use super::items::{ITEM_OVERHEAD, Messages};
+use super::queue::QueueSender;
+use crate::platform::wall_ms;
+use crate::types::{Incoming, Incomplete};
+
+/// A queue behind a [`Gate`]. The gate's lock is held while its items enter the queue, which keeps their order.
+#[derive(Debug)]
+pub(crate) struct Inlet {
+    gate: Mutex<Gate>,
+    queue: QueueSender<Incoming>,
+    channels: Channels,
+    began: Instant,
+    began_ms: u64,
+    parked: Notify,
+}
+
+impl Inlet {
+    pub(super) fn new(queue: QueueSender<Incoming>, channels: Channels) -> Self {
+        // Catch-up fills half of the queue, and held items follow at once.
+        let limits = queue.limits();
+        let room = limits.bytes.min(limits.entries.saturating_mul(ITEM_OVERHEAD)) / 4;
+        Self {
+            gate: Mutex::new(Gate::new(room, wall_ms)),
+            queue,
+            channels,
+            began: Instant::now(),
+            began_ms: wall_ms(),
+            parked: Notify::new(),
+        }
+    }
+
+    /// See [`QueueSender::offer_with`].
+    pub(super) fn offer(&self, items: Vec<Incoming>) -> Option<std::vec::IntoIter<Incoming>> {
+        self.with_gate(|gate| {
+            let refused = self.queue.offer_with(items, |item| gate.admit(item))?;
+            refused.as_slice().iter().for_each(|item| gate.defer(item));
+            Some(refused)
+        })
+    }
+
+    /// See [`QueueSender::offer_run_if`].
+    pub(super) fn offer_run(&self, messages: Messages) -> Result<(), Messages> {
+        let (mut gate, (stream, first, last)) = (self.lock(), messages.span());
+        self.queue.offer_run_if(messages, || gate.admit_run(&stream, first, last))
+    }
+
+    /// Appends live items, whether or not there is room. Returns whether anyone still reads.
+    pub(super) fn push(&self, items: impl IntoIterator<Item = Incoming>) -> bool {
+        self.with_gate(|gate| self.queue.push(items.into_iter().filter_map(|item| gate.admit(item))))
+    }
+
+    /// Appends the next item of a stream from catch-up. Returns whether it was new.
+    pub(crate) fn recover(&self, item: Incoming) -> bool {
+        self.with_gate(|gate| gate.pass(item).is_some_and(|item| self.queue.push_paced(item)))
+    }
+
+    /// Appends a latest value, which moves no position.
+    pub(crate) fn refresh(&self, value: Incoming) {
+        if matches!(&value, Incoming::Message(message) if message.payload.len() <= self.queue.limits().largest)
+        {
+            self.queue.push_paced(value);
+        }
+    }
+
+    /// Sets whether gaps park their stream, which needs a task that waits for [`parked`](Self::parked).
+    pub(crate) fn set_parks(&self, parks: bool) {
+        self.lock().set_parks(parks);
+    }
+
+    /// See [`Gate::park`].
+    pub(crate) fn park(&self, stream: &StreamId, read: Sequence, through: Sequence) -> bool {
+        self.with_gate(|gate| gate.park(stream, read, through))
+    }
+
+    /// See [`Gate::release`].
+    pub(crate) fn release(&self, read: impl Fn(&StreamId) -> Option<Sequence>) {
+        self.with_gate(|gate| self.queue.push(gate.release(read)));
+    }
+
+    /// See [`Gate::standing`].
+    pub(crate) fn standing(&self, delivered: &HashMap<StreamId, Sequence>) -> Standing {
+        self.lock().standing(delivered)
+    }
+
+    /// Waits until another stream is parked. Cancel safe.
+    pub(crate) async fn parked(&self) {
+        self.parked.notified().await;
+    }
+
+    /// Waits until the reader has room for catch-up. Cancel safe.
+    pub(crate) async fn room(&self) {
+        poll_fn(|context| self.queue.poll_room(context)).await;
+    }
+
+    /// Waits until the reader takes no new items. Cancel safe.
+    pub(crate) async fn closed(&self) {
+        poll_fn(|context| self.queue.poll_closed(context)).await;
+    }
+
+    pub(crate) fn has_holes(&self) -> bool {
+        self.lock().parked() > 0
+    }
+
+    pub(crate) const fn channels(&self) -> &Channels {
+        &self.channels
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// When it was created, in ms since 1970.
+    pub(crate) const fn began_ms(&self) -> u64 {
+        self.began_ms
+    }
+
+    pub(super) const fn queue(&self) -> &QueueSender<Incoming> {
+        &self.queue
+    }
+
+    fn with_gate<T>(&self, change: impl FnOnce(&mut Gate) -> T) -> T {
+        let mut gate = self.lock();
+        let (before, result) = (gate.parked(), change(&mut gate));
+        if gate.parked() != before {
+            let report = Incomplete::new(self.channels.name().cloned(), IncompleteReason::HistoryInterrupted);
+            self.queue.set_last((gate.parked() > 0).then_some(Incoming::Incomplete(report)));
+        }
+        if gate.parked() > before {
+            self.parked.notify_one();
+        }
+        result
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Gate> {
+        self.gate.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

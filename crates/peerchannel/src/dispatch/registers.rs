@@ -1,0 +1,58 @@
+//! Keeps superseded values from a subscription to latest values, whatever order their streams arrive in.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use peerchannel_mesh::IncompleteReason;
+use peerchannel_store::{ValueKey, ValueStamp};
+use peerchannel_wire::Sequence;
+
+use crate::types::{Incoming, Incomplete, Lane, Message};
+
+/// Most keys, about 200 MiB. An archive with default limits keeps about as many small values.
+const KEYS_MAX: usize = 1 << 20;
+
+/// A last-writer-wins register for each key that a subscription has seen.
+#[derive(Debug, Default)]
+pub(crate) struct Registers {
+    keys: HashMap<ValueKey, Register>,
+    /// A key did not fit.
+    overflowed: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Register {
+    stamp: ValueStamp,
+    is_set: bool,
+}
+
+impl Registers {
+    /// Whether the application gets an item, and a report that follows it.
+    pub(crate) fn screen(&mut self, item: &Incoming) -> (bool, Option<Incoming>) {
+        let Incoming::Message(message) = item else { return (true, None) };
+        let (had_room, is_news) = (!self.overflowed, self.admit(message));
+        let report = || Incomplete::new(Some(message.channel.clone()), IncompleteReason::HistoryTruncated);
+        (is_news, (had_room && self.overflowed).then(report).map(Incoming::Incomplete))
+    }
+
+    fn admit(&mut self, message: &Message) -> bool {
+        if message.key.is_empty() || message.lane != Lane::Reliable || message.sequence == Sequence::ZERO {
+            return true;
+        }
+        let stamp =
+            ValueStamp::from_parts(message.from, message.epoch, message.sequence, message.published_ms());
+        // A copy, because the key is a slice of its batch.
+        let key = (message.channel.clone(), Bytes::copy_from_slice(&message.key));
+        let (known, is_set) = (self.keys.get(&key).copied(), !message.payload.is_empty());
+        if known.is_some_and(|known| !stamp.supersedes(&known.stamp)) {
+            return false;
+        }
+        if known.is_some() || self.keys.len() < KEYS_MAX {
+            self.keys.insert(key, Register { stamp, is_set });
+        } else {
+            self.overflowed = true;
+        }
+        // An old deletion matters only to a reader that has the value.
+        is_set || !message.history || known.map_or(self.overflowed, |known| known.is_set)
+    }
+}

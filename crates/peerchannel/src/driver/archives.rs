@@ -1,0 +1,72 @@
+//! The other archives in the member table, and which of them may keep some channels. No I/O.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU64;
+
+use peerchannel_mesh::Node;
+use peerchannel_wire::{Channels, Epoch, MemberRecord, MemberStatus, NodeId};
+
+/// So many archives are read whatever they keep now: they may hold messages from before a change of rules.
+pub(super) const FEW_ARCHIVES: usize = 16;
+
+/// A snapshot of the archives that are alive, or were until recently.
+#[derive(Debug, Default)]
+pub(super) struct Archives {
+    live: Vec<Archive>,
+    /// Those that failed, left or suspended, and whose store has not returned under another identity.
+    absent: Vec<Archive>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Archive(MemberRecord);
+
+impl Archives {
+    pub(super) fn of(core: &Node) -> Self {
+        let mut archives = Self::default();
+        for (node, status) in core.archives() {
+            let Some(record) = core.record_of(node) else { continue };
+            let is_live = status == MemberStatus::Alive && !record.facts().suspended;
+            if is_live { &mut archives.live } else { &mut archives.absent }.push(Archive(record.clone()));
+        }
+        // Archives of release 0.2.0 name no store, so any of them stands in for another.
+        let own = core.own_record().filter(|record| record.is_archive()).cloned().map(Archive);
+        let stores: BTreeSet<_> = archives.live.iter().chain(&own).map(Archive::store).collect();
+        archives.absent.retain(|archive| !stores.contains(&archive.store()));
+        archives
+    }
+
+    pub(super) fn live(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
+        self.live.iter().filter(|archive| archive.may_keep(channels))
+    }
+
+    pub(super) fn absent(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
+        self.absent.iter().filter(|archive| archive.may_keep(channels))
+    }
+
+    pub(super) fn all(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
+        self.absent(channels).chain(self.live(channels))
+    }
+}
+
+impl Archive {
+    pub(super) fn may_keep(&self, channels: &Channels) -> bool {
+        self.stated().is_none_or(|kept| kept.iter().any(|kept| kept.may_overlap(channels)))
+    }
+
+    /// The channels that it keeps, if its record says so.
+    pub(super) fn stated(&self) -> Option<&[Channels]> {
+        self.0.archive_scope().map(|scope| &scope.channels[..]).filter(|channels| !channels.is_empty())
+    }
+
+    pub(super) fn store(&self) -> Option<NonZeroU64> {
+        self.0.archive_scope().map(|scope| scope.store)
+    }
+
+    pub(super) fn node(&self) -> NodeId {
+        self.0.facts().node
+    }
+
+    pub(super) fn epoch(&self) -> Epoch {
+        self.0.facts().epoch
+    }
+}

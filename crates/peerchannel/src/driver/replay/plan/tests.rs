@@ -1,0 +1,132 @@
+//! Plans made from listings, without sources.
+
+use std::time::Duration;
+
+use peerchannel_wire::Epoch;
+
+use super::super::source::Source;
+use super::*;
+
+const NOW_MS: u64 = 1_000_000;
+
+fn seq(number: u64) -> Sequence {
+    Sequence::new(number).unwrap()
+}
+
+fn stream(origin: u8) -> StreamId {
+    let (origin, epoch) = (NodeId::from_bytes([origin; 32]), Epoch::new(1).unwrap());
+    StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() }
+}
+
+/// Source, publisher, held ranges, and the first message in the window. Message n has the time 1000 n.
+type Row<'a> = (usize, u8, &'a [u64], Option<u64>);
+
+fn draft(progress: &Progress, rows: &[Row<'_>], cut: &Cut) -> Draft {
+    let mut survey = Survey::default();
+    survey.sources = vec![(Source { member: None, tier: Tier::Archive }, None); 2];
+    for (source, origin, held, start) in rows {
+        let listed = Listed {
+            held: SequenceSet::from_bounds(held).unwrap(),
+            last_ms: 1000 * held.last().unwrap(),
+            start: start.map(|start| (seq(start), 1000 * start)),
+            ..Listed::new(stream(*origin))
+        };
+        survey.add(*source, listed, |_| true);
+    }
+    progress.draft(&mut survey, cut, &Cut::new())
+}
+
+/// Publisher, first and last message of what is read, and the cursor before it.
+fn plan(history: History, rows: &[Row<'_>], cut: &[(u8, u64)]) -> (Vec<(u8, u64, u64)>, Cursor) {
+    let mut progress = Progress::new(stream(0).channel, history, NOW_MS, None);
+    let cut = cut.iter().map(|(origin, at)| (stream(*origin), seq(*at))).collect();
+    let (parts, reader) = progress.adopt(draft(&progress, rows, &cut), &cut);
+    let range = |part: &Part| (part.stream.origin.as_bytes()[0], part.read.get() + 1, part.end.get());
+    (parts.iter().map(range).collect(), reader.cursor().clone())
+}
+
+#[test]
+fn the_last_messages_are_those_of_the_source_that_has_seen_the_newest() {
+    let rows: [Row<'_>; 3] = [(0, 1, &[1, 8], Some(6)), (1, 1, &[1, 8], Some(8)), (1, 2, &[9, 10], Some(9))];
+    assert_eq!(plan(History::Last(3), &rows, &[]).0, [(1, 8, 8), (2, 9, 10)]);
+}
+
+#[test]
+fn what_follows_the_cut_is_read_whatever_the_window() {
+    assert_eq!(plan(History::Last(0), &[(0, 1, &[1, 8], None)], &[(1, 6)]).0, [(1, 7, 8)]);
+}
+
+#[test]
+fn a_cursor_from_before_the_first_message_resumes_with_the_same_plan() {
+    let rows: [Row<'_>; 3] =
+        [(0, 1, &[1, 200], Some(100)), (0, 2, &[1, 50], None), (0, 3, &[300, 400], Some(300))];
+    let (first, cursor) = plan(History::Since(Duration::from_secs(900)), &rows, &[]);
+    assert_eq!(first, [(1, 100, 200), (3, 300, 400)]);
+    assert_eq!(plan(History::From(cursor), &rows, &[]).0, first);
+}
+
+#[test]
+fn a_cursor_wants_everything_of_a_new_stream_and_up_to_the_cut() {
+    let positions = [((stream(1).origin, stream(1).epoch), seq(3))].into();
+    let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions };
+    let rows: [Row<'_>; 2] = [(0, 1, &[5, 8], None), (0, 2, &[150, 200], Some(150))];
+    assert_eq!(plan(History::From(cursor), &rows, &[(1, 9)]).0, [(1, 4, 9), (2, 1, 200)]);
+}
+
+#[test]
+fn what_was_delivered_since_the_subscription_began_is_read_whatever_the_window() {
+    let progress = Progress::new(stream(0).channel, History::Last(0), NOW_MS, None);
+    let (cut, arrivals) = ([(stream(1), seq(8))].into(), [(stream(1), seq(5))].into());
+    let part = &progress.draft(&mut Survey::default(), &cut, &arrivals).parts[0];
+    assert_eq!((part.read, part.end), (seq(5), seq(8)));
+}
+
+#[test]
+fn a_stream_that_a_later_survey_lacks_keeps_its_position_and_its_end() {
+    let (mut progress, cut) =
+        (Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None), Cut::new());
+    let rows: [Row<'_>; 2] = [(0, 1, &[1, 9], Some(1)), (0, 2, &[1, 9], Some(1))];
+    progress.adopt(draft(&progress, &rows, &cut), &cut);
+    progress.advance(&stream(1), seq(3));
+    progress.advance(&stream(2), seq(9));
+    for rows in [&[][..], &[], &rows] {
+        let (parts, _) = progress.adopt(draft(&progress, rows, &cut), &cut);
+        assert_eq!(parts.iter().map(|part| (part.read, part.end)).collect::<Vec<_>>(), [(seq(3), seq(9))]);
+    }
+}
+
+#[test]
+fn a_cursor_misses_a_stream_that_only_the_cut_knows() {
+    let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions: BTreeMap::new() };
+    assert_eq!(plan(History::From(cursor), &[], &[(1, 500)]).0, [(1, 1, 500)]);
+}
+
+#[test]
+fn a_withheld_body_is_read_from_a_source_that_has_it() {
+    let set = |bounds| SequenceSet::from_bounds(bounds).unwrap();
+    let offer = |held, doubtful| Offer {
+        source: 0,
+        expired: seq(0),
+        held: set(held),
+        doubtful: set(doubtful),
+        last_ms: 0,
+        start: None,
+    };
+    let mut offers = [offer(&[1, 9], &[2, 3, 8, 8]), offer(&[1, 5], &[])];
+    prefer_certain(&mut offers);
+    assert_eq!(offers[0].held.to_bounds(), [1, 1, 4, 9]);
+}
+
+#[test]
+fn sources_fill_each_other_and_only_the_rest_is_a_hole() {
+    let progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
+    let rows: [Row<'_>; 2] = [(0, 1, &[1, 3, 7, 9], Some(1)), (1, 1, &[3, 6], Some(3))];
+    let mut draft = draft(&progress, &rows, &Cut::new());
+    assert!(!draft.has_holes());
+    let part = &mut draft.parts[0];
+    assert_eq!((part.run_of(0), part.run_of(1), part.hole()), (Some(seq(3)), None, None));
+    part.read = seq(3);
+    part.withdraw(1, seq(5));
+    assert_eq!(part.hole(), Some(seq(5)));
+    assert!(draft.has_holes());
+}

@@ -1,0 +1,121 @@
+//! When a running subscription catches up, and when it stops waiting for an archive. No I/O.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::read::Missing;
+
+/// The pause after a round that left something open. It doubles up to [`PAUSE_MAX`].
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// How long an archive may be missing before that is reported: after a partition, it takes some seconds to be
+/// listed as alive again.
+const REPORT_AFTER: Duration = Duration::from_secs(10);
+
+/// How long a subscription without a cursor holds up a stream for a missing archive (a guess: a reboot).
+const ABANDON_AFTER: Duration = Duration::from_secs(60);
+
+/// Rounds without progress after which what a source lists and does not send is a gap.
+const IDLE_ROUNDS_MAX: u32 = 3;
+
+/// What a round of catching up has achieved.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Round {
+    pub(super) progressed: bool,
+    /// Messages are known to be missing.
+    pub(super) has_holes: bool,
+    /// An archive that may have them did not answer.
+    pub(super) awaits_archive: bool,
+    /// In some channels no archive answered.
+    pub(super) lacks_archive: bool,
+    /// A live archive did not answer.
+    pub(super) has_silent_archive: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Schedule {
+    has_cursor: bool,
+    /// This node was offline, and no archive has told it since what it missed.
+    was_offline: bool,
+    waiting_since: Option<Instant>,
+    idle_rounds: u32,
+    /// Those of them in which every archive answered.
+    fruitless_rounds: u32,
+}
+
+impl Schedule {
+    pub(super) const fn new(has_cursor: bool) -> Self {
+        Self { has_cursor, was_offline: false, waiting_since: None, idle_rounds: 0, fruitless_rounds: 0 }
+    }
+
+    pub(super) const fn on_reconnect(&mut self) {
+        *self = Self { was_offline: true, ..Self::new(self.has_cursor) };
+    }
+
+    /// Returns the pause before the next round; `None` if only another disruption or hole calls for one.
+    pub(super) fn on_round(&mut self, now: Instant, round: Round) -> Option<Duration> {
+        self.was_offline &= round.lacks_archive;
+        let waits = self.was_offline || (round.has_holes && round.awaits_archive);
+        self.waiting_since = waits.then(|| self.waiting_since.unwrap_or(now));
+        let is_open = waits || round.has_holes || round.has_silent_archive;
+        let is_idle = is_open && !round.progressed;
+        let pause = PAUSE_MAX.min(PAUSE_MIN * (1 << self.idle_rounds.min(8)));
+        self.idle_rounds = if is_idle { self.idle_rounds.saturating_add(1) } else { 0 };
+        self.fruitless_rounds =
+            if is_idle && round.has_holes && !waits { self.fruitless_rounds + 1 } else { 0 };
+        is_open.then_some(if round.progressed && !round.awaits_archive { Duration::ZERO } else { pause })
+    }
+
+    /// What the next round does about messages that no source has.
+    pub(super) fn missing(&self, now: Instant) -> Missing {
+        if !self.has_cursor && self.has_waited(now, ABANDON_AFTER) {
+            Missing::Abandon
+        } else if self.fruitless_rounds >= IDLE_ROUNDS_MAX {
+            Missing::Gap
+        } else {
+            Missing::Retry
+        }
+    }
+
+    pub(super) const fn is_waiting(&self) -> bool {
+        self.waiting_since.is_some()
+    }
+
+    /// Whether the subscription is to be told that an archive does not answer.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        self.has_waited(now, REPORT_AFTER)
+    }
+
+    fn has_waited(&self, now: Instant, limit: Duration) -> bool {
+        self.waiting_since.is_some_and(|since| now - since >= limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_archive_matters_only_after_an_absence_or_with_a_hole() {
+        let (mut schedule, now) = (Schedule::new(true), Instant::now());
+        let down = Round { lacks_archive: true, awaits_archive: true, ..Round::default() };
+        assert_eq!(schedule.on_round(now, down), None);
+        schedule.on_reconnect();
+        assert_eq!([(); 2].map(|()| schedule.on_round(now, down)), [Some(PAUSE_MIN), Some(2 * PAUSE_MIN)]);
+        assert!(!schedule.is_overdue(now) && schedule.is_overdue(now + REPORT_AFTER));
+        assert_eq!((schedule.on_round(now, Round::default()), schedule.is_waiting()), (None, false));
+    }
+
+    #[test]
+    fn only_a_subscription_without_a_cursor_abandons_a_hole() {
+        for (has_cursor, expected) in [(true, Missing::Retry), (false, Missing::Abandon)] {
+            let (mut schedule, now) = (Schedule::new(has_cursor), Instant::now());
+            for _ in 0..100 {
+                schedule.on_round(now, Round { has_holes: true, awaits_archive: true, ..Round::default() });
+            }
+            assert_eq!(schedule.missing(now + ABANDON_AFTER), expected);
+        }
+    }
+}

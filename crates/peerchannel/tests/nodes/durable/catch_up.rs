@@ -1,0 +1,162 @@
+//! Running subscriptions recover from archives what live delivery has missed.
+
+use std::time::Duration;
+
+use peerchannel::{
+    Config, GapReason, History, Incoming, IncompleteReason, Limits, Mesh, SimulatedDisk, Subscription,
+};
+use peerchannel_simnet::{Conditions, Network};
+use tokio::time::sleep;
+
+use super::{ALL, beside, crash, expect, expect_nothing, history, kill, on, publish};
+use crate::world::{World, within};
+
+/// Messages of 1 KB that exceed the retention of [`small`].
+const MANY: u32 = 2500;
+
+fn small() -> Config {
+    let mut config = Config::default();
+    (config.mesh.max_message, config.subscription_items) = (1024, 64);
+    config.mesh = config.mesh.within(4 << 20);
+    config
+}
+
+/// An archive, a publisher and a reader, with a stalled subscription whose backlog has left every memory.
+async fn stalled(
+    world: &mut World,
+    disk: &SimulatedDisk,
+    start: Option<History>,
+) -> ([Mesh; 3], Subscription) {
+    let archive = world.join("archive").config(small()).store_with(on(disk)).await.unwrap();
+    let ann = beside(&archive, world.join("ann").config(small())).await;
+    let reader = beside(&archive, world.join("reader").config(small())).await;
+    let mut subscription = reader.channel("c").subscribe().lossless();
+    if let Some(start) = start {
+        subscription = subscription.history(start).await.unwrap();
+    }
+    expect_nothing(&mut subscription).await;
+    for number in 0..MANY {
+        let message = ann.channel("c").publish(format!("{number:1000}")).await.unwrap();
+        within(message.stored(usize::from(number % 100 == 99))).await.unwrap();
+    }
+    ([archive, ann, reader], subscription)
+}
+
+/// Reads up to the report of an unreachable archive. Returns the number of messages before it.
+async fn read_to_report(subscription: &mut Subscription) -> u32 {
+    for read in 0..MANY {
+        match within(subscription.next()).await.unwrap() {
+            Incoming::Message(_) => {}
+            Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryUnanswered => {
+                return read;
+            }
+            other => panic!("{other}"),
+        }
+    }
+    panic!("no report");
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_that_were_cut_off_get_what_a_restarted_archive_stored_meanwhile() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let ann = beside(&archive, world.join("ann")).await;
+    publish(&ann, "c", 0..1, 1).await;
+    sleep(Duration::from_secs(5)).await;
+    let reader = beside(&archive, world.join("reader")).await;
+    let (mut plain, mut all) = (reader.channel("c").subscribe(), history(&reader, "c", ALL).await);
+    expect(&mut all, [0]).await;
+    world.network.silence(reader.local_address());
+    sleep(Duration::from_secs(20)).await;
+    publish(&ann, "c", 1..4, 1).await;
+    kill(&world, ann);
+    let disk = crash(&world, archive, &disk);
+    world.network.restore(reader.local_address());
+    let _archive = beside(&reader, world.join("archive").store_with(on(&disk))).await;
+    for subscription in [&mut plain, &mut all] {
+        expect(subscription, 1..4).await;
+        expect_nothing(subscription).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_that_left_retention_come_from_the_archive_instead_of_a_gap() {
+    let ([_archive, ann, _], mut plain) = stalled(&mut World::new(), &SimulatedDisk::default(), None).await;
+    tokio::join!(publish(&ann, "c", MANY..MANY + 10, 1), expect(&mut plain, 0..MANY + 10));
+    expect_nothing(&mut plain).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_waits_for_an_unreachable_archive_and_its_cursor_stays() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let ([archive, ann, reader], mut running) = stalled(&mut world, &disk, Some(ALL)).await;
+    let disk = crash(&world, archive, &disk);
+    let read = read_to_report(&mut running).await;
+    let mut resumed = history(&reader, "c", History::From(running.cursor().unwrap())).await.lossless();
+    assert_eq!(read_to_report(&mut resumed).await, 0);
+    publish(&ann, "c", MANY..MANY + 1, 0).await;
+    // Other streams are not held up.
+    let bob = beside(&ann, world.join("bob").config(small())).await;
+    publish(&bob, "c", 7..8, 0).await;
+    sleep(Duration::from_secs(900)).await;
+    let _archive = beside(&ann, world.join("archive").config(small()).store_with(on(&disk))).await;
+    for subscription in [&mut running, &mut resumed] {
+        expect(subscription, [7].into_iter().chain(read..=MANY)).await;
+        expect_nothing(subscription).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscription_without_a_cursor_stops_waiting_for_an_archive() {
+    let mut world = World::new();
+    let ([archive, _ann, _], mut plain) = stalled(&mut world, &SimulatedDisk::default(), None).await;
+    kill(&world, archive);
+    let read = read_to_report(&mut plain).await;
+    let Some(Incoming::Gap(gap)) = within(plain.next()).await else { panic!("no gap") };
+    assert_eq!((gap.first.get(), gap.reason), (u64::from(read) + 1, GapReason::TimedOut));
+    expect(&mut plain, u32::try_from(gap.last.get()).unwrap()..MANY).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaving_with_a_backlog_moves_no_cursor_past_archived_messages() {
+    let ([_archive, ann, reader], mut all) =
+        stalled(&mut World::new(), &SimulatedDisk::default(), Some(ALL)).await;
+    reader.leave().await;
+    expect(&mut all, 0..64).await;
+    let Some(Incoming::Incomplete(report)) = all.next().await else { panic!("no report") };
+    assert_eq!((report.reason, all.next().await), (IncompleteReason::HistoryInterrupted, None));
+    assert_eq!(all.cursor().unwrap().positions[&(ann.node_id(), ann.epoch())].get(), 64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_of_many_archives_is_found_by_the_channel_that_it_keeps() {
+    let mut world = World::new();
+    let (ann, mut archives) = (world.join("ann").await.unwrap(), Vec::new());
+    for index in 0..18 {
+        let store =
+            on(&SimulatedDisk::default()).keep(format!("d/{index}").parse().unwrap(), Limits::default());
+        archives.push(beside(&ann, world.join("archive").store_with(store)).await);
+    }
+    for index in 0..18 {
+        let (channel, limit) = (format!("d/{index}"), Duration::from_secs(10));
+        ann.channel(channel.as_str()).publish("1").await.unwrap().stored_within(1, limit).await.unwrap();
+        let mut all = history(&ann, &channel, ALL).await;
+        expect(&mut all, [1]).await;
+        assert!(all.cursor().unwrap().relies_on_archive());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_with_a_large_message_crosses_a_slow_link() {
+    let mut world = World::new();
+    let slow = Conditions { uplink: Some(1_000_000), ..Conditions::default() };
+    world.network = Network::new(1, slow, |_, _| Duration::from_millis(10));
+    let (ann, bob) = world.pair().await;
+    for payload in ["0".to_owned(), "1".to_owned() + &" ".repeat(900_000), "2".to_owned()] {
+        within(ann.channel("c").publish(payload).await.unwrap().committed()).await.unwrap();
+    }
+    bob.leave().await;
+    sleep(Duration::from_secs(10)).await;
+    let late = world.behind(Some(&ann), "late").await.unwrap();
+    expect(&mut history(&late, "c", ALL).await, 0..3).await;
+}

@@ -1,0 +1,102 @@
+//! The writers and readers of a run.
+
+use peerchannel::{History, Mesh, Role, SimulatedDisk, StoreOptions};
+use tokio::time::timeout;
+
+use super::oracle::Reader;
+use super::{READERS, Site, ms};
+
+/// Starts a reader that runs to the end.
+pub(super) async fn stay(site: &Site, reader: Reader, history: Option<History>) {
+    let mesh = site.join(READERS).await.unwrap();
+    let pattern = if history == Some(History::Latest) { "values" } else { "log/#" };
+    let mut subscription = mesh.subscribe_matching(pattern).unwrap().lossless();
+    if let Some(history) = history {
+        subscription = subscription.history(history).await.unwrap();
+    }
+    let oracle = site.oracle.clone();
+    tokio::spawn(async move {
+        while let Some(item) = subscription.next().await {
+            oracle.read(reader, item);
+        }
+    });
+}
+
+/// Short runs that each resume the cursor of the previous one. Returns where the next one begins.
+pub(super) async fn cursor_runs(site: &Site) -> History {
+    let mut history = History::Last(u32::MAX);
+    while site.pause(10_000).await {
+        let mesh = site.join(READERS).await.unwrap();
+        let subscription = mesh.subscribe_matching("log/#").unwrap().lossless();
+        let mut subscription = subscription.history(history.clone()).await.unwrap();
+        let reading = async {
+            while let Some(item) = subscription.next().await {
+                site.oracle.read(Reader::Cursor, item);
+            }
+        };
+        let _ = timeout(ms(site.below(8000).into()), reading).await;
+        history = subscription.cursor().map_or(history, History::From);
+        site.world.kill(mesh);
+    }
+    history
+}
+
+/// Streams of many messages.
+pub(super) async fn steady_writer(site: &Site) {
+    while site.pause(3000).await {
+        let mesh = site.join(3).role(Role::Transient).await.unwrap();
+        for _ in 0..site.below(20) {
+            if site.pause(1500).await {
+                append(site, &mesh, "log/steady").await;
+            }
+        }
+        site.world.kill(mesh);
+    }
+}
+
+/// Processes that each publish one message, and set or delete one key.
+pub(super) async fn one_shot_writers(site: &Site) {
+    while site.pause(6000).await {
+        let mesh = site.join(3 + site.below(2)).role(Role::Transient).await.unwrap();
+        let key = format!("key {}", site.below(3));
+        let value = if site.below(3) == 0 { String::new() } else { site.oracle.unique() };
+        let published = mesh.channel("values").publish_keyed(key.clone(), value.clone()).await.unwrap();
+        site.oracle.wrote(key, value, published.stored_within(2, ms(4000)).await.is_ok());
+        append(site, &mesh, "log/one-shot").await;
+        mesh.leave().await;
+    }
+}
+
+/// Runs that share an outbox, some of which crash. Returns its disk.
+pub(super) async fn outbox_runs(site: &Site) -> SimulatedDisk {
+    let mut disk = SimulatedDisk::default();
+    let first = with_outbox(site, &disk).await;
+    first.channel("greeting").publish("").await.unwrap().stored(1).await.unwrap();
+    first.leave().await;
+    while site.pause(10_000).await {
+        let (mesh, payload) = (with_outbox(site, &disk).await, site.oracle.unique());
+        mesh.channel("log/outbox").publish(payload.clone()).await.unwrap();
+        site.oracle.queued(payload);
+        if site.below(3) == 0 {
+            site.pause(500).await;
+            site.world.kill(mesh);
+            disk = disk.crash(|| false);
+        } else {
+            let _ = timeout(ms(2000), mesh.flush_outbox()).await;
+            mesh.leave().await;
+        }
+    }
+    disk
+}
+
+pub(super) async fn with_outbox(site: &Site, disk: &SimulatedDisk) -> Mesh {
+    site.join(4).role(Role::Transient).store_with(StoreOptions::on_disk(disk.clone())).await.unwrap()
+}
+
+async fn append(site: &Site, mesh: &Mesh, channel: &str) {
+    let (payload, padding) = (site.oracle.unique(), if site.below(30) == 0 { 100_000 } else { 0 });
+    let published = mesh.channel(channel).publish(payload.clone() + &" ".repeat(padding)).await.unwrap();
+    if published.stored_within(2, ms(4000)).await.is_ok() {
+        site.oracle.stored(payload);
+    }
+}

@@ -1,0 +1,80 @@
+//! The archives of a run, and the faults that hit them.
+
+use peerchannel::{Limits, Mesh, SimulatedDisk, StoreOptions};
+
+use super::{MACHINES, READERS, Site};
+
+pub(super) struct Archives<'a> {
+    site: &'a Site,
+    running: [Option<Mesh>; 3],
+    disks: [SimulatedDisk; 3],
+    _unrelated: Vec<Mesh>,
+}
+
+impl<'a> Archives<'a> {
+    /// Starts three archives of everything, and some that keep only unused channels.
+    pub(super) async fn start(site: &'a Site, unrelated: u16) -> Self {
+        let mut others = Vec::new();
+        for index in 0..unrelated {
+            let pattern = format!("unused/{index}").parse().unwrap();
+            let store = StoreOptions::on_disk(SimulatedDisk::default()).keep(pattern, Limits::default());
+            others.push(site.join(index % 3).store_with(store).await.unwrap());
+        }
+        let mut archives =
+            Self { site, running: Default::default(), disks: Default::default(), _unrelated: others };
+        archives.restart().await;
+        archives
+    }
+
+    pub(super) async fn inject_faults(&mut self) {
+        let site = self.site;
+        site.pause(8000).await;
+        // A backup or an empty disk, used once: two confirmed copies survive the loss of one store.
+        self.kill(0);
+        let [backup, original] = [(); 2].map(|()| self.disks[0].crash(|| false));
+        let mut spare = Some(if site.below(2) == 0 { backup } else { SimulatedDisk::default() });
+        self.disks[0] = original;
+        self.restart().await;
+        while site.pause(3000).await {
+            let (fault, index) = (site.below(8), usize::from(site.below(3)));
+            match fault {
+                0 => self.kill(index),
+                1 => (0..3).for_each(|index| self.kill(index)),
+                2 => self.running[index].take().unwrap().leave().await,
+                3 => self.disks[index].set_full(true),
+                4 => site.partition(&[(); 3].map(|()| site.below(MACHINES))),
+                5 => {
+                    self.kill(0);
+                    if let Some(disk) = spare.take() {
+                        self.disks[0] = disk;
+                        site.oracle.store_lost();
+                    }
+                }
+                _ => site.partition(&[READERS]),
+            }
+            site.pause(20_000).await;
+            if fault >= 6 {
+                // What the readers missed is now on disk only.
+                (0..3).for_each(|index| self.kill(index));
+            }
+            self.disks[index].set_full(false);
+            self.restart().await;
+            site.partition(&[]);
+        }
+    }
+
+    fn kill(&mut self, index: usize) {
+        self.site.world.kill(self.running[index].take().unwrap());
+        self.disks[index] = self.disks[index].crash(|| false);
+    }
+
+    async fn restart(&mut self) {
+        for ((running, disk), machine) in self.running.iter_mut().zip(&self.disks).zip(0..) {
+            if running.is_none() {
+                *running = Some(
+                    self.site.join(machine).store_with(StoreOptions::on_disk(disk.clone())).await.unwrap(),
+                );
+            }
+        }
+    }
+}

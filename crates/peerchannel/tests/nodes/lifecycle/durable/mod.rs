@@ -1,0 +1,106 @@
+//! One random schedule with archives: writers and readers of every kind, under faults of disks, processes
+//! and the network.
+
+mod clients;
+mod faults;
+mod oracle;
+
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use peerchannel::{History, Join};
+use peerchannel_simnet::Conditions;
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use tokio::time::{Instant, sleep};
+
+use self::faults::Archives;
+use self::oracle::{Oracle, Reader};
+use super::oracle::Verdict;
+use super::world::{World, address, ms};
+
+/// Machines 0 to 2 have the archives, 3 and 4 the writers, and 5 the readers.
+const MACHINES: u16 = 6;
+const READERS: u16 = 5;
+
+/// Most processes of one run.
+const PROCESSES_MAX: u16 = 400;
+
+const FAULTS_FOR: Duration = Duration::from_secs(45);
+
+/// Seconds to wait for the last deliveries: longer than a wiped store is waited for.
+const SETTLE_MAX: u64 = 750;
+
+/// What the actors of one run share.
+struct Site {
+    world: World,
+    oracle: Arc<Oracle>,
+    rng: Mutex<ChaCha8Rng>,
+    processes: AtomicU16,
+    end: Instant,
+}
+
+pub(crate) async fn run(seed: u64) -> Verdict {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let conditions = Conditions {
+        loss: if rng.random_bool(0.25) { 0.02 } else { 0.0 },
+        uplink: rng.random_bool(0.25).then_some(2_000_000),
+        jitter: 0.2,
+        ..Conditions::default()
+    };
+    let site = Site {
+        world: World::with(seed, conditions, ms(0)),
+        oracle: Arc::default(),
+        rng: Mutex::new(rng),
+        processes: AtomicU16::new(0),
+        end: Instant::now() + FAULTS_FOR,
+    };
+    let mut archives = Archives::start(&site, if seed % 16 == 7 { 17 } else { 0 }).await;
+    clients::stay(&site, Reader::Plain, None).await;
+    clients::stay(&site, Reader::History, Some(History::Last(u32::MAX))).await;
+    clients::stay(&site, Reader::Latest, Some(History::Latest)).await;
+    let (outbox, resumed, ..) = tokio::join!(
+        clients::outbox_runs(&site),
+        clients::cursor_runs(&site),
+        clients::steady_writer(&site),
+        clients::one_shot_writers(&site),
+        archives.inject_faults(),
+    );
+    let _flushing = clients::with_outbox(&site, &outbox).await;
+    clients::stay(&site, Reader::Cursor, Some(resumed)).await;
+    clients::stay(&site, Reader::LateLatest, Some(History::Latest)).await;
+    for _ in 0..SETTLE_MAX {
+        if site.oracle.verdict().violations.is_empty() {
+            break;
+        }
+        sleep(ms(1000)).await;
+    }
+    // Duplicates may still be in flight.
+    sleep(ms(5000)).await;
+    site.oracle.verdict()
+}
+
+impl Site {
+    /// A new process on a machine.
+    fn join(&self, machine: u16) -> Join {
+        let process = self.processes.fetch_add(1, Ordering::Relaxed);
+        assert!(process < PROCESSES_MAX);
+        self.world.join(process * MACHINES + machine)
+    }
+
+    fn partition(&self, machines: &[u16]) {
+        let hosts = (0..PROCESSES_MAX * MACHINES).filter(|host| machines.contains(&(host % MACHINES)));
+        self.world.network.partition(hosts.map(address));
+    }
+
+    fn below(&self, end: u16) -> u16 {
+        self.rng.lock().unwrap().random_range(0..end)
+    }
+
+    /// Sleeps for a random time. Returns whether the schedule goes on.
+    async fn pause(&self, most_ms: u16) -> bool {
+        sleep(ms(self.below(most_ms).into())).await;
+        Instant::now() < self.end
+    }
+}

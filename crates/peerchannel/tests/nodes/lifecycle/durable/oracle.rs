@@ -1,0 +1,129 @@
+//! The guarantees of durable channels, checked from what the public API reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+
+use peerchannel::{Incoming, Message};
+
+use crate::lifecycle::oracle::Verdict;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reader {
+    Plain,
+    History,
+    /// All runs that share a cursor.
+    Cursor,
+    Latest,
+    /// It starts after the last write.
+    LateLatest,
+}
+
+#[derive(Default)]
+pub(super) struct Oracle(Mutex<Records>);
+
+#[derive(Default)]
+struct Records {
+    payloads: u64,
+    stored: Vec<String>,
+    queued: Vec<String>,
+    /// By key, the values that may be final: the last confirmed one, and all that were never confirmed.
+    confirmed: BTreeMap<String, String>,
+    unconfirmed: BTreeSet<(String, String)>,
+    items: Vec<(Reader, Incoming)>,
+}
+
+impl Oracle {
+    pub(super) fn unique(&self) -> String {
+        let records = &mut *self.0.lock().unwrap();
+        records.payloads += 1;
+        records.payloads.to_string()
+    }
+
+    pub(super) fn stored(&self, payload: String) {
+        self.0.lock().unwrap().stored.push(payload);
+    }
+
+    pub(super) fn queued(&self, payload: String) {
+        self.0.lock().unwrap().queued.push(payload);
+    }
+
+    /// An outbox waits for one archive, which may have been this one.
+    pub(super) fn store_lost(&self) {
+        self.0.lock().unwrap().queued.clear();
+    }
+
+    pub(super) fn wrote(&self, key: String, value: String, is_confirmed: bool) {
+        let records = &mut *self.0.lock().unwrap();
+        if is_confirmed {
+            records.confirmed.insert(key, value);
+        } else {
+            records.unconfirmed.insert((key, value));
+        }
+    }
+
+    pub(super) fn read(&self, reader: Reader, item: Incoming) {
+        self.0.lock().unwrap().items.push((reader, item));
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        let (records, mut verdict) = (self.0.lock().unwrap(), Verdict::default());
+        for reader in [Reader::Plain, Reader::History, Reader::Cursor] {
+            records.check_log(reader, &mut verdict);
+        }
+        records.check_values(&mut verdict);
+        verdict
+    }
+}
+
+impl Records {
+    /// No report excuses a missing message: every archive returns in the end.
+    fn check_log(&self, reader: Reader, verdict: &mut Verdict) {
+        let (mut positions, mut payloads) = (BTreeMap::new(), BTreeSet::new());
+        for message in self.messages(reader) {
+            let payload = message.text().split(' ').next().unwrap().to_owned();
+            let before = positions.insert((message.from, message.epoch, &message.channel), message.sequence);
+            if before >= Some(message.sequence) {
+                verdict.violations.push(format!("{reader:?} read {payload} twice or out of order"));
+            }
+            payloads.insert(payload);
+        }
+        for (kind, due) in [("stored", &self.stored), ("queued", &self.queued)] {
+            let missing: Vec<_> = due.iter().filter(|payload| !payloads.contains(*payload)).collect();
+            verdict.delivered += due.len() - missing.len();
+            if !missing.is_empty() {
+                let reports = self.items(reader).filter(|item| !matches!(item, Incoming::Message(_)));
+                let reports: BTreeSet<_> = reports.map(ToString::to_string).collect();
+                verdict
+                    .violations
+                    .push(format!("{reader:?} lacks {kind} {missing:?}, and was told {reports:?}"));
+            }
+        }
+    }
+
+    fn check_values(&self, verdict: &mut Verdict) {
+        let [running, late] = [Reader::Latest, Reader::LateLatest].map(|reader| {
+            let entry = |message: &Message| (message.key_text().into_owned(), message.text().into_owned());
+            let mut values: BTreeMap<_, _> = self.messages(reader).map(entry).collect();
+            values.retain(|_, value| !value.is_empty());
+            values
+        });
+        if running != late {
+            verdict.violations.push(format!("a running reader has {running:?}, a new one {late:?}"));
+        }
+        for (key, confirmed) in &self.confirmed {
+            let value = late.get(key).cloned().unwrap_or_default();
+            if value != *confirmed && !self.unconfirmed.contains(&(key.clone(), value.clone())) {
+                verdict.violations.push(format!("{key} is {value:?}, but {confirmed:?} was confirmed last"));
+            }
+        }
+    }
+
+    fn items(&self, reader: Reader) -> impl Iterator<Item = &Incoming> {
+        self.items.iter().filter(move |(other, _)| *other == reader).map(|(_, item)| item)
+    }
+
+    fn messages(&self, reader: Reader) -> impl Iterator<Item = &Message> {
+        self.items(reader)
+            .filter_map(|item| if let Incoming::Message(message) = item { Some(message) } else { None })
+    }
+}
