@@ -127,6 +127,7 @@ pub(super) async fn found(mesh: &Mesh, patience: Duration) -> Result<(), Failure
     }
     let limit = Instant::now() + QUIET_LIMIT;
     mesh.wait_members().await?;
+    let limit = limit.max(Instant::now() + QUIET);
     while Instant::now() < limit && matches!(timeout(QUIET, events.next()).await, Ok(Some(_))) {}
     Ok(())
 }

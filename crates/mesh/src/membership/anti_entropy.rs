@@ -98,7 +98,12 @@ impl Membership {
         env.cx.timers.set(Timer::Snapshot, snapshot.next_check(now));
         match snapshot.check(now, size) {
             Progress::Advancing => {}
-            Progress::Stalled => self.request_table_again(env, now),
+            Progress::Stalled => {
+                // The source of the baseline may have left before it sent its table.
+                self.is_founder |=
+                    self.knows_baseline && env.cx.dials.is_empty() && self.has_no_upstream(env.links);
+                self.request_table_again(env, now);
+            }
             Progress::Done => self.members_known(env.cx),
         }
     }
@@ -110,7 +115,7 @@ impl Membership {
             self.peers.of_mut(link).sent_baseline = true;
         }
         if env.links.iter().filter(|link| link.compares()).all(|link| self.peers.of(link).newcomer) {
-            self.is_founder = from.is_none();
+            self.is_founder = self.has_no_upstream(env.links);
             self.request_table_again(env, now);
         }
     }
@@ -124,6 +129,11 @@ impl Membership {
         }
     }
 
+    /// Whether this node has neighbors, and none of them will have a complete table before it.
+    fn has_no_upstream(&self, links: &Links) -> bool {
+        links.has_neighbors() && !links.flooding().any(|link| self.peers.of(link).is_upstream())
+    }
+
     /// Whether no established member can be missing from the own table.
     const fn is_authoritative(&self) -> bool {
         self.synced || self.is_founder
@@ -132,6 +142,7 @@ impl Membership {
     /// Records what a digest says about its sender's table.
     fn note_table(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, digest: &MemberDigest) {
         let Some(link) = env.links.get(from) else { return };
+        self.is_founder &= self.peers.of(link).newcomer || digest.members == PARTIAL;
         let completed = self.peers.of_mut(link).note_table(digest.members == PARTIAL);
         let Some(snapshot) = self.snapshot_from(env.links, from) else { return };
         if is_of_large_table(digest) {

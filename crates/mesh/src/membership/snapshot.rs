@@ -141,18 +141,16 @@ impl Snapshot {
     }
 
     /// Judges the table by its size. Under churn its sum may never match a neighbor's, since nodes stop
-    /// counting a departed member at different times. A table that still grows is not judged: other joining
+    /// counting a departed member at different times. The size must hold at two checks: other joining
     /// nodes may stand in for members whose records are in flight.
     pub(super) fn check(&mut self, now: Time, size: TableSize) -> Progress {
         let previous = std::mem::replace(&mut self.size, size);
-        let is_reached =
-            |reported: TableSize| reported.level == size.level && reported.members <= size.members;
-        let has_grown = size.members > previous.members;
-        if now >= self.deadline
-            || (!has_grown && self.missing.is_empty() && self.reported.is_some_and(is_reached))
-        {
+        let is_reached = |reported: TableSize| {
+            reported.level == size.level && reported.members <= size.members.min(previous.members)
+        };
+        if now >= self.deadline || (self.missing.is_empty() && self.reported.is_some_and(is_reached)) {
             Progress::Done
-        } else if has_grown {
+        } else if size.members > previous.members {
             Progress::Advancing
         } else {
             Progress::Stalled
@@ -249,7 +247,7 @@ mod tests {
         snapshot.on_size(size(70));
         assert_eq!(snapshot.check(Time::ZERO + RETRY, size(69)), Progress::Advancing);
         assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(70)), Progress::Advancing);
-        assert_eq!(snapshot.check(Time::ZERO + RETRY * 3, size(70)), Progress::Done);
+        assert_eq!(snapshot.check(Time::ZERO + RETRY * 3, size(71)), Progress::Done);
     }
 
     #[test]

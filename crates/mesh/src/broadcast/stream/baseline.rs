@@ -108,7 +108,9 @@ impl Broadcast {
         if (discovery.asking && waited < for_answers) || (dialing && waited < for_links) {
             return env.cx.timers.set(Timer::Baseline, now + BASELINE_POLL);
         }
-        self.events.push_back(BroadcastEvent::BaselineComplete { from: None });
+        let from =
+            env.links.flooding().find(|link| self.peers.of(link).provisional_baseline).map(|link| link.id);
+        self.events.push_back(BroadcastEvent::BaselineComplete { from });
     }
 
     /// Own messages that nobody has yet are not history to anyone.

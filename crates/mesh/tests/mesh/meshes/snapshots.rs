@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel_mesh::{Candidate, Config, Event, Input, Node};
+use peerchannel_mesh::{Candidate, Config, Event, Input, Node, Role};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
@@ -104,6 +104,9 @@ fn concurrent_joins_over_slow_links_learn_every_established_member() {
             let earlier = (established..joiner).rev().take(below(3));
             add(&mut world, earlier.chain([below(established)]).collect());
             world.node(joiner).resolve_in_parts(true);
+            if seed >= 20 && below(2) == 0 {
+                world.with(joiner, |node, now| node.set_role(now, Role::Transient));
+            }
             world.run_for(Duration::from_millis(below(200) as u64));
         }
         world.run_for(10 * SECOND);
