@@ -30,8 +30,6 @@ pub(super) struct Place {
     file: PathBuf,
     // Held until a save has ended, even if its caller was cancelled.
     writer: Arc<Mutex<CursorFile>>,
-    // The lines of selections that this run does not read.
-    unused: String,
     // A selection is in the file without a cursor.
     is_unfinished: bool,
     // Invariant: both have one entry for each selection.
@@ -58,10 +56,22 @@ impl Place {
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             Err(error) => return Err(fault(error.to_string())),
         };
+        // A channel belongs to the first selection that has it, so an added one would take it from its position.
+        for (index, added) in
+            selections.iter().enumerate().filter(|(index, _)| !entries.contains_key(&of[*index]))
+        {
+            let mut later =
+                selections.iter().zip(&of).skip(index).filter(|(_, of)| entries.contains_key(*of));
+            if let Some((known, _)) = later.find(|(known, _)| known.channels().may_overlap(&added.channels()))
+            {
+                return Err(fault(format!(
+                    "{added} overlaps {known}, which has a position: read it with another file"
+                )));
+            }
+        }
         let is_unfinished = of.iter().any(|of| entries.get(of) == Some(&None));
         let kept = of.iter().map(|of| entries.remove(of).flatten()).collect();
-        let unused = entries.iter().map(entry).collect();
-        Ok(Self { file, writer, unused, is_unfinished, of, kept, at: Instant::now(), starts: Vec::new() })
+        Ok(Self { file, writer, is_unfinished, of, kept, at: Instant::now(), starts: Vec::new() })
     }
 
     /// Saves that selections without a cursor start now. The next run then skips nothing, even if this one finds
@@ -97,7 +107,7 @@ impl Place {
             cursor.clone_from(start);
         }
         if self.kept != cursors && cursors.iter().any(Option::is_some) {
-            let text = self.of.iter().zip(&cursors).map(entry).collect::<String>() + &self.unused;
+            let text = self.of.iter().zip(&cursors).map(entry).collect::<String>();
             let mut writer = self.writer.clone().lock_owned().await;
             let written = tokio::task::spawn_blocking(move || writer.replace(&text)).await;
             written.map_err(io::Error::other).and_then(|written| written).map_err(|error| {
@@ -117,7 +127,7 @@ fn entry((of, cursor): (&String, &Option<Cursor>)) -> String {
     }
 }
 
-/// The cursors by selection. A file that has none of those in `of` is probably the wrong one.
+/// The cursors by selection. Selections may be added, but leaving one out would lose its position.
 fn parse(text: &str, of: &[String]) -> Result<BTreeMap<String, Option<Cursor>>, String> {
     let lines: Vec<&str> = text.trim_end().split('\n').collect();
     let cursor = |line: &&str| match *line {
@@ -125,7 +135,7 @@ fn parse(text: &str, of: &[String]) -> Result<BTreeMap<String, Option<Cursor>>, 
         line => line.parse().map(Some).map_err(|error: ParseCursorError| error.to_string()),
     };
     let others: Vec<String> = lines.iter().skip(1).step_by(2).map(|line| line.trim().to_owned()).collect();
-    if !others.is_empty() && !others.iter().any(|other| of.contains(other)) {
+    if !others.iter().all(|other| of.contains(other)) {
         return Err(format!(
             "it holds a position in {}, not in {}",
             printable(&others.join(", ")),
@@ -138,21 +148,7 @@ fn parse(text: &str, of: &[String]) -> Result<BTreeMap<String, Option<Cursor>>, 
     if cursors.len() != names.len() {
         return Err(format!("it does not hold one position for each of {}", of.join(", ")));
     }
-    // A damaged name must not pass for another selection, which would start this one anew.
-    let entries: BTreeMap<_, _> = names.iter().cloned().zip(cursors).collect();
-    let mesh = |name: &String| name.rsplit_once("\" of mesh \"").map(|(_, mesh)| mesh.to_owned());
-    let is_damaged = |(name, cursor): &(&String, &Option<Cursor>)| {
-        let names = |cursor: &Cursor| {
-            ["channel", "pattern"]
-                .iter()
-                .any(|kind| name.starts_with(&format!("{kind} {:?} ", cursor.channel.as_str())))
-        };
-        !of.contains(name) && (mesh(name) != of.first().and_then(mesh) || !cursor.as_ref().is_none_or(names))
-    };
-    match entries.iter().find(is_damaged) {
-        Some((name, _)) => Err(format!("the line `{}` is damaged", printable(name))),
-        None => Ok(entries),
-    }
+    Ok(names.iter().cloned().zip(cursors).collect())
 }
 
 #[cfg(test)]
@@ -204,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_start_is_saved_at_once_and_survives_added_and_omitted_channels() {
+    async fn a_start_is_saved_at_once_and_survives_an_added_channel() {
         let folder = tempfile::tempdir().unwrap();
         let run = async |channels| {
             let (mut place, selections) = open(&folder, channels).unwrap();
@@ -214,12 +210,16 @@ mod tests {
         assert_eq!(run(&["b"]).await, [None]);
         let added = run(&["a", "b"]).await;
         assert!(added[0].is_none() && added[1].is_some());
-        run(&["a", "c"]).await;
-        assert_eq!(run(&["b"]).await, added[1..]);
-        let file = folder.path().join("place");
-        let text = std::fs::read_to_string(&file).unwrap();
-        write(&file, &text[..text.len() - 3]).unwrap();
-        assert!(open(&folder, &["a", "b"]).err().unwrap().to_string().contains("is damaged"));
+        assert_eq!(run(&["a", "b", "c"]).await[1], added[1]);
+    }
+
+    #[tokio::test]
+    async fn an_added_channel_cannot_take_messages_from_a_pattern() {
+        let folder = tempfile::tempdir().unwrap();
+        let selections = Selection::list(&["a/b".to_owned()], &["a/#".parse().unwrap()]).unwrap();
+        let read = |selections| Place::read(folder.path().join("place"), "m", selections);
+        read(&selections[1..]).unwrap().start_now(&selections[1..]).await.unwrap();
+        assert!(read(&selections).err().unwrap().to_string().contains("overlaps"));
     }
 
     #[test]
