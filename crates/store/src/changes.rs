@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    ArchiveScope, ChannelName, Epoch, Listed, LoggedBatch, NodeId, PublisherRecord, Revocation, Sequence,
+    ArchiveScope, ChannelName, Epoch, Listed, LoggedBatch, NodeId, Position, PublisherRecord, Revocation,
+    Sequence,
 };
 
 /// What an outbox entry counts beyond its key and payload.
@@ -19,6 +20,7 @@ pub struct Changes {
     pub(crate) revocations: Vec<Revocation>,
     /// `None` removes the entry.
     pub(crate) outbox: BTreeMap<u64, Option<(OutboxEntry, Option<u64>)>>,
+    pub(crate) tails: HashMap<ChannelName, Position>,
     pub(crate) archives: Option<Vec<ArchiveScope>>,
     /// Applied after `outbox`.
     pub(crate) marks: BTreeMap<u64, Option<(NodeId, Epoch, Sequence)>>,
@@ -56,6 +58,11 @@ impl Changes {
         self.outbox.insert(id, Some((entry, stamp_ms)));
     }
 
+    /// Sets the last message that left the outbox in its channel. 65,536 channels are kept.
+    pub fn set_outbox_tail(&mut self, tail: Position) {
+        self.tails.insert(tail.stream.channel.clone(), tail);
+    }
+
     /// Replaces the archives that the outbox has seen.
     pub fn set_seen_archives(&mut self, archives: Vec<ArchiveScope>) {
         self.archives = Some(archives);
@@ -80,13 +87,15 @@ impl Changes {
             && self.revocations.is_empty()
             && self.outbox.is_empty()
             && self.marks.is_empty()
+            && self.tails.is_empty()
             && self.archives.is_none()
     }
 
-    /// Takes over what nobody would submit again after a failed commit: revocations, seen archives, marks
-    /// and removals.
+    /// Takes over what nobody would submit again after a failed commit: revocations, seen archives, tails,
+    /// marks and removals.
     pub fn carry_over(&mut self, failed: &Self) {
         self.archives = self.archives.take().or_else(|| failed.archives.clone());
+        self.tails = failed.tails.clone().into_iter().chain(self.tails.drain()).collect();
         self.revocations.extend(&failed.revocations);
         failed.marks.iter().for_each(|(id, mark)| _ = self.marks.entry(*id).or_insert(*mark));
         self.outbox

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use peerchannel_wire::{
-    ArchiveScope, Channels, Listed, LoggedBatch, MeshId, PublisherRecord, ReplayEnd, ReplayQuery, Revocation,
-    Sequence, StreamId,
+    ArchiveScope, Channels, Listed, LoggedBatch, MeshId, Position, PublisherRecord, ReplayEnd, ReplayQuery,
+    Revocation, Sequence, StreamId,
 };
 
 use crate::{Changes, Committed, Disk, Head, Log, OutboxEntry, Page, Rules, StoreError, Usage, ValueKey};
@@ -54,6 +54,10 @@ impl Store {
     }
 
     pub fn seen_archives(&self) -> Result<Vec<ArchiveScope>, StoreError> {
+        match self.0 {}
+    }
+
+    pub fn outbox_tails(&self) -> Result<Vec<Position>, StoreError> {
         match self.0 {}
     }
 

@@ -34,6 +34,8 @@ pub(crate) const EXPIRY: TableDefinition<'_, ExpiryKey, (u64, &[u8])> = TableDef
 pub(crate) const REVOCATIONS: TableDefinition<'_, [u8; 16], u64> = TableDefinition::new("revocations");
 /// Id to [`OutboxRow`].
 pub(crate) const OUTBOX: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox");
+/// Channel to the [`MessageId`] of the last message that left the outbox. Missing in stores of release 0.2.0.
+pub(crate) const TAILS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("outbox tails");
 
 /// First sequence, publish time and storage time.
 pub(crate) type HeadRow = (u64, u64, u64);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use peerchannel_wire::{ArchiveScope, GrantId, Listed, MeshId, Revocation, StreamId};
+use peerchannel_wire::{ArchiveScope, ChannelName, GrantId, Listed, MeshId, Position, Revocation, StreamId};
 use prost::Message as _;
 use redb::{
     Builder, Database, ReadTransaction, ReadableDatabase as _, ReadableTable as _,
@@ -21,7 +21,7 @@ use crate::disk::{Backend, Disk};
 use crate::error::{Fault, StoreError};
 use crate::folder::{FORMAT, Folder};
 use crate::rules::Rules;
-use crate::schema::{self, Meta, OutboxRow, StreamRow};
+use crate::schema::{self, MessageId, Meta, OutboxRow, StreamRow};
 use crate::usage::Usage;
 use crate::{read, write};
 
@@ -170,6 +170,27 @@ impl Store {
                 }
             }
             Ok(entries)
+        })
+    }
+
+    /// The last message that left the outbox in each channel.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn outbox_tails(&self) -> Result<Vec<Position>, StoreError> {
+        self.read(|transaction| {
+            let table = match transaction.open_table(schema::TAILS) {
+                Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
+                table => table?,
+            };
+            let mut tails = Vec::new();
+            for entry in table.iter()? {
+                let (channel, id) = entry?;
+                let channel = ChannelName::new(channel.value()).map_err(|_| Fault::invalid("channel"))?;
+                let (origin, epoch, contiguous) = schema::decode::<MessageId>(id.value())?.parse()?;
+                tails.push(Position { stream: StreamId { origin, epoch, channel }, contiguous });
+            }
+            Ok(tails)
         })
     }
 

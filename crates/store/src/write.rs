@@ -9,9 +9,11 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{ArchiveScope, Batch, Listed, LoggedBatch, PublisherRecord, Sequence, StreamId};
+use peerchannel_wire::{
+    ArchiveScope, Batch, Listed, LoggedBatch, Position, PublisherRecord, Sequence, StreamId,
+};
 use prost::Message as _;
-use redb::{ReadableTable as _, Table, TableDefinition, WriteTransaction};
+use redb::{ReadableTable as _, ReadableTableMetadata as _, Table, TableDefinition, WriteTransaction};
 
 use crate::changes::{Changes, Committed};
 use crate::error::Fault;
@@ -29,6 +31,9 @@ const EVICTIONS_MAX: usize = 4096;
 
 /// Most channels that are remembered one by one as having lost values (a guess).
 const LOST_VALUES_MAX: usize = 16;
+
+/// Most channels whose last outbox message is remembered. All are read at each start.
+const TAILS_MAX: u64 = 1 << 16;
 
 /// Applies changes and limits. The caller commits the transaction.
 pub(crate) fn apply(
@@ -67,6 +72,14 @@ pub(crate) fn apply(
             continue;
         };
         outbox.insert(id, &row.marked(*sent_as).encode_to_vec()[..])?;
+    }
+    for Position { stream, contiguous } in changes.tails.values() {
+        let mut tails = transaction.open_table(schema::TAILS)?;
+        if tails.len()? >= TAILS_MAX && tails.get(stream.channel.as_str())?.is_none() {
+            tails.pop_first()?;
+        }
+        let id = MessageId::new((stream.origin, stream.epoch, *contiguous));
+        tails.insert(stream.channel.as_str(), &id.encode_to_vec()[..])?;
     }
     if let Some(archives) = &changes.archives {
         meta.archives = archives.iter().map(ArchiveScope::to_bytes).collect();

@@ -21,7 +21,7 @@ use crate::limits::{
     BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BATCH_OVERHEAD_MAX, FRAMED_BODY_MAX, INTERACTIVE_BODY_MAX, KEY_MAX,
     KEYED_BATCH_MAX, MESSAGE_MAX,
 };
-use crate::stream::StreamId;
+use crate::stream::{Position, StreamId};
 use crate::transcript::Transcript;
 
 const CONTEXT: &str = "peerchannel/1 batch";
@@ -75,7 +75,7 @@ pub(crate) struct Header {
 
 impl Header {
     pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
-        let proto::BatchHeader { first, count, published_ms, keys, background } =
+        let proto::BatchHeader { first, count, published_ms, keys, background, .. } =
             proto::BatchHeader::decode(encoded.clone())?;
         let first = Sequence::decode("first", first)?;
         if first == Sequence::ZERO {
@@ -91,6 +91,11 @@ impl Header {
 }
 
 impl Header {
+    /// Read on demand, because few batches have it.
+    fn follows(&self) -> Bytes {
+        proto::BatchHeader::decode(self.encoded.clone()).map(|header| header.follows).unwrap_or_default()
+    }
+
     /// The same with the encoded form of what it says now.
     fn encode(mut self) -> Self {
         let listed = |(index, key): &(u32, Bytes)| proto::BatchKey { index: *index, key: key.clone() };
@@ -101,6 +106,7 @@ impl Header {
             published_ms: self.published_ms,
             keys: listed.encode_to_vec().into(),
             background: self.background,
+            follows: self.follows(),
         };
         self.encoded = header.encode_to_vec().into();
         self
@@ -142,6 +148,17 @@ impl UnsignedBatch {
     pub fn in_background(mut self, background: bool) -> Self {
         if background != self.header.background {
             self.header = Header { background, ..self.header }.encode();
+        }
+        self
+    }
+
+    /// The same with a predecessor: see [`Batch::follows`].
+    #[must_use]
+    pub fn following(mut self, predecessor: Option<&Position>) -> Self {
+        if let Some(predecessor) = predecessor {
+            let follows = predecessor.to_proto().encode_to_vec().into();
+            let encoded = proto::BatchHeader { follows, ..Default::default() }.encode_to_vec().into();
+            self.header = Header { encoded, ..self.header }.encode();
         }
         self
     }
@@ -294,6 +311,14 @@ impl Batch {
     #[must_use]
     pub fn alone(&self, sequence: Sequence) -> Option<Self> {
         Self::decode(self.withhold(|other| other != sequence)?.encoded).ok()
+    }
+
+    /// In the first batch of a stream from an outbox: the last message that an earlier run sent in the channel.
+    /// It is only the publisher's claim.
+    #[must_use]
+    pub fn follows(&self) -> Option<Position> {
+        let encoded = (self.first().get() == 1).then(|| self.header.follows())?;
+        Position::from_proto(&proto::Position::decode(encoded).ok()?).ok()
     }
 
     /// The signature; `None` where the mesh runs without origin authentication.

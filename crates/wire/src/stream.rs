@@ -74,11 +74,11 @@ pub struct Position {
 }
 
 impl Position {
-    fn to_proto(&self) -> proto::Position {
+    pub(crate) fn to_proto(&self) -> proto::Position {
         proto::Position { stream: Some(self.stream.to_proto()), contiguous: self.contiguous.get() }
     }
 
-    fn from_proto(message: &proto::Position) -> Result<Self, DecodeError> {
+    pub(crate) fn from_proto(message: &proto::Position) -> Result<Self, DecodeError> {
         Ok(Self {
             stream: StreamId::from_field(message.stream.as_ref())?,
             contiguous: Sequence::decode("contiguous", message.contiguous)?,

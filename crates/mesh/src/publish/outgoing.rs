@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::limits::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, INTERACTIVE_BODY_MAX, KEYED_BATCH_MAX};
-use peerchannel_wire::{Batch, Body, Sequence, UnsignedBatch};
+use peerchannel_wire::{Batch, Body, Position, Sequence, UnsignedBatch};
 
 use super::budget::Cost;
 use super::striping::Striping;
@@ -67,6 +67,8 @@ pub(crate) struct Outgoing {
     gathered_bytes: usize,
     // When a batch would be due if each had waited for its turn.
     turn: Time,
+    /// What the stream's first batch names as its predecessor.
+    pub(super) follows: Option<Box<Position>>,
     signing: Option<UnsignedBatch>,
     /// What it takes of the send budget.
     pub(super) signing_cost: Option<Cost>,
@@ -194,6 +196,7 @@ impl Outgoing {
         self.turn = (self.turn.max(now) + PACE).min(now + BURST * PACE);
         let batch = UnsignedBatch::new(Sequence::new(first)?, stamp.unwrap_or(published_ms), payloads)?
             .with_keys(keys)
+            .following(self.follows.as_deref().filter(|_| first == 1))
             .in_background(self.priority == Priority::Background);
         Some(self.signing.insert(batch))
     }
@@ -221,7 +224,7 @@ impl Outgoing {
         let evicted = (old.accepted.get() - old.committed.get()).saturating_sub(messages.len() as u64);
         self.accepted = Sequence::new(evicted).unwrap_or_default();
         self.flooded = self.accepted;
-        self.priority = old.priority;
+        (self.priority, self.follows) = (old.priority, old.follows);
         // The byte count goes on, because open roll calls refer to it.
         let sent = old.spread.flooded;
         self.spread = Spread { flooded: sent, called: sent, reached: sent, own_uncalled: 0 };

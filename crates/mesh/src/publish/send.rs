@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_wire::limits::{HOPS_MAX, INTERACTIVE_BODY_MAX, KEY_MAX};
-use peerchannel_wire::{AsideContent, AsideKind, ChannelName, Sequence, Signature, StreamId, UnsignedAside};
+use peerchannel_wire::{
+    AsideContent, AsideKind, ChannelName, Position, Sequence, Signature, StreamId, UnsignedAside,
+};
 
 use super::budget::Cost;
 use super::outgoing::{Unsent, window_cost};
@@ -62,6 +64,13 @@ impl Publisher {
             self.sign_next(env, now, channel);
         }
         Ok(published)
+    }
+
+    /// Implements `Node::follow`.
+    pub(crate) fn follow(&mut self, predecessor: Position) {
+        if let Some(outgoing) = self.publishing.channels.get_mut(&predecessor.stream.channel) {
+            outgoing.follows = Some(Box::new(predecessor));
+        }
     }
 
     /// Checks, filters and numbers a reliable message.

@@ -73,6 +73,10 @@ impl Feed {
         }
     }
 
+    pub(super) fn inlet(&self) -> &Inlet {
+        &self.inlet
+    }
+
     pub(crate) fn load(&self) -> Load {
         self.inlet.queue().load()
     }

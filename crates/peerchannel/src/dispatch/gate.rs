@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use peerchannel_mesh::GapReason;
-use peerchannel_wire::{Sequence, StreamId};
+use peerchannel_wire::{Position, Sequence, StreamId};
 
 use super::queue::Queued as _;
 use crate::types::Incoming;
@@ -130,6 +130,15 @@ impl Gate {
             .entry(stream.clone())
             .or_insert_with(|| Track { passed: first.previous(), ..Track::default() });
         self.track(&stream).deferred = last;
+    }
+
+    /// Parks a stream before its first message, unless its predecessor has passed.
+    pub(super) fn order_after(&mut self, stream: &StreamId, predecessor: &Position) {
+        let is_next =
+            self.streams.get(&predecessor.stream).is_some_and(|track| track.passed >= predecessor.contiguous);
+        if self.parks && !is_next && self.parked.len() < PARKED_MAX {
+            self.park(stream, Sequence::ZERO, Sequence::ZERO.next());
+        }
     }
 
     /// Parks a stream that was read up to a hole. `false` if something later has passed already.

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peerchannel_mesh::IncompleteReason;
-use peerchannel_wire::{Channels, Sequence, StreamId};
+use peerchannel_wire::{Channels, Position, Sequence, StreamId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -83,6 +83,13 @@ impl Inlet {
     /// See [`Gate::park`].
     pub(crate) fn park(&self, stream: &StreamId, read: Sequence, through: Sequence) -> bool {
         self.with_gate(|gate| gate.park(stream, read, through))
+    }
+
+    /// See [`Gate::order_after`].
+    pub(super) fn order_after(&self, stream: &StreamId, predecessor: &Position) {
+        if !self.queue.is_draining() {
+            self.with_gate(|gate| gate.order_after(stream, predecessor));
+        }
     }
 
     /// See [`Gate::release`].

@@ -242,6 +242,11 @@ impl<T: Queued> QueueSender<T> {
         });
     }
 
+    /// Whether the reader wants only what was offered before.
+    pub(crate) fn is_draining(&self) -> bool {
+        lock(&self.shared).draining
+    }
+
     pub(crate) const fn limits(&self) -> QueueLimits {
         self.limits
     }

@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use peerchannel_mesh::{Interest, PastItem};
-use peerchannel_wire::{ChannelName, ChannelPattern, Channels, NodeId, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{
+    ChannelName, ChannelPattern, Channels, NodeId, Position, Sequence, StreamId, StreamRange,
+};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -256,6 +258,16 @@ impl Registry {
     pub(crate) fn interest_may_differ(&self) {
         self.interest_changed.store(true, Ordering::Release);
         self.interest.notify_one();
+    }
+
+    /// A stream is about to begin. Subscriptions that lack its predecessor leave it to catch-up.
+    pub(crate) fn order_after(&self, stream: &StreamId, predecessor: Option<&Position>) {
+        if let Some(predecessor) = predecessor {
+            self.lock().deliver(&stream.channel, |feed| {
+                feed.inlet().order_after(stream, predecessor);
+                true
+            });
+        }
     }
 
     /// Items of one channel, in their order.

@@ -1,6 +1,6 @@
 //! Carrying out the core's orders, and handing on what it tells.
 
-use peerchannel_mesh::{Batched, CloseCause, Deliveries, Delivery, Event, Output};
+use peerchannel_mesh::{Batched, CloseCause, Deliveries, Delivery, DeliveryLane, Event, Output};
 use peerchannel_transport::CloseReason;
 use peerchannel_wire::{MemberName, MemberRecord, NodeId, StreamId};
 use tracing::field::display;
@@ -59,6 +59,11 @@ impl Driver {
     /// woken once.
     fn deliver(&mut self, first: Delivery) {
         let stream = first.stream.clone();
+        if first.sequence.get() == 1 && first.lane == DeliveryLane::Reliable {
+            let follows =
+                self.core.with(|core, _| core.retention().at_or_before(&stream, first.sequence)?.follows());
+            self.registry.order_after(&stream, follows.as_ref());
+        }
         let name = self.name_of(stream.origin);
         let is_next = |order: &mut Batched| matches!(order, Batched::Output(Output::Deliver(next)) if next.stream == stream);
         let mut messages = Vec::new();
@@ -78,6 +83,7 @@ impl Driver {
             deliveries.clone().for_each(|delivery| trace_delivery(&delivery));
         }
         let name = self.name_of(deliveries.stream().origin);
+        self.registry.order_after(deliveries.stream(), deliveries.batch().follows().as_ref());
         self.registry.deliver_batch(&Messages::new(deliveries, name));
     }
 

@@ -213,6 +213,11 @@ impl State {
         stamp_ms: Option<u64>,
     ) -> Result<Accepted, Rejection> {
         let published = self.core.enqueue_stamped(self.now, channel, key, payload, stamp_ms)?;
+        if published.sequence.get() == 1
+            && let Some(tail) = self.outbox.as_ref().and_then(|outbox| outbox.lineage().take_tail(channel))
+        {
+            self.core.follow(tail);
+        }
         let own = match self.channels.get(channel) {
             Some(own) => own,
             None => {

@@ -1541,7 +1541,7 @@ pub struct BatchHeader {
     pub first: u64,
     #[prost(uint32, tag = "2")]
     pub count: u32,
-    /// Advisory wall clock of the origin, ms since 1970. Never used for order.
+    /// Wall clock of the origin, ms since 1970. It orders the values of a key, and never a stream.
     #[prost(uint64, tag = "3")]
     pub published_ms: u64,
     /// An encoded BatchKeys; absent: no message has a key. Only in a batch of at most 16 messages.
@@ -1551,6 +1551,10 @@ pub struct BatchHeader {
     /// Older nodes pass it on with the others.
     #[prost(bool, tag = "5")]
     pub background: bool,
+    /// Only in the first batch of a stream from an outbox: an encoded Position, the last message that an
+    /// earlier run sent in this channel. Older nodes pass it on unread.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub follows: ::prost::bytes::Bytes,
 }
 /// Keys by which the latest value of each is retained. They are signed with the header, and older
 /// nodes pass them on unread.

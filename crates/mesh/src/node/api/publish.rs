@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_wire::{ChannelName, Sequence};
+use peerchannel_wire::{ChannelName, Position, Sequence};
 
 use crate::node::Node;
 use crate::publish::{Priority, Role, TooManyCounts, Unsent, publish_env};
@@ -123,6 +123,12 @@ impl Node {
             self.publish.enqueue(&mut publish_env!(self), now, channel, Unsent { key, payload, stamp_ms });
         self.dispatch(now);
         published
+    }
+
+    /// Has this node's stream in a channel [follow](peerchannel_wire::Batch::follows) a message of an earlier run.
+    /// Call it right after the stream's first message was [enqueued](Self::enqueue).
+    pub fn follow(&mut self, predecessor: Position) {
+        self.publish.follow(predecessor);
     }
 
     /// The publish time of a value written now, in ms since 1970: this node's wall clock, or later if that is

@@ -114,7 +114,7 @@ fn join_with(world: &mut World, history: History) -> usize {
 
 #[test]
 fn latest_values_that_were_evicted_are_reported() {
-    for (keys, expected) in [(2, 0), (50, 1)] {
+    for (keys, expected) in [(2, 0), (250, 1)] {
         let mut world = mesh(2, &small_retention());
         for key in 0..keys {
             world.with(1, |node, now| {

@@ -13,6 +13,7 @@
 //! * Locks are taken in the order core, outbox or its releases, then receipts or writer, and none across an await.
 
 mod archive;
+mod lineage;
 mod outbox;
 mod pump;
 mod receipts;
@@ -30,9 +31,9 @@ use peerchannel_store::{Store, StoreError, Usage};
 use peerchannel_wire::{ChannelName, Channels, MeshId, Revocation, Sequence, StreamId};
 use tokio::sync::Semaphore;
 
+use self::lineage::Lineage;
 pub(crate) use self::outbox::Outbox;
 use self::receipts::Receipts;
-use self::seen::SeenArchives;
 use self::sync::Demands;
 pub(crate) use self::writer::Receipt;
 use self::writer::Writer;
@@ -65,17 +66,13 @@ impl Local {
         let limit = options.outbox_bytes;
         let open = move || {
             let store = options.open(mesh)?;
-            Ok::<_, StoreError>((
-                store.usage()?,
-                store.revocations()?,
-                store.seen_archives()?,
-                Arc::new(store),
-            ))
+            Ok::<_, StoreError>((store.usage()?, store.revocations()?, Arc::new(store)))
         };
-        let (usage, revocations, seen, store) = blocking(open).await.map_err(StartError::from)??;
+        let (usage, revocations, store) = blocking(open).await.map_err(StartError::from)??;
         let demands = Arc::new(Demands::default());
         let writer = Arc::new(Writer::new(store, demands.clone()));
-        let outbox = Arc::new(Outbox::new(writer.clone(), usage, limit, SeenArchives::new(seen)));
+        let outbox =
+            Arc::new(Outbox::new(writer.clone(), usage, limit, Lineage::load(writer.clone()).await?));
         Ok((Self { writer, outbox, demands }, revocations))
     }
 

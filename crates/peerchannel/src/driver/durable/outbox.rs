@@ -17,15 +17,14 @@ use bytes::Bytes;
 use peerchannel_mesh::{PublishError as Rejection, Published};
 use peerchannel_store::{OutboxEntry, Usage};
 use peerchannel_wire::limits::KEY_MAX;
-use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Sequence, StreamId};
 use tokio::sync::{Notify, RwLock, RwLockWriteGuard, watch};
 use tokio::time::sleep;
 
+use super::lineage::Lineage;
 use super::receipts::{Custody, REFRESH, Receipts};
 use super::release::{Fate, Unreleased};
-use super::seen::SeenArchives;
 use super::writer::{Receipt, Writer};
-use crate::driver::archives::Archives;
 use crate::driver::command::{Accepted, WhenBusy};
 use crate::driver::host::Host;
 use crate::driver::shared::SharedCore;
@@ -46,7 +45,7 @@ pub(crate) struct Outbox {
     numbering: RwLock<()>,
     pump: Notify,
     unreleased: Unreleased,
-    seen: Mutex<SeenArchives>,
+    lineage: Lineage,
     /// The queue got shorter, or nothing is pending.
     emptied: watch::Sender<()>,
 }
@@ -74,7 +73,7 @@ struct State {
 }
 
 impl Outbox {
-    pub(super) fn new(writer: Arc<Writer>, usage: Usage, limit: u64, seen: SeenArchives) -> Self {
+    pub(super) fn new(writer: Arc<Writer>, usage: Usage, limit: u64, lineage: Lineage) -> Self {
         let state = State {
             next_id: usage.outbox_next,
             bytes: usage.outbox_bytes,
@@ -90,7 +89,7 @@ impl Outbox {
             numbering: RwLock::new(()),
             pump,
             unreleased,
-            seen: Mutex::new(seen),
+            lineage,
             emptied,
         }
     }
@@ -307,25 +306,8 @@ impl Outbox {
         }
     }
 
-    /// Whether this outbox has seen another archive for a channel, in this run or an earlier one.
-    pub(super) fn expects_archive(&self, archives: &Archives, channel: &ChannelName) -> bool {
-        self.with_seen(|seen| {
-            for archive in archives.all(&Channels::All) {
-                if let Some((store, kept)) = archive.store().zip(archive.stated()) {
-                    seen.note_stated(store, kept, channel);
-                }
-            }
-            seen.keep(channel)
-        })
-    }
-
-    fn with_seen<T>(&self, update: impl FnOnce(&mut SeenArchives) -> T) -> T {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = update(&mut seen);
-        if let Some(scopes) = seen.take_change() {
-            self.writer.submit(|changes| changes.set_seen_archives(scopes));
-        }
-        result
+    pub(crate) const fn lineage(&self) -> &Lineage {
+        &self.lineage
     }
 
     pub(super) fn wake_pump(&self) {
@@ -376,16 +358,15 @@ impl Outbox {
     pub(super) fn release(&self, host: &Host, receipts: &Receipts) {
         let archives = host.archives();
         let is_settled = |stream: &StreamId, sequence| {
-            let is_expected = self.expects_archive(&archives, &stream.channel);
+            let is_expected = self.lineage.expects_archive(&archives, &stream.channel);
             match receipts.custody(host, &archives, stream, sequence) {
-                Custody::Own => true,
-                Custody::Stored(store) => {
-                    self.with_seen(|seen| seen.note_receipt(store, &stream.channel));
-                    true
-                }
-                Custody::NoArchive => !is_expected,
-                Custody::Pending => false,
+                Custody::Pending => return false,
+                Custody::NoArchive if is_expected => return false,
+                Custody::Stored(store) => self.lineage.note_receipt(store, &stream.channel),
+                Custody::Own | Custody::NoArchive => {}
             }
+            self.lineage.note_released(stream, sequence);
+            true
         };
         let taken = host.core().map(|core| self.unreleased.take(&core, is_settled));
         for (sent, fate) in taken.unwrap_or_default() {

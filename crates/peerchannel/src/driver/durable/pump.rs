@@ -90,7 +90,10 @@ impl Pump {
             let outcome = self.trace(&stream, sequence).await?.outcome();
             self.outbox.set_stalled(outcome == Outcome::AwaitArchive);
             match outcome {
-                Outcome::Done(fate) => return Ok(Some(fate)),
+                Outcome::Done(fate) => {
+                    self.outbox.lineage().note_inherited(&stream, sequence);
+                    return Ok(Some(fate));
+                }
                 Outcome::Resend => return Ok(None),
                 Outcome::AwaitArchive => self.known.clear(),
             }
@@ -107,7 +110,7 @@ impl Pump {
             is_delivered: has_passed || known.survey.has(Tier::Memory, stream, sequence),
             custodian_answered: known.survey.has_custodian(),
             archive_answered: false,
-            expects_archive: self.outbox.expects_archive(&self.host.archives(), &stream.channel),
+            expects_archive: self.outbox.lineage().expects_archive(&self.host.archives(), &stream.channel),
         };
         let channels = Channels::One(stream.channel.clone());
         if !trace.is_stored && self.host.knows_archive(&channels) {

@@ -129,8 +129,13 @@ impl Follower {
         if survey.truncated {
             self.output.report(self.inlet.channels(), IncompleteReason::HistoryTruncated).await;
         }
-        let (steps, awaited) = (self.output.steps(), self.progress.awaited(&survey));
+        let awaited = self.progress.awaited(&survey);
         let (parts, awaits_archive) = (self.progress.pursue(draft), !awaited.is_empty());
+        let holes: Vec<_> = parts
+            .iter()
+            .filter(|part| part.is_blocked)
+            .map(|part| (part.stream.clone(), part.read))
+            .collect();
         let sources: Vec<Source> = survey.sources.iter().map(|(source, _)| *source).collect();
         Pass::new(&self.host, &mut self.progress, &mut self.output)
             .awaiting(awaited)
@@ -146,7 +151,7 @@ impl Follower {
             latest.refresh(&self.host, &mut self.output, &survey, &comes_later).await?;
         }
         Ok(Round {
-            progressed: self.output.steps() > steps,
+            progressed: holes.iter().any(|(stream, read)| self.progress.position(stream) > Some(*read)),
             has_holes: self.has_holes(),
             awaits_archive,
             lacks_archive: survey.lacks_archive() || self.progress.misses_archive(&survey),

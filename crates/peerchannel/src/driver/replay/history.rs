@@ -141,7 +141,7 @@ impl Replay {
                 registry.make_lossless(&receiver);
             }
             let missing = if idle_passes < IDLE_PASSES_MAX { Missing::Retry } else { Missing::Gap };
-            let steps = self.output.steps();
+            let (steps, awaits_archive) = (self.output.steps(), !awaited.is_empty());
             let is_done = Pass::new(&self.host, &mut self.progress, &mut self.output)
                 .awaiting(awaited)
                 .read(&sources, parts, missing)
@@ -151,11 +151,13 @@ impl Replay {
                 registry.make_lossless(&receiver);
             }
             is_stalled = is_done && self.progress.unfinished().next().is_some();
-            if is_stalled {
+            if is_stalled && awaits_archive {
                 self.output.report(&self.channels, IncompleteReason::HistoryUnanswered).await;
             }
             if is_done && !receiver.has_lagged() && self.park_unfinished(&inlet) {
-                self.sender.send(Step::Live { receiver, complete: !self.output.has_reported() }).await;
+                self.sender
+                    .send(Step::Live { receiver, complete: !is_stalled && !self.output.has_reported() })
+                    .await;
                 return Ok(inlet);
             }
             sleep(RETRY_PAUSES[0] * idle_passes.min(IDLE_PASSES_MAX)).await;

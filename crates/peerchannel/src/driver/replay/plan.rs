@@ -8,11 +8,13 @@ use std::ops::Range;
 
 use peerchannel_mesh::{CLOCKS_DIFFER_MS, History, Reader};
 use peerchannel_wire::{
-    ChannelName, Channels, Cursor, Listed, LoggedBatch, NodeId, Sequence, SequenceSet, StreamId, Tier, Window,
+    ChannelName, Channels, Cursor, Listed, LoggedBatch, NodeId, Position, Sequence, SequenceSet, StreamId,
+    Tier, Window,
 };
 
 use super::survey::{Offer, Survey};
 use crate::dispatch::Standing;
+use crate::platform::millis;
 
 /// Where the core's streams stood when the live queue was opened. Later messages arrive there.
 pub(super) type Cut = HashMap<StreamId, Sequence>;
@@ -31,6 +33,8 @@ pub(super) struct Progress {
     /// If set, streams without a position are read only from this time on, in ms since 1970.
     floor_ms: Option<u64>,
     is_widened: bool,
+    /// When the subscription, or the first run with its cursor, began; in ms since 1970.
+    began_ms: u64,
 }
 
 /// What is left to read of one stream.
@@ -46,36 +50,27 @@ pub(super) struct Part {
     pub(super) floor_ms: Option<u64>,
     /// Later messages are not marked as history.
     pub(super) live_after: Option<Sequence>,
+    /// Live delivery will not bring the next message.
+    pub(super) is_blocked: bool,
 }
 
 impl Progress {
     /// `name` is the channel or the pattern. A cursor skips the messages of `silent`.
     pub(super) fn new(name: ChannelName, history: History, now_ms: u64, silent: Option<NodeId>) -> Self {
-        let window = match history {
-            History::From(cursor) => {
-                return Self {
-                    window: None,
-                    cursor,
-                    read: HashMap::new(),
-                    ends: HashMap::new(),
-                    silent,
-                    floor_ms: None,
-                    is_widened: false,
-                };
-            }
-            History::Last(count) => Window::Last(count),
-            History::Latest => Window::Last(0),
-            History::Since(age) => {
-                Window::Since(now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)))
-            }
+        let new = Cursor { channel: name, since_ms: now_ms, positions: BTreeMap::new() };
+        let (window, cursor) = match history {
+            History::From(cursor) => (None, cursor),
+            History::Last(count) => (Some(Window::Last(count)), new),
+            History::Latest => (Some(Window::Last(0)), new),
+            History::Since(age) => (Some(Window::Since(now_ms.saturating_sub(millis(age)))), new),
         };
-        let cursor = Cursor { channel: name, since_ms: now_ms, positions: BTreeMap::new() };
         Self {
-            window: Some(window),
+            silent: silent.filter(|_| window.is_none()),
+            began_ms: cursor.since_ms,
+            window,
             cursor,
             read: HashMap::new(),
             ends: HashMap::new(),
-            silent: None,
             floor_ms: None,
             is_widened: false,
         }
@@ -126,6 +121,11 @@ impl Progress {
         let named =
             || self.cursor.positions.get(&(self.cursor.author(stream.origin, &stream.channel), stream.epoch));
         self.read.get(stream).or_else(named).copied()
+    }
+
+    /// Whether the subscription has yet to get a message.
+    pub(super) fn lacks(&self, Position { stream, contiguous }: &Position) -> bool {
+        self.position(stream).map_or(stream.epoch.get() >= self.began_ms, |read| read < *contiguous)
     }
 
     pub(super) fn advance(&mut self, stream: &StreamId, through: Sequence) {
@@ -195,7 +195,12 @@ impl Progress {
         }
         let part = |(stream, mut offers): (StreamId, Vec<Offer>)| {
             let is_stored = |offer: &Offer| survey.sources[offer.source].0.tier == Tier::Archive;
-            let hole = standing.holes.get(&stream).max(self.ends.get(&stream)).copied();
+            let hole = standing
+                .holes
+                .get(&stream)
+                .max(self.ends.get(&stream))
+                .copied()
+                .filter(|end| self.position(&stream) < Some(*end));
             // What only memory has arrives live, or becomes a hole.
             let end = offers
                 .iter()
@@ -214,7 +219,11 @@ impl Progress {
                     known.or(is_new.then_some(Sequence::ZERO)).or_else(|| begin(&offers, None, 0))?
                 }
             };
-            (read < end).then(|| Part { floor_ms, ..Part::new(stream, read..end, hole, offers, survey) })
+            (read < end).then(|| Part {
+                floor_ms,
+                is_blocked: hole > Some(read),
+                ..Part::new(stream, read..end, hole, offers, survey)
+            })
         };
         Draft::new(streams.into_iter().filter_map(part).collect(), u64::MAX)
     }
@@ -348,7 +357,16 @@ impl Part {
         let archived = offers.iter().filter(|offer| survey.sources[offer.source].0.tier == Tier::Archive);
         let proven = archived.map(Offer::end).chain(known).max().unwrap_or_default();
         prefer_certain(&mut offers);
-        Self { stream, read: span.start, end: span.end, proven, offers, floor_ms: None, live_after: None }
+        Self {
+            stream,
+            read: span.start,
+            end: span.end,
+            proven,
+            offers,
+            floor_ms: None,
+            live_after: None,
+            is_blocked: false,
+        }
     }
 
     /// Whether a batch predates the subscription, by the clocks of both its archive and its publisher. A

@@ -1,17 +1,19 @@
 //! Reads the parts of a plan, each time from the source that has the most in one piece.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use peerchannel_mesh::GapReason;
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
-use peerchannel_wire::{Channels, ReplayReply, ReplayRequest, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{
+    Channels, LoggedBatch, Position, ReplayReply, ReplayRequest, Sequence, StreamId, StreamRange,
+};
 use tokio::time::Instant;
 
 use super::output::Output;
 use super::plan::{Part, Progress};
 use super::session::SessionError;
-use super::source::Source;
+use super::source::{PATIENCE, Source};
 use super::verify::Verifier;
 use crate::driver::host::Host;
 use crate::platform::wall_ms;
@@ -36,11 +38,20 @@ pub(super) struct Pass<'a> {
     output: &'a mut Output,
     verifier: Verifier,
     awaited: Vec<Channels>,
+    /// Streams that wait for their predecessor, with the last message that was passed over.
+    deferred: HashMap<StreamId, (Position, Sequence)>,
 }
 
 impl<'a> Pass<'a> {
     pub(super) fn new(host: &'a Arc<Host>, progress: &'a mut Progress, output: &'a mut Output) -> Self {
-        Self { host, progress, output, verifier: Verifier::default(), awaited: Vec::new() }
+        Self {
+            host,
+            progress,
+            output,
+            verifier: Verifier::default(),
+            awaited: Vec::new(),
+            deferred: HashMap::new(),
+        }
     }
 
     /// In these channels an archive did not answer, so a stream stops at its first hole.
@@ -55,15 +66,22 @@ impl<'a> Pass<'a> {
         parts: Vec<Part>,
         missing: Missing,
     ) -> Result<bool, Left> {
-        let (mut waiting, mut active, mut is_stale) = (parts.into_iter(), Vec::<Part>::new(), false);
+        let (mut waiting, mut active, mut is_stale) = (VecDeque::from(parts), Vec::<Part>::new(), false);
+        let mut aside = Vec::new();
         loop {
             if missing == Missing::Retry && is_stale && active.iter().any(|part| part.hole().is_some()) {
                 return Ok(false);
             }
             self.pass_holes(&mut active, missing).await?;
             active.retain(|part| part.read < part.end);
-            if active.len() < REPLAY_RANGES_MAX && waiting.len() > 0 {
-                active.extend(waiting.by_ref().take(REPLAY_RANGES_MAX - active.len()));
+            aside.extend(active.extract_if(.., |part| self.deferred.contains_key(&part.stream)));
+            if self.deferred.values().any(|(predecessor, _)| !self.progress.lacks(predecessor)) {
+                // All of them, because each run of an outbox waits for the one before.
+                self.deferred.clear();
+                aside.drain(..).rev().for_each(|part| waiting.push_front(part));
+            }
+            if active.len() < REPLAY_RANGES_MAX && !waiting.is_empty() {
+                active.extend(waiting.drain(..waiting.len().min(REPLAY_RANGES_MAX - active.len())));
                 continue;
             }
             let offered = |source: &usize| {
@@ -78,7 +96,7 @@ impl<'a> Pass<'a> {
             };
             self.output.room().await;
             let steps = self.output.steps();
-            match self.read_turn((best, sources[best]), &mut active).await {
+            match self.read_turn((best, sources[best]), &mut active, missing).await {
                 Ok(was_short) => is_stale |= was_short,
                 Err(SessionError::Left(left)) => return Err(left),
                 Err(error) => {
@@ -96,7 +114,7 @@ impl<'a> Pass<'a> {
         let mut gaps = Vec::new();
         for part in parts {
             let Some(last) = part.hole() else { continue };
-            let is_awaited = self.awaited.iter().any(|channels| channels.contains(&part.stream.channel));
+            let is_awaited = self.is_awaited(&part.stream);
             let stops = match missing {
                 Missing::Stop => part.offers.iter().all(|offer| offer.expired < last),
                 Missing::Retry | Missing::Gap => is_awaited,
@@ -119,11 +137,28 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
+    /// The message of an earlier run that has to come before a batch. Only the publisher says that it exists, so it
+    /// delays no other stream and never becomes a gap.
+    fn awaited_predecessor(&self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
+        let predecessor = logged.batch.follows().filter(|predecessor| self.progress.lacks(predecessor))?;
+        let waits = match missing {
+            Missing::Retry => true,
+            Missing::Gap => self.is_awaited(&logged.stream),
+            Missing::Abandon | Missing::Stop => false,
+        };
+        waits.then_some(predecessor)
+    }
+
+    fn is_awaited(&self, stream: &StreamId) -> bool {
+        self.awaited.iter().any(|channels| channels.contains(&stream.channel))
+    }
+
     /// Reads what one source has of the parts. Returns whether it had less than it listed.
     async fn read_turn(
         &mut self,
         (index, source): (usize, Source),
         parts: &mut [Part],
+        missing: Missing,
     ) -> Result<bool, SessionError> {
         let mut asked: HashMap<StreamId, (&mut Part, Sequence)> = parts
             .iter_mut()
@@ -153,11 +188,25 @@ impl<'a> Pass<'a> {
             let Some((part, last)) = wanted else {
                 return Err(SessionError::Violation("a batch that was not asked for"));
             };
+            if let Some((_, passed_over)) = self.deferred.get_mut(&part.stream) {
+                if std::mem::replace(passed_over, logged.batch.last()) >= logged.batch.first()
+                    || began.elapsed() > PATIENCE
+                {
+                    return Ok(false);
+                }
+                continue;
+            }
             if logged.batch.first() > part.read.next() {
                 part.withdraw(index, logged.batch.first().previous());
                 return Ok(true);
             }
             let checked = self.verifier.check(self.host, &logged)?;
+            if let Some(predecessor) =
+                self.awaited_predecessor(&logged, missing).filter(|_| part.read == Sequence::ZERO)
+            {
+                self.deferred.insert(logged.stream, (predecessor, logged.batch.last()));
+                continue;
+            }
             let through = logged.batch.last().min(*last);
             if source.is_neighbor() && checked.propagates() {
                 self.host.with(|core, _| core.retain(&logged))?;
@@ -179,6 +228,7 @@ impl<'a> Pass<'a> {
                 return Ok(false);
             }
         }
+        asked.retain(|stream, _| !self.deferred.contains_key(stream));
         for (part, last) in asked.into_values().filter(|(part, last)| part.read < *last) {
             part.withdraw(index, last);
             was_short = true;

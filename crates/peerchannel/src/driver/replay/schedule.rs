@@ -23,6 +23,7 @@ const IDLE_ROUNDS_MAX: u32 = 3;
 /// What a round of catching up has achieved.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Round {
+    /// A hole got smaller.
     pub(super) progressed: bool,
     /// Messages are known to be missing.
     pub(super) has_holes: bool,

@@ -188,3 +188,25 @@ async fn an_outbox_that_has_seen_an_archive_waits_for_one() {
     expect(&mut all, 1..3).await;
     expect_nothing(&mut all).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn readers_that_were_cut_off_get_the_runs_of_an_outbox_in_order() {
+    let (mut world, outbox) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
+    let reader = beside(&archive, world.join("reader")).await;
+    let mut subscriptions = [reader.channel("c").subscribe(), history(&reader, "c", ALL).await];
+    sleep(Duration::from_secs(1)).await;
+    world.network.silence(reader.local_address());
+    for number in 0..8 {
+        let run = beside(&archive, sensor(&mut world, &outbox)).await;
+        // Each run's clock is behind that of the one before.
+        sleep(Duration::from_secs(u64::from(8 - number))).await;
+        publish(&run, "c", number..number + 1, 1).await;
+        run.leave().await;
+    }
+    world.network.restore(reader.local_address());
+    for subscription in subscriptions.iter_mut().chain([&mut history(&archive, "c", ALL).await]) {
+        expect(subscription, 0..8).await;
+        expect_nothing(subscription).await;
+    }
+}

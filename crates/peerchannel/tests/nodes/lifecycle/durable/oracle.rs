@@ -78,12 +78,21 @@ impl Oracle {
 impl Records {
     /// No report excuses a missing message: every archive returns in the end.
     fn check_log(&self, reader: Reader, verdict: &mut Verdict) {
-        let (mut positions, mut payloads) = (BTreeMap::new(), BTreeSet::new());
+        let (mut positions, mut payloads, mut last_queued) = (BTreeMap::new(), BTreeSet::new(), None);
         for message in self.messages(reader) {
             let payload = message.text().split(' ').next().unwrap().to_owned();
             let before = positions.insert((message.from, message.epoch, &message.channel), message.sequence);
             if before >= Some(message.sequence) {
                 verdict.violations.push(format!("{reader:?} read {payload} twice or out of order"));
+            }
+            // First copies only: an outbox sends again what no reachable member has.
+            if let Some(place) = self.queued.iter().position(|queued| *queued == payload)
+                && !payloads.contains(&payload)
+                && last_queued.replace(place) > Some(place)
+            {
+                verdict
+                    .violations
+                    .push(format!("{reader:?} read {payload} after a later message of its outbox"));
             }
             payloads.insert(payload);
         }

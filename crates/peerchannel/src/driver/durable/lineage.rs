@@ -1,0 +1,80 @@
+//! What an outbox remembers across runs beside its messages: the archives that it waits for, and the last
+//! message of each channel, which the next run's stream names as its predecessor.
+
+use std::collections::HashMap;
+use std::num::NonZeroU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use peerchannel_store::StoreError;
+use peerchannel_wire::{ChannelName, Channels, Position, Sequence, StreamId};
+
+use super::seen::SeenArchives;
+use super::writer::Writer;
+use crate::driver::archives::Archives;
+
+pub(crate) struct Lineage {
+    writer: Arc<Writer>,
+    seen: Mutex<SeenArchives>,
+    /// Of the channels in which this run has not published yet.
+    tails: Mutex<HashMap<ChannelName, Position>>,
+}
+
+impl Lineage {
+    pub(super) async fn load(writer: Arc<Writer>) -> Result<Self, StoreError> {
+        let (seen, tails) = writer.read(|store| Ok((store.seen_archives()?, store.outbox_tails()?))).await?;
+        let tails = tails.into_iter().map(|tail| (tail.stream.channel.clone(), tail)).collect();
+        Ok(Self { writer, seen: Mutex::new(SeenArchives::new(seen)), tails: Mutex::new(tails) })
+    }
+
+    /// Whether this outbox has seen another archive for a channel, in this run or an earlier one.
+    pub(super) fn expects_archive(&self, archives: &Archives, channel: &ChannelName) -> bool {
+        self.with_seen(|seen| {
+            for archive in archives.all(&Channels::All) {
+                if let Some((store, kept)) = archive.store().zip(archive.stated()) {
+                    seen.note_stated(store, kept, channel);
+                }
+            }
+            seen.keep(channel)
+        })
+    }
+
+    pub(super) fn note_receipt(&self, store: NonZeroU64, channel: &ChannelName) {
+        self.with_seen(|seen| seen.note_receipt(store, channel));
+    }
+
+    /// The mesh has a message of this run.
+    pub(super) fn note_released(&self, stream: &StreamId, contiguous: Sequence) {
+        self.writer
+            .submit(|changes| changes.set_outbox_tail(Position { stream: stream.clone(), contiguous }));
+    }
+
+    /// The mesh has a message that an earlier run left in the outbox.
+    pub(super) fn note_inherited(&self, stream: &StreamId, contiguous: Sequence) {
+        let mut tails = lock(&self.tails);
+        if tails
+            .get(&stream.channel)
+            .is_none_or(|tail| (tail.stream.epoch, tail.contiguous) < (stream.epoch, contiguous))
+        {
+            tails.insert(stream.channel.clone(), Position { stream: stream.clone(), contiguous });
+            self.note_released(stream, contiguous);
+        }
+    }
+
+    /// What this run's first message in a channel follows.
+    pub(crate) fn take_tail(&self, channel: &ChannelName) -> Option<Position> {
+        lock(&self.tails).remove(channel)
+    }
+
+    fn with_seen<T>(&self, update: impl FnOnce(&mut SeenArchives) -> T) -> T {
+        let mut seen = lock(&self.seen);
+        let result = update(&mut seen);
+        if let Some(scopes) = seen.take_change() {
+            self.writer.submit(|changes| changes.set_seen_archives(scopes));
+        }
+        result
+    }
+}
+
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
