@@ -160,6 +160,8 @@ pub(crate) enum Line {
         first: u64,
         last: u64,
         reason: &'static str,
+        #[serde(skip_serializing_if = "is_false")]
+        untrusted: bool,
     },
     /// Own messages that no neighbor acknowledged before the mesh was left: they may be lost.
     Uncommitted { channel: String, epoch: u64, first: u64, last: u64 },
@@ -492,6 +494,7 @@ impl Line {
             first: gap.first.get(),
             last: gap.last.get(),
             reason: gap_word(gap.reason),
+            untrusted: gap.untrusted,
         }
     }
 

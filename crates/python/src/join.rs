@@ -139,6 +139,8 @@ fn certificate(fields: &Options<'_>) -> PyResult<CertificateFiles> {
     let files = CertificateFiles::new(fields.required::<PathBuf>("ca")?, certificate, key);
     let passphrase = fields.get::<PathBuf>("key_password_file")?;
     let files = passphrase.into_iter().fold(files, CertificateFiles::key_password_file);
+    let files =
+        fields.list::<PathBuf>("trust_history")?.into_iter().fold(files, CertificateFiles::trust_history);
     Ok(fields.list::<PathBuf>("crl")?.into_iter().fold(files, CertificateFiles::revocations))
 }
 

@@ -81,6 +81,7 @@ impl ToPython for Incoming {
                     epoch: gap.epoch.get(),
                     first: gap.first.get(),
                     last: gap.last.get(),
+                    untrusted: gap.untrusted,
                     reason: match gap.reason {
                         GapReason::Gone => "gone",
                         GapReason::Filtered => "filtered",

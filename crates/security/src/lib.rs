@@ -120,7 +120,7 @@ pub use admission::{
 };
 pub use certificate::{
     Authorities, CLOCK_SKEW, CertificateError, CertificateFault, CertificateHolder, Certification, Certified,
-    Revocations, TrustStore, TrustUpdate, X509File,
+    HistoryTrust, Revocations, TrustStore, TrustUpdate, X509File,
 };
 pub use exposure::exposed_mode;
 pub use identity::{Identity, IdentityError};

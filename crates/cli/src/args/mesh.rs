@@ -132,6 +132,9 @@ pub(crate) struct MeshOptions {
     /// Certificate revocation list (repeatable); checked for changes every 2 s, like --ca, --cert and --key
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
     pub(crate) crl: Vec<PathBuf>,
+    /// A replaced CA or a revoked member's certificate (repeatable) whose stored messages stay readable
+    #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL, conflicts_with = "open")]
+    pub(crate) trust_history: Vec<PathBuf>,
     /// Set an advanced parameter (repeatable), such as max_message=65536; `peerchannel config default` lists
     /// them
     #[arg(long, value_name = "KEY=VALUE", help_heading = MESH)]
@@ -278,6 +281,7 @@ impl MeshOptions {
             self.key = self.key.or(lower.key);
             self.key_password_file = self.key_password_file.or(lower.key_password_file);
             self.crl = list(self.crl, lower.crl);
+            self.trust_history = list(self.trust_history, lower.trust_history);
         }
         Self {
             name: self.name.or(lower.name),
@@ -337,12 +341,16 @@ impl MeshOptions {
         let credentials =
             [&mut self.ticket_file, &mut self.password_file, &mut self.ca, &mut self.cert, &mut self.key];
         let others = [&mut self.key_password_file, &mut self.identity, &mut self.state_dir, &mut self.store];
-        credentials.into_iter().chain(others).flatten().chain(&mut self.crl)
+        credentials.into_iter().chain(others).flatten().chain(&mut self.crl).chain(&mut self.trust_history)
     }
 
     /// Whether certificates were chosen.
     pub(crate) const fn has_certificate(&self) -> bool {
-        self.ca.is_some() || self.cert.is_some() || self.key.is_some() || !self.crl.is_empty()
+        self.ca.is_some()
+            || self.cert.is_some()
+            || self.key.is_some()
+            || !self.crl.is_empty()
+            || !self.trust_history.is_empty()
     }
 
     /// Whether a password was chosen, or none.

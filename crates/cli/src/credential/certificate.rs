@@ -30,6 +30,7 @@ pub(super) fn files(options: &MeshOptions) -> Result<Option<CertificateFiles>, F
     }
     let files = CertificateFiles::new(ca, cert, key);
     let files = options.key_password_file.iter().fold(files, CertificateFiles::key_password_file);
+    let files = options.trust_history.iter().fold(files, CertificateFiles::trust_history);
     Ok(Some(options.crl.iter().fold(files, CertificateFiles::revocations)))
 }
 

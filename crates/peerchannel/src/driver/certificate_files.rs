@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use peerchannel_security::{
-    Authorities, CertificateError, CertificateHolder, Certification, Revocations, TrustStore, X509File,
+    Authorities, CertificateError, CertificateHolder, Certification, HistoryTrust, Revocations, TrustStore,
+    X509File,
 };
 use peerchannel_wire::{Epoch, MemberName, MeshId, NodeId};
 use tokio::sync::watch;
@@ -34,11 +35,13 @@ pub struct CertificateFiles {
     key: PathBuf,
     key_password_file: Option<PathBuf>,
     revocations: Vec<PathBuf>,
+    history: Vec<PathBuf>,
 }
 
 /// What was read of the files, to join.
 pub(crate) struct Loaded {
     pub(crate) holder: CertificateHolder,
+    pub(crate) history: HistoryTrust,
     authorities: Authorities,
     foreign: Vec<PathBuf>,
     stamps: Stamps,
@@ -65,7 +68,14 @@ impl CertificateFiles {
         key: impl Into<PathBuf>,
     ) -> Self {
         let (authorities, certificate, key) = (authorities.into(), certificate.into(), key.into());
-        Self { authorities, certificate, key, key_password_file: None, revocations: Vec::new() }
+        Self {
+            authorities,
+            certificate,
+            key,
+            key_password_file: None,
+            revocations: Vec::new(),
+            history: Vec::new(),
+        }
     }
 
     /// A file whose first line is the passphrase of an encrypted PKCS#8 key and of PKCS#12 files. It is
@@ -83,6 +93,15 @@ impl CertificateFiles {
     #[must_use]
     pub fn revocations(mut self, path: impl Into<PathBuf>) -> Self {
         self.revocations.push(path.into());
+        self
+    }
+
+    /// Keeps the stored messages of former members readable, without admitting them. The file holds a CA that was
+    /// replaced, or the certificate of a member that was revoked although its key is safe. It is read once, when
+    /// joining. May be given repeatedly. Default: none.
+    #[must_use]
+    pub fn trust_history(mut self, path: impl Into<PathBuf>) -> Self {
+        self.history.push(path.into());
         self
     }
 
@@ -115,12 +134,13 @@ impl CertificateFiles {
             let stamps = files.stamps();
             let passphrase = files.read_passphrase()?;
             let configured = files.read_authorities(passphrase.as_ref())?;
+            let history = files.read_history(&configured, passphrase.as_ref())?;
             let mut store = TrustStore::new(files.authorities.clone(), configured);
             let Contents { authorities, errors, foreign, holder } =
                 files.contents(&mut store, Ok(passphrase));
             let holder = holder?;
             errors.into_iter().next().map_or(Ok(()), Err)?;
-            Ok(Loaded { holder, authorities, foreign, stamps, store })
+            Ok(Loaded { holder, history, authorities, foreign, stamps, store })
         })
         .await
         .map_err(|error| CertificateFileError::Unreadable { path: self.certificate.clone(), error })?
@@ -144,6 +164,22 @@ impl CertificateFiles {
         let update = store.update(&crls);
         errors.extend(update.errors.into_iter().map(|(path, error)| unusable(&path)(error)));
         Contents { authorities: update.authorities, errors, foreign: update.deferred, holder }
+    }
+
+    fn read_history(
+        &self,
+        current: &Authorities,
+        passphrase: Option<&Secret>,
+    ) -> Result<HistoryTrust, CertificateFileError> {
+        let mut history = HistoryTrust::default();
+        let crls = self.revocations.iter().filter(|_| !self.history.is_empty());
+        let crls: Vec<_> = crls
+            .map(|path| Revocations::read(&bytes_of(path)?).map_err(unusable(path)))
+            .collect::<Result<_, _>>()?;
+        for path in &self.history {
+            history.add(&decrypt(path, passphrase)?, &crls, current).map_err(unusable(path))?;
+        }
+        Ok(history)
     }
 
     fn read_passphrase(&self) -> Result<Option<Secret>, CertificateFileError> {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use peerchannel_mesh::{Node, Time};
-use peerchannel_security::{AdmissionRule, Certification};
+use peerchannel_security::{AdmissionRule, Certification, HistoryTrust};
 use peerchannel_store::Store;
 use peerchannel_wire::{ChannelName, Channels, NodeId, Sequence, StreamId};
 use tokio::sync::{mpsc, watch};
@@ -38,6 +38,7 @@ pub(crate) struct Host {
     pub(super) config: peerchannel_mesh::Config,
     /// Only where the mesh asks for certificates.
     pub(super) certification: Option<Certification>,
+    pub(super) history_trust: HistoryTrust,
     pub(super) rule: Option<AdmissionRule>,
     /// This node's store, if it archives any channel.
     pub(super) archive: Option<Arc<Store>>,

@@ -97,7 +97,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     };
     plan.resolvers.iter().try_for_each(|choice| choice.check_names(plan.certificate.is_some()))?;
     // Everything that may be wrong with it comes before an epoch is used up.
-    let loaded = match &plan.certificate {
+    let mut loaded = match &plan.certificate {
         Some(files) => Some(files.load().await?),
         None => None,
     };
@@ -122,6 +122,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     }
     let epoch = node.next_epoch(mesh, 0).await?;
     let delegate = Delegate { mesh, node: node.state().id, epoch, name: plan.name.clone() };
+    let history_trust = loaded.as_mut().map(|loaded| std::mem::take(&mut loaded.history)).unwrap_or_default();
     let reloader = match loaded.zip(plan.certificate) {
         Some((loaded, files)) => Some(loaded.delegate(files, delegate, registry.clone())?),
         None => None,
@@ -236,6 +237,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         disruptions: disruptions.subscribe(),
         config: plan.config.mesh,
         certification,
+        history_trust,
         rule: plan.rule,
         archive,
     };

@@ -138,6 +138,9 @@ pub struct Gap {
     pub reason: GapReason,
     /// They are missing from the subscription's history; compare [`Message::history`].
     pub history: bool,
+    /// This node does not accept the certificate of their publisher, and `reason` is `Filtered`. See
+    /// [`CertificateFiles::trust_history`](crate::CertificateFiles::trust_history).
+    pub untrusted: bool,
     // Only a neighbor's list says that they exist: no cursor moves for them.
     pub(crate) hearsay: bool,
 }
@@ -151,13 +154,35 @@ impl Gap {
         reason: GapReason,
     ) -> Self {
         let StreamId { origin: from, epoch, channel } = stream;
-        Self { channel, from, name, epoch, first, last, reason, history: false, hearsay: false }
+        Self {
+            channel,
+            from,
+            name,
+            epoch,
+            first,
+            last,
+            reason,
+            history: false,
+            untrusted: false,
+            hearsay: false,
+        }
     }
 
     /// One message that is not handed on.
     pub(crate) fn of(message: Message, reason: GapReason) -> Self {
         let Message { channel, from, name, epoch, sequence, history, .. } = message;
-        Self { channel, from, name, epoch, first: sequence, last: sequence, reason, history, hearsay: false }
+        Self {
+            channel,
+            from,
+            name,
+            epoch,
+            first: sequence,
+            last: sequence,
+            reason,
+            history,
+            untrusted: false,
+            hearsay: false,
+        }
     }
 
     /// How many messages are missing.
@@ -172,6 +197,9 @@ impl fmt::Display for Gap {
         let author = Author { name: &self.name, node: self.from };
         let why = match self.reason {
             GapReason::Gone => "no longer retained",
+            GapReason::Filtered if self.untrusted => {
+                "its certificate is revoked, missing or from an untrusted CA: see trust-history"
+            }
             GapReason::Filtered => "blocked by a propagation filter",
             GapReason::TimedOut => "not recovered in time",
             GapReason::TooLarge => "too large for this node: see max_message and hold_back_bytes",

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use peerchannel::{
-    Applicant, CertificateFiles, CertificateRefusal, Config, Join, JoinError, MemberLoss, Mesh, MeshEvent,
-    Refusal,
+    Applicant, CertificateFiles, CertificateRefusal, Config, History, Incoming, Join, JoinError, MemberLoss,
+    Mesh, MeshEvent, Refusal,
 };
 use peerchannel_security::CLOCK_SKEW;
 use rcgen::{
@@ -373,7 +373,51 @@ async fn a_replay_names_publishers_that_are_gone_and_leaves_out_the_revoked() {
 
     let archive = join(authority.files("archive")).store(&store).await.unwrap();
     let bob = authority.member("bob", 4).resolver(at(&archive)).await.unwrap();
-    let last = |name| bob.channel(name).subscribe().history(peerchannel::History::Last(1));
+    let last = |name| bob.channel(name).subscribe().history(History::Last(1));
     assert_eq!(next_message(&mut last("ann").await.unwrap()).await.to_string(), "ann: hello");
-    assert!(matches!(within(last("eve").await.unwrap().next()).await, Some(peerchannel::Incoming::Gap(_))));
+    assert!(matches!(within(last("eve").await.unwrap().next()).await, Some(Incoming::Gap(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_outlives_a_ca_or_a_revocation_only_where_it_is_trusted() {
+    let (mut old, new) = (Authority::new("old"), Authority::new("new"));
+    let store = old.path("store");
+    let archive = old.member("archive", 1).store(&store).await.unwrap();
+    for (name, number) in [("ann", 2), ("bob", 3)] {
+        let writer = old.member(name, number).resolver(at(&archive)).await.unwrap();
+        within(writer.channel(name).publish("x").await.unwrap().stored(1)).await.unwrap();
+        writer.leave().await;
+    }
+    archive.leave().await;
+    old.revoke(3);
+    new.issue("archive", 1, SystemTime::now() + DAY);
+    let retired = || new.files("archive").trust_history(old.path("ca.pem"));
+    let bundle = ["ca.pem", "crl.pem"].map(|name| std::fs::read(old.path(name)).unwrap()).concat();
+    std::fs::write(old.path("bundle.pem"), bundle).unwrap();
+    for (case, (files, readable)) in [
+        (new.files("archive"), [false, false]),
+        (retired(), [true, true]),
+        (new.files("archive").trust_history(old.path("bundle.pem")), [true, false]),
+        (retired().revocations(old.path("bundle.pem")), [true, false]),
+        (old.files("archive").trust_history(old.path("ca.pem")), [true, false]),
+        (old.files("archive").trust_history(old.path("bob.pem")), [true, true]),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let archive = join(files).store(&store).await.unwrap();
+        let read = async |name| {
+            let mut history = archive.channel(name).subscribe().history(History::Last(1)).await.unwrap();
+            match within(history.next()).await.unwrap() {
+                Incoming::Message(_) => true,
+                Incoming::Gap(gap) if gap.untrusted => false,
+                other => panic!("{other}"),
+            }
+        };
+        assert_eq!(<[bool; 2]>::from(tokio::join!(read("ann"), read("bob"))), readable, "case {case}");
+        let bob = join(CertificateFiles::new(old.path("ca.pem"), old.path("bob.pem"), old.path("bob.key")));
+        let bob = bob.resolver(at(&archive)).await.unwrap();
+        event(&mut bob.events(), "a refusal", refused).await;
+        archive.leave().await;
+    }
 }

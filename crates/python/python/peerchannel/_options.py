@@ -29,6 +29,8 @@ class Certificate:
     """The passphrase of an encrypted key or PKCS#12 file."""
     crl: Path | Sequence[Path] = ()
     """Revocation lists."""
+    trust_history: Path | Sequence[Path] = ()
+    """Replaced CAs or revoked certificates whose stored messages stay readable. Read once."""
 
 
 @dataclass(frozen=True)

@@ -26,6 +26,8 @@ class Gap(_Described):
     first: int
     last: int
     reason: Literal["gone", "filtered", "timed_out", "too_large", "too_much"]
+    untrusted: bool = False
+    """The publisher's certificate is not accepted; see `Certificate.trust_history`."""
 
     @property
     def count(self) -> int:

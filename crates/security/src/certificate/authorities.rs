@@ -9,6 +9,7 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
+use super::crl::Crl;
 use super::hierarchy::{Certificate, Hierarchy};
 use super::revocation::RevocationChecker;
 use super::subject::{self, Subject};
@@ -90,6 +91,28 @@ impl Authorities {
         let hierarchy = Hierarchy::new(self.anchors(), &self.revocations.certificates, &[]);
         self.checker = RevocationChecker::new(hierarchy, self.revocations.crls.clone());
         self
+    }
+
+    /// Adds CRLs, except those that are known to belong to other authorities only.
+    pub(super) fn revoke_unless_of(self, lists: &Revocations, others: &Self) -> Self {
+        let is_signed_by = |authorities: &Self, crl: &Crl| {
+            let hierarchy = Hierarchy::new(authorities.anchors(), &lists.certificates, &[]);
+            RevocationChecker::new(hierarchy, vec![crl.clone()]).crls.iter().all(|crl| crl.signer.is_some())
+        };
+        let crls = lists
+            .crls
+            .iter()
+            .filter(|crl| is_signed_by(&self, crl) || !is_signed_by(others, crl))
+            .cloned()
+            .collect();
+        self.revoke(&Revocations { crls, certificates: lists.certificates.clone() })
+    }
+
+    /// The same trust anchors, with nothing revoked.
+    pub(super) fn without_crls(&self) -> Self {
+        let revocations = Revocations { crls: Vec::new(), certificates: self.anchors().to_vec() };
+        let checker = RevocationChecker::new(Hierarchy::new(self.anchors(), &[], &[]), Vec::new());
+        Self { roots: self.roots.clone(), revocations, checker, algorithms: self.algorithms }
     }
 
     /// Whether one of the trust anchors itself issued one of these CRLs.

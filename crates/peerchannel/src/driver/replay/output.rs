@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::{Delivery, DeliveryLane, GapReason, IncompleteReason};
-use peerchannel_wire::{Channels, LoggedBatch, MemberName, Sequence, StreamId};
+use peerchannel_wire::{Channels, LoggedBatch, Sequence};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -145,8 +145,12 @@ impl Output {
         last: Sequence,
     ) -> Vec<Incoming> {
         let (LoggedBatch { stream, batch, .. }, name) = (logged, checked.name());
+        let filtered = |first, last| Gap {
+            history: true,
+            ..Gap::new(stream.clone(), name.clone(), first, last, GapReason::Filtered)
+        };
         if checked.uncertified {
-            return vec![gap(stream, name, (first, last), GapReason::Filtered)];
+            return vec![Incoming::Gap(Gap { untrusted: true, ..filtered(first, last) })];
         }
         let own = stream.origin == self.host.info.node;
         let delivers =
@@ -156,7 +160,7 @@ impl Output {
         let mut items = Vec::with_capacity(batch.count());
         items.extend(wanted.map(|(_, sequence)| {
             let Some(payload) = batch.payload_of(sequence).cloned() else {
-                return gap(stream, name.clone(), (sequence, sequence), GapReason::Filtered);
+                return Incoming::Gap(filtered(sequence, sequence));
             };
             let delivery = Delivery {
                 stream: stream.clone(),
@@ -176,13 +180,4 @@ impl Output {
 
 pub(crate) fn report(channels: &Channels, reason: IncompleteReason) -> Incoming {
     Incoming::Incomplete(Incomplete::new(channels.name().cloned(), reason))
-}
-
-fn gap(
-    stream: &StreamId,
-    name: MemberName,
-    (first, last): (Sequence, Sequence),
-    reason: GapReason,
-) -> Incoming {
-    Incoming::Gap(Gap { history: true, ..Gap::new(stream.clone(), name, first, last, reason) })
 }

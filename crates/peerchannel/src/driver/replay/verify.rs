@@ -86,14 +86,14 @@ impl Verifier {
     }
 }
 
-/// A certificate must have been valid when its record was seen, and must not be revoked now.
+/// A certificate must have been valid when its record was seen, and must be trusted now, at least for history.
 fn is_admitted(host: &Host, publisher: &PublisherRecord) -> bool {
     let Some(certification) = &host.certification else { return true };
     let seen = Duration::from_millis(publisher.seen_ms.min(wall_ms()));
-    certification.authorities().check_record(&host.info.mesh, &publisher.record, seen).is_ok_and(
-        |certified| {
+    host.history_trust
+        .check_record(&certification.authorities(), &host.info.mesh, &publisher.record, seen)
+        .is_ok_and(|certified| {
             let applicant = Applicant::new(publisher.record.facts().node, Some(certified.name));
             host.rule.as_ref().is_none_or(|rule| rule.admits(&applicant))
-        },
-    )
+        })
 }

@@ -1,0 +1,68 @@
+//! Certificates that admit nobody, but whose stored messages stay readable.
+
+use std::time::Duration;
+
+use peerchannel_wire::{MemberRecord, MeshId};
+
+use super::{Authorities, CertificateError, CertificateFault, Certified, Revocations, X509File};
+
+/// Retired CAs, and member certificates whose revocation does not extend to their stored messages.
+#[derive(Debug, Default)]
+pub struct HistoryTrust {
+    retired: Vec<Authorities>,
+    members: Vec<Vec<u8>>,
+}
+
+impl HistoryTrust {
+    /// Adds a file of CA certificates, to which its own CRLs and `revocations` apply. Of a file with member
+    /// certificates it adds only those, and none of their issuers.
+    ///
+    /// # Errors
+    /// [`CertificateError`] if the file holds no certificate, or a damaged one.
+    pub fn add(
+        &mut self,
+        file: &X509File,
+        revocations: &[Revocations],
+        current: &Authorities,
+    ) -> Result<(), CertificateError> {
+        match Authorities::new(file) {
+            Ok(retired) => self.retired.push(
+                revocations.iter().fold(retired, |retired, lists| retired.revoke_unless_of(lists, current)),
+            ),
+            Err(CertificateError::NoAuthority(_)) => {
+                self.members.extend(file.certificates().map(<[u8]>::to_vec))
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Checks the publisher of stored messages as [`Authorities::check_record`] does, with these exceptions.
+    ///
+    /// # Errors
+    /// The [`CertificateFault`] that the current authorities found.
+    pub fn check_record(
+        &self,
+        current: &Authorities,
+        mesh: &MeshId,
+        record: &MemberRecord,
+        seen: Duration,
+    ) -> Result<Certified, CertificateFault> {
+        current.check_record(mesh, record, seen).or_else(|fault| {
+            let check = |authorities: &Authorities| authorities.check_record(mesh, record, seen).ok();
+            let shown = record.facts().certificate.as_ref();
+            let certified = if shown.is_some_and(|shown| self.members.iter().any(|der| shown.own() == der)) {
+                self.retired
+                    .iter()
+                    .chain([current])
+                    .find_map(|authorities| check(&authorities.without_crls()))
+            } else if check(&current.without_crls()).is_some() {
+                // Naming a current CA as retired does not lift its revocations.
+                None
+            } else {
+                self.retired.iter().find_map(check)
+            };
+            certified.ok_or(fault)
+        })
+    }
+}
