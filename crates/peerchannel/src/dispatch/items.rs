@@ -90,6 +90,7 @@ impl Queued for Incoming {
 
     fn read(&self, reader: &mut Reader) -> bool {
         match self {
+            Self::Message(message) if message.listed => true,
             Self::Message(message) if message.lane == Lane::Reliable && message.sequence > Sequence::ZERO => {
                 // What a subscription begins with comes once, whatever else counts as read.
                 let author = reader.cursor().author(message.from, &message.channel);

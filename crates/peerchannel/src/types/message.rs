@@ -67,6 +67,8 @@ pub struct Message {
     pub own: bool,
     /// It is from before the subscription ([`Subscription::history`](crate::Subscription::history)).
     pub history: bool,
+    // From a listing of latest values, outside the order of its stream: no cursor moves for it.
+    pub(crate) listed: bool,
 }
 
 impl Message {
@@ -90,6 +92,7 @@ impl Message {
             payload: delivery.payload,
             own: delivery.own,
             history: false,
+            listed: false,
         }
     }
 

@@ -71,7 +71,9 @@ impl Follower {
         latest: Option<Latest>,
         covered: Option<Disruptions>,
     ) -> Self {
-        Self { host, inlet, progress, output, latest, schedule: Schedule::new(true), covered }
+        // Values are listed again when an archive returns, so they need not wait for it.
+        let schedule = Schedule::new(latest.is_none());
+        Self { host, inlet, progress, output, latest, schedule, covered }
     }
 
     /// Ends with the subscription.
@@ -130,17 +132,16 @@ impl Follower {
             self.output.report(self.inlet.channels(), IncompleteReason::HistoryTruncated).await;
         }
         let awaited = self.progress.awaited(&survey);
-        let (parts, awaits_archive) = (self.progress.pursue(draft), !awaited.is_empty());
+        let parts = self.progress.pursue(draft);
         let holes: Vec<_> = parts
             .iter()
             .filter(|part| part.is_blocked)
             .map(|part| (part.stream.clone(), part.read))
             .collect();
         let sources: Vec<Source> = survey.sources.iter().map(|(source, _)| *source).collect();
-        Pass::new(&self.host, &mut self.progress, &mut self.output)
-            .awaiting(awaited)
-            .read(&sources, parts, self.schedule.missing(Instant::now()))
-            .await?;
+        let mut pass = Pass::new(&self.host, &mut self.progress, &mut self.output).awaiting(awaited);
+        pass.read(&sources, parts, self.schedule.missing(Instant::now())).await?;
+        let awaits_archive = pass.awaits_archive();
         self.output.room().await;
         self.inlet.release(|stream| self.progress.position(stream));
         if let Some(latest) = &mut self.latest {

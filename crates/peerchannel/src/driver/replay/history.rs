@@ -141,11 +141,10 @@ impl Replay {
                 registry.make_lossless(&receiver);
             }
             let missing = if idle_passes < IDLE_PASSES_MAX { Missing::Retry } else { Missing::Gap };
-            let (steps, awaits_archive) = (self.output.steps(), !awaited.is_empty());
-            let is_done = Pass::new(&self.host, &mut self.progress, &mut self.output)
-                .awaiting(awaited)
-                .read(&sources, parts, missing)
-                .await?;
+            let steps = self.output.steps();
+            let mut pass = Pass::new(&self.host, &mut self.progress, &mut self.output).awaiting(awaited);
+            let (is_done, awaits_archive) =
+                (pass.read(&sources, parts, missing).await?, pass.awaits_archive());
             idle_passes = if self.output.steps() == steps { idle_passes + 1 } else { 0 };
             if is_done && self.former.is_lossless() {
                 registry.make_lossless(&receiver);

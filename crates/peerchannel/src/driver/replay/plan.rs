@@ -28,6 +28,8 @@ pub(super) struct Progress {
     read: HashMap<StreamId, Sequence>,
     /// The ends that earlier plans aimed for. Their sources may be gone since.
     ends: HashMap<StreamId, Sequence>,
+    /// Of streams in which only a neighbor's listing supports the end: up to where messages exist for certain.
+    certain: HashMap<StreamId, Sequence>,
     /// A publisher whose messages are not wanted.
     silent: Option<NodeId>,
     /// If set, streams without a position are read only from this time on, in ms since 1970.
@@ -71,6 +73,7 @@ impl Progress {
             cursor,
             read: HashMap::new(),
             ends: HashMap::new(),
+            certain: HashMap::new(),
             floor_ms: None,
             is_widened: false,
         }
@@ -126,6 +129,11 @@ impl Progress {
     /// Whether the subscription has yet to get a message.
     pub(super) fn lacks(&self, Position { stream, contiguous }: &Position) -> bool {
         self.position(stream).map_or(stream.epoch.get() >= self.began_ms, |read| read < *contiguous)
+    }
+
+    /// A message exists, by its signature or by the word of an archive.
+    pub(super) fn prove(&mut self, stream: &StreamId, sequence: Sequence) {
+        self.certain.get_mut(stream).into_iter().for_each(|certain| *certain = sequence.max(*certain));
     }
 
     pub(super) fn advance(&mut self, stream: &StreamId, through: Sequence) {
@@ -202,13 +210,12 @@ impl Progress {
                 .copied()
                 .filter(|end| self.position(&stream) < Some(*end));
             // What only memory has arrives live, or becomes a hole.
-            let end = offers
-                .iter()
-                .filter(|offer| hole.is_some() || is_stored(offer))
-                .map(Offer::end)
-                .chain(hole)
-                .max()?;
-            let floor_ms = self.floor_ms.filter(|_| !standing.read.contains_key(&stream));
+            let end = offers.iter().filter(|offer| is_stored(offer)).map(Offer::end).chain(hole).max()?;
+            let floor_ms = self.floor_ms.filter(|_| hole.is_none() && !standing.read.contains_key(&stream));
+            let proven = self
+                .certain
+                .get(&stream)
+                .map_or(hole, |certain| hole.min(Some(*certain).max(cut.get(&stream).copied())));
             let read = match floor_ms {
                 None => self.position(&stream).or_else(|| self.resume(&stream, &offers))?,
                 Some(floor_ms) => {
@@ -222,7 +229,7 @@ impl Progress {
             (read < end).then(|| Part {
                 floor_ms,
                 is_blocked: hole > Some(read),
-                ..Part::new(stream, read..end, hole, offers, survey)
+                ..Part::new(stream, read..end, proven, offers, survey)
             })
         };
         Draft::new(streams.into_iter().filter_map(part).collect(), u64::MAX)
@@ -234,13 +241,18 @@ impl Progress {
         let floor_ms = standing.forgotten_ms.saturating_add(CLOCKS_DIFFER_MS);
         if standing.forgotten_ms > 0 && Some(floor_ms) > self.floor_ms {
             let relied = self.relies_on_archive();
-            *self = Self::live(floor_ms);
+            let read = self.unfinished().map(|(stream, read, _)| (stream.clone(), read)).collect();
+            *self = Self { read, ends: std::mem::take(&mut self.ends), ..Self::live(floor_ms) };
             if relied {
                 self.rely_on_archive();
             }
         }
+        self.ends = self.unfinished().map(|(stream, _, end)| (stream.clone(), end)).collect();
         for (stream, read) in &standing.read {
-            self.advance(stream, self.position(stream).unwrap_or_default().max(*read));
+            // A false listing must not hide later holes.
+            let position = self.position(stream).unwrap_or_default();
+            let position = self.certain.get(stream).map_or(position, |certain| position.min(*certain));
+            self.advance(stream, position.max(*read));
         }
     }
 
@@ -275,6 +287,11 @@ impl Progress {
         self.cursor.since_ms = self.cursor.since_ms.min(since_ms.saturating_add(CLOCKS_DIFFER_MS));
         let (mut last_ms, mut doubted) = (BTreeMap::new(), Vec::new());
         for part in &parts {
+            if part.end > part.proven {
+                let before = self.position(&part.stream).unwrap_or_default();
+                self.certain.entry(part.stream.clone()).or_insert(before);
+            }
+            self.prove(&part.stream, part.proven);
             let key = (self.cursor.author(part.stream.origin, &part.stream.channel), part.stream.epoch);
             let listed_ms = part.offers.iter().map(|offer| offer.last_ms).max();
             let is_recent = listed_ms.unwrap_or(0).max(key.1.get()) >= self.unread_since_ms();

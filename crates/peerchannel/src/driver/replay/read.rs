@@ -6,7 +6,7 @@ use std::sync::Arc;
 use peerchannel_mesh::GapReason;
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
 use peerchannel_wire::{
-    Channels, LoggedBatch, Position, ReplayReply, ReplayRequest, Sequence, StreamId, StreamRange,
+    Channels, LoggedBatch, Position, ReplayReply, ReplayRequest, Sequence, StreamId, StreamRange, Tier,
 };
 use tokio::time::Instant;
 
@@ -61,7 +61,7 @@ impl<'a> Pass<'a> {
 
     /// Returns `false` if the sources must be surveyed again.
     pub(super) async fn read(
-        mut self,
+        &mut self,
         sources: &[Source],
         parts: Vec<Part>,
         missing: Missing,
@@ -104,6 +104,10 @@ impl<'a> Pass<'a> {
                     if self.output.steps() == steps {
                         active.iter_mut().for_each(|part| part.withdraw(best, part.end));
                         is_stale = true;
+                        if sources[best].tier == Tier::Archive && !matches!(error, SessionError::Violation(_))
+                        {
+                            self.awaited = vec![Channels::All];
+                        }
                     }
                 }
             }
@@ -147,6 +151,11 @@ impl<'a> Pass<'a> {
             Missing::Abandon | Missing::Stop => false,
         };
         waits.then_some(predecessor)
+    }
+
+    /// Whether an archive did not answer, or failed to send what it had listed.
+    pub(super) const fn awaits_archive(&self) -> bool {
+        !self.awaited.is_empty()
     }
 
     fn is_awaited(&self, stream: &StreamId) -> bool {
@@ -222,6 +231,7 @@ impl<'a> Pass<'a> {
                 }
             }
             part.read = through;
+            self.progress.prove(&part.stream, through);
             self.progress.advance(&part.stream, through);
             self.output.send(items).await;
             if !self.output.keeps_turn(began).await {

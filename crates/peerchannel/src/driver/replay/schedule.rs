@@ -14,7 +14,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// listed as alive again.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a subscription without a cursor holds up a stream for a missing archive (a guess: a reboot).
+/// How long a subscription that is not patient holds up a stream for a missing archive (a guess: a reboot).
 const ABANDON_AFTER: Duration = Duration::from_secs(60);
 
 /// Rounds without progress after which what a source lists and does not send is a gap.
@@ -37,7 +37,8 @@ pub(super) struct Round {
 
 #[derive(Debug)]
 pub(super) struct Schedule {
-    has_cursor: bool,
+    /// A hole waits for an archive however long that takes, so that no cursor passes it.
+    is_patient: bool,
     /// This node was offline, and no archive has told it since what it missed.
     was_offline: bool,
     waiting_since: Option<Instant>,
@@ -47,12 +48,12 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) const fn new(has_cursor: bool) -> Self {
-        Self { has_cursor, was_offline: false, waiting_since: None, idle_rounds: 0, fruitless_rounds: 0 }
+    pub(super) const fn new(is_patient: bool) -> Self {
+        Self { is_patient, was_offline: false, waiting_since: None, idle_rounds: 0, fruitless_rounds: 0 }
     }
 
     pub(super) const fn on_reconnect(&mut self) {
-        *self = Self { was_offline: true, ..Self::new(self.has_cursor) };
+        *self = Self { was_offline: true, ..Self::new(self.is_patient) };
     }
 
     /// Returns the pause before the next round; `None` if only another disruption or hole calls for one.
@@ -71,7 +72,7 @@ impl Schedule {
 
     /// What the next round does about messages that no source has.
     pub(super) fn missing(&self, now: Instant) -> Missing {
-        if !self.has_cursor && self.has_waited(now, ABANDON_AFTER) {
+        if !self.is_patient && self.has_waited(now, ABANDON_AFTER) {
             Missing::Abandon
         } else if self.fruitless_rounds >= IDLE_ROUNDS_MAX {
             Missing::Gap
@@ -110,9 +111,9 @@ mod tests {
     }
 
     #[test]
-    fn only_a_subscription_without_a_cursor_abandons_a_hole() {
-        for (has_cursor, expected) in [(true, Missing::Retry), (false, Missing::Abandon)] {
-            let (mut schedule, now) = (Schedule::new(has_cursor), Instant::now());
+    fn a_patient_subscription_abandons_no_hole() {
+        for (is_patient, expected) in [(true, Missing::Retry), (false, Missing::Abandon)] {
+            let (mut schedule, now) = (Schedule::new(is_patient), Instant::now());
             for _ in 0..100 {
                 schedule.on_round(now, Round { has_holes: true, awaits_archive: true, ..Round::default() });
             }

@@ -32,19 +32,37 @@ const NEIGHBORS_MAX: usize = 2;
 
 pub(crate) struct ValueClock {
     joined: Instant,
-    /// The channels that were fetched since these disruptions. The lock is fair, so writers keep their order.
-    synced: Mutex<(Disruptions, Vec<Channels>)>,
+    /// The lock is fair, so writers keep their order.
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The channels that were asked for since these disruptions.
+    since: Disruptions,
+    asked: Vec<Channels>,
+    /// Outlives a cancelled call, so that a retry does not start over.
+    fetch: Option<Fetch>,
+}
+
+struct Fetch {
+    /// Each tells whether a source of the best tier has answered.
+    tasks: JoinSet<bool>,
+    limit: Instant,
 }
 
 impl ValueClock {
     pub(crate) fn new() -> Self {
-        Self { joined: Instant::now(), synced: Mutex::default() }
+        Self { joined: Instant::now(), state: Mutex::default() }
     }
 
-    /// Takes a bounded time, and nothing if the channel is synced. Cancel safe.
+    /// Takes a bounded time, and none if the channel is synced. Cancel safe.
     pub(crate) async fn sync(&self, host: &Arc<Host>, channel: &ChannelName) -> Result<(), Left> {
-        let (since, synced) = &mut *self.synced.lock().await;
-        if *since == *host.disruptions.borrow() && synced.iter().any(|synced| synced.contains(channel)) {
+        let mut state = self.state.lock().await;
+        state.finish_fetch().await;
+        if state.since == *host.disruptions.borrow()
+            && state.asked.iter().any(|asked| asked.contains(channel))
+        {
             return Ok(());
         }
         let _ = timeout_at(self.joined + JOIN_WAIT, host.settled()).await;
@@ -52,34 +70,43 @@ impl ValueClock {
             let _ = timeout(ANSWER_WAIT, host.settled()).await;
         }
         let disruptions = *host.disruptions.borrow();
-        if std::mem::replace(since, disruptions) != disruptions {
-            synced.clear();
+        if std::mem::replace(&mut state.since, disruptions) != disruptions {
+            state.asked.clear();
         }
         let channels =
-            if synced.len() < CHANNELS_MAX { Channels::One(channel.clone()) } else { Channels::All };
+            if state.asked.len() < CHANNELS_MAX { Channels::One(channel.clone()) } else { Channels::All };
         let window = Window::Since(host.core()?.value_stamp(channel, &[]));
-        Box::pin(fetch(host, ReplayQuery { window, ..ReplayQuery::new(channels.clone()) })).await;
-        synced.push(channels);
+        state.fetch = Some(Fetch::start(host, &ReplayQuery { window, ..ReplayQuery::new(channels.clone()) }));
+        state.asked.push(channels);
+        state.finish_fetch().await;
         Ok(())
     }
 }
 
-async fn fetch(host: &Arc<Host>, query: ReplayQuery) {
-    let mut sources = Source::archives(host, &host.archives(), &query.channels);
-    sources.retain(|source| source.member.is_none() || host.is_online());
-    let main = if sources.is_empty() { Tier::Memory } else { Tier::Archive };
-    let is_custodian = |node: &_| host.with(|core, _| core.is_custodian_neighbor(*node)) == Ok(true);
-    let neighbors = host.neighbors().into_iter().filter(is_custodian).take(NEIGHBORS_MAX);
-    sources.extend(neighbors.map(|node| Source { member: Some(node), tier: Tier::Memory }));
-    let mut tasks = JoinSet::new();
-    for source in sources {
-        let (host, query) = (host.clone(), query.clone());
-        tasks.spawn(async move { learn(&host, source, query).await.is_ok() && source.tier == main });
-    }
-    let mut limit = Instant::now() + ANSWER_WAIT;
-    while let Ok(Some(result)) = timeout_at(limit, tasks.join_next()).await {
-        if matches!(result, Ok(true)) {
-            limit = limit.min(Instant::now() + GRACE);
+impl State {
+    async fn finish_fetch(&mut self) {
+        while let Some(Fetch { tasks, limit }) = &mut self.fetch {
+            match timeout_at(*limit, tasks.join_next()).await {
+                Ok(Some(Ok(true))) => *limit = (Instant::now() + GRACE).min(*limit),
+                Ok(Some(_)) => {}
+                Ok(None) | Err(_) => self.fetch = None,
+            }
         }
+    }
+}
+
+impl Fetch {
+    fn start(host: &Arc<Host>, query: &ReplayQuery) -> Self {
+        let mut sources = Source::archives(host, &host.archives(), &query.channels);
+        sources.retain(|source| source.member.is_none() || host.is_online());
+        let best = if sources.is_empty() { Tier::Memory } else { Tier::Archive };
+        let is_custodian = |node: &_| host.with(|core, _| core.is_custodian_neighbor(*node)) == Ok(true);
+        let neighbors = host.neighbors().into_iter().filter(is_custodian).take(NEIGHBORS_MAX);
+        sources.extend(neighbors.map(|node| Source { member: Some(node), tier: Tier::Memory }));
+        let ask = |source: Source| {
+            let (host, query) = (host.clone(), query.clone());
+            async move { learn(&host, source, query).await.is_ok() && source.tier == best }
+        };
+        Self { tasks: sources.into_iter().map(ask).collect(), limit: Instant::now() + ANSWER_WAIT }
     }
 }

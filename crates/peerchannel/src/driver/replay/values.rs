@@ -132,6 +132,13 @@ impl Latest {
             let is_deletion = logged.batch.payload_of(sequence).is_some_and(|payload| payload.is_empty());
             if !(comes_later(&logged.stream, sequence) || (is_deletion && checked.uncertified)) {
                 let mut items = output.items(&logged, &checked, sequence, sequence);
+                for item in &mut items {
+                    match item {
+                        Incoming::Message(message) => message.listed = true,
+                        Incoming::Gap(gap) => gap.hearsay = true,
+                        _ => {}
+                    }
+                }
                 if !is_deletion && !items.is_empty() {
                     std::mem::swap(&mut items, &mut self.last);
                 }

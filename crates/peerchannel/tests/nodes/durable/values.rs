@@ -64,3 +64,19 @@ async fn default_memory_holds_12500_small_values() {
         assert_eq!(next_message(&mut values).await.text(), key.to_string());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_last_listed_value_does_not_rewind_the_cursor() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let ann = beside(&archive, world.join("ann")).await;
+    ann.channel("v").publish_keyed("z", "1").await.unwrap();
+    write(&ann, "2").await;
+    kill(&world, ann);
+    let disk = crash(&world, archive, &disk);
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let bob = beside(&archive, world.join("bob")).await;
+    let mut values = history(&bob, "v", History::Latest).await;
+    expect(&mut values, [2, 1]).await;
+    expect_nothing(&mut history(&bob, "v", History::From(values.cursor().unwrap())).await).await;
+}

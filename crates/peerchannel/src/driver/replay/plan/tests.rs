@@ -130,3 +130,32 @@ fn sources_fill_each_other_and_only_the_rest_is_a_hole() {
     assert_eq!(part.hole(), Some(seq(5)));
     assert!(draft.has_holes());
 }
+
+/// The first and last message that a running subscription reads of each stream, if no source answers.
+fn missed(progress: &mut Progress, standing: &Standing) -> Vec<(u64, u64)> {
+    progress.follow(standing);
+    let draft = progress.missed(&mut Survey::default(), &Cut::new(), standing, None);
+    draft.parts.iter().map(|part| (part.read.get() + 1, part.end.get())).collect()
+}
+
+#[test]
+fn a_false_listing_hides_no_later_hole() {
+    let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(0), NOW_MS, None), Cut::new());
+    let mut survey = Survey::default();
+    survey.sources = vec![(Source { member: None, tier: Tier::Memory }, None)];
+    survey.add(
+        0,
+        Listed { held: SequenceSet::from_bounds(&[1, 1 << 30]).unwrap(), ..Listed::new(stream(1)) },
+        |_| true,
+    );
+    progress.adopt(progress.draft(&mut survey, &cut, &cut), &cut);
+    let (read, holes) = ([(stream(1), seq(3))].into(), [(stream(1), seq(5))].into());
+    assert_eq!(missed(&mut progress, &Standing { read, holes, forgotten_ms: 0 }), [(4, 5)]);
+}
+
+#[test]
+fn forgetting_idle_streams_keeps_the_unread_ones() {
+    let mut progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
+    progress.adopt(draft(&progress, &[(0, 1, &[1, 9], Some(1))], &Cut::new()), &Cut::new());
+    assert_eq!(missed(&mut progress, &Standing { forgotten_ms: NOW_MS, ..Standing::default() }), [(1, 9)]);
+}
