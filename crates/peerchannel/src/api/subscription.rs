@@ -21,6 +21,9 @@ use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
 /// was read. Its queue is bounded by [`Config`](crate::Config): a slow reader loses the oldest items and
 /// gets their count (`Lagged`), unless the subscription is [`lossless`](Subscription::lossless). A
 /// subscription counts as a handle of the mesh, and so keeps the node in it.
+///
+/// Where a channel has an [archive](crate::Join::store), messages that live delivery has missed are read from
+/// there, in order.
 #[must_use = "a subscription that is dropped receives nothing"]
 pub struct Subscribed<T> {
     receiver: QueueReceiver<T>,
@@ -175,7 +178,8 @@ impl Subscribed<Incoming> {
 
     /// Accepts no new messages: the subscription yields those that arrived so far, then ends.
     ///
-    /// Drain a lossless subscription this way before leaving the mesh, which frees retention.
+    /// Drain a lossless subscription this way before leaving the mesh, which frees retention. A stream that is
+    /// waiting for an archive ends with [`Incoming::Incomplete`] instead.
     pub fn close(&mut self) {
         self.receiver.drain();
         if let Some(prelude) = self.progress.as_mut().and_then(|progress| progress.prelude.as_mut()) {
@@ -205,12 +209,13 @@ impl Subscribed<Incoming> {
     /// # }
     /// ```
     ///
-    /// Where the mesh has an [archive](crate::Join::store), and for patterns, history is streamed at the
-    /// reader's pace from the archives and the neighbors, however long it is. Each stream is in order, and
+    /// History is streamed at the reader's pace from the [archives](crate::Join::store) and the neighbors,
+    /// however long it is. Each stream is in order, and
     /// streams are merged by publish time where one source has them all. Latest values come in the order
-    /// of channel and key. The limits below do not apply then.
+    /// of channel and key.
     ///
-    /// Otherwise history is what this node and its neighbors still retain: the newest 64 MiB of the mesh. A
+    /// Without an archive, history is what this node and its neighbors still retain: the newest 64 MiB of the
+    /// mesh. If such a mesh uses certificates or has members of release 0.1.0, it is not streamed, and a
     /// subscription starts with at most half of [`subscription_bytes`](crate::Config::subscription_bytes),
     /// each message counting 256 bytes extra (fewer than 32,768 messages by default). These messages are
     /// marked ([`Message::history`](crate::Message::history)). They include this node's own, unless it
@@ -224,7 +229,7 @@ impl Subscribed<Incoming> {
     ///
     /// With [`History::Latest`] it begins with the latest value of each key
     /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages:
-    /// of the 8,192 keys that changed last, and with a gap for those that do not fit.
+    /// if not streamed, of the 8,192 keys that changed last. It never yields a superseded value afterwards.
     ///
     /// Messages before the first one are not a gap. After a cursor, each message that is no longer available
     /// is reported by [`Incoming::Gap`].
