@@ -67,6 +67,9 @@ impl Broadcast {
         if inbound.flow.backlog.is_some() {
             self.compare_with_parent(env, now, from, &flood);
         }
+        if self.precedes_timeline(env, now, from, &flood) {
+            return self.request_timeline(env, now, &flood.stream, [from]);
+        }
         let Some(inbound) = self.streams.get_mut(&flood.stream) else { return };
         if inbound.has_all(first, last)
             && !inbound.is_disproved_by(first, flood.batch.published_ms(), now, now_ms)

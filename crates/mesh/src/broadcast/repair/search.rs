@@ -235,6 +235,7 @@ impl Broadcast {
     ) {
         let past = stream.origin == env.cx.me.node || self.is_forgotten_history(env, stream);
         let Some(inbound) = self.streams.get_mut(stream) else { return };
+        inbound.presumed_old |= past && stream.origin != env.cx.me.node;
         // What was fetched for others is no loss to the application.
         let past = past || last <= inbound.stood();
         let first = inbound.stood().next();

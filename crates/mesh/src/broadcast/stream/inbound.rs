@@ -166,6 +166,8 @@ pub(crate) struct Inbound {
     pub(crate) timeline: Timeline,
     /// A neighbor has sent its timeline.
     pub(in crate::broadcast) dated: bool,
+    /// It was skipped as history without a timeline, so its own timeline makes it look new.
+    pub(in crate::broadcast) presumed_old: bool,
     /// The last message that the application has taken, while it is behind.
     pub(crate) consumed: Option<Sequence>,
 }
@@ -194,6 +196,7 @@ impl Inbound {
             suppression: None,
             timeline: Timeline::default(),
             dated: false,
+            presumed_old: false,
             consumed: None,
         }
     }

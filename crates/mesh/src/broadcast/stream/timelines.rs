@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
-use peerchannel_wire::{Channels, Extension, Features, Position, Sequence, StreamId, StreamTimeline};
+use peerchannel_wire::{Channels, Extension, Features, Flood, Position, Sequence, StreamId, StreamTimeline};
 
 use super::baseline::Baseline;
 use super::expiry::ENDED_STREAM_LIFETIME_CROWDED;
@@ -30,6 +30,9 @@ const NEWCOMER_FOR: Duration = Duration::from_secs(10);
 
 /// After this long, digests have shown every stream that a known member had before (two rounds).
 const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
+
+/// A message published this long before a join, in ms, may still have been in flight then (a guess).
+const IN_FLIGHT_MS: u64 = 2000;
 
 impl Broadcast {
     /// Dates all messages received so far.
@@ -132,6 +135,30 @@ impl Broadcast {
             && inbound.sources.iter().any(dates)
     }
 
+    /// Whether a batch has overtaken the timeline of its stream, and looks older than this node's join. It is then
+    /// dropped, and pulled again unless the timeline shows it to be history: clocks only decide whether to wait.
+    pub(in crate::broadcast) fn precedes_timeline(
+        &self,
+        env: &Env<'_>,
+        now: Time,
+        from: LinkId,
+        flood: &Flood,
+    ) -> bool {
+        let waits = |repair: &Repair| {
+            repair.timeline_requested.is_some() && now.since(repair.since) < env.cx.config.repair_limit / 2
+        };
+        let is_undated = |inbound: &Inbound| {
+            !inbound.dated
+                && inbound.stood() == Sequence::ZERO
+                && inbound.repair.as_deref().is_some_and(waits)
+        };
+        // A publisher has no timeline of its uncommitted messages.
+        let dates = |link: &Link| link.status.joined().is_some() && link.peer != flood.stream.origin;
+        flood.batch.published_ms().saturating_add(IN_FLIGHT_MS) < env.cx.me.wall_ms
+            && self.streams.get(&flood.stream).is_some_and(is_undated)
+            && env.links.get(from).is_some_and(dates)
+    }
+
     pub(crate) fn send_timelines(
         &mut self,
         env: &mut Env<'_>,
@@ -192,7 +219,8 @@ impl Broadcast {
         let found = if cx.is_own(stream) {
             self.local.get(&stream.channel).map(|local| (local.committed, &local.timeline))
         } else {
-            self.streams.get(stream).map(|inbound| (inbound.stood(), &inbound.timeline))
+            let inbound = self.streams.get(stream).filter(|inbound| inbound.proven || !inbound.presumed_old);
+            inbound.map(|inbound| (inbound.stood(), &inbound.timeline))
         };
         found.filter(|(position, _)| *position > Sequence::ZERO)
     }
@@ -239,7 +267,8 @@ impl Broadcast {
             Err(Unfollowed::Stale) => return,
         };
         inbound.dated = true;
-        if may_skip {
+        if may_skip || inbound.presumed_old {
+            inbound.presumed_old &= *contiguous < inbound.stood();
             inbound.timeline.merge(now, &told.checkpoints);
         }
         if may_skip && history > inbound.contiguous {

@@ -59,7 +59,7 @@ fn a_stream_of_which_nothing_is_left_is_a_gap_only_if_it_may_have_been_for_this_
 
 /// A node that joined a second ago, and has an empty baseline from the custodians 1 and 2.
 fn newcomer(config: &Config) -> Stage {
-    let mut stage = Stage::new(config);
+    let mut stage = Stage::with(config, 1, |me| me.wall_ms = 10_000_000);
     stage.near([1, 2]);
     stage.teach(1, 100..160);
     for n in [1, 2] {
@@ -124,6 +124,48 @@ fn a_source_that_never_sends_the_timeline_is_asked_again_and_pulled_from_before_
         assert!(stage.sent(1, |frame| *frame == request).len() > 1, "{repair_limit:?}");
         assert_ne!(stage.sent(1, |frame| matches!(frame, ControlFrame::Pull(_))), [], "{repair_limit:?}");
     }
+}
+
+/// A member of a large mesh, past its first seconds, that pulls a stream whose timeline has not come.
+fn pulling_an_undated_stream() -> (Stage, StreamRange) {
+    let mut config = Config::default();
+    (config.members_max, config.origin_auth) = (16, false);
+    let mut stage = newcomer(&config);
+    stage.run_for(11 * SECOND);
+    let DataFrame::Flood(Flood { stream, .. }) = stage.flood(1, 1) else { unreachable!() };
+    let range = StreamRange::new(stream, Sequence::ZERO.next(), Sequence::ZERO.next()).unwrap();
+    stage.control(stage.link(1), ControlFrame::Announce(vec![range.clone()]));
+    stage.run_until(SECOND, "a pull", |stage| {
+        !stage.sent(1, |frame| matches!(frame, ControlFrame::Pull(_))).is_empty()
+    });
+    (stage, range)
+}
+
+#[test]
+fn a_batch_dated_before_the_join_is_delivered_only_if_its_timeline_says_that_it_is_new() {
+    for (age, expected) in [(600 * SECOND, 0), (SECOND, 1)] {
+        let (mut stage, range) = pulling_an_undated_stream();
+        stage.floods(1, 1, 1);
+        let position = Position { stream: range.stream().clone(), contiguous: range.last() };
+        let streams =
+            vec![StreamTimeline { position, checkpoints: vec![Checkpoint { through: range.last(), age }] }];
+        stage.control(stage.link(1), Extension::Timelines { streams, ends_baseline: false }.to_frame());
+        stage.floods(1, 1, 1);
+        assert_eq!(stage.node.stats().delivered, expected, "{age:?}");
+    }
+}
+
+#[test]
+fn a_stream_that_was_presumed_to_be_history_is_not_dated_for_others() {
+    let (mut stage, range) = pulling_an_undated_stream();
+    stage.control(stage.link(1), ControlFrame::Gone(vec![range.clone()]));
+    stage.run_for(10 * SECOND);
+    let kind = std::mem::discriminant(&Extension::TimelineRequest(range.stream().clone()).to_frame());
+    let extensions = |stage: &Stage| stage.sent(2, |frame| std::mem::discriminant(frame) == kind).len();
+    let before = extensions(&stage);
+    stage.control(stage.link(2), Extension::TimelineRequest(range.stream().clone()).to_frame());
+    stage.run_for(SECOND / 10);
+    assert_eq!((extensions(&stage), stage.node.stats().gaps), (before, 0));
 }
 
 /// Whoever kept signed messages could otherwise say them once more to each newcomer.
