@@ -20,7 +20,7 @@ use super::range_sums::Range;
 use super::snapshot::{self, Progress, Snapshot, Source, TableSize};
 use super::table::Row;
 use super::{Env, Membership, MembershipEvent};
-use crate::context::{Context, Leaving, Timer};
+use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::output::Event;
@@ -35,25 +35,6 @@ const COMPARE_AGAIN: Duration = Duration::from_secs(5);
 
 /// A table with no more members than this in a range is told the whole range unasked.
 const NEARLY_EMPTY: u32 = 4;
-
-/// A doubt about one member is passed on this often at most: long enough for its answer.
-const DOUBT_PAUSE: Duration = Duration::from_secs(10);
-
-/// A doubt that the member did not answer becomes a suspicion after this and the longest time
-/// its answer may take.
-const DOUBT_LIMIT: Duration = Duration::from_secs(3);
-
-/// Doubts that a neighbor may bring at once, beside one of every member: two halves that buried
-/// each other meet at one link.
-const DOUBTS_BURST: usize = 64;
-
-/// In this time all of them come back.
-const DOUBTS_WINDOW: Duration = Duration::from_secs(300);
-
-/// Longest time over which the answers to doubts are spread, and what each member adds to it:
-/// a thousand members that were all called failed answer within two seconds.
-const ANSWER_SPREAD_MAX: Duration = Duration::from_secs(5);
-const ANSWER_SPREAD: Duration = Duration::from_millis(2);
 
 /// Most marks in a frame of hints: what `by_weight` allows with some room.
 const HINTS_MAX: usize = 200;
@@ -522,107 +503,5 @@ impl Membership {
             .filter(|node| *node == env.cx.me.node || self.members.get(*node).is_some())
             .collect();
         self.queue_records(env, now, from, known);
-    }
-
-    // ---- doubts ------------------------------------------------------------
-
-    /// A neighbor knows as alive whom this node buried long ago.
-    fn doubt_if_buried(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, theirs: &MemberMark) {
-        let Some(known) = self.members.get(theirs.node).map(MemberMark::of) else { return };
-        if known.status == MemberStatus::Failed && rank_of(&known) > rank_of(theirs) {
-            self.queue_doubt(env, now, from, known);
-        } else if rank_of(theirs) > rank_of(&known) {
-            env.cx.send_control(from, ControlFrame::MemberPull(vec![theirs.node]));
-        }
-    }
-
-    /// Somebody says that a member failed whom this node knows as alive: the member is asked.
-    pub(super) fn doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, mark: MemberMark) {
-        if mark.node == env.cx.me.node {
-            return self.answer_doubt(env.cx, now, &mark);
-        }
-        if self.may_doubt(env, now, from, mark.node) {
-            env.cx.stats.members_doubted += 1;
-            self.pass_doubt(env, now, from, mark);
-            let within = DOUBT_LIMIT + self.answer_spread();
-            self.suspect_unless_answered(env, now, mark.node, within);
-        }
-    }
-
-    /// This node itself wants to hear from a member. Tells whether there is anybody to pass it on.
-    pub(super) fn doubt_openly(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
-        let others: Vec<LinkId> = env.links.flooding().filter(|l| l.compares()).map(|l| l.id).collect();
-        for id in &others {
-            self.queue_doubt(env, now, *id, mark);
-        }
-        // Its answer serves for what others ask meanwhile.
-        self.members.may_doubt(mark.node, DOUBT_PAUSE, now);
-        !others.is_empty()
-    }
-
-    /// Whether a doubt is passed on: each costs the mesh a flood, and its answer another.
-    fn may_doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, node: NodeId) -> bool {
-        if !self.members.may_doubt(node, DOUBT_PAUSE, now) {
-            return false;
-        }
-        let burst = DOUBTS_BURST + self.members.len();
-        let link = env.links.get(from);
-        let able =
-            link.is_some_and(|link| self.peers.of_mut(link).questioned.take(now, burst, DOUBTS_WINDOW));
-        if !able {
-            env.cx.overloaded("doubts about members");
-        }
-        able
-    }
-
-    fn pass_doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, mark: MemberMark) {
-        let others: Vec<LinkId> =
-            env.links.iter().filter(|l| l.compares() && l.id != from).map(|l| l.id).collect();
-        for id in others {
-            self.queue_doubt(env, now, id, mark);
-        }
-    }
-
-    pub(crate) fn on_member_doubt(
-        &mut self,
-        env: &mut Env<'_>,
-        now: Time,
-        from: LinkId,
-        marks: Vec<MemberMark>,
-    ) {
-        for mark in marks {
-            if mark.node == env.cx.me.node {
-                self.answer_doubt(env.cx, now, &mark);
-                continue;
-            }
-            let Some(known) = self.members.get(mark.node).map(MemberMark::of) else { continue };
-            if mark.status != MemberStatus::Failed || known.status != MemberStatus::Alive {
-                continue;
-            }
-            if rank_of(&known) > rank_of(&mark) {
-                self.queue_records(env, now, from, [mark.node]);
-            } else if known.epoch == mark.epoch
-                && known.incarnation == mark.incarnation
-                && self.may_doubt(env, now, from, mark.node)
-            {
-                self.pass_doubt(env, now, from, mark);
-            }
-        }
-    }
-
-    /// Somebody says that this node failed. Of many that are asked at once each takes its time.
-    fn answer_doubt(&mut self, cx: &mut Context, now: Time, mark: &MemberMark) {
-        let current = (cx.me.epoch, self.incarnation);
-        if (mark.epoch, mark.incarnation) != current || cx.leaving != Leaving::No {
-            return;
-        }
-        let spread = self.answer_spread();
-        let within = cx.rng.within(spread);
-        self.refute_within(cx, now, within);
-    }
-
-    pub(super) fn answer_spread(&self) -> Duration {
-        let members = u32::try_from(self.members.alive()).unwrap_or(u32::MAX);
-        (ANSWER_SPREAD * members.min(10_000)).min(ANSWER_SPREAD_MAX)
     }
 }

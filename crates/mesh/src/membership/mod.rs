@@ -14,6 +14,7 @@
 mod anti_entropy;
 mod certificates;
 mod digest_ranges;
+mod doubts;
 mod flap_damping;
 mod gossip;
 mod members;
