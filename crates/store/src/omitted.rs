@@ -49,6 +49,7 @@ impl Store {
         match self.0 {}
     }
 
+    /// Returns the entries from an id on, with their stamps in ms since 1970.
     pub fn outbox_stamped(&self, _: u64) -> Result<Vec<(u64, OutboxEntry, Option<u64>)>, StoreError> {
         match self.0 {}
     }

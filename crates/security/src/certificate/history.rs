@@ -30,7 +30,7 @@ impl HistoryTrust {
                 revocations.iter().fold(retired, |retired, lists| retired.revoke_unless_of(lists, current)),
             ),
             Err(CertificateError::NoAuthority(_)) => {
-                self.members.extend(file.certificates().map(<[u8]>::to_vec))
+                self.members.extend(file.certificates().map(<[u8]>::to_vec));
             }
             Err(error) => return Err(error),
         }

@@ -168,7 +168,7 @@ mod tests {
         };
         assert!(read("kitchen", "chat").unwrap().cursor(0).is_none(), "there is no file yet");
         let of = read("kitchen", "chat").unwrap().of;
-        let positions = std::collections::BTreeMap::new();
+        let positions = BTreeMap::new();
         let cursor = Cursor { channel: ChannelName::new("chat").unwrap(), since_ms: 0, positions };
         write(&file, format!("{cursor}\n{}\n", of[0])).unwrap();
         assert_eq!(read("Kitchen", "chat").unwrap().cursor(0), Some(cursor.clone()));
@@ -187,7 +187,7 @@ mod tests {
         let [a, b] = ["a", "b"].map(|name| ChannelName::new(name).unwrap());
         let selections = [Selection::Channel(a), Selection::Channel(b.clone())];
         let read = || Place::read(folder.path().join("place"), "m", &selections).unwrap();
-        let cursor = Cursor { channel: b, since_ms: 0, positions: std::collections::BTreeMap::new() };
+        let cursor = Cursor { channel: b, since_ms: 0, positions: BTreeMap::new() };
         read().keep(vec![None, Some(cursor.clone())]).await.unwrap();
         assert_eq!(read().kept, [None, Some(cursor)]);
         assert!(read().start_now(&selections).await.unwrap_err().to_string().contains("did not finish"));

@@ -171,6 +171,7 @@ impl Follower {
         self.progress.follow(&standing);
         let choose = if has_holes { Source::all } else { Source::archives };
         let mut survey = Survey::of(choose, &self.host, &query, |listed| self.progress.matters(listed)).await;
+        self.progress.fill_window(&survey);
         let silent = (!self.host.config.echo).then_some(self.host.info.node);
         let draft = self.progress.missed(&mut survey, &cut, &standing, silent);
         Ok((survey, draft))

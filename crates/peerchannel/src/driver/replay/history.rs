@@ -18,7 +18,8 @@ use tokio::time::{sleep, timeout};
 
 use super::follow::Follower;
 use super::output::{Output, Target, report};
-use super::plan::{Cut, Part, Progress};
+use super::part::Part;
+use super::plan::{Cut, Progress};
 use super::read::{Missing, Pass};
 use super::source::Source;
 use super::survey::Survey;

@@ -17,6 +17,7 @@ mod follow;
 mod history;
 mod memory;
 mod output;
+mod part;
 mod plan;
 mod read;
 mod schedule;

@@ -64,7 +64,7 @@ impl Output {
         for mut item in items {
             match &mut item {
                 Incoming::Message(message) => {
-                    message.history = has_history && message.published_ms() < inlet.began_ms()
+                    message.history = has_history && message.published_ms() < inlet.began_ms();
                 }
                 Incoming::Gap(gap) => gap.history = false,
                 _ => {}

@@ -4,14 +4,13 @@
 //! that of a cursor: a stream without a position is unread from that time on.
 
 use std::collections::{BTreeMap, HashMap};
-use std::ops::Range;
 
 use peerchannel_mesh::{CLOCKS_DIFFER_MS, History, Reader};
 use peerchannel_wire::{
-    ChannelName, Channels, Cursor, Listed, LoggedBatch, NodeId, Position, Sequence, SequenceSet, StreamId,
-    Tier, Window,
+    ChannelName, Channels, Cursor, Listed, NodeId, Position, Sequence, StreamId, Tier, Window,
 };
 
+use super::part::Part;
 use super::survey::{Offer, Survey};
 use crate::dispatch::Standing;
 use crate::platform::millis;
@@ -35,25 +34,10 @@ pub(super) struct Progress {
     /// If set, streams without a position are read only from this time on, in ms since 1970.
     floor_ms: Option<u64>,
     is_widened: bool,
+    /// A window of the last messages that the sources could not fill, until an archive has answered.
+    unfilled: Option<Window>,
     /// When the subscription, or the first run with its cursor, began; in ms since 1970.
     began_ms: u64,
-}
-
-/// What is left to read of one stream.
-#[derive(Debug)]
-pub(super) struct Part {
-    pub(super) stream: StreamId,
-    pub(super) read: Sequence,
-    pub(super) end: Sequence,
-    /// Up to here messages exist for certain, or by the word of an archive.
-    pub(super) proven: Sequence,
-    pub(super) offers: Vec<Offer>,
-    /// Until a message is read: batches from before this time, in ms since 1970, are skipped.
-    pub(super) floor_ms: Option<u64>,
-    /// Later messages are not marked as history.
-    pub(super) live_after: Option<Sequence>,
-    /// Live delivery will not bring the next message.
-    pub(super) is_blocked: bool,
 }
 
 impl Progress {
@@ -76,6 +60,7 @@ impl Progress {
             certain: HashMap::new(),
             floor_ms: None,
             is_widened: false,
+            unfilled: None,
         }
     }
 
@@ -87,7 +72,7 @@ impl Progress {
 
     /// What to ask the sources for.
     pub(super) fn window(&self) -> Window {
-        self.window.unwrap_or(Window::Since(self.unread_since_ms()))
+        self.window.or(self.unfilled).unwrap_or(Window::Since(self.unread_since_ms()))
     }
 
     /// From when on streams without a position are unread.
@@ -177,6 +162,10 @@ impl Progress {
                 // What was delivered since, or follows the cut, was published after the subscription began.
                 None => {
                     let windowed = begin(&offers, leader, since_ms).unwrap_or(end);
+                    let is_awaited = survey.unanswered().iter().any(|kept| kept.contains(&stream.channel));
+                    let earliest =
+                        self.earliest(&stream, end, &offers).filter(|_| is_awaited && leader.is_none());
+                    let windowed = earliest.map_or(windowed, |earliest| earliest.min(windowed));
                     live_after.map_or(windowed, |live| live.min(windowed))
                 }
             };
@@ -185,6 +174,27 @@ impl Progress {
             Part { live_after, ..Part::new(stream, read..end, known, offers, survey) }
         };
         Draft::new(streams.into_iter().map(part).collect(), since_ms)
+    }
+
+    /// The last message of a stream that cannot be in the window, whatever a missing archive holds.
+    fn earliest(&self, stream: &StreamId, end: Sequence, offers: &[Offer]) -> Option<Sequence> {
+        let earliest = match self.window? {
+            Window::Last(count) => Sequence::new(end.get().saturating_sub(count.into()))?,
+            Window::Since(ms) => (stream.epoch.get() >= ms).then_some(Sequence::ZERO)?,
+        };
+        Some(offers.iter().map(|offer| offer.expired).fold(earliest, Sequence::max))
+    }
+
+    /// Limits the old streams of an archive that has turned up late to the number of messages that was asked for.
+    pub(super) fn fill_window(&mut self, survey: &Survey) {
+        for (stream, offers) in survey.streams.iter().filter(|_| self.unfilled.is_some()) {
+            let newest_ms = offers.iter().map(|offer| offer.last_ms).fold(stream.epoch.get(), u64::max);
+            if self.position(stream).is_none() && newest_ms.saturating_add(CLOCKS_DIFFER_MS) < self.began_ms {
+                let end = offers.iter().map(Offer::end).max().unwrap_or_default();
+                self.read.insert(stream.clone(), begin(offers, None, 0).unwrap_or(end));
+            }
+        }
+        self.unfilled.take_if(|_| survey.is_archived());
     }
 
     /// What a running subscription has missed. `cut` is where the core stood before `standing` was taken, and
@@ -283,7 +293,9 @@ impl Progress {
     /// Fixes the positions of a draft. Returns what is unread, and a reader that stands before it.
     pub(super) fn adopt(&mut self, draft: Draft, cut: &Cut) -> (Vec<Part>, Reader) {
         let Draft { mut parts, since_ms } = draft;
-        self.window = None;
+        if let Some(window @ Window::Last(_)) = self.window.take() {
+            self.unfilled = (since_ms == 0 && !self.relies_on_archive()).then_some(window);
+        }
         self.cursor.since_ms = self.cursor.since_ms.min(since_ms.saturating_add(CLOCKS_DIFFER_MS));
         let (mut last_ms, mut doubted) = (BTreeMap::new(), Vec::new());
         for part in &parts {
@@ -362,82 +374,9 @@ impl Draft {
     }
 }
 
-impl Part {
-    /// Messages are `known` to exist up to there.
-    fn new(
-        stream: StreamId,
-        span: Range<Sequence>,
-        known: Option<Sequence>,
-        mut offers: Vec<Offer>,
-        survey: &Survey,
-    ) -> Self {
-        let archived = offers.iter().filter(|offer| survey.sources[offer.source].0.tier == Tier::Archive);
-        let proven = archived.map(Offer::end).chain(known).max().unwrap_or_default();
-        prefer_certain(&mut offers);
-        Self {
-            stream,
-            read: span.start,
-            end: span.end,
-            proven,
-            offers,
-            floor_ms: None,
-            live_after: None,
-            is_blocked: false,
-        }
-    }
-
-    /// Whether a batch predates the subscription, by the clocks of both its archive and its publisher. A
-    /// publish time in the future proves nothing.
-    pub(super) fn skips(&mut self, logged: &LoggedBatch, now_ms: u64) -> bool {
-        let is_old = |floor: &u64| {
-            logged.stored_ms < *floor && !(*floor..=now_ms).contains(&logged.batch.published_ms())
-        };
-        self.floor_ms = self.floor_ms.filter(is_old);
-        self.floor_ms.is_some()
-    }
-
-    /// The last message that a source can give from here on without a hole.
-    pub(super) fn run_of(&self, source: usize) -> Option<Sequence> {
-        self.run(self.offers.iter().position(|offer| offer.source == source)?, self.read)
-    }
-
-    fn run(&self, offer: usize, after: Sequence) -> Option<Sequence> {
-        let (first, last) = self.offers[offer].held.run_from(after.next())?;
-        (first == after.next() && after < self.end).then(|| last.min(self.end))
-    }
-
-    /// The last of the next messages if no source has them.
-    pub(super) fn hole(&self) -> Option<Sequence> {
-        let next = self.offers.iter().filter_map(|offer| offer.held.run_from(self.read.next())).min();
-        let last = next.map_or(self.end, |(first, _)| first.previous().min(self.end));
-        (last > self.read).then_some(last)
-    }
-
-    /// A source turned out not to have the next messages.
-    pub(super) fn withdraw(&mut self, source: usize, through: Sequence) {
-        for offer in self.offers.iter_mut().filter(|offer| offer.source == source) {
-            offer.held.remove(Sequence::ZERO, through);
-        }
-    }
-}
-
 /// The last message of a stream before those that the core delivers to the subscription.
 fn live_after(stream: &StreamId, cut: &Cut, arrivals: &Cut) -> Option<Sequence> {
     cut.get(stream).into_iter().chain(arrivals.get(stream)).min().copied()
-}
-
-/// Takes out of each offer what it may lack and another one has for certain.
-fn prefer_certain(offers: &mut [Offer]) {
-    if offers.iter().any(|offer| offer.doubtful.first().is_some()) {
-        let certain: SequenceSet = offers
-            .iter()
-            .flat_map(|offer| offer.held.without(&offer.doubtful).ranges().collect::<Vec<_>>())
-            .collect();
-        for offer in offers {
-            let elsewhere = offer.doubtful.without(&offer.doubtful.without(&certain));
-            offer.held = offer.held.without(&elsewhere);
-        }
-    }
 }
 
 /// The source whose choice of the last messages counts, and the time of the oldest of them. No source

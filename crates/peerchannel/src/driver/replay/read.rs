@@ -11,7 +11,8 @@ use peerchannel_wire::{
 use tokio::time::Instant;
 
 use super::output::Output;
-use super::plan::{Part, Progress};
+use super::part::Part;
+use super::plan::Progress;
 use super::session::SessionError;
 use super::source::{PATIENCE, Source};
 use super::verify::Verifier;

@@ -160,3 +160,20 @@ async fn history_with_a_large_message_crosses_a_slow_link() {
     let late = world.behind(Some(&ann), "late").await.unwrap();
     expect(&mut history(&late, "c", ALL).await, 0..3).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_history_that_began_without_its_archive_is_completed_later() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let ann = beside(&archive, world.join("ann")).await;
+    publish(&ann, "c", 0..9, 1).await;
+    sleep(Duration::from_secs(5)).await;
+    let reader = beside(&archive, world.join("reader")).await;
+    kill(&world, ann);
+    let disk = crash(&world, archive, &disk);
+    let mut last = history(&reader, "c", History::Last(3)).await;
+    assert_eq!(read_to_report(&mut last).await, 0);
+    let _archive = beside(&reader, world.join("archive").store_with(on(&disk))).await;
+    expect(&mut last, 6..9).await;
+    expect_nothing(&mut last).await;
+}

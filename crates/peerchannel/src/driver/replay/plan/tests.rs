@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::Epoch;
+use peerchannel_wire::{Epoch, SequenceSet};
 
+use super::super::part::prefer_certain;
 use super::super::source::Source;
 use super::*;
 
@@ -22,6 +23,10 @@ fn stream(origin: u8) -> StreamId {
 type Row<'a> = (usize, u8, &'a [u64], Option<u64>);
 
 fn draft(progress: &Progress, rows: &[Row<'_>], cut: &Cut) -> Draft {
+    progress.draft(&mut survey(rows), cut, &Cut::new())
+}
+
+fn survey(rows: &[Row<'_>]) -> Survey {
     let mut survey = Survey::default();
     survey.sources = vec![(Source { member: None, tier: Tier::Archive }, None); 2];
     for (source, origin, held, start) in rows {
@@ -33,7 +38,7 @@ fn draft(progress: &Progress, rows: &[Row<'_>], cut: &Cut) -> Draft {
         };
         survey.add(*source, listed, |_| true);
     }
-    progress.draft(&mut survey, cut, &Cut::new())
+    survey
 }
 
 /// Publisher, first and last message of what is read, and the cursor before it.
@@ -158,4 +163,20 @@ fn forgetting_idle_streams_keeps_the_unread_ones() {
     let mut progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
     progress.adopt(draft(&progress, &[(0, 1, &[1, 9], Some(1))], &Cut::new()), &Cut::new());
     assert_eq!(missed(&mut progress, &Standing { forgotten_ms: NOW_MS, ..Standing::default() }), [(1, 9)]);
+}
+
+#[test]
+fn an_archive_that_turns_up_late_adds_only_the_last_messages() {
+    let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(3), NOW_MS, None), Cut::new());
+    progress.adopt(draft(&progress, &[], &cut), &cut);
+    assert_eq!(progress.window(), Window::Last(3));
+    progress.fill_window(&survey(&[
+        (0, 1, &[1, 9], Some(7)),
+        (0, 2, &[1, 5], None),
+        (0, 3, &[1, 1001], None),
+    ]));
+    assert_eq!(
+        [1, 2, 3].map(|origin| progress.position(&stream(origin))),
+        [Some(seq(6)), Some(seq(5)), None]
+    );
 }

@@ -1,0 +1,97 @@
+//! The part of a plan that concerns one stream: what is left to read, and which sources have it. No I/O.
+
+use std::ops::Range;
+
+use peerchannel_wire::{LoggedBatch, Sequence, SequenceSet, StreamId, Tier};
+
+use super::survey::{Offer, Survey};
+
+/// What is left to read of one stream.
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) stream: StreamId,
+    pub(super) read: Sequence,
+    pub(super) end: Sequence,
+    /// Up to here messages exist for certain, or by the word of an archive.
+    pub(super) proven: Sequence,
+    pub(super) offers: Vec<Offer>,
+    /// Until a message is read: batches from before this time, in ms since 1970, are skipped.
+    pub(super) floor_ms: Option<u64>,
+    /// Later messages are not marked as history.
+    pub(super) live_after: Option<Sequence>,
+    /// Live delivery will not bring the next message.
+    pub(super) is_blocked: bool,
+}
+
+impl Part {
+    /// Messages are `known` to exist up to there.
+    pub(super) fn new(
+        stream: StreamId,
+        span: Range<Sequence>,
+        known: Option<Sequence>,
+        mut offers: Vec<Offer>,
+        survey: &Survey,
+    ) -> Self {
+        let archived = offers.iter().filter(|offer| survey.sources[offer.source].0.tier == Tier::Archive);
+        let proven = archived.map(Offer::end).chain(known).max().unwrap_or_default();
+        prefer_certain(&mut offers);
+        Self {
+            stream,
+            read: span.start,
+            end: span.end,
+            proven,
+            offers,
+            floor_ms: None,
+            live_after: None,
+            is_blocked: false,
+        }
+    }
+
+    /// Whether a batch predates the subscription, by the clocks of both its archive and its publisher. A
+    /// publish time in the future proves nothing.
+    pub(super) fn skips(&mut self, logged: &LoggedBatch, now_ms: u64) -> bool {
+        let is_old = |floor: &u64| {
+            logged.stored_ms < *floor && !(*floor..=now_ms).contains(&logged.batch.published_ms())
+        };
+        self.floor_ms = self.floor_ms.filter(is_old);
+        self.floor_ms.is_some()
+    }
+
+    /// The last message that a source can give from here on without a hole.
+    pub(super) fn run_of(&self, source: usize) -> Option<Sequence> {
+        self.run(self.offers.iter().position(|offer| offer.source == source)?, self.read)
+    }
+
+    pub(super) fn run(&self, offer: usize, after: Sequence) -> Option<Sequence> {
+        let (first, last) = self.offers[offer].held.run_from(after.next())?;
+        (first == after.next() && after < self.end).then(|| last.min(self.end))
+    }
+
+    /// The last of the next messages if no source has them.
+    pub(super) fn hole(&self) -> Option<Sequence> {
+        let next = self.offers.iter().filter_map(|offer| offer.held.run_from(self.read.next())).min();
+        let last = next.map_or(self.end, |(first, _)| first.previous().min(self.end));
+        (last > self.read).then_some(last)
+    }
+
+    /// A source turned out not to have the next messages.
+    pub(super) fn withdraw(&mut self, source: usize, through: Sequence) {
+        for offer in self.offers.iter_mut().filter(|offer| offer.source == source) {
+            offer.held.remove(Sequence::ZERO, through);
+        }
+    }
+}
+
+/// Takes out of each offer what it may lack and another one has for certain.
+pub(super) fn prefer_certain(offers: &mut [Offer]) {
+    if offers.iter().any(|offer| offer.doubtful.first().is_some()) {
+        let certain: SequenceSet = offers
+            .iter()
+            .flat_map(|offer| offer.held.without(&offer.doubtful).ranges().collect::<Vec<_>>())
+            .collect();
+        for offer in offers {
+            let elsewhere = offer.doubtful.without(&offer.doubtful.without(&certain));
+            offer.held = offer.held.without(&elsewhere);
+        }
+    }
+}
