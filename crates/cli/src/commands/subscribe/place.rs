@@ -137,7 +137,7 @@ fn parse(text: &str, of: &[String]) -> Result<BTreeMap<String, Option<Cursor>>, 
     let others: Vec<String> = lines.iter().skip(1).step_by(2).map(|line| line.trim().to_owned()).collect();
     if !others.iter().all(|other| of.contains(other)) {
         return Err(format!(
-            "it holds a position in {}, not in {}",
+            "it holds a position in {}, not in {}: select all of its channels to resume",
             printable(&others.join(", ")),
             of.join(", ")
         ));

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::IncompleteReason;
-use peerchannel_wire::{ReplayQuery, Sequence, StreamId};
+use peerchannel_wire::{MemberStatus, ReplayQuery, Sequence, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -102,7 +102,7 @@ impl Follower {
             let count = *disruptions.borrow();
             let was_offline =
                 self.covered.replace(count).is_some_and(|before| before.connects != count.connects);
-            if was_offline && !self.host.keeps(self.inlet.channels()) {
+            if was_offline && self.may_have_missed_archive()? {
                 self.schedule.on_reconnect();
             }
             // Boxed, so that an idle follower is small.
@@ -175,6 +175,13 @@ impl Follower {
         let silent = (!self.host.config.echo).then_some(self.host.info.node);
         let draft = self.progress.missed(&mut survey, &cut, &standing, silent);
         Ok((survey, draft))
+    }
+
+    /// Whether another archive may have stored messages while this node was offline. One that left has not.
+    fn may_have_missed_archive(&self) -> Result<bool, Left> {
+        let has_stayed =
+            self.host.with(|core, _| core.archives().any(|(_, status)| status != MemberStatus::Left))?;
+        Ok((has_stayed || self.progress.relies_on_archive()) && !self.host.keeps(self.inlet.channels()))
     }
 
     fn has_holes(&self) -> bool {

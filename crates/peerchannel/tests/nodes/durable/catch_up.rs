@@ -177,3 +177,15 @@ async fn a_history_that_began_without_its_archive_is_completed_later() {
     expect(&mut last, 6..9).await;
     expect_nothing(&mut last).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_archive_that_left_is_no_loss_to_a_plain_subscription() {
+    let mut world = World::new();
+    let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
+    let reader = beside(&archive, world.join("reader")).await;
+    let mut plain = reader.channel("c").subscribe();
+    archive.leave().await;
+    expect_nothing(&mut plain).await;
+    let _visitor = beside(&reader, world.join("visitor")).await;
+    expect_nothing(&mut plain).await;
+}
