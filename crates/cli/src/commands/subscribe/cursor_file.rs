@@ -14,7 +14,7 @@ pub(super) struct CursorFile {
 impl CursorFile {
     /// The error is a sentence about the file.
     pub(super) fn lock(path: &Path) -> Result<Self, String> {
-        let lock = File::options().create(true).append(true).open(with_suffix(path, ".lock"));
+        let lock = File::options().create(true).read(true).append(true).open(with_suffix(path, ".lock"));
         let lock = lock.map_err(|error| format!("cannot write it: {error}"))?;
         match lock.try_lock() {
             Err(TryLockError::WouldBlock) => {
