@@ -26,6 +26,12 @@ pub trait Disk: Debug + Send + Sync + 'static {
 
     /// Returns once everything written so far survives a crash.
     fn sync(&self) -> io::Result<()>;
+
+    /// Whether its calls may block. If not, async code makes them on its own thread, which keeps a simulation
+    /// deterministic.
+    fn may_block(&self) -> bool {
+        true
+    }
 }
 
 #[derive(Debug)]
@@ -125,6 +131,10 @@ fn index(offset: u64) -> io::Result<usize> {
 }
 
 impl Disk for SimulatedDisk {
+    fn may_block(&self) -> bool {
+        false
+    }
+
     fn size(&self) -> io::Result<u64> {
         Ok(self.lock().current.len() as u64)
     }

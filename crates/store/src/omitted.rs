@@ -74,6 +74,10 @@ impl Store {
         match self.0 {}
     }
 
+    pub const fn may_block(&self) -> bool {
+        match self.0 {}
+    }
+
     pub fn path(&self) -> &Path {
         match self.0 {}
     }

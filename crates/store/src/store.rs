@@ -34,6 +34,7 @@ pub struct Store {
     path: PathBuf,
     rules: Rules,
     id: NonZeroU64,
+    may_block: bool,
     // `None` once closed.
     open: RwLock<Option<Open>>,
 }
@@ -95,8 +96,9 @@ impl Store {
                 transact(&database, |transaction| write::reassign(transaction, &rules))?;
             }
             let id = NonZeroU64::new(meta.id).ok_or_else(|| Fault::invalid("header"))?;
+            let may_block = !matches!(&medium, Medium::Disk(disk) if !disk.may_block());
             let open = RwLock::new(Some(Open { database: Ok(database), medium }));
-            Ok(Self { path: path.to_owned(), rules, id, open })
+            Ok(Self { path: path.to_owned(), rules, id, may_block, open })
         })
     }
 
@@ -242,6 +244,12 @@ impl Store {
     #[must_use]
     pub const fn id(&self) -> NonZeroU64 {
         self.id
+    }
+
+    /// Whether its calls may block: always, unless its [`Disk`] says otherwise.
+    #[must_use]
+    pub const fn may_block(&self) -> bool {
+        self.may_block
     }
 
     /// Its folder, as errors name it.

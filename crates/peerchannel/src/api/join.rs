@@ -220,6 +220,12 @@ impl Join {
         self.of_node("socket")
     }
 
+    /// A replacement for the system clock; see [`NodeOptions::wall_clock`].
+    pub fn wall_clock(mut self, now: impl Fn() -> std::time::SystemTime + Send + Sync + 'static) -> Self {
+        self.options = self.options.wall_clock(now);
+        self.of_node("wall_clock")
+    }
+
     /// An address to advertise to other nodes, such as a forwarded port. May be given repeatedly. Default:
     /// the interface addresses.
     pub fn advertise(mut self, address: SocketAddr) -> Self {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use peerchannel_security::{EpochSource, Identity, IdentityFile, Offer};
 use peerchannel_transport::{CongestionControl, DatagramSocket, Endpoint, EndpointConfig};
@@ -12,7 +12,7 @@ use peerchannel_wire::{Features, MEMBER_RELAY_ALPN, NodeId, is_dialable};
 
 use super::join::Join;
 use crate::net::{LocalNode, NodeSetup};
-use crate::platform::blocking;
+use crate::platform::{WallClock, blocking};
 use crate::types::StartError;
 
 /// How long closing waits until everyone was told: some round trips. It would wait for dials
@@ -31,6 +31,7 @@ pub struct NodeOptions {
     withheld: Features,
     congestion_control: CongestionControl,
     refuses_to_relay: bool,
+    clock: WallClock,
     #[cfg(feature = "port-mapping")]
     maps_port: bool,
 }
@@ -62,9 +63,16 @@ impl NodeOptions {
     /// Such a node uses no relays.
     ///
     /// The whole node follows tokio's clock, so under `tokio::time::pause` a mesh runs in virtual time. Only
-    /// epochs and publish times use the system clock.
+    /// epochs, publish times and storage times use the [wall clock](Self::wall_clock).
     pub fn socket(mut self, socket: impl DatagramSocket) -> Self {
         self.socket = Some(Arc::new(socket));
+        self
+    }
+
+    /// A replacement for the system clock, to test clock skew and steps. It dates epochs, messages, stored
+    /// data and cursors. Certificates and tickets are still checked against the system clock.
+    pub fn wall_clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
+        self.clock = WallClock::custom(now);
         self
     }
 
@@ -171,7 +179,8 @@ impl NodeOptions {
         };
         let mut offer = Offer::default();
         offer.features = offer.features & !self.withheld;
-        let setup = NodeSetup { identity, endpoint, owns_port, offer, advertise: self.advertise };
+        let setup =
+            NodeSetup { identity, endpoint, owns_port, offer, advertise: self.advertise, clock: self.clock };
         let local = LocalNode::start(setup, epochs);
         #[cfg(feature = "port-mapping")]
         if self.maps_port {

@@ -12,7 +12,6 @@ use peerchannel_wire::{Channels, Cursor, NameError};
 
 use crate::dispatch::{Next, Prelude, QueueReceiver, Registers};
 use crate::driver::{Begun, Command, DriverHandle};
-use crate::platform::wall_ms;
 use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
 
 /// A subscription to the messages, events or direct messages of one mesh.
@@ -145,7 +144,7 @@ impl<T> Subscribed<T> {
         let Some(reader) = &mut progress.reader else { return true };
         let is_news = self.receiver.read(item, reader);
         if progress.compacts {
-            reader.compact(wall_ms);
+            reader.compact(|| self.driver.registry().clock().now_ms());
         }
         is_news
     }

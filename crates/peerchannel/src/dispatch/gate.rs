@@ -15,6 +15,7 @@ use peerchannel_mesh::GapReason;
 use peerchannel_wire::{Position, Sequence, StreamId};
 
 use super::queue::Queued as _;
+use crate::platform::WallClock;
 use crate::types::Incoming;
 
 /// Most streams with a position, about 10 MiB. Beyond it the older half counts as read by its time.
@@ -33,7 +34,7 @@ pub(super) struct Gate {
     /// Whether an archive may fill gaps.
     parks: bool,
     forgotten_ms: u64,
-    clock: fn() -> u64,
+    clock: WallClock,
 }
 
 #[derive(Debug, Default)]
@@ -66,8 +67,8 @@ pub(crate) struct Standing {
 }
 
 impl Gate {
-    /// Holds at most `room` bytes. `clock` gives the time in ms since 1970.
-    pub(super) fn new(room: usize, clock: fn() -> u64) -> Self {
+    /// Holds at most `room` bytes.
+    pub(super) fn new(room: usize, clock: WallClock) -> Self {
         Self { streams: HashMap::new(), parked: BTreeMap::new(), room, parks: false, forgotten_ms: 0, clock }
     }
 
@@ -187,7 +188,7 @@ impl Gate {
             self.forget_idle(stream);
         }
         let track = self.streams.entry(stream.clone()).or_default();
-        track.active_ms = (self.clock)();
+        track.active_ms = self.clock.now_ms();
         track
     }
 
@@ -237,7 +238,10 @@ mod tests {
 
     /// A gate with room for two messages, and a hole from 2 to 3.
     fn parked() -> Gate {
-        let mut gate = Gate::new(2 * message(1).size(), || 7);
+        let mut gate = Gate::new(
+            2 * message(1).size(),
+            WallClock::custom(|| std::time::UNIX_EPOCH + std::time::Duration::from_millis(7)),
+        );
         gate.set_parks(true);
         assert_eq!([message(1), gap(2, 3)].map(|item| gate.admit(item)), [Some(message(1)), None]);
         gate
@@ -264,7 +268,8 @@ mod tests {
 
     #[test]
     fn a_gap_names_only_what_has_not_passed_and_hides_no_later_message() {
-        let mut gate = Gate::new(0, || 7);
+        let mut gate =
+            Gate::new(0, WallClock::custom(|| std::time::UNIX_EPOCH + std::time::Duration::from_millis(7)));
         let passed = [message(1), gap(1, 9), gap(2, 9), message(2)].map(|item| gate.admit(item));
         assert_eq!(passed, [Some(message(1)), Some(gap(2, 9)), None, Some(message(2))]);
     }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::gate::{Gate, Standing};
 use super::items::{ITEM_OVERHEAD, Messages};
 use super::queue::QueueSender;
-use crate::platform::wall_ms;
+use crate::platform::WallClock;
 use crate::types::{Incoming, Incomplete};
 
 /// A queue behind a [`Gate`]. The gate's lock is held while its items enter the queue, which keeps their order.
@@ -28,16 +28,16 @@ pub(crate) struct Inlet {
 }
 
 impl Inlet {
-    pub(super) fn new(queue: QueueSender<Incoming>, channels: Channels) -> Self {
+    pub(super) fn new(queue: QueueSender<Incoming>, channels: Channels, clock: WallClock) -> Self {
         // Catch-up fills half of the queue, and held items follow at once.
         let limits = queue.limits();
         let room = limits.bytes.min(limits.entries.saturating_mul(ITEM_OVERHEAD)) / 4;
         Self {
-            gate: Mutex::new(Gate::new(room, wall_ms)),
+            began_ms: clock.now_ms(),
+            gate: Mutex::new(Gate::new(room, clock)),
             queue,
             channels,
             began: Instant::now(),
-            began_ms: wall_ms(),
             parked: Notify::new(),
         }
     }

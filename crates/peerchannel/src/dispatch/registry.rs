@@ -21,6 +21,7 @@ use super::feed::{Feed, Sink};
 use super::inlet::Inlet;
 use super::items::Messages;
 use super::queue::{Beginning, Load, QueueLimits, QueueReceiver, QueueSender, Queued as _, queue};
+use crate::platform::WallClock;
 use crate::types::{Incoming, IncomingDirect, Incomplete, MeshEvent, Refusal};
 
 /// Events of the first subscription that may wait: those of a program that never asks for
@@ -41,6 +42,7 @@ const TURNED_AWAY_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Registry {
     limits: QueueLimits,
+    clock: WallClock,
     subscribed: Mutex<Subscribers>,
     // Whose messages are taken may have changed: set until the driver looks.
     interest_changed: AtomicBool,
@@ -71,7 +73,7 @@ struct Subscribers {
 }
 
 impl Registry {
-    pub(crate) fn new(limits: QueueLimits) -> Self {
+    pub(crate) fn new(limits: QueueLimits, clock: WallClock) -> Self {
         let (sender, receiver) = queue(QueueLimits { entries: EARLY_EVENTS_MAX, ..limits });
         let subscribed = Subscribers {
             events: vec![sender],
@@ -83,6 +85,7 @@ impl Registry {
         let subscribed = Mutex::new(subscribed);
         Self {
             limits,
+            clock,
             subscribed,
             interest_changed,
             interest: Notify::new(),
@@ -106,7 +109,7 @@ impl Registry {
     /// A queue that gets nothing until it is [attached](Self::attach).
     pub(crate) fn inlet(&self, channels: &Channels, largest: usize) -> (Arc<Inlet>, QueueReceiver<Incoming>) {
         let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
-        (Arc::new(Inlet::new(sender, channels.clone())), receiver)
+        (Arc::new(Inlet::new(sender, channels.clone(), self.clock.clone())), receiver)
     }
 
     /// Delivers to a queue from now on. The caller catches it up.
@@ -117,6 +120,10 @@ impl Registry {
     /// The subscriptions that nobody catches up yet.
     pub(crate) fn take_unfollowed(&self) -> Vec<Arc<Inlet>> {
         self.lock().unfollowed.drain(..).filter_map(|inlet| inlet.upgrade()).collect()
+    }
+
+    pub(crate) const fn clock(&self) -> &WallClock {
+        &self.clock
     }
 
     pub(crate) fn note_recovered(&self) {
@@ -487,7 +494,7 @@ mod tests {
     use super::*;
 
     fn registry() -> Registry {
-        Registry::new(QueueLimits { entries: 100, bytes: 1 << 20, largest: usize::MAX })
+        Registry::new(QueueLimits { entries: 100, bytes: 1 << 20, largest: usize::MAX }, WallClock::default())
     }
 
     fn channel(name: &str) -> ChannelName {
@@ -557,7 +564,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_did_not_fit_before_the_first_subscription_is_counted() {
-        let registry = Registry::new(QueueLimits { entries: 1 << 20, bytes: 1 << 30, largest: usize::MAX });
+        let registry = Registry::new(
+            QueueLimits { entries: 1 << 20, bytes: 1 << 30, largest: usize::MAX },
+            WallClock::default(),
+        );
         let item = Incoming::Lagged(7);
         let fit = EARLY_BYTES_MAX / item.size();
         for _ in 0..fit + 3 {

@@ -13,7 +13,6 @@ use super::Driver;
 use super::command::Begun;
 use super::replay::{Began, Follower, Replay, report};
 use crate::dispatch::{Beginning, PreludeSender, prelude};
-use crate::platform::wall_ms;
 use crate::types::{Gap, Incoming, Message};
 
 /// Those that wait, by the core's numbers. The application makes them more, nobody else.
@@ -66,7 +65,7 @@ impl Driver {
             beginning.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         }
         let ((output, prelude), start) = (prelude(largest), Arc::default());
-        let began = Began { channels, name, history, wall_ms: wall_ms(), arrivals };
+        let began = Began { channels, name, history, wall_ms: self.registry.clock().now_ms(), arrivals };
         let waiting =
             Waiting { began, output, beginning, start: Arc::clone(&start), reports: Vec::new(), past: None };
         if !self.replays(&waiting.began) {

@@ -54,6 +54,11 @@ impl Host {
         Ok(self.core()?.with(call))
     }
 
+    /// The wall clock, in ms since 1970.
+    pub(super) fn now_ms(&self) -> u64 {
+        self.registry.clock().now_ms()
+    }
+
     pub(super) fn is_online(&self) -> bool {
         self.readiness.borrow().online
     }

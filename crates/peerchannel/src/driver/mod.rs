@@ -201,7 +201,7 @@ impl Driver {
         self.drain();
         self.carry_out_jobs().await;
         let mut sleep = SleepClock::new();
-        let mut pause = PauseWatch::new();
+        let mut pause = PauseWatch::new(self.registry.clock().clone());
         let mut timer = pin!(sleep_until(self.deadline(&pause)));
         while !self.is_over() {
             let deadline = self.deadline(&pause);

@@ -85,7 +85,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let kind = plan.credential_kind();
     let mesh = mesh_id(&plan.mesh, kind);
     let reservation = Reservation::new(node.state().clone(), mesh, &plan.mesh)?;
-    let registry = Arc::new(Registry::new(QueueLimits::new(&plan.config)));
+    let registry = Arc::new(Registry::new(QueueLimits::new(&plan.config), node.state().clock.clone()));
     let listeners = Arc::new(Listeners::new(registry.clone()));
     let (password, ticket) = match plan.password {
         Some(Secret::Password(password)) => {
@@ -156,7 +156,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         epoch,
         name: plan.name.clone(),
         addresses: addresses.clone(),
-        wall_ms: wall_ms(),
+        wall_ms: state.clock.now_ms(),
     };
     let clock = Clock::new();
     let now = clock.now();

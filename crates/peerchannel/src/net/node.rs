@@ -10,7 +10,7 @@ use peerchannel_wire::{Epoch, MeshId};
 
 use super::admit;
 use super::state::{NodeSetup, NodeState};
-use crate::platform::{anchors, blocking, network, wall_ms};
+use crate::platform::{anchors, blocking, blocking_if, network};
 use crate::types::StartError;
 
 /// Time for the close of a relayed connection to enter its relay session, before that closes too.
@@ -83,9 +83,9 @@ impl LocalNode {
     /// The epoch of a new join: stored before it is given out. Writes and syncs a small file
     /// where the identity has one.
     pub(crate) async fn next_epoch(&self, mesh: MeshId, at_least: u64) -> Result<Epoch, StartError> {
-        let epochs = self.owner.epochs.clone();
-        let epoch = blocking(move || {
-            let (mut epochs, now) = (epochs.lock().unwrap_or_else(PoisonError::into_inner), wall_ms());
+        let (epochs, now) = (self.owner.epochs.clone(), self.owner.state.clock.now_ms());
+        let epoch = blocking_if(self.has_file(), move || {
+            let mut epochs = epochs.lock().unwrap_or_else(PoisonError::into_inner);
             epochs.next_epoch(&mesh, now.max(at_least)).and_then(|epoch| {
                 match epoch.get().saturating_sub(now) {
                     0 | 1 => Ok(epoch),

@@ -19,7 +19,7 @@ use super::nat::Nat;
 use super::pool::Pool;
 use super::relays::Relays;
 use crate::dispatch::Registry;
-use crate::platform::network;
+use crate::platform::{WallClock, network};
 use crate::types::JoinError;
 
 /// What a node is started with.
@@ -30,6 +30,7 @@ pub(crate) struct NodeSetup {
     pub(crate) owns_port: bool,
     pub(crate) offer: Offer,
     pub(crate) advertise: Vec<SocketAddr>,
+    pub(crate) clock: WallClock,
 }
 
 /// What a node's tasks and drivers share.
@@ -42,6 +43,7 @@ pub(crate) struct NodeState {
     // The local address is a port of this machine, and not a socket that was given.
     pub(crate) owns_port: bool,
     pub(crate) advertise: Vec<SocketAddr>,
+    pub(crate) clock: WallClock,
     meshes: Mutex<BTreeMap<MeshId, Arc<MeshEntry>>>,
     // Meshes being joined or joined: one join of each at a time.
     reserved: Mutex<BTreeSet<MeshId>>,
@@ -68,7 +70,7 @@ pub(crate) struct MeshEntry {
 
 impl NodeState {
     pub(super) fn new(setup: NodeSetup) -> Self {
-        let NodeSetup { identity, endpoint, owns_port, offer, advertise } = setup;
+        let NodeSetup { identity, endpoint, owns_port, offer, advertise, clock } = setup;
         let has_network = owns_port && network::matters(endpoint.local_address());
         Self {
             nat: has_network.then(|| Nat::new(&endpoint, &advertise)),
@@ -79,6 +81,7 @@ impl NodeState {
             endpoint,
             owns_port,
             advertise,
+            clock,
             meshes: Mutex::default(),
             reserved: Mutex::default(),
             gate: Mutex::new(Gate::new()),

@@ -1,5 +1,7 @@
 //! The core's monotonic clock, and the wall clock.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel_mesh::Time;
@@ -24,7 +26,37 @@ impl Clock {
     }
 }
 
-/// Milliseconds since 1970; 0 where the clock is before that.
+/// The source of a node's epochs, publish times and storage times: the system clock, or the application's.
+#[derive(Clone, Default)]
+pub(crate) struct WallClock(Option<Arc<dyn Fn() -> SystemTime + Send + Sync>>);
+
+impl WallClock {
+    pub(crate) fn custom(now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(now)))
+    }
+
+    pub(crate) fn now(&self) -> SystemTime {
+        self.0.as_ref().map_or_else(SystemTime::now, |now| now())
+    }
+
+    /// Milliseconds since 1970; 0 where the clock is before that.
+    pub(crate) fn now_ms(&self) -> u64 {
+        millis(self.now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    }
+
+    /// The monotonic clock that runs at the same rate. The system clock keeps running while tokio's is paused.
+    pub(crate) fn monotonic(&self) -> std::time::Instant {
+        if self.0.is_some() { Instant::now().into_std() } else { std::time::Instant::now() }
+    }
+}
+
+impl fmt::Debug for WallClock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0.is_some() { "WallClock(custom)" } else { "WallClock(system)" })
+    }
+}
+
+/// The system clock in ms since 1970, for the validity of credentials; 0 where the clock is before that.
 pub(crate) fn wall_ms() -> u64 {
     millis(unix_time())
 }

@@ -15,7 +15,7 @@ mod sleep;
 
 pub use self::contacts::{Contacts, ContactsError};
 
-pub(crate) use self::blocking::blocking;
-pub(crate) use self::clock::{Clock, millis, unix_time, wall_ms};
+pub(crate) use self::blocking::{blocking, blocking_if};
+pub(crate) use self::clock::{Clock, WallClock, millis, unix_time, wall_ms};
 pub(crate) use self::pause::PauseWatch;
 pub(crate) use self::sleep::SleepClock;

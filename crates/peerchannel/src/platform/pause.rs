@@ -12,6 +12,8 @@ use std::time::{Duration, SystemTime};
 use peerchannel_mesh::STOPPED;
 use tokio::time::Instant;
 
+use super::WallClock;
+
 /// The most by which a stop is underestimated.
 const TICK: Duration = Duration::from_secs(1);
 
@@ -19,14 +21,14 @@ const TICK: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct PauseWatch {
     tick: Instant,
-    // Never tokio's, which tests stop while the wall clock runs.
+    clock: WallClock,
     monotonic: std::time::Instant,
     wall: SystemTime,
 }
 
 impl PauseWatch {
-    pub(crate) fn new() -> Self {
-        Self { tick: Instant::now() + TICK, monotonic: std::time::Instant::now(), wall: SystemTime::now() }
+    pub(crate) fn new(clock: WallClock) -> Self {
+        Self { tick: Instant::now() + TICK, monotonic: clock.monotonic(), wall: clock.now(), clock }
     }
 
     /// When the driver has to wake at the latest.
@@ -37,7 +39,7 @@ impl PauseWatch {
     /// The driver woke from a wait until `deadline`. Returns how long it did not run, unless a busy machine
     /// could explain it. A wall clock that was set forward looks the same, and does no harm.
     pub(crate) fn wake(&mut self, deadline: Instant) -> Option<Duration> {
-        let (now, monotonic, wall) = (Instant::now(), std::time::Instant::now(), SystemTime::now());
+        let (now, monotonic, wall) = (Instant::now(), self.clock.monotonic(), self.clock.now());
         let late = now.saturating_duration_since(deadline);
         let ahead =
             wall.duration_since(self.wall).unwrap_or_default().saturating_sub(monotonic - self.monotonic);
@@ -56,7 +58,7 @@ mod tests {
 
     fn check(late: Duration, ahead: Duration, expected: Option<u128>) {
         let now = Instant::now();
-        let mut watch = PauseWatch::new();
+        let mut watch = PauseWatch::new(WallClock::default());
         watch.wall -= ahead;
         assert_eq!(
             watch.wake(now - late).map(|paused| (paused.as_millis() + 500) / 1000),
@@ -79,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_wall_clock_that_was_set_back_is_no_pause() {
-        let mut watch = PauseWatch::new();
+        let mut watch = PauseWatch::new(WallClock::default());
         watch.wall += Duration::from_secs(3600);
         assert_eq!(watch.wake(Instant::now()), None);
     }

@@ -74,6 +74,13 @@ impl StoreOptions {
         self
     }
 
+    pub(crate) fn may_block(&self) -> bool {
+        match &self.place {
+            Place::Folder(_) => true,
+            Place::Disk(disk) => disk.may_block(),
+        }
+    }
+
     /// Blocks.
     pub(crate) fn open(self, mesh: MeshId) -> Result<Store, StoreError> {
         let rules = match self.rules {

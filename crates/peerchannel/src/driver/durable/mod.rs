@@ -41,7 +41,7 @@ use super::host::Host;
 use super::replay::{FrameReader, SessionError, ValueClock, record_of};
 use super::shared::SharedCore;
 use crate::net::MemberStream;
-use crate::platform::blocking;
+use crate::platform::blocking_if;
 use crate::types::{JoinError, Left, StartError, StoreOptions};
 
 /// Replays of this node that have sessions open at once. Each has at most two per member.
@@ -63,12 +63,12 @@ impl Local {
         options: StoreOptions,
         mesh: MeshId,
     ) -> Result<(Self, Vec<Revocation>), JoinError> {
-        let limit = options.outbox_bytes;
+        let (limit, may_block) = (options.outbox_bytes, options.may_block());
         let open = move || {
             let store = options.open(mesh)?;
             Ok::<_, StoreError>((store.usage()?, store.revocations()?, Arc::new(store)))
         };
-        let (usage, revocations, store) = blocking(open).await.map_err(StartError::from)??;
+        let (usage, revocations, store) = blocking_if(may_block, open).await.map_err(StartError::from)??;
         let demands = Arc::new(Demands::default());
         let writer = Arc::new(Writer::new(store, demands.clone()));
         let outbox =

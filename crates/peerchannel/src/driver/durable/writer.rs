@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::sync::Demands;
 use crate::dispatch::Registry;
-use crate::platform::{blocking, wall_ms};
+use crate::platform::blocking_if;
 use crate::types::{Left, MeshEvent, PublishError};
 
 /// With more bytes unwritten, publishers are paced as for a slow subscriber (a guess: some syncs' worth).
@@ -167,7 +167,7 @@ impl Writer {
         read: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let store = self.store.clone();
-        let result = blocking(move || read(&store)).await;
+        let result = blocking_if(store.may_block(), move || read(&store)).await;
         result.unwrap_or_else(|error| {
             Err(StoreError::Io { path: self.store.path().to_owned(), detail: error.to_string() })
         })
@@ -199,7 +199,7 @@ impl Writer {
             let wait = match (&outage, expiry_ms) {
                 (Some(outage), _) => outage.until.saturating_duration_since(Instant::now()).max(RETRY_MIN),
                 (None, Some(due)) => {
-                    Duration::from_millis(due.saturating_sub(wall_ms())).min(EXPIRY_WAIT_MAX)
+                    Duration::from_millis(due.saturating_sub(registry.clock().now_ms())).min(EXPIRY_WAIT_MAX)
                 }
                 (None, None) => Duration::MAX,
             };
@@ -214,7 +214,7 @@ impl Writer {
                     state.closed,
                 )
             };
-            let is_due = expiry_ms.is_some_and(|due| due <= wall_ms());
+            let is_due = expiry_ms.is_some_and(|due| due <= registry.clock().now_ms());
             let result = match &outage {
                 Some(outage) if Instant::now() < outage.until && !closed => Err(outage.error.clone()),
                 None if changes.is_empty() && !is_due => Ok(()),
@@ -233,7 +233,7 @@ impl Writer {
             if closed {
                 let store = self.store.clone();
                 // A runtime that shuts down drops the store instead.
-                let _ = blocking(move || store.close()).await;
+                let _ = blocking_if(store.may_block(), move || store.close()).await;
                 return;
             }
         }
@@ -248,11 +248,12 @@ impl Writer {
         registry: &Registry,
     ) -> Result<Option<u64>, StoreError> {
         let (changes, is_open) = (changes.clone(), outage.as_ref().is_none_or(|outage| outage.is_open));
+        let clock = registry.clock().clone();
         let committed = self.read(move |store| {
             if !is_open {
                 store.reopen()?;
             }
-            store.commit(&changes, wall_ms())
+            store.commit(&changes, clock.now_ms())
         });
         match committed.await {
             Ok(committed) => {

@@ -17,7 +17,6 @@ use super::session::SessionError;
 use super::source::{PATIENCE, Source};
 use super::verify::Verifier;
 use crate::driver::host::Host;
-use crate::platform::wall_ms;
 use crate::types::{Gap, Incoming, Left};
 
 /// What a pass does about messages that no source has.
@@ -221,7 +220,7 @@ impl<'a> Pass<'a> {
             if source.is_neighbor() && checked.propagates() {
                 self.host.with(|core, _| core.retain(&logged))?;
             }
-            let mut items = if part.skips(&logged, wall_ms()) {
+            let mut items = if part.skips(&logged, self.host.now_ms()) {
                 Vec::new()
             } else {
                 self.output.items(&logged, &checked, part.read.next(), through)

@@ -12,7 +12,7 @@ use super::session::{FrameReader, SessionError, connect};
 use crate::driver::archives::{Archive, Archives, FEW_ARCHIVES};
 use crate::driver::host::Host;
 use crate::net::MemberStream;
-use crate::platform::blocking;
+use crate::platform::blocking_if;
 
 /// How long a member may take to be reached, and then be silent: hole punching takes some seconds.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
@@ -125,7 +125,7 @@ impl LocalAnswer {
                 return Err(SessionError::Failed("this member is no archive".to_owned()));
             }
             (Tier::Archive, Some(store)) => {
-                blocking(move || {
+                blocking_if(store.may_block(), move || {
                     let page = answer.page(&*store);
                     (answer, page)
                 })
