@@ -38,6 +38,8 @@ struct Subscriber {
 pub(crate) struct Verdict {
     pub(crate) delivered: usize,
     pub(crate) gaps: usize,
+    /// A hash of all that the readers got.
+    pub(crate) transcript: u64,
     pub(crate) violations: Vec<String>,
 }
 

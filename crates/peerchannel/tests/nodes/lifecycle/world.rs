@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel::resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError};
 use peerchannel::{Join, Mesh, NodeId};
@@ -24,6 +24,7 @@ pub(crate) fn address(host: u16) -> SocketAddr {
 pub(crate) struct World {
     pub(crate) network: Network,
     seed: u64,
+    began: Instant,
     discovery_max: Duration,
     registered: Arc<Mutex<BTreeMap<SocketAddr, (NodeId, Instant)>>>,
 }
@@ -40,6 +41,7 @@ impl World {
         Self {
             network: Network::new(seed, conditions, delay),
             seed,
+            began: Instant::now(),
             discovery_max,
             registered: Arc::default(),
         }
@@ -55,7 +57,14 @@ impl World {
     /// A join with default options.
     pub(crate) fn join(&self, host: u16) -> Join {
         let resolver = Discovery { world: self.clone(), host, since: Instant::now() };
-        Mesh::join("lifecycle").open().socket(self.network.socket(address(host))).custom_resolver(resolver)
+        let join = Mesh::join("lifecycle").open().socket(self.network.socket(address(host)));
+        join.custom_resolver(resolver).wall_clock(self.clock())
+    }
+
+    /// The true time, which follows virtual time.
+    pub(crate) fn clock(&self) -> impl Fn() -> SystemTime + use<> {
+        let began = self.began;
+        move || UNIX_EPOCH + Duration::from_secs(1_800_000_000) + began.elapsed()
     }
 }
 

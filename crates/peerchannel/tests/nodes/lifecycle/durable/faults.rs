@@ -1,8 +1,10 @@
 //! The archives of a run, and the faults that hit them.
 
+use std::sync::atomic::Ordering;
+
 use peerchannel::{Limits, Mesh, SimulatedDisk, StoreOptions};
 
-use super::{MACHINES, READERS, Site};
+use super::{MACHINES, READERS, SKEW_MAX_S, Site};
 
 pub(super) struct Archives<'a> {
     site: &'a Site,
@@ -37,6 +39,7 @@ impl<'a> Archives<'a> {
         self.restart().await;
         while site.pause(3000).await {
             let (fault, index) = (site.below(8), usize::from(site.below(3)));
+            tracing::info!(fault, index, "fault");
             match fault {
                 0 => self.kill(index),
                 1 => (0..3).for_each(|index| self.kill(index)),
@@ -69,6 +72,7 @@ impl<'a> Archives<'a> {
     }
 
     async fn restart(&mut self) {
+        tracing::info!("archives restart");
         for ((running, disk), machine) in self.running.iter_mut().zip(&self.disks).zip(0..) {
             if running.is_none() {
                 *running = Some(
@@ -76,5 +80,16 @@ impl<'a> Archives<'a> {
                 );
             }
         }
+    }
+}
+
+/// Sets the clocks of random machines ahead, behind or right again.
+pub(super) async fn step_clocks(site: &Site, is_enabled: bool) {
+    while is_enabled && site.pause(12_000).await {
+        let skew = [0, 90, 3600, SKEW_MAX_S][usize::from(site.below(4))];
+        let ahead = if site.below(2) == 0 { SKEW_MAX_S + skew } else { SKEW_MAX_S - skew };
+        let machine = usize::from(site.below(MACHINES));
+        tracing::info!(machine, seconds = ahead.wrapping_sub(SKEW_MAX_S).cast_signed(), "clock step");
+        site.clocks[machine].store(ahead, Ordering::Relaxed);
     }
 }

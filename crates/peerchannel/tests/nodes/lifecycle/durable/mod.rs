@@ -5,7 +5,7 @@ mod clients;
 mod faults;
 mod oracle;
 
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -27,6 +27,9 @@ const READERS: u16 = 5;
 /// Most processes of one run.
 const PROCESSES_MAX: u16 = 400;
 
+/// The most by which a clock is ahead or behind.
+const SKEW_MAX_S: u64 = 3 * 24 * 3600;
+
 const FAULTS_FOR: Duration = Duration::from_secs(45);
 
 /// Seconds to wait for the last deliveries: longer than a wiped store is waited for.
@@ -38,6 +41,8 @@ struct Site {
     oracle: Arc<Oracle>,
     rng: Mutex<ChaCha8Rng>,
     processes: AtomicU16,
+    /// By machine, how far its clock is ahead of the slowest possible one, in seconds.
+    clocks: Arc<[AtomicU64; MACHINES as usize]>,
     end: Instant,
 }
 
@@ -54,6 +59,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         oracle: Arc::default(),
         rng: Mutex::new(rng),
         processes: AtomicU16::new(0),
+        clocks: Arc::new(std::array::from_fn(|_| AtomicU64::new(SKEW_MAX_S))),
         end: Instant::now() + FAULTS_FOR,
     };
     let mut archives = Archives::start(&site, if seed % 16 == 7 { 17 } else { 0 }).await;
@@ -66,6 +72,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         clients::steady_writer(&site),
         clients::one_shot_writers(&site),
         archives.inject_faults(),
+        faults::step_clocks(&site, seed % 2 == 1),
     );
     let _flushing = clients::with_outbox(&site, &outbox).await;
     clients::stay(&site, Reader::Cursor, Some(resumed)).await;
@@ -86,11 +93,17 @@ impl Site {
     fn join(&self, machine: u16) -> Join {
         let process = self.processes.fetch_add(1, Ordering::Relaxed);
         assert!(process < PROCESSES_MAX);
-        self.world.join(process * MACHINES + machine)
+        let (now, clocks) = (self.world.clock(), self.clocks.clone());
+        let clock = move || {
+            let ahead = clocks[usize::from(machine)].load(Ordering::Relaxed);
+            now() + Duration::from_secs(ahead) - Duration::from_secs(SKEW_MAX_S)
+        };
+        self.world.join(process * MACHINES + machine).wall_clock(clock)
     }
 
     fn partition(&self, machines: &[u16]) {
         let hosts = (0..PROCESSES_MAX * MACHINES).filter(|host| machines.contains(&(host % MACHINES)));
+        tracing::info!(?machines, "partition");
         self.world.network.partition(hosts.map(address));
     }
 

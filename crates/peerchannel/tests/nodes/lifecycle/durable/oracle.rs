@@ -1,6 +1,7 @@
 //! The guarantees of durable channels, checked from what the public API reported.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Mutex;
 
 use peerchannel::{Incoming, Message};
@@ -30,6 +31,7 @@ struct Records {
     confirmed: BTreeMap<String, String>,
     unconfirmed: BTreeSet<(String, String)>,
     items: Vec<(Reader, Incoming)>,
+    transcript: DefaultHasher,
 }
 
 impl Oracle {
@@ -62,7 +64,24 @@ impl Oracle {
     }
 
     pub(super) fn read(&self, reader: Reader, item: Incoming) {
-        self.0.lock().unwrap().items.push((reader, item));
+        let records = &mut *self.0.lock().unwrap();
+        let event = match &item {
+            Incoming::Message(message) => {
+                let text = message.text();
+                let payload = text.split(' ').next().unwrap();
+                format!(
+                    "{payload} {} {} {} {:?}",
+                    message.channel,
+                    message.from.short(),
+                    message.sequence,
+                    message.published
+                )
+            }
+            report => report.to_string(),
+        };
+        tracing::info!(?reader, event);
+        (reader as u8, event).hash(&mut records.transcript);
+        records.items.push((reader, item));
     }
 
     pub(super) fn verdict(&self) -> Verdict {
@@ -71,7 +90,7 @@ impl Oracle {
             records.check_log(reader, &mut verdict);
         }
         records.check_values(&mut verdict);
-        verdict
+        Verdict { transcript: records.transcript.finish(), ..verdict }
     }
 }
 

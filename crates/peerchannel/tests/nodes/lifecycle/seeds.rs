@@ -1,0 +1,119 @@
+//! Runs each seed in a process of its own, whose every source of randomness is that seed.
+//!
+//! The schedule, the network and the clocks are seeded directly. Keys, the cores' seeds, hash map order and tokio's
+//! `select!` all draw on `getrandom`, which libfaketime replaces. Without that library they differ from run to run.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use tokio::time::Instant;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::FormatTime;
+
+use super::oracle::Verdict;
+use crate::common::skip;
+
+/// Set in a child process, to the seed that it runs.
+const CHILD: &str = "PEERCHANNEL_CHILD_SEED";
+
+/// Precedes the child's counts and the hash of what its readers saw.
+const RESULT: &str = "lifecycle result:";
+
+pub(super) struct Runs<F> {
+    /// The test's path below this module's parent.
+    test: &'static str,
+    run: F,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Outcome {
+    delivered: u64,
+    gaps: u64,
+    transcript: u64,
+}
+
+impl<F: AsyncFn(u64) -> Verdict> Runs<F> {
+    pub(super) const fn new(test: &'static str, run: F) -> Self {
+        Self { test, run }
+    }
+
+    pub(super) fn check(&self, default: Range<u64>) {
+        if self.run_if_child() {
+            return;
+        }
+        let seeds = std::env::var("PEERCHANNEL_SEEDS").map_or(default, |seeds| {
+            let (first, end) = seeds.split_once("..").expect("PEERCHANNEL_SEEDS is FIRST..END");
+            first.parse().unwrap()..end.parse().unwrap()
+        });
+        let (mut delivered, mut gaps, mut failed) = (0, 0, Vec::new());
+        for seed in seeds.clone() {
+            match self.spawn(seed) {
+                Some(outcome) => (delivered, gaps) = (delivered + outcome.delivered, gaps + outcome.gaps),
+                None => failed.push(seed),
+            }
+        }
+        println!("seeds {seeds:?}: {delivered} due messages delivered, {gaps} covered by gaps");
+        assert!(failed.is_empty(), "seeds {failed:?} failed");
+        assert!(delivered > gaps * 10, "gaps are the exception");
+    }
+
+    pub(super) fn check_replay(&self, seed: u64) {
+        if self.run_if_child() {
+            return;
+        }
+        if faketime().is_none() {
+            return skip(self.test, "libfaketime is not installed");
+        }
+        assert_eq!(self.spawn(seed).unwrap(), self.spawn(seed).unwrap());
+    }
+
+    /// `None` if the run failed.
+    fn spawn(&self, seed: u64) -> Option<Outcome> {
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.args([&format!("lifecycle::{}", self.test), "--exact", "--nocapture"]);
+        child.env(CHILD, seed.to_string()).env("FAKERANDOM_SEED", seed.to_string());
+        let output =
+            child.envs(faketime().map(|path| ("LD_PRELOAD", path))).stderr(Stdio::inherit()).output();
+        let stdout = String::from_utf8(output.unwrap().stdout).unwrap();
+        let Some((_, result)) = stdout.split_once(RESULT) else {
+            println!("PEERCHANNEL_SEEDS={seed}..{} failed: {stdout}", seed + 1);
+            return None;
+        };
+        let mut numbers = result.split_whitespace().map(|number| number.parse().unwrap());
+        Some(Outcome { delivered: numbers.next()?, gaps: numbers.next()?, transcript: numbers.next()? })
+    }
+
+    fn run_if_child(&self) -> bool {
+        let Ok(seed) = std::env::var(CHILD) else { return false };
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+        let Verdict { delivered, gaps, transcript, violations } = runtime.block_on(async {
+            let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::new(
+                std::env::var("RUST_LOG").unwrap_or_else(|_| "off".to_owned()),
+            ));
+            log.with_timer(VirtualTime(Instant::now())).with_ansi(false).with_writer(std::io::stderr).init();
+            (self.run)(seed.parse().unwrap()).await
+        });
+        assert!(violations.is_empty(), "seed {seed}: {violations:#?}");
+        println!("{RESULT} {delivered} {gaps} {transcript}");
+        true
+    }
+}
+
+/// Dates the lines that `RUST_LOG` asks for.
+struct VirtualTime(Instant);
+
+impl FormatTime for VirtualTime {
+    fn format_time(&self, line: &mut Writer<'_>) -> std::fmt::Result {
+        write!(line, "{:8.3}", self.0.elapsed().as_secs_f64())
+    }
+}
+
+/// Where Debian and Fedora install the library.
+fn faketime() -> Option<PathBuf> {
+    let folders = [format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib64".to_owned()];
+    let mut paths = folders.iter().map(|folder| PathBuf::from(folder).join("faketime/libfaketime.so.1"));
+    paths.find(|path| path.exists())
+}
