@@ -9,10 +9,11 @@ use data_encoding::BASE64URL_NOPAD;
 use prost::Message as _;
 use thiserror::Error;
 
+use crate::coverage::ARCHIVE_MARK;
 use crate::error::{DecodeError, limit};
 use crate::generated as proto;
 use crate::id::{Epoch, NodeId, Sequence};
-use crate::limits::{CURSOR_STREAMS_MAX, SEQUENCE_MAX, WIDE_CURSOR_STREAMS_MAX};
+use crate::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
 use crate::name::ChannelName;
 use crate::stream::channel;
 
@@ -20,16 +21,15 @@ const PREFIX: &str = "pcc";
 const VERSION: u32 = 1;
 /// The same encoding with more streams than version 1 allows.
 const WIDE_VERSION: u32 = 2;
+/// The same encoding, from which streams were dropped that only its [`Coverage`](crate::Coverage) accounts for.
+const COMPACT_VERSION: u32 = 3;
 const CHECKSUM_LEN: usize = 4;
-
-/// A position that is a flag, so that the format stays. No node has this key, and no stream is younger.
-const ARCHIVE_MARK: (NodeId, Epoch) =
-    (NodeId::from_bytes([0; 32]), Epoch::new(SEQUENCE_MAX).expect("the limit itself"));
 
 /// How far the messages of a channel, or of the channels that match a pattern, were read.
 ///
 /// Opaque to applications: store [`to_bytes`](Self::to_bytes), or the text that `Display` gives
-/// and `FromStr` reads. It takes some 50 bytes for each author of the channel.
+/// and `FromStr` reads. It takes some 50 bytes for each archive, and for each stream that it names. Where there
+/// are archives, those are the streams that were read last.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
     /// The channel it is of, or the text of the pattern.
@@ -53,7 +53,7 @@ pub enum ParseCursorError {
     #[error("the cursor is damaged: its checksum does not match")]
     Checksum,
     /// Made by a later release, with this version.
-    #[error("the cursor has version {0}, this release reads versions 1 and 2: use the release that made it")]
+    #[error("the cursor has version {0}, this release reads versions 1 to 3: use the release that made it")]
     Version(u32),
     /// Intact, but what it says is not valid: a fault of the program that made it.
     #[error("the cursor is intact but not valid: {0}")]
@@ -79,7 +79,7 @@ impl Cursor {
 
     /// Makes [`relies_on_archive`](Self::relies_on_archive) true.
     pub fn rely_on_archive(&mut self) {
-        self.positions.insert(ARCHIVE_MARK, Sequence::ZERO.next());
+        self.positions.entry(ARCHIVE_MARK).or_insert(Sequence::ZERO.next());
     }
 
     /// The cursor as bytes, for a database or a file.
@@ -91,7 +91,11 @@ impl Cursor {
             sequence: sequence.get(),
         };
         let content = proto::Cursor {
-            version: if self.positions.len() > CURSOR_STREAMS_MAX { WIDE_VERSION } else { VERSION },
+            version: match self.positions.get(&ARCHIVE_MARK) {
+                Some(horizon) if horizon.get() > 1 => COMPACT_VERSION,
+                _ if self.positions.len() > CURSOR_STREAMS_MAX => WIDE_VERSION,
+                _ => VERSION,
+            },
             channel: self.channel.as_str().to_owned(),
             since_ms: self.since_ms,
             streams: self.positions.iter().map(stream).collect(),
@@ -113,7 +117,7 @@ impl Cursor {
         let content = proto::Cursor::decode(body).map_err(DecodeError::from)?;
         let streams_max = match content.version {
             VERSION => CURSOR_STREAMS_MAX,
-            WIDE_VERSION => WIDE_CURSOR_STREAMS_MAX,
+            WIDE_VERSION | COMPACT_VERSION => WIDE_CURSOR_STREAMS_MAX,
             other => return Err(ParseCursorError::Version(other)),
         };
         limit("streams", content.streams.len(), streams_max)?;
@@ -184,9 +188,9 @@ mod tests {
         check("hello", ParseCursorError::Prefix);
         check("pcc", ParseCursorError::Checksum);
         check(&text[..text.len() - 4], ParseCursorError::Checksum);
-        let mut later = proto::Cursor { version: 3, ..Default::default() }.encode_to_vec();
+        let mut later = proto::Cursor { version: 4, ..Default::default() }.encode_to_vec();
         later.extend(checksum(&later));
-        assert_eq!(Cursor::from_bytes(&later), Err(ParseCursorError::Version(3)));
+        assert_eq!(Cursor::from_bytes(&later), Err(ParseCursorError::Version(4)));
     }
 
     proptest! {

@@ -60,6 +60,7 @@ mod batch;
 mod certificate;
 mod chunks;
 mod control;
+mod coverage;
 mod cursor;
 mod data;
 mod dht;
@@ -88,6 +89,7 @@ mod relay_address;
 mod replay;
 mod resolver;
 mod roster;
+mod scan;
 mod sequence_set;
 mod stream;
 mod ticket;
@@ -107,6 +109,7 @@ pub use chunks::{ChunkPull, ChunkSet, ChunksLater};
 pub use control::{
     Connect, ControlFrame, Disconnect, DisconnectReason, LinkPurpose, Refuse, RefuseReason, Welcome,
 };
+pub use coverage::Coverage;
 pub use cursor::{Cursor, ParseCursorError};
 pub use data::{
     DataFrame, DataLane, EncodedFrame, Flood, LaneDecoder, LaneEncoder, LaneHeader, Local, Volatile,
@@ -141,6 +144,7 @@ pub use resolver::{
     ResolverRequest,
 };
 pub use roster::{MemberContent, MemberDigest, MemberMark, MemberRange, MemberSum};
+pub use scan::{Growth, Scan, ScanEnd, Scanned, Watermark};
 pub use sequence_set::SequenceSet;
 pub use stream::{Position, StreamId, StreamRange};
 pub use ticket::{ParseTicketError, Ticket, TicketError, TicketFacts, UnsignedTicket};

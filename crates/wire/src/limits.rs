@@ -192,6 +192,9 @@ pub const TICKET_DIRECTORY_MAX: usize = 512;
 /// Most ranges in one read of a replay session: the longest then fit into [`REPLAY_REQUEST_MAX`].
 pub const REPLAY_RANGES_MAX: usize = 4096;
 
+/// Most streams in one page of a scan, or in one lookup. A cursor that names them all has 70 kB.
+pub const SCAN_STREAMS_MAX: usize = 1024;
+
 /// Most ranges that describe what is held of one stream (a guess: each hole is an outage).
 pub const REPLAY_SPANS_MAX: usize = 1024;
 

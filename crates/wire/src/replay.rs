@@ -17,6 +17,7 @@ use crate::limits::{KEY_MAX, REPLAY_FAILURE_MAX, REPLAY_RANGES_MAX, REPLAY_SPANS
 use crate::member::MemberRecord;
 use crate::name::ChannelName;
 use crate::pattern::{ChannelPattern, Channels};
+use crate::scan::{Scan, ScanEnd, Scanned};
 use crate::sequence_set::SequenceSet;
 use crate::stream::{StreamId, StreamRange, channel, ranges_to_proto};
 
@@ -48,6 +49,9 @@ pub enum ReplayRequest {
     Watch(StreamId),
     /// Fetch the sender's own messages from its memory.
     Pull,
+    /// Which streams grew? A member that cannot tell answers as to [`List`](Self::List). From memory, streams
+    /// outside the window may be left out.
+    Scan(Tier, Box<Scan>),
 }
 
 /// The streams or values that a request is about.
@@ -104,6 +108,10 @@ pub enum ReplayReply {
     Declined(StreamId),
     /// The session ends for this reason, which is untrusted text.
     Failed(String),
+    /// One stream of a scan.
+    Scanned(Scanned),
+    /// The page of a scan is complete. [`End`](Self::End) follows.
+    ScanEnd(ScanEnd),
 }
 
 /// What a member holds of one stream.
@@ -210,8 +218,10 @@ impl ReplayRequest {
             Self::Receipts => (Tier::Archive, Kind::Receipts(true)),
             Self::Watch(stream) => (Tier::Archive, Kind::Watch(stream.to_proto())),
             Self::Pull => (Tier::Archive, Kind::Pull(true)),
+            Self::Scan(tier, scan) => (*tier, Kind::List(scan.query.to_proto())),
         };
-        encode_framed(&proto::ReplayRequest { archive: tier == Tier::Archive, kind: Some(kind) })
+        let scan = if let Self::Scan(_, scan) = self { Some(scan.encode()) } else { None };
+        encode_framed(&proto::ReplayRequest { archive: tier == Tier::Archive, kind: Some(kind), scan })
     }
 
     /// Parses a frame without its length prefix.
@@ -223,7 +233,10 @@ impl ReplayRequest {
         let message = proto::ReplayRequest::decode(frame)?;
         let tier = if message.archive { Tier::Archive } else { Tier::Memory };
         Ok(match message.kind.ok_or(DecodeError::Missing("kind"))? {
-            Kind::List(query) => Self::List(tier, ReplayQuery::from_proto(query)?),
+            Kind::List(query) => match (ReplayQuery::from_proto(query)?, message.scan) {
+                (query, Some(scan)) => Self::Scan(tier, Box::new(Scan::decode(query, scan)?)),
+                (query, None) => Self::List(tier, query),
+            },
             Kind::Values(query) => Self::Values(tier, ReplayQuery::from_proto(query)?),
             Kind::Read(read) => {
                 // Counted first: an empty range is 2 bytes here and about 100 in memory.
@@ -306,6 +319,8 @@ impl ReplayReply {
             }),
             Self::Declined(stream) => Kind::Declined(stream.to_proto()),
             Self::Failed(why) => Kind::Failed(why[..why.floor_char_boundary(REPLAY_FAILURE_MAX)].to_owned()),
+            Self::Scanned(scanned) => Kind::Scanned(scanned.to_proto()),
+            Self::ScanEnd(end) => Kind::ScanEnd(end.to_proto()),
         };
         let message = proto::ReplayReply { kind: Some(kind) };
         prost::encoding::encode_varint(message.encoded_len() as u64, buffer);
@@ -338,12 +353,14 @@ impl ReplayReply {
                 limit("failed", why.len(), REPLAY_FAILURE_MAX)?;
                 Self::Failed(why)
             }
+            Kind::Scanned(scanned) => Self::Scanned(Scanned::from_proto(scanned)?),
+            Kind::ScanEnd(end) => Self::ScanEnd(ScanEnd::from_proto(end)?),
         }))
     }
 }
 
 impl Listed {
-    fn to_proto(&self) -> proto::ReplayListed {
+    pub(crate) fn to_proto(&self) -> proto::ReplayListed {
         let (start, start_ms) = self.start.unwrap_or_default();
         proto::ReplayListed {
             stream: Some(self.stream.to_proto()),
@@ -356,7 +373,7 @@ impl Listed {
         }
     }
 
-    fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
         // Two sets of two numbers per range, of at most 8 bytes each, and the other fields.
         limit("listed", encoded.len(), 32 * REPLAY_SPANS_MAX + 512)?;
         let message = proto::ReplayListed::decode(encoded)?;
@@ -454,6 +471,27 @@ mod tests {
             assert_eq!(ReplayReply::decode(body(&encoded(&reply), REPLAY_REPLY_MAX)), Ok(Some(reply)));
         }
         assert_eq!(HEXLOWER.encode(&all.finalize().as_bytes()[..8]), "350f33a2c53dba8e");
+    }
+
+    #[test]
+    fn a_scan_round_trips_and_is_a_listing_to_earlier_releases() {
+        let (query, watermark) =
+            (ReplayQuery::new(Channels::All), crate::Watermark::new(NonZeroU64::MAX, 2, 3));
+        let scan =
+            Scan { streams: vec![stream("a")], age_ms: Some(0), ..Scan::new(query.clone(), Some(watermark)) };
+        let request = ReplayRequest::Scan(Tier::Archive, Box::new(scan));
+        let frame = body(&request.encode(), REPLAY_REQUEST_MAX);
+        assert_eq!(ReplayRequest::decode(frame.clone()), Ok(request));
+        let known = proto::ReplayRequest { scan: None, ..proto::ReplayRequest::decode(frame).unwrap() };
+        assert_eq!(encode_framed(&known), ReplayRequest::List(Tier::Archive, query).encode());
+
+        let growth = crate::Growth { through: seq(2), live_since: Some(seq(1)), ..Default::default() };
+        let end = ScanEnd { more_since_ms: Some(0), ..ScanEnd::new(watermark, 5) };
+        for reply in
+            [ReplayReply::Scanned(Scanned::new(Listed::new(stream("a")), growth)), ReplayReply::ScanEnd(end)]
+        {
+            assert_eq!(ReplayReply::decode(body(&encoded(&reply), REPLAY_REPLY_MAX)), Ok(Some(reply)));
+        }
     }
 
     #[test]

@@ -271,6 +271,7 @@ pub struct Cursor {
     #[prost(message, repeated, tag = "4")]
     pub streams: ::prost::alloc::vec::Vec<CursorStream>,
 }
+/// Entries with the highest epoch are not streams: they hold what archives cover (docs/protocol.md section 9.6).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CursorStream {
     #[prost(bytes = "bytes", tag = "1")]
@@ -1838,6 +1839,11 @@ pub struct ReplayRequest {
     /// Answer from the message store instead of from memory.
     #[prost(bool, tag = "1")]
     pub archive: bool,
+    /// Turns `list` into a scan, which is answered by `scanned` frames, `scan_end` and `end`. A member that
+    /// cannot scan answers the `list`.
+    /// An encoded ReplayScan.
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    pub scan: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(oneof = "replay_request::Kind", tags = "2, 3, 4, 5, 6, 7")]
     pub kind: ::core::option::Option<replay_request::Kind>,
 }
@@ -1865,6 +1871,35 @@ pub mod replay_request {
         #[prost(bool, tag = "7")]
         Pull(bool),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplayScan {
+    /// Absent: begin with the query's window.
+    #[prost(message, optional, tag = "1")]
+    pub after: ::core::option::Option<Watermark>,
+    /// If there are any, exactly these streams are looked up. At most 1024.
+    #[prost(message, repeated, tag = "2")]
+    pub streams: ::prost::alloc::vec::Vec<Stream>,
+    /// The window of storage times reaches back this far, instead of to the query's `since_ms`.
+    #[prost(uint64, optional, tag = "3")]
+    pub age_ms: ::core::option::Option<u64>,
+    /// List unchanged streams too, if the query selects few.
+    #[prost(bool, tag = "4")]
+    pub exhaustive: bool,
+}
+/// A position in the arrival log of one store.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Watermark {
+    #[prost(fixed64, tag = "1")]
+    pub store: u64,
+    /// Drawn at random each time the store is opened and written.
+    #[prost(fixed64, tag = "2")]
+    pub era: u64,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    /// The scan began in the past and has not reached the end of the log yet.
+    #[prost(bool, tag = "4")]
+    pub backfill: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayQuery {
@@ -1913,7 +1948,7 @@ pub struct ReplayRanges {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayReply {
-    #[prost(oneof = "replay_reply::Kind", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "replay_reply::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub kind: ::core::option::Option<replay_reply::Kind>,
 }
 /// Nested message and enum types in `ReplayReply`.
@@ -1935,7 +1970,54 @@ pub mod replay_reply {
         /// Ends the session. At most 1024 bytes.
         #[prost(string, tag = "6")]
         Failed(::prost::alloc::string::String),
+        #[prost(message, tag = "7")]
+        Scanned(super::ReplayScanned),
+        #[prost(message, tag = "8")]
+        ScanEnd(super::ReplayScanEnd),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayScanned {
+    /// An encoded ReplayListed.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub listed: ::prost::bytes::Bytes,
+    /// The end of the stream at the watermark of the request, and at that of the answer.
+    #[prost(uint64, tag = "2")]
+    pub before: u64,
+    #[prost(uint64, tag = "3")]
+    pub through: u64,
+    /// The publish time of the message after `before`.
+    #[prost(uint64, tag = "4")]
+    pub first_ms: u64,
+    /// The later of the publish and storage times of `through`.
+    #[prost(uint64, tag = "5")]
+    pub through_ms: u64,
+    /// The first message after `before` that was stored within the window. 0: none.
+    #[prost(uint64, tag = "6")]
+    pub stored_since: u64,
+    /// The first message that arrived live since the watermark or, without one, within `age_ms`. 0: none.
+    #[prost(uint64, tag = "7")]
+    pub live_since: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayScanEnd {
+    #[prost(message, optional, tag = "1")]
+    pub watermark: ::core::option::Option<Watermark>,
+    /// The archive's clock.
+    #[prost(uint64, tag = "2")]
+    pub now_ms: u64,
+    /// The watermark of the request is a position in this log.
+    #[prost(bool, tag = "3")]
+    pub resumed: bool,
+    /// Every selected stream was listed.
+    #[prost(bool, tag = "4")]
+    pub exhaustive: bool,
+    /// Streams that grew after the watermark of the request have been removed from the log.
+    #[prost(bool, tag = "5")]
+    pub truncated: bool,
+    /// Set if more pages follow: the time from which they list streams.
+    #[prost(uint64, optional, tag = "6")]
+    pub more_since_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayListed {

@@ -1,0 +1,104 @@
+//! The part of a cursor that stands for the streams that it does not name (docs/protocol.md section 9.6).
+//!
+//! [`Cursor`] is a released struct with public fields, so this is kept among its positions, in entries with the
+//! highest epoch. No stream has that epoch, and releases that do not know the entries carry them along.
+
+use std::num::NonZeroU64;
+
+use crate::cursor::Cursor;
+use crate::id::{Epoch, NodeId, Sequence};
+use crate::limits::SEQUENCE_MAX;
+use crate::scan::Watermark;
+
+const RESERVED: Epoch = Epoch::new(SEQUENCE_MAX).expect("the limit itself");
+
+/// Present if the cursor was used with an archive. Its position is the horizon plus one.
+pub(crate) const ARCHIVE_MARK: (NodeId, Epoch) = key([0; 32]);
+
+/// The first word of an entry's node id.
+const HISTORY_END: u64 = 1;
+const WATERMARK: u64 = 2;
+const BACKFILL: u64 = 3;
+
+/// How far the archives of a cursor's channels were read.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Coverage {
+    /// Everything before each watermark was read. With it comes the newest time, in ms since 1970, of a stream that
+    /// left the cursor although this archive lacked it.
+    pub archives: Vec<(Watermark, u64)>,
+    /// The newest time of a stream that left the cursor; zero if none has.
+    pub horizon_ms: u64,
+    /// When a history began that is read page by page; otherwise zero. What had expired by then is no gap.
+    pub history_ms: u64,
+}
+
+impl Cursor {
+    /// Whether a key of [`positions`](Self::positions) is a stream.
+    #[must_use]
+    pub fn is_stream(key: &(NodeId, Epoch)) -> bool {
+        key.1 != RESERVED
+    }
+
+    /// How far the archives were read.
+    #[must_use]
+    pub fn coverage(&self) -> Coverage {
+        let mut coverage = Coverage::default();
+        for ((id, _), position) in self.positions.iter().filter(|(key, _)| !Self::is_stream(key)) {
+            let words: [u64; 4] =
+                std::array::from_fn(|index| u64::from_be_bytes(id.as_bytes().as_chunks().0[index]));
+            match (words, NonZeroU64::new(words[1])) {
+                ([0, 0, 0, 0], _) => coverage.horizon_ms = position.previous().get(),
+                ([HISTORY_END, ..], _) => coverage.history_ms = position.get(),
+                ([kind @ (WATERMARK | BACKFILL), _, era, blind_ms], Some(store)) => {
+                    let watermark =
+                        Watermark { store, era, offset: position.get(), is_backfill: kind == BACKFILL };
+                    coverage.archives.push((watermark, blind_ms));
+                }
+                _ => {}
+            }
+        }
+        coverage
+    }
+
+    /// Replaces the coverage, and makes [`relies_on_archive`](Self::relies_on_archive) true.
+    pub fn set_coverage(&mut self, coverage: &Coverage) {
+        let position = |number: u64| Sequence::new(number.min(SEQUENCE_MAX)).unwrap_or_default();
+        let entry = |words: [u64; 4]| key(std::array::from_fn(|at| words[at / 8].to_be_bytes()[at % 8]));
+        self.positions.retain(|key, _| Self::is_stream(key));
+        self.positions.insert(ARCHIVE_MARK, position(coverage.horizon_ms.saturating_add(1)));
+        if coverage.history_ms > 0 {
+            self.positions.insert(entry([HISTORY_END, 0, 0, 0]), position(coverage.history_ms));
+        }
+        for (Watermark { store, era, offset, is_backfill }, blind_ms) in &coverage.archives {
+            let kind = if *is_backfill { BACKFILL } else { WATERMARK };
+            self.positions.insert(entry([kind, store.get(), *era, *blind_ms]), position(*offset));
+        }
+    }
+}
+
+const fn key(id: [u8; 32]) -> (NodeId, Epoch) {
+    (NodeId::from_bytes(id), RESERVED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::name::ChannelName;
+
+    #[test]
+    fn coverage_survives_encoding_and_replaces_only_itself() {
+        let stream = ((NodeId::from_bytes([1; 32]), Epoch::new(5).unwrap()), Sequence::ZERO.next());
+        let mut cursor =
+            Cursor { channel: ChannelName::new("c").unwrap(), since_ms: 9, positions: [stream].into() };
+        let watermark = Watermark::new(NonZeroU64::MAX, 7, 8);
+        let archives = vec![(watermark, 3), (Watermark { is_backfill: true, ..watermark }, 0)];
+        let coverage = Coverage { archives, horizon_ms: 4, history_ms: 6 };
+        cursor.set_coverage(&coverage);
+        cursor.rely_on_archive();
+        assert_eq!(cursor.to_string().parse::<Cursor>().unwrap().coverage(), coverage);
+        assert_eq!(cursor.to_bytes()[..2], [8, 3], "releases that would repeat messages refuse it");
+        cursor.set_coverage(&Coverage::default());
+        assert_eq!((cursor.positions.len(), cursor.positions[&stream.0]), (2, stream.1));
+    }
+}

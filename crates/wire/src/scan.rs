@@ -1,0 +1,216 @@
+//! Scans: listings of the streams that grew since a position in an archive's arrival log
+//! (docs/protocol.md section 9.6).
+
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::error::{DecodeError, limit};
+use crate::frame::count_field;
+use crate::generated as proto;
+use crate::id::Sequence;
+use crate::limits::{SCAN_STREAMS_MAX, SEQUENCE_MAX};
+use crate::replay::{Listed, ReplayQuery};
+use crate::stream::{StreamId, streams_to_proto};
+
+/// `ReplayScan.streams`
+const STREAMS_FIELD: u32 = 2;
+
+/// A position in the arrival log of one store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Watermark {
+    /// The store.
+    pub store: NonZeroU64,
+    /// The run of the store that wrote this position. A store restored from a backup lacks the later ones.
+    pub era: u64,
+    /// The number of entries before it.
+    pub offset: u64,
+    /// The scan began in the past and has not reached the end of the log yet.
+    pub is_backfill: bool,
+}
+
+/// A request for one page of the streams that grew.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Scan {
+    /// The streams, and the window to begin with if there is no valid watermark.
+    pub query: ReplayQuery,
+    /// Where the previous page ended.
+    pub after: Option<Watermark>,
+    /// If not empty, exactly these streams are looked up. At most [`SCAN_STREAMS_MAX`].
+    pub streams: Vec<StreamId>,
+    /// How far back the window of storage times reaches, in ms. Unlike a date, it needs no common clock.
+    pub age_ms: Option<u64>,
+    /// List unchanged streams too, if the query selects at most [`SCAN_STREAMS_MAX`].
+    pub is_exhaustive: bool,
+}
+
+/// One stream of a scan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Scanned {
+    /// What is held now.
+    pub listed: Listed,
+    /// How it grew.
+    pub growth: Growth,
+}
+
+/// How a stream grew between two watermarks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Growth {
+    /// Its end at the watermark of the request.
+    pub before: Sequence,
+    /// Its end at the watermark of the answer.
+    pub through: Sequence,
+    /// The publish time of the message after `before`, in ms since 1970.
+    pub first_ms: u64,
+    /// The later of the publish and storage times of `through`.
+    pub through_ms: u64,
+    /// The first message after `before` that was stored within the window.
+    pub stored_since: Option<Sequence>,
+    /// The first message that arrived live since the watermark or, without one, within [`Scan::age_ms`].
+    pub live_since: Option<Sequence>,
+}
+
+/// The end of a page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScanEnd {
+    /// Where the next page begins.
+    pub watermark: Watermark,
+    /// The archive's clock, in ms since 1970.
+    pub now_ms: u64,
+    /// The watermark of the request is a position in this log.
+    pub is_resumed: bool,
+    /// Every selected stream was listed.
+    pub is_exhaustive: bool,
+    /// Streams that grew after the watermark of the request have been removed from the log.
+    pub is_truncated: bool,
+    /// Set if more pages follow: the time from which they list streams, in ms since 1970.
+    pub more_since_ms: Option<u64>,
+}
+
+impl Watermark {
+    /// The position after `offset` entries.
+    #[must_use]
+    pub const fn new(store: NonZeroU64, era: u64, offset: u64) -> Self {
+        Self { store, era, offset, is_backfill: false }
+    }
+
+    const fn to_proto(self) -> proto::Watermark {
+        let Self { store, era, offset, is_backfill } = self;
+        proto::Watermark { store: store.get(), era, offset, backfill: is_backfill }
+    }
+
+    fn from_proto(message: proto::Watermark) -> Result<Self, DecodeError> {
+        let proto::Watermark { store, era, offset, backfill } = message;
+        let store = NonZeroU64::new(store).filter(|_| offset <= SEQUENCE_MAX);
+        let store = store.ok_or(DecodeError::Invalid { field: "watermark", why: "out of range" })?;
+        Ok(Self { store, era, offset, is_backfill: backfill })
+    }
+}
+
+impl Scan {
+    /// The page after a watermark, or the first one.
+    #[must_use]
+    pub const fn new(query: ReplayQuery, after: Option<Watermark>) -> Self {
+        Self { query, after, streams: Vec::new(), age_ms: None, is_exhaustive: false }
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let message = proto::ReplayScan {
+            after: self.after.map(Watermark::to_proto),
+            streams: streams_to_proto(&self.streams),
+            age_ms: self.age_ms,
+            exhaustive: self.is_exhaustive,
+        };
+        message.encode_to_vec().into()
+    }
+
+    pub(crate) fn decode(query: ReplayQuery, encoded: Bytes) -> Result<Self, DecodeError> {
+        // Counted first: an empty stream is 2 bytes here and about 70 in memory.
+        limit("streams", count_field(&encoded, STREAMS_FIELD)?, SCAN_STREAMS_MAX)?;
+        let message = proto::ReplayScan::decode(encoded)?;
+        Ok(Self {
+            query,
+            after: message.after.map(Watermark::from_proto).transpose()?,
+            streams: message.streams.iter().map(StreamId::from_proto).collect::<Result<_, _>>()?,
+            age_ms: message.age_ms,
+            is_exhaustive: message.exhaustive,
+        })
+    }
+}
+
+impl Scanned {
+    /// A stream with its growth.
+    #[must_use]
+    pub const fn new(listed: Listed, growth: Growth) -> Self {
+        Self { listed, growth }
+    }
+
+    pub(crate) fn to_proto(&self) -> proto::ReplayScanned {
+        let Growth { before, through, first_ms, through_ms, stored_since, live_since } = self.growth;
+        proto::ReplayScanned {
+            listed: self.listed.to_proto().encode_to_vec().into(),
+            before: before.get(),
+            through: through.get(),
+            first_ms,
+            through_ms,
+            stored_since: stored_since.map_or(0, Sequence::get),
+            live_since: live_since.map_or(0, Sequence::get),
+        }
+    }
+
+    pub(crate) fn from_proto(message: proto::ReplayScanned) -> Result<Self, DecodeError> {
+        let optional = |field, number| (number > 0).then(|| Sequence::decode(field, number)).transpose();
+        let growth = Growth {
+            before: Sequence::decode("before", message.before)?,
+            through: Sequence::decode("through", message.through)?,
+            first_ms: message.first_ms,
+            through_ms: message.through_ms,
+            stored_since: optional("stored_since", message.stored_since)?,
+            live_since: optional("live_since", message.live_since)?,
+        };
+        Ok(Self { listed: Listed::decode(message.listed)?, growth })
+    }
+}
+
+impl ScanEnd {
+    /// The end of a first and only page that omits some streams.
+    #[must_use]
+    pub const fn new(watermark: Watermark, now_ms: u64) -> Self {
+        Self {
+            watermark,
+            now_ms,
+            is_resumed: false,
+            is_exhaustive: false,
+            is_truncated: false,
+            more_since_ms: None,
+        }
+    }
+
+    pub(crate) const fn to_proto(self) -> proto::ReplayScanEnd {
+        proto::ReplayScanEnd {
+            watermark: Some(self.watermark.to_proto()),
+            now_ms: self.now_ms,
+            resumed: self.is_resumed,
+            exhaustive: self.is_exhaustive,
+            truncated: self.is_truncated,
+            more_since_ms: self.more_since_ms,
+        }
+    }
+
+    pub(crate) fn from_proto(message: proto::ReplayScanEnd) -> Result<Self, DecodeError> {
+        Ok(Self {
+            watermark: Watermark::from_proto(message.watermark.ok_or(DecodeError::Missing("watermark"))?)?,
+            now_ms: message.now_ms,
+            is_resumed: message.resumed,
+            is_exhaustive: message.exhaustive,
+            is_truncated: message.truncated,
+            more_since_ms: message.more_since_ms,
+        })
+    }
+}
