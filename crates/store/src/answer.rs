@@ -4,11 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
 
 use peerchannel_wire::{
-    Channels, Listed, ReplayEnd, ReplayQuery, ReplayReply, Sequence, StreamId, StreamRange, Window,
+    Channels, Listed, ReplayEnd, ReplayQuery, ReplayReply, Scan, ScanEnd, Scanned, Sequence, StreamId,
+    StreamRange, Window,
 };
 
 use crate::error::StoreError;
-use crate::log::{Head, Log, ValueKey};
+use crate::log::{Head, Log, Page, ValueKey};
 
 /// A page ends after so many bytes of batches: far more than a hop to a blocking thread costs.
 pub(crate) const PAGE_BYTES: usize = 512 << 10;
@@ -29,10 +30,23 @@ pub struct Answer {
     // Taken before anything is read, so that the revision is not newer than the content.
     end: Option<ReplayEnd>,
     rest: Rest,
+    selection: Selection,
+}
+
+/// The streams that a listing covers.
+#[derive(Debug, Default)]
+enum Selection {
+    #[default]
+    All,
+    /// Those with a message in the window.
+    Windowed,
+    /// A page of a scan, ordered by stream.
+    Scanned(Vec<Scanned>, ScanEnd),
 }
 
 #[derive(Debug)]
 enum Rest {
+    Scan { scan: Box<Scan>, now_ms: u64 },
     Choose { query: ReplayQuery, count: u32, last: Last },
     List { query: ReplayQuery, starts: HashMap<StreamId, Start>, after: Option<StreamId> },
     Values { query: ReplayQuery, after: Option<ValueKey> },
@@ -43,22 +57,23 @@ impl Answer {
     /// Lists streams.
     #[must_use]
     pub fn list(query: ReplayQuery) -> Self {
-        let channels = query.channels.clone();
-        let rest = match query.window {
-            Window::Last(count @ 1..) => Rest::Choose { query, count, last: Last::default() },
-            _ => Rest::List { query, starts: HashMap::new(), after: None },
-        };
-        Self { channels, end: None, rest }
+        Self::new(query.channels.clone(), Rest::list(query))
+    }
+
+    /// Lists one page of the streams that grew. `now_ms` is the time in ms since 1970.
+    #[must_use]
+    pub fn scan(scan: Scan, now_ms: u64) -> Self {
+        Self::new(scan.query.channels.clone(), Rest::Scan { scan: Box::new(scan), now_ms })
+    }
+
+    const fn new(channels: Channels, rest: Rest) -> Self {
+        Self { channels, end: None, rest, selection: Selection::All }
     }
 
     /// Gives the latest values, by channel and key.
     #[must_use]
     pub fn values(query: ReplayQuery) -> Self {
-        Self {
-            channels: query.channels.clone(),
-            end: None,
-            rest: Rest::Values { after: query.after.clone(), query },
-        }
+        Self::new(query.channels.clone(), Rest::Values { after: query.after.clone(), query })
     }
 
     /// Gives the batches of some ranges, by publish time. The order of each stream is kept, and so is that
@@ -66,7 +81,7 @@ impl Answer {
     #[must_use]
     pub fn read(mut ranges: Vec<StreamRange>) -> Self {
         ranges.sort_by(|a, b| Merge::order(a).cmp(&Merge::order(b)));
-        Self { channels: Channels::All, end: None, rest: Rest::Read(Merge { ranges, heads: None }) }
+        Self::new(Channels::All, Rest::Read(Merge { ranges, heads: None }))
     }
 
     /// The next frames, perhaps none. The last frame of the last page is [`ReplayReply::End`].
@@ -80,8 +95,20 @@ impl Answer {
         };
         let mut frames = Vec::new();
         let more = match &mut self.rest {
+            Rest::Scan { scan, now_ms } => {
+                self.selection = match log.scan(scan, *now_ms)? {
+                    Some((mut streams, end)) => {
+                        streams.sort_unstable_by(|a, b| a.listed.stream.cmp(&b.listed.stream));
+                        Selection::Scanned(streams, end)
+                    }
+                    None if end.store.is_none() => Selection::Windowed,
+                    None => Selection::All,
+                };
+                self.rest = Rest::list(scan.query.clone());
+                return self.page(log);
+            }
             Rest::Choose { query, count, last } => {
-                if let Some(window) = last.step(log, query, *count)? {
+                if let Some(window) = last.step(log, &self.selection, query, *count)? {
                     let (query, starts) =
                         (ReplayQuery { window, ..query.clone() }, std::mem::take(&mut last.starts));
                     self.rest = Rest::List { query, starts, after: None };
@@ -89,13 +116,13 @@ impl Answer {
                 true
             }
             Rest::List { query, starts, after } => {
-                let page = log.streams(query, after.as_ref())?;
+                let page = self.selection.streams(log, query, after.as_ref())?;
                 for mut listed in page.items {
                     listed.start = match query.window {
                         Window::Since(ms) => start_since(log, &listed, ms)?,
                         Window::Last(_) => starts.get(&listed.stream).copied(),
                     };
-                    frames.push(ReplayReply::Listed(listed));
+                    frames.extend(self.selection.frame(listed));
                 }
                 *after = page.next;
                 after.is_some()
@@ -117,9 +144,48 @@ impl Answer {
             Rest::Read(merge) => merge.page(log, &mut frames)?,
         };
         if !more {
+            if let Selection::Scanned(_, end) = &self.selection {
+                frames.push(ReplayReply::ScanEnd(*end));
+            }
             frames.push(ReplayReply::End(*end));
         }
         Ok(frames)
+    }
+}
+
+impl Rest {
+    fn list(query: ReplayQuery) -> Self {
+        match query.window {
+            Window::Last(count @ 1..) => Self::Choose { query, count, last: Last::default() },
+            _ => Self::List { query, starts: HashMap::new(), after: None },
+        }
+    }
+}
+
+impl Selection {
+    fn streams(
+        &self,
+        log: &(impl Log + ?Sized),
+        query: &ReplayQuery,
+        after: Option<&StreamId>,
+    ) -> Result<Page<Listed, StreamId>, StoreError> {
+        let Self::Scanned(streams, _) = self else { return log.streams(query, after) };
+        let rest = &streams[streams.partition_point(|scanned| Some(&scanned.listed.stream) <= after)..];
+        let items: Vec<_> = rest.iter().take(PAGE_ENTRIES).map(|scanned| scanned.listed.clone()).collect();
+        let next = items.last().filter(|_| rest.len() > PAGE_ENTRIES).map(|listed| listed.stream.clone());
+        Ok(Page { items, next })
+    }
+
+    fn frame(&self, listed: Listed) -> Option<ReplayReply> {
+        match self {
+            Self::All => Some(ReplayReply::Listed(listed)),
+            Self::Windowed => listed.start.is_some().then_some(ReplayReply::Listed(listed)),
+            Self::Scanned(streams, _) => {
+                let index =
+                    streams.binary_search_by(|scanned| scanned.listed.stream.cmp(&listed.stream)).ok()?;
+                Some(ReplayReply::Scanned(Scanned::new(listed, streams[index].growth)))
+            }
+        }
     }
 }
 
@@ -161,11 +227,12 @@ impl Last {
     fn step(
         &mut self,
         log: &(impl Log + ?Sized),
+        selection: &Selection,
         query: &ReplayQuery,
         count: u32,
     ) -> Result<Option<Window>, StoreError> {
         let Some(newest) = &mut self.newest else {
-            let page = log.streams(query, self.after.as_ref())?;
+            let page = selection.streams(log, query, self.after.as_ref())?;
             for listed in page.items {
                 let lengths = listed.held.ranges().map(|(first, last)| last.get() - first.get() + 1);
                 self.total = lengths.fold(self.total, u64::saturating_add);

@@ -14,7 +14,8 @@ const ENTRY_OVERHEAD: u64 = 256;
 /// Changes that reach the disk together or not at all.
 #[derive(Debug, Default)]
 pub struct Changes {
-    pub(crate) batches: Vec<LoggedBatch>,
+    /// With whether each arrived live.
+    pub(crate) batches: Vec<(LoggedBatch, bool)>,
     pub(crate) values: Vec<LoggedBatch>,
     pub(crate) publishers: HashMap<NodeId, PublisherRecord>,
     pub(crate) revocations: Vec<Revocation>,
@@ -30,7 +31,13 @@ impl Changes {
     /// Adds a verified batch and the values in it. It is skipped if it is stored already or has expired,
     /// or if no rule keeps its channel.
     pub fn append(&mut self, batch: LoggedBatch) {
-        self.batches.push(batch);
+        self.batches.push((batch, false));
+    }
+
+    /// Like [`append`](Self::append), for a batch that was just published. Readers then count it as new, whatever
+    /// its dates say.
+    pub fn append_live(&mut self, batch: LoggedBatch) {
+        self.batches.push((batch, true));
     }
 
     /// Adds only the values of a verified batch, where they supersede the stored ones.

@@ -39,11 +39,15 @@ mod usage;
 mod answer;
 mod log;
 
+#[cfg(not(peerchannel_omit = "store"))]
+mod arrivals;
 mod disk;
 #[cfg(not(peerchannel_omit = "store"))]
 mod folder;
 #[cfg(not(peerchannel_omit = "store"))]
 mod read;
+#[cfg(not(peerchannel_omit = "store"))]
+mod scan;
 #[cfg(not(peerchannel_omit = "store"))]
 mod schema;
 #[cfg(not(peerchannel_omit = "store"))]

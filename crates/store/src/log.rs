@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use peerchannel_wire::{
     Batch, ChannelName, Channels, Epoch, Listed, LoggedBatch, NodeId, PublisherRecord, ReplayEnd,
-    ReplayQuery, Sequence, StreamId,
+    ReplayQuery, Scan, ScanEnd, Scanned, Sequence, StreamId,
 };
 
 use crate::error::StoreError;
@@ -22,6 +22,13 @@ pub trait Log {
         query: &ReplayQuery,
         after: Option<&StreamId>,
     ) -> Result<Page<Listed, StreamId>, StoreError>;
+
+    /// The streams of one page of a scan, without their [`start`](Listed::start). `None` if the log cannot tell
+    /// which streams grew. `now_ms` is the time in ms since 1970.
+    fn scan(&self, scan: &Scan, now_ms: u64) -> Result<Option<(Vec<Scanned>, ScanEnd)>, StoreError> {
+        let _ = (scan, now_ms);
+        Ok(None)
+    }
 
     /// The batch that holds a message, or else the next one.
     fn at_or_after(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError>;

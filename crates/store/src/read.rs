@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    Batch, ChannelName, Channels, Listed, LoggedBatch, PublisherRecord, ReplayEnd, ReplayQuery, Sequence,
-    StreamId,
+    Batch, ChannelName, Channels, Listed, LoggedBatch, PublisherRecord, ReplayEnd, ReplayQuery, Scan,
+    ScanEnd, Scanned, Sequence, StreamId,
 };
 use redb::{ReadTransaction, TableDefinition};
 
 use crate::answer::{PAGE_BYTES, PAGE_ENTRIES};
 use crate::error::{Fault, StoreError};
 use crate::log::{Head, Log, Page, ValueKey};
+use crate::scan::Scanner;
 use crate::schema::{self, HeadRow, Meta, PublisherRow, StreamNumber, StreamRow, ValueRow};
 use crate::store::Store;
 
@@ -42,6 +43,10 @@ impl Log for Store {
             })?;
             Ok(Page { items: page.items, next: page.next.as_deref().map(schema::stream_of).transpose()? })
         })
+    }
+
+    fn scan(&self, scan: &Scan, now_ms: u64) -> Result<Option<(Vec<Scanned>, ScanEnd)>, StoreError> {
+        self.read(|transaction| Scanner::new(transaction, scan, now_ms)?.map_or(Ok(None), Scanner::page))
     }
 
     fn at_or_after(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError> {

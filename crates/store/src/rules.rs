@@ -134,11 +134,16 @@ impl Pool {
         }
     }
 
+    /// Whether a numbered pool has batches.
+    pub(crate) const fn holds_messages(number: u64) -> bool {
+        number % 2 == 1
+    }
+
     /// The pool of the same kind as a numbered one, under another rule.
     pub(crate) const fn like(number: u64, rule: Option<usize>) -> Self {
         match number {
             0 => Self::Expired,
-            _ if number % 2 == 1 => Self::Messages(rule),
+            _ if Self::holds_messages(number) => Self::Messages(rule),
             _ => Self::Values(rule),
         }
     }

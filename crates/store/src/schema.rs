@@ -85,6 +85,18 @@ pub(crate) struct Meta {
     /// The encoded scopes of the archives that the outbox has seen.
     #[prost(bytes = "vec", repeated, tag = "10")]
     pub(crate) archives: Vec<Vec<u8>>,
+    /// The era of the arrival log. Releases without one drop this field, and the log is built again.
+    #[prost(fixed64, tag = "20")]
+    pub(crate) era: u64,
+    /// The last offset of the arrival log.
+    #[prost(uint64, tag = "21")]
+    pub(crate) offset: u64,
+    /// The last offset of a stream that was removed whole.
+    #[prost(uint64, tag = "22")]
+    pub(crate) removed_offset: u64,
+    /// At least as many messages as are stored.
+    #[prost(uint64, tag = "23")]
+    pub(crate) messages: u64,
 }
 
 #[derive(Clone, Message)]

@@ -34,6 +34,8 @@ pub struct Store {
     path: PathBuf,
     rules: Rules,
     id: NonZeroU64,
+    /// What this run writes to the arrival log belongs to it.
+    era: u64,
     may_block: bool,
     // `None` once closed.
     open: RwLock<Option<Open>>,
@@ -98,7 +100,7 @@ impl Store {
             let id = NonZeroU64::new(meta.id).ok_or_else(|| Fault::invalid("header"))?;
             let may_block = !matches!(&medium, Medium::Disk(disk) if !disk.may_block());
             let open = RwLock::new(Some(Open { database: Ok(database), medium }));
-            Ok(Self { path: path.to_owned(), rules, id, may_block, open })
+            Ok(Self { path: path.to_owned(), rules, id, era: random_id(), may_block, open })
         })
     }
 
@@ -109,7 +111,9 @@ impl Store {
     /// [`reopen`](Self::reopen).
     pub fn commit(&self, changes: &Changes, now_ms: u64) -> Result<Committed, StoreError> {
         self.with(|database| {
-            transact(database, |transaction| write::apply(transaction, &self.rules, changes, now_ms))
+            transact(database, |transaction| {
+                write::apply(transaction, &self.rules, changes, (self.era, now_ms))
+            })
         })
     }
 
@@ -313,12 +317,15 @@ impl Medium {
 
 fn initialize(database: &Database, mesh: MeshId) -> Result<(), Fault> {
     transact(database, |transaction| {
-        let id = rand::random::<u64>().max(1);
-        let meta = Meta { format: FORMAT, id, mesh: mesh.as_bytes().into(), ..Meta::default() };
+        let meta = Meta { format: FORMAT, id: random_id(), mesh: mesh.as_bytes().into(), ..Meta::default() };
         transaction.open_table(schema::META)?.insert((), &meta.encode_to_vec()[..])?;
         // Creates the other tables.
-        write::apply(transaction, &Rules::default(), &Changes::default(), 0).map(drop)
+        write::apply(transaction, &Rules::default(), &Changes::default(), (random_id(), 0)).map(drop)
     })
+}
+
+fn random_id() -> u64 {
+    rand::random::<u64>().max(1)
 }
 
 fn transact<T>(

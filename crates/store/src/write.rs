@@ -15,6 +15,7 @@ use peerchannel_wire::{
 use prost::Message as _;
 use redb::{ReadableTable as _, ReadableTableMetadata as _, Table, TableDefinition, WriteTransaction};
 
+use crate::arrivals::ArrivalLog;
 use crate::changes::{Changes, Committed};
 use crate::error::Fault;
 use crate::log::ValueStamp;
@@ -35,19 +36,22 @@ const LOST_VALUES_MAX: usize = 16;
 /// Most channels whose last outbox message is remembered. All are read at each start.
 const TAILS_MAX: u64 = 1 << 16;
 
-/// Applies changes and limits. The caller commits the transaction.
+/// Applies changes and limits, in an era of the arrival log. The caller commits the transaction.
 pub(crate) fn apply(
     transaction: &WriteTransaction,
     rules: &Rules,
     changes: &Changes,
-    now_ms: u64,
+    (era, now_ms): (u64, u64),
 ) -> Result<Committed, Fault> {
-    let mut writer = Writer::new(transaction, rules, now_ms)?;
+    let mut writer = Writer::new(transaction, rules, (era, now_ms))?;
     let publisher = |logged: &LoggedBatch| changes.publishers.get(&logged.stream.origin);
-    for logged in &changes.batches {
-        writer.append(logged, publisher(logged))?;
+    for (logged, is_live) in &changes.batches {
+        if writer.append(logged, publisher(logged))? {
+            writer.note_arrival(logged, *is_live);
+        }
     }
-    for logged in changes.batches.iter().chain(&changes.values) {
+    writer.log_arrivals()?;
+    for logged in changes.batches.iter().map(|(logged, _)| logged).chain(&changes.values) {
         writer.set_values(logged, publisher(logged))?;
     }
     let expiry_ms = writer.enforce_limits()?;
@@ -124,16 +128,25 @@ struct Writer<'a> {
     bodies: Table<'a, (u64, u64, u64), &'static [u8]>,
     values: Table<'a, &'static [u8], &'static [u8]>,
     expiry: Table<'a, ExpiryKey, (u64, &'static [u8])>,
+    log: ArrivalLog<'a>,
+    /// The streams that got batches, with their rank and their first live message.
+    arrived: BTreeMap<StreamId, (usize, Option<Sequence>)>,
     /// Rows are written once, at the end.
     changed: BTreeMap<StreamId, (StreamRow, Listed)>,
     added: usize,
 }
 
 impl<'a> Writer<'a> {
-    fn new(transaction: &'a WriteTransaction, rules: &'a Rules, now_ms: u64) -> Result<Self, Fault> {
+    fn new(
+        transaction: &'a WriteTransaction,
+        rules: &'a Rules,
+        (era, now_ms): (u64, u64),
+    ) -> Result<Self, Fault> {
         let mut meta = Meta::load(&transaction.open_table(schema::META)?)?;
         meta.revision += 1;
         Ok(Self {
+            log: ArrivalLog::open(transaction, &mut meta, era)?,
+            arrived: BTreeMap::new(),
             rules,
             now_ms,
             meta,
@@ -148,9 +161,10 @@ impl<'a> Writer<'a> {
         })
     }
 
-    fn append(&mut self, logged: &LoggedBatch, publisher: Option<&PublisherRecord>) -> Result<(), Fault> {
+    /// Returns whether the batch was new.
+    fn append(&mut self, logged: &LoggedBatch, publisher: Option<&PublisherRecord>) -> Result<bool, Fault> {
         let LoggedBatch { stream, batch, .. } = logged;
-        let Some(rule) = self.rules.index_of(&stream.channel) else { return Ok(()) };
+        let Some(rule) = self.rules.index_of(&stream.channel) else { return Ok(false) };
         let (pool, key) = (Pool::Messages(Some(rule)), schema::stream_key(stream));
         let (first, last) = (batch.first().get(), batch.last().get());
         let (number, expired) = match self.changed.get(stream) {
@@ -158,7 +172,7 @@ impl<'a> Writer<'a> {
             None => self.stream_row(&key)?.map_or((0, 0), |row| (row.number, row.expired)),
         };
         if first <= expired {
-            return Ok(());
+            return Ok(false);
         }
         let next = self.heads.range((number, first)..=(number, u64::MAX))?.next().transpose()?;
         let next = next.map(|(place, head)| (place.value().1, head.value()));
@@ -166,7 +180,7 @@ impl<'a> Writer<'a> {
             // Only a complete copy replaces one with withheld bodies, so no body is ever lost.
             let same = (old.0, old_last) == (first, last) && batch.is_complete();
             if !same || !self.is_doubtful(stream, &key, batch)? {
-                return Ok(());
+                return Ok(false);
             }
             self.remove_batch(pool, number, last, old.2)?;
         }
@@ -191,7 +205,26 @@ impl<'a> Writer<'a> {
             self.bodies.insert((number, last, offset), piece)?;
             offset += piece.len() as u64;
         }
-        self.list((pool.number(), stored_ms, number, last), offset, &key)
+        self.list((pool.number(), stored_ms, number, last), offset, &key)?;
+        Ok(true)
+    }
+
+    fn note_arrival(&mut self, LoggedBatch { stream, batch, .. }: &LoggedBatch, is_live: bool) {
+        let rank = self.arrived.len();
+        let (_, live) = self.arrived.entry(stream.clone()).or_insert((rank, None));
+        *live = live.or(is_live.then(|| batch.first()));
+        self.meta.messages = self.meta.messages.saturating_add(batch.count() as u64);
+    }
+
+    fn log_arrivals(&mut self) -> Result<(), Fault> {
+        let mut arrived: Vec<_> = std::mem::take(&mut self.arrived).into_iter().collect();
+        arrived.sort_unstable_by_key(|(_, (rank, _))| *rank);
+        for (stream, (_, live)) in arrived {
+            let Some((row, listed)) = self.changed.get(&stream) else { continue };
+            let arrival = (listed.end().get(), live.map_or(0, Sequence::get), self.now_ms);
+            self.log.append(&mut self.meta, (row.number, &schema::stream_key(&stream)), arrival)?;
+        }
+        Ok(())
     }
 
     fn is_doubtful(&self, stream: &StreamId, key: &[u8], batch: &Batch) -> Result<bool, Fault> {
@@ -274,6 +307,7 @@ impl<'a> Writer<'a> {
                 Pool::Expired => {
                     self.changed.remove(&schema::stream_of(&key)?);
                     self.streams.remove(&key[..])?;
+                    self.log.remove(&mut self.meta, place.2)?;
                 }
             }
             self.unlist(place)?;
@@ -296,6 +330,7 @@ impl<'a> Writer<'a> {
             };
             self.remove_batch(pool, number, last, stored_ms)?;
         }
+        self.log.expire(number, through.get())?;
         if emptied {
             // The row stays, so that a cursor learns what it missed and no archive sends it again.
             self.publishers.remove(number)?;
