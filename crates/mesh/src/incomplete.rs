@@ -20,6 +20,8 @@ pub enum IncompleteReason {
     InvalidChannel,
     /// The subscription ended while its history was being replayed. Its cursor is accurate.
     HistoryInterrupted,
+    /// The archives that knew what a cursor had read were replaced or restored, so older messages count as read.
+    ArchiveReplaced,
 }
 
 impl IncompleteReason {
@@ -34,6 +36,7 @@ impl IncompleteReason {
             Self::HistoryTruncated => "history_truncated",
             Self::InvalidChannel => "invalid_channel",
             Self::HistoryInterrupted => "history_interrupted",
+            Self::ArchiveReplaced => "archive_replaced",
         }
     }
 }
@@ -48,6 +51,7 @@ impl fmt::Display for IncompleteReason {
             Self::HistoryTruncated => "the history has more publishers or keys than members keep",
             Self::InvalidChannel => "the channel name is invalid",
             Self::HistoryInterrupted => "the subscription ended before all history was read",
+            Self::ArchiveReplaced => "the archive that this reader last used was replaced or restored",
         })
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
-use peerchannel_wire::{Cursor, Epoch, NodeId, Sequence};
+use peerchannel_wire::{Coverage, Cursor, Epoch, NodeId, Sequence};
 
 /// How far wall clocks of members may differ, in ms, without harm to cursors (a guess, as for baselines).
 pub const CLOCKS_DIFFER_MS: u64 = 60_000;
@@ -18,7 +18,7 @@ const IDLE_MS: u64 = 24 * 3600 * 1000;
 #[derive(Debug, Clone)]
 pub struct Reader {
     cursor: Cursor,
-    // When the last message of each stream was published. Invariant: the keys of the cursor.
+    // When the last message of each stream was published. Invariant: the streams of the cursor.
     published: BTreeMap<(NodeId, Epoch), u64>,
     // Where a stream stood before the gap that it ended in, of which a neighbor may have been wrong.
     before_gap: BTreeMap<(NodeId, Epoch), Sequence>,
@@ -31,7 +31,12 @@ impl Reader {
     /// A reader that stands at a cursor.
     #[must_use]
     pub fn new(cursor: Cursor) -> Self {
-        let published = cursor.positions.keys().map(|key| (*key, cursor.since_ms)).collect();
+        let published = cursor
+            .positions
+            .keys()
+            .filter(|key| Cursor::is_stream(key))
+            .map(|key| (*key, cursor.since_ms))
+            .collect();
         Self::with_limit(cursor, published, CURSOR_STREAMS_MAX)
     }
 
@@ -40,7 +45,7 @@ impl Reader {
     #[must_use]
     pub fn wide(cursor: Cursor, last_ms: &BTreeMap<(NodeId, Epoch), u64>) -> Self {
         let time = |key: &(NodeId, Epoch)| (*key, last_ms.get(key).copied().unwrap_or(cursor.since_ms));
-        let published = cursor.positions.keys().map(time).collect();
+        let published = cursor.positions.keys().filter(|key| Cursor::is_stream(key)).map(time).collect();
         Self::with_limit(cursor, published, WIDE_CURSOR_STREAMS_MAX)
     }
 
@@ -62,11 +67,32 @@ impl Reader {
 
     /// Keeps a wide cursor small: streams that were idle for a day count as read by their time instead.
     /// Call it only when all history was read. `now_ms` gives the time in ms since 1970.
+    #[deprecated(
+        since = "0.3.0",
+        note = "it skips messages that arrive late: use `forget` and `set_coverage`"
+    )]
     pub fn compact(&mut self, now_ms: impl FnOnce() -> u64) {
         if self.cursor.positions.len() > self.compact_above {
             self.forget_before(now_ms().saturating_sub(IDLE_MS));
             self.compact_above = CURSOR_STREAMS_MAX.max(2 * self.cursor.positions.len());
         }
+    }
+
+    /// Drops the positions for which `is_obsolete` returns true. Unless the cursor's coverage accounts for such a
+    /// stream, its messages are unread again.
+    pub fn forget(&mut self, mut is_obsolete: impl FnMut(&(NodeId, Epoch), Sequence) -> bool) {
+        for (key, _) in
+            self.cursor.positions.extract_if(.., |key, at| Cursor::is_stream(key) && is_obsolete(key, *at))
+        {
+            self.published.remove(&key);
+            self.before_gap.remove(&key);
+        }
+    }
+
+    /// Replaces how far the archives were read, and the cursor's [time](Cursor::since_ms).
+    pub fn set_coverage(&mut self, coverage: &Coverage, since_ms: u64) {
+        self.cursor.set_coverage(coverage);
+        self.cursor.since_ms = since_ms;
     }
 
     fn forget_before(&mut self, before_ms: u64) {
@@ -120,7 +146,7 @@ impl Reader {
     /// Streams that nobody published in for longest are left out of a cursor that names too many:
     /// by their time they count as read.
     fn shrink(&mut self) {
-        if self.cursor.positions.len() > WIDE_CURSOR_STREAMS_MAX {
+        if self.cursor.positions.len() > WIDE_CURSOR_STREAMS_MAX && !self.published.is_empty() {
             // An eighth at once: finding the oldest takes a pass over all.
             let mut times: Vec<u64> = self.published.values().copied().collect();
             let eighth = times.len() / 8;

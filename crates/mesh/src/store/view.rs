@@ -21,7 +21,8 @@ impl<'a> Retention<'a> {
 
     /// The streams of some channels in the order of their ids, beginning after one.
     pub fn streams(self, channels: &Channels, after: Option<&StreamId>) -> impl Iterator<Item = Listed> {
-        let rings = self.store.rings.iter().skip_while(move |(stream, _)| Some(*stream) <= after);
+        let rings =
+            self.store.rings.between(after, None).skip_while(move |(stream, _)| Some(*stream) == after);
         rings.filter(|(stream, _)| channels.contains(&stream.channel)).map(|(stream, ring)| {
             let mut listed = Listed::new(stream.clone());
             ring.batches.values().for_each(|(_, retained)| listed.add(&retained.batch));

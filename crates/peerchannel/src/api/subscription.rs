@@ -7,11 +7,11 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
-use peerchannel_mesh::{History, Reader};
+use peerchannel_mesh::{History, IncompleteReason, Reader};
 use peerchannel_wire::{Channels, Cursor, NameError};
 
 use crate::dispatch::{Next, Prelude, QueueReceiver, Registers};
-use crate::driver::{Begun, Command, DriverHandle};
+use crate::driver::{Begun, Command, DriverHandle, report};
 use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
 
 /// A subscription to the messages, events or direct messages of one mesh.
@@ -47,8 +47,8 @@ pub type Directs = Subscribed<IncomingDirect>;
 struct Progress<T> {
     // Until the queue is next.
     prelude: Option<Prelude<T>>,
-    // All history was replayed and read, so the cursor may forget old streams.
-    compacts: bool,
+    // Yielded if the cursor has no room for another stream.
+    overflow: Option<T>,
     start: Arc<OnceLock<Reader>>,
     // From the first item on.
     reader: Option<Reader>,
@@ -97,11 +97,19 @@ impl<T> Subscribed<T> {
             let next = match ready!(self.poll_prelude(context.as_deref_mut())) {
                 Some(item) => Some(item),
                 None => match &mut context {
-                    Some(context) => ready!(self.receiver.poll_next(context)),
+                    Some(context) => match self.receiver.poll_next(context) {
+                        Poll::Ready(next) => next,
+                        Poll::Pending => {
+                            self.apply_checkpoints();
+                            return Poll::Pending;
+                        }
+                    },
                     None => self.receiver.try_next(),
                 },
             };
-            if next.as_ref().is_none_or(|item| self.is_news(item) && self.is_current(item)) {
+            let is_next = next.as_ref().is_none_or(|item| self.is_news(item) && self.is_current(item));
+            self.apply_checkpoints();
+            if is_next {
                 return Poll::Ready(next);
             }
         }
@@ -115,14 +123,25 @@ impl<T> Subscribed<T> {
             match ready!(prelude.poll_next(context.as_deref_mut())) {
                 Next::Item(item) => return Poll::Ready(Some(item)),
                 Next::Start(reader) => (progress.reader, progress.latest) = (Some(*reader), false),
-                Next::Live { receiver, complete } => {
+                Next::Checkpoint(checkpoint) => {
+                    progress.reader.iter_mut().for_each(|reader| checkpoint.apply(reader))
+                }
+                Next::Live(receiver) => {
                     receiver.inherit(&self.receiver);
-                    (self.receiver, progress.prelude, progress.compacts) = (receiver, None, complete);
+                    (self.receiver, progress.prelude) = (receiver, None);
                 }
                 Next::Abandoned => progress.prelude = None,
             }
         }
         Poll::Ready(None)
+    }
+
+    fn apply_checkpoints(&mut self) {
+        if let Some(Progress { reader: Some(reader), prelude: None, .. }) = self.progress.as_deref_mut() {
+            while let Some(checkpoint) = self.receiver.take_checkpoint() {
+                checkpoint.apply(reader);
+            }
+        }
     }
 
     fn is_current(&mut self, item: &T) -> bool {
@@ -132,7 +151,7 @@ impl<T> Subscribed<T> {
             return true;
         };
         let (is_current, overflow) = screen(registers, item);
-        *report = overflow;
+        *report = overflow.or_else(|| report.take());
         is_current
     }
 
@@ -142,9 +161,9 @@ impl<T> Subscribed<T> {
             progress.reader = progress.start.get().cloned();
         }
         let Some(reader) = &mut progress.reader else { return true };
-        let is_news = self.receiver.read(item, reader);
-        if progress.compacts {
-            reader.compact(|| self.driver.registry().clock().now_ms());
+        let (since_ms, is_news) = (reader.cursor().since_ms, self.receiver.read(item, reader));
+        if reader.cursor().since_ms != since_ms {
+            progress.report = progress.overflow.take();
         }
         is_news
     }
@@ -262,7 +281,7 @@ impl Subscribed<Incoming> {
         let Begun { prelude, receiver, start } = driver.ask(begin).await?;
         let progress = Progress {
             prelude: Some(prelude),
-            compacts: false,
+            overflow: Some(report(&channels, IncompleteReason::HistoryTruncated)),
             start,
             reader: None,
             from,

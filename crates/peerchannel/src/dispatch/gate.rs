@@ -1,15 +1,17 @@
 //! Merges live delivery and catch-up into one ordered sequence per stream. No I/O.
 //!
 //! ```text
-//!  flowing ── a gap that an archive may fill ──► parked: later live items are held
-//!     ▲                                             │
-//!     └──── catch-up has supplied the hole, or reported it as a gap
+//!  unknown ── a first item that may be a repeat, or follow unread messages ──┐
+//!     ▼                                                                      ▼
+//!  flowing ── a gap that an archive may fill ──────────────────────► parked: live items are held
+//!     ▲                                                                      │
+//!     └──── catch-up has found the position, and supplied or reported the hole
 //! ```
 //!
 //! Live items are in order, and catch-up continues from a position that it read here. So whichever of the two
 //! brings a message first passes, and the other copy is dropped.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use peerchannel_mesh::GapReason;
 use peerchannel_wire::{Position, Sequence, StreamId};
@@ -18,7 +20,7 @@ use super::queue::Queued as _;
 use crate::platform::WallClock;
 use crate::types::Incoming;
 
-/// Most streams with a position, about 10 MiB. Beyond it the older half counts as read by its time.
+/// Most streams with a position, about 10 MiB. Beyond it the older half is dropped.
 const STREAMS_MAX: usize = 1 << 16;
 
 /// Most parked streams, as many as the core follows by default. Further gaps are reported at once.
@@ -33,6 +35,13 @@ pub(super) struct Gate {
     room: usize,
     /// Whether an archive may fill gaps.
     parks: bool,
+    /// Whether the subscription has a past, which a stream's first live item may not connect to. Not in these
+    /// streams, whose past is being replayed.
+    replayed: Option<HashSet<StreamId>>,
+    /// Streams from before this time may have been read, although they have no position here.
+    horizon_ms: u64,
+    /// The streams whose position catch-up has yet to be told.
+    changed: HashSet<StreamId>,
     forgotten_ms: u64,
     clock: WallClock,
 }
@@ -54,14 +63,19 @@ struct Parked {
     /// The end of the hole.
     through: Sequence,
     held: Vec<Incoming>,
+    /// While its position is unknown: the message before its first live item.
+    unplaced: Option<Sequence>,
 }
 
 /// What catch-up starts from.
 #[derive(Debug, Default)]
 pub(crate) struct Standing {
+    /// The positions that may have changed since the last time.
     pub(crate) read: HashMap<StreamId, Sequence>,
     /// The end of the hole in each parked stream.
     pub(crate) holes: HashMap<StreamId, Sequence>,
+    /// The parked streams without a position, with the message before their first live item.
+    pub(crate) unplaced: HashMap<StreamId, Sequence>,
     /// Streams that have been idle since this time, in ms since 1970, may lack a position.
     pub(crate) forgotten_ms: u64,
 }
@@ -69,7 +83,29 @@ pub(crate) struct Standing {
 impl Gate {
     /// Holds at most `room` bytes.
     pub(super) fn new(room: usize, clock: WallClock) -> Self {
-        Self { streams: HashMap::new(), parked: BTreeMap::new(), room, parks: false, forgotten_ms: 0, clock }
+        let (streams, parked, changed) = Default::default();
+        Self {
+            streams,
+            parked,
+            room,
+            parks: false,
+            replayed: None,
+            horizon_ms: 0,
+            changed,
+            forgotten_ms: 0,
+            clock,
+        }
+    }
+
+    /// The subscription has a history, which reaches up to the live items of these streams.
+    pub(super) fn follow_history(&mut self, replayed: HashSet<StreamId>, horizon_ms: u64) {
+        (self.replayed, self.horizon_ms) = (Some(replayed), horizon_ms);
+    }
+
+    /// Catch-up is about to drop these positions, so only this gate keeps their messages from passing again.
+    pub(super) fn take_over(&mut self, positions: Vec<(StreamId, Sequence)>, horizon_ms: u64) {
+        self.horizon_ms = horizon_ms;
+        positions.into_iter().for_each(|(stream, position)| self.place(&stream, position));
     }
 
     pub(super) const fn set_parks(&mut self, parks: bool) {
@@ -79,6 +115,12 @@ impl Gate {
     /// Returns what the subscription gets of a live item now.
     pub(super) fn admit(&mut self, item: Incoming) -> Option<Incoming> {
         let Some((stream, first, last)) = item.span() else { return Some(item) };
+        let published_ms = if let Incoming::Message(message) = &item { message.published_ms() } else { 0 };
+        if self.needs_placing(&stream, first, published_ms) {
+            let before = first.previous();
+            self.parked
+                .insert(stream.clone(), Parked { through: before, held: Vec::new(), unplaced: Some(before) });
+        }
         if let Some(parked) = self.parked.get_mut(&stream) {
             if item.size() <= self.room && !is_recoverable(&item) {
                 self.room -= item.size();
@@ -100,7 +142,7 @@ impl Gate {
 
     /// Admits consecutive live messages at once. `false` if they have to be admitted one by one.
     pub(super) fn admit_run(&mut self, stream: &StreamId, first: Sequence, last: Sequence) -> bool {
-        if self.parked.contains_key(stream) {
+        if self.parked.contains_key(stream) || self.needs_placing(stream, first, 0) {
             return false;
         }
         let track = self.track(stream);
@@ -127,6 +169,10 @@ impl Gate {
     /// A live item went into the backlog.
     pub(super) fn defer(&mut self, item: &Incoming) {
         let Some((stream, first, last)) = item.span() else { return };
+        if self.needs_placing(&stream, first, 0) || self.is_unplaced(&stream) {
+            // It is parked when it leaves the backlog.
+            return;
+        }
         self.streams
             .entry(stream.clone())
             .or_insert_with(|| Track { passed: first.previous(), ..Track::default() });
@@ -137,8 +183,17 @@ impl Gate {
     pub(super) fn order_after(&mut self, stream: &StreamId, predecessor: &Position) {
         let is_next =
             self.streams.get(&predecessor.stream).is_some_and(|track| track.passed >= predecessor.contiguous);
-        if self.parks && !is_next && self.parked.len() < PARKED_MAX {
-            self.park(stream, Sequence::ZERO, Sequence::ZERO.next());
+        if !self.parks || is_next || self.parked.len() >= PARKED_MAX {
+            return;
+        }
+        let first = Sequence::ZERO.next();
+        if self.needs_placing(stream, first, 0) {
+            self.parked.insert(
+                stream.clone(),
+                Parked { through: first, held: Vec::new(), unplaced: Some(Sequence::ZERO) },
+            );
+        } else if !self.is_unplaced(stream) {
+            self.park(stream, Sequence::ZERO, first);
         }
     }
 
@@ -159,22 +214,32 @@ impl Gate {
     /// Releases the streams whose hole catch-up has read. Returns the items that they held.
     pub(super) fn release(&mut self, read: impl Fn(&StreamId) -> Option<Sequence>) -> Vec<Incoming> {
         let filled = self.parked.extract_if(.., |stream, parked| read(stream) >= Some(parked.through));
-        let held: Vec<Incoming> = filled.flat_map(|(_, parked)| parked.held).collect();
+        let mut held = Vec::new();
+        for (stream, parked) in filled.collect::<Vec<_>>() {
+            if let Some(position) = parked.unplaced.and(read(&stream)) {
+                self.place(&stream, position);
+            }
+            held.extend(parked.held);
+        }
         self.room += held.iter().map(Incoming::size).sum::<usize>();
         held.into_iter().filter_map(|item| self.pass(item)).collect()
     }
 
     /// `delivered` is where the core stood a moment ago. What lies between that and the last item of a flowing
     /// stream was filtered.
-    pub(super) fn standing(&self, delivered: &HashMap<StreamId, Sequence>) -> Standing {
-        let read = |(stream, track): (&StreamId, &Track)| {
+    pub(super) fn standing(&mut self, delivered: &HashMap<StreamId, Sequence>) -> Standing {
+        let changed = std::mem::take(&mut self.changed);
+        let read = |stream: &StreamId| {
+            let track = self.streams.get(stream)?;
             let is_flowing = track.deferred <= track.passed && !self.parked.contains_key(stream);
             let filtered = delivered.get(stream).copied().filter(|_| is_flowing);
-            (stream.clone(), track.passed.max(filtered.unwrap_or_default()))
+            Some((stream.clone(), track.passed.max(filtered.unwrap_or_default())))
         };
+        let unplaced = |(stream, parked): (&StreamId, &Parked)| Some((stream.clone(), parked.unplaced?));
         Standing {
-            read: self.streams.iter().map(read).collect(),
+            read: changed.iter().chain(delivered.keys()).chain(self.parked.keys()).filter_map(read).collect(),
             holes: self.parked.iter().map(|(stream, parked)| (stream.clone(), parked.through)).collect(),
+            unplaced: self.parked.iter().filter_map(unplaced).collect(),
             forgotten_ms: self.forgotten_ms,
         }
     }
@@ -183,9 +248,42 @@ impl Gate {
         self.parked.len()
     }
 
+    /// How many streams have moved since the last [`standing`](Self::standing).
+    pub(super) fn changed(&self) -> usize {
+        self.changed.len()
+    }
+
+    /// Whether only catch-up can tell if a stream's first live item is the next one to read.
+    fn needs_placing(&self, stream: &StreamId, first: Sequence, published_ms: u64) -> bool {
+        let may_repeat = self.horizon_ms > 0 && stream.epoch.get().max(published_ms) <= self.horizon_ms;
+        let may_skip = self.parks && self.replayed.is_some() && first.get() > 1;
+        (may_repeat || may_skip)
+            && !self.streams.contains_key(stream)
+            && !self.replayed.as_ref().is_some_and(|replayed| replayed.contains(stream))
+            && !self.parked.contains_key(stream)
+            && self.parked.len() < PARKED_MAX
+    }
+
+    fn is_unplaced(&self, stream: &StreamId) -> bool {
+        self.parked.get(stream).is_some_and(|parked| parked.unplaced.is_some())
+    }
+
+    /// Catch-up knows that a stream was read up to here.
+    fn place(&mut self, stream: &StreamId, position: Sequence) {
+        let was_changed = self.changed.contains(stream);
+        let track = self.track(stream);
+        (track.passed, track.delivered) = (track.passed.max(position), track.delivered.max(position));
+        if !was_changed || track.passed == position {
+            self.changed.remove(stream);
+        }
+    }
+
     fn track(&mut self, stream: &StreamId) -> &mut Track {
         if self.streams.len() > STREAMS_MAX + self.parked.len() {
             self.forget_idle(stream);
+        }
+        if !self.changed.contains(stream) {
+            self.changed.insert(stream.clone());
         }
         let track = self.streams.entry(stream.clone()).or_default();
         track.active_ms = self.clock.now_ms();
@@ -195,10 +293,14 @@ impl Gate {
     fn forget_idle(&mut self, active: &StreamId) {
         let mut times: Vec<u64> = self.streams.values().map(|track| track.active_ms).collect();
         let median = *times.select_nth_unstable(self.parked.len() + STREAMS_MAX / 2).1;
-        self.streams.retain(|stream, track| {
-            track.active_ms > median || stream == active || self.parked.contains_key(stream)
-        });
-        self.forgotten_ms = self.forgotten_ms.max(median);
+        let is_idle = |stream: &StreamId, track: &mut Track| {
+            track.active_ms <= median && stream != active && !self.parked.contains_key(stream)
+        };
+        for (stream, track) in self.streams.extract_if(is_idle) {
+            if self.changed.remove(&stream) {
+                self.forgotten_ms = self.forgotten_ms.max(track.active_ms);
+            }
+        }
     }
 }
 
@@ -272,6 +374,26 @@ mod tests {
             Gate::new(0, WallClock::custom(|| std::time::UNIX_EPOCH + std::time::Duration::from_millis(7)));
         let passed = [message(1), gap(1, 9), gap(2, 9), message(2)].map(|item| gate.admit(item));
         assert_eq!(passed, [Some(message(1)), Some(gap(2, 9)), None, Some(message(2))]);
+    }
+
+    #[test]
+    fn a_stream_that_may_have_been_read_waits_for_its_position() {
+        let mut gate = Gate::new(usize::MAX, WallClock::default());
+        gate.take_over(Vec::new(), 1);
+        assert_eq!([1, 2, 3].map(|number| gate.admit(message(number))), [None, None, None]);
+        assert!(gate.admit_run(&stream(2), seq(1), seq(1)), "a later stream is new");
+        assert_eq!(gate.release(|_| None), []);
+        assert_eq!(gate.release(|_| Some(seq(2))), [message(3)]);
+    }
+
+    #[test]
+    fn a_stream_that_turns_up_midway_does_not_pass_its_unread_beginning() {
+        let mut gate = Gate::new(usize::MAX, WallClock::default());
+        gate.set_parks(true);
+        gate.follow_history([stream(2)].into(), 0);
+        assert!(gate.admit(message(5)).is_none() && gate.admit_run(&stream(2), seq(5), seq(5)));
+        assert_eq!(gate.standing(&HashMap::new()).unplaced, [(stream(1), seq(4))].into());
+        assert_eq!([3, 4].map(|read| gate.release(|_| Some(seq(read)))), [vec![], vec![message(5)]]);
     }
 
     #[test]

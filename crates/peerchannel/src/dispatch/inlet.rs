@@ -1,6 +1,6 @@
 //! The entrance of a subscription's queue, shared by live delivery and catch-up.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::future::poll_fn;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,11 +10,15 @@ use peerchannel_wire::{Channels, Position, Sequence, StreamId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::checkpoint::Checkpoint;
 use super::gate::{Gate, Standing};
 use super::items::{ITEM_OVERHEAD, Messages};
 use super::queue::QueueSender;
 use crate::platform::WallClock;
 use crate::types::{Incoming, Incomplete};
+
+/// Catch-up is woken when so many streams have moved, so that it keeps the cursor small.
+const CHANGED_MAX: usize = 512;
 
 /// A queue behind a [`Gate`]. The gate's lock is held while its items enter the queue, which keeps their order.
 #[derive(Debug)]
@@ -24,7 +28,7 @@ pub(crate) struct Inlet {
     channels: Channels,
     began: Instant,
     began_ms: u64,
-    parked: Notify,
+    due: Notify,
 }
 
 impl Inlet {
@@ -38,7 +42,7 @@ impl Inlet {
             queue,
             channels,
             began: Instant::now(),
-            parked: Notify::new(),
+            due: Notify::new(),
         }
     }
 
@@ -53,8 +57,8 @@ impl Inlet {
 
     /// See [`QueueSender::offer_run_if`].
     pub(super) fn offer_run(&self, messages: Messages) -> Result<(), Messages> {
-        let (mut gate, (stream, first, last)) = (self.lock(), messages.span());
-        self.queue.offer_run_if(messages, || gate.admit_run(&stream, first, last))
+        let (stream, first, last) = messages.span();
+        self.with_gate(|gate| self.queue.offer_run_if(messages, || gate.admit_run(&stream, first, last)))
     }
 
     /// Appends live items, whether or not there is room. Returns whether anyone still reads.
@@ -75,9 +79,24 @@ impl Inlet {
         }
     }
 
-    /// Sets whether gaps park their stream, which needs a task that waits for [`parked`](Self::parked).
+    /// Sets whether gaps park their stream, which needs a task that waits for [`due`](Self::due).
     pub(crate) fn set_parks(&self, parks: bool) {
         self.lock().set_parks(parks);
+    }
+
+    /// See [`Gate::follow_history`].
+    pub(crate) fn follow_history(&self, replayed: HashSet<StreamId>, horizon_ms: u64) {
+        self.lock().follow_history(replayed, horizon_ms);
+    }
+
+    /// See [`Gate::take_over`].
+    pub(crate) fn take_over(&self, positions: Vec<(StreamId, Sequence)>, horizon_ms: u64) {
+        self.lock().take_over(positions, horizon_ms);
+    }
+
+    /// See [`QueueSender::push_checkpoint`].
+    pub(crate) fn checkpoint(&self, checkpoint: Checkpoint) {
+        self.queue.push_checkpoint(checkpoint);
     }
 
     /// See [`Gate::park`].
@@ -102,9 +121,9 @@ impl Inlet {
         self.lock().standing(delivered)
     }
 
-    /// Waits until another stream is parked. Cancel safe.
-    pub(crate) async fn parked(&self) {
-        self.parked.notified().await;
+    /// Waits until another stream is parked, or many have moved. Cancel safe.
+    pub(crate) async fn due(&self) {
+        self.due.notified().await;
     }
 
     /// Waits until the reader has room for catch-up. Cancel safe.
@@ -140,13 +159,13 @@ impl Inlet {
 
     fn with_gate<T>(&self, change: impl FnOnce(&mut Gate) -> T) -> T {
         let mut gate = self.lock();
-        let (before, result) = (gate.parked(), change(&mut gate));
+        let (before, changed, result) = (gate.parked(), gate.changed(), change(&mut gate));
         if gate.parked() != before {
             let report = Incomplete::new(self.channels.name().cloned(), IncompleteReason::HistoryInterrupted);
             self.queue.set_last((gate.parked() > 0).then_some(Incoming::Incomplete(report)));
         }
-        if gate.parked() > before {
-            self.parked.notify_one();
+        if gate.parked() > before || (changed < CHANGED_MAX && gate.changed() >= CHANGED_MAX) {
+            self.due.notify_one();
         }
         result
     }

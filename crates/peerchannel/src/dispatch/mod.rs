@@ -11,6 +11,7 @@
 
 mod arrivals;
 mod backlog;
+mod checkpoint;
 mod feed;
 mod gate;
 mod inlet;
@@ -22,6 +23,7 @@ mod registry;
 mod runs;
 
 pub(crate) use self::arrivals::Arrivals;
+pub(crate) use self::checkpoint::{Checkpoint, CursorKey, Purge};
 pub(crate) use self::gate::Standing;
 pub(crate) use self::inlet::Inlet;
 pub(crate) use self::items::Messages;

@@ -5,6 +5,7 @@ use std::task::{Context, Poll, ready};
 use peerchannel_mesh::Reader;
 use tokio::sync::mpsc;
 
+use super::checkpoint::Checkpoint;
 use super::queue::{QueueReceiver, Queued};
 
 /// Steps that wait for the reader. Each is at most one batch, so a few keep it busy.
@@ -17,12 +18,9 @@ pub(crate) enum Step<T> {
     /// cursor as soon as that is read, and not before.
     Start(Reader, Vec<T>),
     Items(Vec<T>),
+    Checkpoint(Checkpoint),
     /// The end: everything else is in this queue, which may repeat some of the items.
-    Live {
-        receiver: QueueReceiver<T>,
-        /// No source was missing.
-        complete: bool,
-    },
+    Live(QueueReceiver<T>),
 }
 
 /// The two ends of a prelude. If the sender is dropped before [`Step::Live`], the subscription goes on
@@ -75,7 +73,8 @@ pub(crate) struct Prelude<T> {
 pub(crate) enum Next<T> {
     Item(T),
     Start(Box<Reader>),
-    Live { receiver: QueueReceiver<T>, complete: bool },
+    Checkpoint(Box<Checkpoint>),
+    Live(QueueReceiver<T>),
     Abandoned,
 }
 
@@ -102,7 +101,8 @@ impl<T> Prelude<T> {
                     self.items = items.into_iter();
                     Next::Start(Box::new(reader))
                 }
-                Some(Step::Live { receiver, complete }) => Next::Live { receiver, complete },
+                Some(Step::Checkpoint(checkpoint)) => Next::Checkpoint(Box::new(checkpoint)),
+                Some(Step::Live(receiver)) => Next::Live(receiver),
                 None => Next::Abandoned,
             });
         }

@@ -6,12 +6,14 @@
 //!
 //! A lossless queue drops nothing. It refuses what does not fit, and wakes the driver when it has room.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use peerchannel_mesh::Reader;
 use tokio::sync::Notify;
 
+use super::checkpoint::Checkpoint;
 use super::runs::{Items, Run};
 use crate::types::Config;
 
@@ -88,6 +90,7 @@ impl Load {
 pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueReceiver<T>) {
     let state = State {
         items: Items::default(),
+        checkpoints: VecDeque::new(),
         bytes: 0,
         missed: 0,
         dropped: 0,
@@ -114,6 +117,8 @@ pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueRec
 #[derive(Debug)]
 struct State<T> {
     items: Items<T>,
+    // Each with the number of items that must have left before it.
+    checkpoints: VecDeque<(u64, Checkpoint)>,
     // Invariant: the sum of their costs.
     bytes: usize,
     // Dropped since the reader was last told.
@@ -208,6 +213,15 @@ impl<T: Queued> QueueSender<T> {
             state.append(item, self.limits);
         };
         self.update(append).is_some()
+    }
+
+    /// Appends a checkpoint. Its producer waits for [room](Self::poll_room), which bounds their number.
+    pub(crate) fn push_checkpoint(&self, checkpoint: Checkpoint) {
+        self.update(|state| {
+            let place = state.items.popped() + state.items.len() as u64;
+            state.checkpoints.pop_back_if(|(_, last)| last.is_replaceable() && checkpoint.coverage.is_some());
+            state.checkpoints.push_back((place, checkpoint));
+        });
     }
 
     pub(crate) fn poll_room(&self, context: &Context<'_>) -> Poll<()> {
@@ -466,6 +480,13 @@ impl<T> QueueReceiver<T> {
     pub(crate) fn is_in_beginning(&self) -> bool {
         let state = lock(&self.shared);
         state.held || state.beginning > 0
+    }
+
+    /// The next checkpoint, if the reader has had all items before it, or was told that it missed them.
+    pub(crate) fn take_checkpoint(&self) -> Option<Checkpoint> {
+        let state = &mut *lock(&self.shared);
+        let is_due = |(place, _): &mut (u64, Checkpoint)| *place <= state.items.popped() && state.missed == 0;
+        state.checkpoints.pop_front_if(is_due).map(|(_, checkpoint)| checkpoint)
     }
 
     /// See [`Queued::read`].

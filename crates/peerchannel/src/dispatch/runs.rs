@@ -18,6 +18,8 @@ pub(super) struct Items<T> {
     // Invariant: no run is empty.
     entries: VecDeque<Entry<T>>,
     len: usize,
+    /// Items that have left.
+    popped: u64,
 }
 
 #[derive(Debug)]
@@ -28,7 +30,7 @@ enum Entry<T> {
 
 impl<T> Default for Items<T> {
     fn default() -> Self {
-        Self { entries: VecDeque::new(), len: 0 }
+        Self { entries: VecDeque::new(), len: 0, popped: 0 }
     }
 }
 
@@ -49,6 +51,7 @@ impl<T> Items<T> {
 
     pub(super) fn pop(&mut self) -> Option<T> {
         self.len = self.len.checked_sub(1)?;
+        self.popped += 1;
         if let Entry::Run(run) = self.entries.front_mut()?
             && run.len() > 1
         {
@@ -58,6 +61,10 @@ impl<T> Items<T> {
             Entry::One(item) => Some(item),
             Entry::Run(mut last) => last.next(),
         }
+    }
+
+    pub(super) const fn popped(&self) -> u64 {
+        self.popped
     }
 
     /// Items, not entries.

@@ -1,7 +1,7 @@
 //! Starts what subscriptions need beside live delivery: a [`Replay`] of their history, and a [`Follower`] where
 //! there are archives. The core gathers a history only if a replay cannot; see [`Driver::replays`].
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use peerchannel_mesh::{History, IncompleteReason, Past, PastItem, Reader};
@@ -182,7 +182,13 @@ impl Driver {
             })
             .collect();
         // Before the first item is there to be read.
-        let _ = start.set(Reader::new(past.read));
+        // A wide cursor can only be resumed by a replay, which release 0.1.0 does not serve.
+        let is_narrow = self.core.with(|core, _| core.has_legacy_member());
+        let _ = start.set(if is_narrow {
+            Reader::new(past.read)
+        } else {
+            Reader::wide(past.read, &BTreeMap::new())
+        });
         beginning.begin_with(reports.into_iter().chain(items));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use peerchannel_mesh::{Node, Time};
 use peerchannel_security::{AdmissionRule, Certification, HistoryTrust};
 use peerchannel_store::Store;
-use peerchannel_wire::{ChannelName, Channels, NodeId, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Channels, MemberStatus, NodeId, Sequence, StreamId};
 use tokio::sync::{mpsc, watch};
 
 use super::archives::{Archive, Archives};
@@ -85,6 +85,11 @@ impl Host {
     /// Where the core's streams stand, once everything before was passed to the subscriptions.
     pub(super) async fn delivered(&self, channels: &Channels) -> Result<HashMap<StreamId, Sequence>, Left> {
         ask(&self.commands, |reply| Command::Positions { channels: channels.clone(), reply }).await
+    }
+
+    pub(super) fn is_alive(&self, node: NodeId) -> bool {
+        self.with(|core, _| core.member(node).is_some_and(|member| member.status == MemberStatus::Alive))
+            == Ok(true)
     }
 
     pub(super) fn neighbors(&self) -> Vec<NodeId> {

@@ -100,6 +100,7 @@ pub(crate) use self::durable::Durable;
 pub(crate) use self::handle::DriverHandle;
 pub(crate) use self::info::MeshInfo;
 pub(crate) use self::invite::Invitation;
+pub(crate) use self::replay::report;
 pub(crate) use self::start::{Plan, Secret, start, stretch};
 
 /// Commands that wait for the driver; further callers wait for room (a guess: a wake's

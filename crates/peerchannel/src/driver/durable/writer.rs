@@ -149,7 +149,7 @@ impl Writer {
         if state.is_behind() && (!was_behind || state.waiting.positions.len() > streams) {
             registry.request_catch_up();
         }
-        state.changes.append(logged);
+        state.changes.append_live(logged);
         publisher.into_iter().for_each(|publisher| state.changes.describe(publisher));
         self.wake.notify_one();
     }

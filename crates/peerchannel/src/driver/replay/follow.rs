@@ -1,35 +1,44 @@
 //! Catches a running subscription up whenever live delivery may have missed something.
 //!
 //! ```text
-//!    ┌─► a hole, or a disruption ─► survey ─► plan ─► read ─► release parked streams ─┐
-//!    └──────────────── after a pause, while a hole or an archive is open ◄────────────┘
+//!    ┌─► a hole, a disruption or a timer ─► survey ─► plan ─► read ─► release ─► checkpoint ─┐
+//!    └───────────────────── sooner while a hole or an archive is open ◄──────────────────────┘
 //! ```
 //!
 //! A round is a pass like those of the subscription's history. Live delivery goes on meanwhile, and the
 //! subscription's [`Inlet`] merges the two.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::IncompleteReason;
-use peerchannel_wire::{MemberStatus, ReplayQuery, Sequence, StreamId};
+use peerchannel_wire::{MemberStatus, Sequence, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
+use super::inquiry::Recall;
+use super::ledger::Outlook;
 use super::output::{Output, Target};
-use super::plan::{Draft, Progress};
-use super::read::Pass;
+use super::plan::{Cut, Draft, Live, Progress};
+use super::read::{Missing, Pass};
 use super::schedule::{Round, Schedule};
 use super::source::Source;
-use super::survey::Survey;
+use super::survey::{Offer, Survey};
 use super::values::Latest;
-use crate::dispatch::Inlet;
+use crate::dispatch::{Checkpoint, Inlet, Standing};
 use crate::driver::host::{Disruptions, Host};
+use crate::platform::millis;
 use crate::types::Left;
 
 /// Disruptions come in bursts, and a missing message may be in flight. Both are given this long.
 const SETTLE: Duration = Duration::from_millis(500);
+
+/// How often the archives are asked what they got without live delivery, as from a site that was offline. A
+/// subscription without a cursor asks less often: there may be many in an idle mesh.
+const POLL: Duration = Duration::from_secs(15);
+const PLAIN_POLL: Duration = Duration::from_secs(60);
 
 /// Keeps one running subscription complete.
 pub(crate) struct Follower {
@@ -87,13 +96,13 @@ impl Follower {
     }
 
     async fn follow(&mut self) -> Result<Infallible, Left> {
-        let (mut disruptions, mut pause) = (self.host.disruptions.clone(), None);
+        let (mut disruptions, mut pause) = (self.host.disruptions.clone(), Some(POLL));
         loop {
             let disrupted =
                 async { disruptions.wait_for(|count| Some(*count) != self.covered).await.map(drop) };
             let delay = tokio::select! {
                 biased;
-                () = self.inlet.parked() => Duration::ZERO,
+                () = self.inlet.due() => Duration::ZERO,
                 result = disrupted => result.map(|()| SETTLE).map_err(|_| Left)?,
                 () = sleep(pause.unwrap_or_default()), if pause.is_some() => Duration::ZERO,
             };
@@ -107,7 +116,8 @@ impl Follower {
             }
             // Boxed, so that an idle follower is small.
             let round = Box::pin(self.catch_up()).await?;
-            pause = self.schedule.on_round(Instant::now(), round);
+            let poll = if self.progress.has_cursor() { POLL } else { PLAIN_POLL };
+            pause = self.schedule.on_round(Instant::now(), round).or(self.is_archived().then_some(poll));
             if self.schedule.is_overdue(Instant::now()) {
                 self.output.report(self.inlet.channels(), IncompleteReason::HistoryUnanswered).await;
                 self.output.room().await;
@@ -118,19 +128,35 @@ impl Follower {
     }
 
     async fn catch_up(&mut self) -> Result<Round, Left> {
-        let is_archived = self.progress.relies_on_archive() || self.host.knows_archive(self.inlet.channels());
-        self.inlet.set_parks(is_archived);
-        if !is_archived && !self.has_holes() {
+        self.inlet.set_parks(self.is_archived());
+        // A parked stream may only have waited for its position.
+        self.inlet.release(|stream| self.progress.position(stream));
+        if !self.is_archived() && !self.has_holes() {
+            if self.progress.has_cursor() {
+                self.follow_live().await?;
+                self.purge().await?;
+            }
             return Ok(Round::default());
         }
-        let (mut survey, mut draft) = self.plan(self.has_holes()).await?;
-        if draft.has_holes() {
-            sleep(SETTLE).await;
-            (survey, draft) = self.plan(true).await?;
+        let (mut survey, mut draft) = self.plan(Recall::Nothing).await?;
+        if !draft.holes().is_empty() {
+            (survey, draft) = self.plan(Recall::All(draft.holes())).await?;
         }
-        if survey.truncated {
+        if !draft.holes().is_empty() {
+            sleep(SETTLE).await;
+            (survey, draft) = self.plan(Recall::All(draft.holes())).await?;
+        }
+        if draft.doubt().is_some_and(|outlook| self.gives_up(outlook)) {
+            self.progress.give_up(&draft);
+            self.output.report(self.inlet.channels(), IncompleteReason::ArchiveReplaced).await;
+            self.output.room().await;
+            return Ok(Round { has_more: true, ..Round::default() });
+        }
+        if survey.is_truncated() {
             self.output.report(self.inlet.channels(), IncompleteReason::HistoryTruncated).await;
         }
+        let (is_doubted, has_more) =
+            (draft.doubt().is_some(), draft.advances() && survey.more_since_ms().is_some());
         let awaited = self.progress.awaited(&survey);
         let parts = self.progress.pursue(draft);
         let holes: Vec<_> = parts
@@ -151,30 +177,88 @@ impl Follower {
             };
             latest.refresh(&self.host, &mut self.output, &survey, &comes_later).await?;
         }
+        if let Some((checkpoint, dropped)) = self.progress.checkpoint(self.host.now_ms()) {
+            self.inlet.take_over(dropped, self.progress.horizon_ms());
+            self.checkpoint(checkpoint);
+        }
+        if !has_more {
+            self.purge().await?;
+        }
         Ok(Round {
+            has_more,
             progressed: holes.iter().any(|(stream, read)| self.progress.position(stream) > Some(*read)),
-            has_holes: self.has_holes(),
-            awaits_archive,
+            has_holes: self.has_holes() || is_doubted,
+            awaits_archive: awaits_archive || is_doubted,
             lacks_archive: survey.lacks_archive() || self.progress.misses_archive(&survey),
             has_silent_archive: survey.has_silent_archive(),
         })
     }
 
-    /// Asks the archives, and to fill holes also the neighbors.
-    async fn plan(&mut self, has_holes: bool) -> Result<(Survey, Draft), Left> {
-        let channels = self.inlet.channels();
-        let query = ReplayQuery { window: self.progress.window(), ..ReplayQuery::new(channels.clone()) };
-        let _turn = self.output.turn().await;
+    async fn plan(&mut self, recall: Recall) -> Result<(Survey, Draft), Left> {
         // Before the survey: a hole that opens during it is left to the next round.
-        let cut = self.host.delivered(channels).await?;
-        let standing = self.inlet.standing(&cut);
-        self.progress.follow(&standing);
-        let choose = if has_holes { Source::all } else { Source::archives };
-        let mut survey = Survey::of(choose, &self.host, &query, |listed| self.progress.matters(listed)).await;
+        let (mut cut, standing) = self.follow_live().await?;
+        let mut survey = self.survey(recall, &standing.holes).await;
+        let is_ahead = |(stream, offers): (&StreamId, &Vec<Offer>)| {
+            offers.iter().any(|offer| self.progress.position(stream) < Some(offer.end()))
+        };
+        if !self.has_holes() && survey.more_since_ms().is_none() && survey.streams.iter().any(is_ahead) {
+            // An archive is often a moment ahead of live delivery.
+            sleep(SETTLE).await;
+            (cut, _) = self.follow_live().await?;
+        }
         self.progress.fill_window(&survey);
         let silent = (!self.host.config.echo).then_some(self.host.info.node);
-        let draft = self.progress.missed(&mut survey, &cut, &standing, silent);
+        let live = Live { cut: &cut, standing: &standing, silent, age_ms: millis(self.inlet.age()) };
+        let draft = self.progress.missed(&mut survey, &live);
         Ok((survey, draft))
+    }
+
+    async fn follow_live(&mut self) -> Result<(Cut, Standing), Left> {
+        let cut = self.host.delivered(self.inlet.channels()).await?;
+        let standing = self.inlet.standing(&cut);
+        self.progress.follow(&standing);
+        Ok((cut, standing))
+    }
+
+    async fn survey(&mut self, recall: Recall, holes: &Cut) -> Survey {
+        let (progress, _turn) = (&self.progress, self.output.turn().await);
+        let inquiry = progress.inquiry(self.inlet.channels(), recall, millis(self.inlet.age()));
+        let survey = inquiry
+            .run(&self.host, |listed| progress.matters(listed), |survey| progress.wanted(survey, &[holes]))
+            .await;
+        self.progress.review(&survey);
+        survey
+    }
+
+    /// Drops the positions that no archive covers and no source needs, if there are many.
+    async fn purge(&mut self) -> Result<(), Left> {
+        if self.progress.wants_purge() {
+            let survey = self.survey(Recall::All(BTreeSet::new()), &Cut::new()).await;
+            let (cut, _) = self.follow_live().await?;
+            if survey.is_complete() {
+                let checkpoint = self.progress.purge(&survey, &cut, self.host.now_ms());
+                self.checkpoint(checkpoint);
+            }
+        }
+        Ok(())
+    }
+
+    fn checkpoint(&self, checkpoint: Checkpoint) {
+        if self.progress.has_cursor() {
+            self.inlet.checkpoint(checkpoint);
+        }
+    }
+
+    fn gives_up(&self, outlook: Outlook) -> bool {
+        match outlook {
+            Outlook::Lost => true,
+            Outlook::Unknown => self.schedule.is_overdue(Instant::now()),
+            Outlook::Expected => self.schedule.missing(Instant::now()) == Missing::Abandon,
+        }
+    }
+
+    fn is_archived(&self) -> bool {
+        self.progress.relies_on_archive() || self.host.knows_archive(self.inlet.channels())
     }
 
     /// Whether another archive may have stored messages while this node was offline. One that left has not.

@@ -6,20 +6,24 @@
 //! ```
 //!
 //! The reader sets the pace, and no publisher waits for it: what the live queue drops meanwhile is read
-//! from the sources in the next pass. Once the subscription is live, a [`Follower`] takes over the position.
+//! from the sources in the next pass. While an archive has more streams to list than fit a page, passes read only
+//! its pages, without a live queue. Once the subscription is live, a [`Follower`] takes over the position.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_mesh::{History, IncompleteReason, Reader};
-use peerchannel_wire::{ChannelName, Channels, ReplayQuery, Sequence, StreamId};
+use peerchannel_mesh::{History, IncompleteReason, Node};
+use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::follow::Follower;
+use super::inquiry::Recall;
+use super::ledger::Outlook;
 use super::output::{Output, Target, report};
 use super::part::Part;
-use super::plan::{Cut, Progress};
+use super::plan::{Cut, Draft, Naming, Progress};
 use super::read::{Missing, Pass};
 use super::source::Source;
 use super::survey::Survey;
@@ -62,6 +66,8 @@ pub(crate) struct Replay {
     /// If the latest values were asked for.
     latest: Option<Latest>,
     started: bool,
+    /// The backlog cannot be read on, because only a missing archive knows what of it was read.
+    is_blocked: bool,
     /// The disruptions before the last survey, if every live archive answered it.
     surveyed: Option<Disruptions>,
 }
@@ -91,6 +97,7 @@ impl Replay {
             progress: Progress::new(name, history, wall_ms, silent),
             output: Output::new(host.clone(), turns, Target::Prelude(sender.clone())),
             started: false,
+            is_blocked: false,
             surveyed: None,
             host,
             channels,
@@ -127,15 +134,20 @@ impl Replay {
         let (registry, mut idle_passes, mut is_stalled) = (self.host.registry.clone(), 0, false);
         loop {
             let (inlet, receiver) = registry.inlet(&self.channels, self.sender.largest());
-            inlet.set_parks(self.host.knows_archive(&self.channels));
+            inlet.set_parks(self.host.knows_archive(&self.channels) || self.progress.relies_on_archive());
             if is_stalled {
                 self.park_unfinished(&inlet);
             }
-            registry.attach(&inlet);
+            let cut = self.attach(&inlet)?;
             // The queues that held these are gone.
             let reports: Vec<_> =
                 self.arrivals.take_reports().into_iter().map(Incoming::Incomplete).collect();
-            let Plan { sources, parts, is_archived, awaited } = self.plan().await?;
+            let Some(Plan { sources, parts, is_archived, awaited }) = self.plan(&cut).await? else {
+                drop((inlet, receiver));
+                self.read_backlog(Missing::Retry).await?;
+                self.sender.send(Step::Items(reports)).await;
+                continue;
+            };
             self.sender.send(Step::Items(reports)).await;
             if !is_archived && self.former.is_lossless() {
                 // Memory is all there is, so publishers have to wait for this reader already.
@@ -155,13 +167,35 @@ impl Replay {
                 self.output.report(&self.channels, IncompleteReason::HistoryUnanswered).await;
             }
             if is_done && !receiver.has_lagged() && self.park_unfinished(&inlet) {
-                self.sender
-                    .send(Step::Live { receiver, complete: !is_stalled && !self.output.has_reported() })
-                    .await;
+                if let Some((checkpoint, dropped)) = self.progress.checkpoint(self.host.now_ms()) {
+                    inlet.take_over(dropped, self.progress.horizon_ms());
+                    inlet.checkpoint(checkpoint);
+                }
+                self.sender.send(Step::Live(receiver)).await;
                 return Ok(inlet);
             }
             sleep(RETRY_PAUSES[0] * idle_passes.min(IDLE_PASSES_MAX)).await;
         }
+    }
+
+    /// Opens a live queue. Returns where the core's streams stand.
+    fn attach(&self, inlet: &Arc<Inlet>) -> Result<Cut, Left> {
+        let cut = |core: &Node| -> Cut {
+            core.positions(&self.channels).map(|position| (position.stream, position.contiguous)).collect()
+        };
+        // What the queue gets of these streams follows the cut, and the pass reads up to that.
+        let known = self.host.with(|core, _| cut(core))?.into_keys();
+        inlet.follow_history(
+            known.filter(|stream| self.progress.can_place(stream)).collect(),
+            self.progress.horizon_ms(),
+        );
+        self.host.registry.attach(inlet);
+        self.host.with(|core, now| {
+            if !self.progress.is_open() {
+                core.want_since(now, self.channels.clone(), self.progress.live_since_ms());
+            }
+            cut(core)
+        })
     }
 
     /// Keeps live messages behind the holes that wait for an archive. `false` if one is already past its hole.
@@ -171,64 +205,119 @@ impl Replay {
 
     /// Yields what this node's own archive has.
     async fn replay_alone(&mut self) -> Result<(), Left> {
-        let (mut survey, cut) = (self.survey().await, Cut::new());
+        let (mut survey, cut) = (self.survey(self.progress.recent(), &[]).await, Cut::new());
         if let Some(latest) = &mut self.latest {
             let last =
                 latest.list(&self.host, &mut self.output, Latest::sources(&survey), &|_, _| false).await?;
             self.output.send_values(last).await;
             return Ok(());
         }
+        if let Some(since_ms) = survey.more_since_ms() {
+            self.progress.begin_backlog(since_ms);
+            return self.read_backlog(Missing::Stop).await;
+        }
+        let draft = self.progress.draft(&mut survey, &cut, &self.arrivals.beginnings());
+        self.read_stored(&survey, draft, Missing::Stop).await
+    }
+
+    /// Reads page after page from the archives, until none has more.
+    async fn read_backlog(&mut self, missing: Missing) -> Result<(), Left> {
+        let (cut, mut recall, mut unfinished_passes) = (Cut::new(), Recall::Nothing, 0);
+        loop {
+            let is_thorough = recall != Recall::Nothing;
+            let mut survey = self.survey(std::mem::replace(&mut recall, Recall::Nothing), &[]).await;
+            let unfinished: BTreeSet<_> = self.progress.unfinished().map(|(stream, ..)| stream).collect();
+            survey.clip(|stream| unfinished.contains(stream));
+            let draft = self.progress.draft(&mut survey, &cut, &cut);
+            if draft.doubt() == Some(Outlook::Lost) {
+                self.give_up(&draft).await;
+                continue;
+            }
+            if !is_thorough && missing != Missing::Stop && !draft.holes().is_empty() {
+                recall = Recall::All(draft.holes());
+                sleep(RETRY_PAUSES[0]).await;
+                continue;
+            }
+            self.is_blocked = !draft.advances();
+            let is_overdue = missing == Missing::Retry && unfinished_passes >= IDLE_PASSES_MAX;
+            self.read_stored(&survey, draft, if is_overdue { Missing::Gap } else { missing }).await?;
+            unfinished_passes =
+                if self.progress.unfinished().next().is_some() { unfinished_passes + 1 } else { 0 };
+            if self.is_blocked || survey.more_since_ms().is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Makes a pass without a live queue.
+    async fn read_stored(&mut self, survey: &Survey, draft: Draft, missing: Missing) -> Result<(), Left> {
         if survey.is_archived() {
             self.progress.rely_on_archive();
         }
-        let draft = self.progress.draft(&mut survey, &cut, &self.arrivals.beginnings());
-        let (parts, reader) = self.progress.adopt(draft, &cut);
-        self.start(reader, Vec::new()).await;
+        let (parts, naming) = self.progress.adopt(draft, &Cut::new());
+        self.start(&naming, Vec::new()).await;
+        if survey.is_truncated() {
+            self.output.report(&self.channels, IncompleteReason::HistoryTruncated).await;
+        }
         let sources: Vec<Source> = survey.sources.iter().map(|(source, _)| *source).collect();
+        let awaited = self.progress.awaited(survey);
         Pass::new(&self.host, &mut self.progress, &mut self.output)
-            .read(&sources, parts, Missing::Stop)
-            .await
-            .map(drop)
+            .awaiting(awaited)
+            .read(&sources, parts, missing)
+            .await?;
+        if let Some((checkpoint, _)) = self.progress.checkpoint(self.host.now_ms()) {
+            self.sender.send(Step::Checkpoint(checkpoint)).await;
+        }
+        Ok(())
     }
 
-    /// Plans a pass. The first one also yields the latest values and the starting position.
-    async fn plan(&mut self) -> Result<Plan, Left> {
-        let cut: Cut = self.host.with(|core, now| {
-            if !self.progress.is_open() {
-                core.want_since(now, self.channels.clone(), self.progress.unread_since_ms());
-            }
-            core.positions(&self.channels).map(|position| (position.stream, position.contiguous)).collect()
-        })?;
-        let mut pauses = RETRY_PAUSES.into_iter();
+    /// Plans a pass; `None` if a backlog comes first. The first one also yields the latest values and the starting
+    /// position.
+    async fn plan(&mut self, cut: &Cut) -> Result<Option<Plan>, Left> {
+        let (mut pauses, mut recall) = (RETRY_PAUSES.into_iter(), None);
         let (survey, is_unanswered, value_sources, draft) = loop {
-            let disruptions = *self.host.disruptions.borrow();
-            let mut survey = self.survey().await;
-            self.surveyed = (!survey.has_silent_archive()).then_some(disruptions);
+            let (disruptions, arrivals) = (*self.host.disruptions.borrow(), self.arrivals.beginnings());
+            let mut survey = self
+                .survey(recall.clone().unwrap_or_else(|| self.progress.recent()), &[cut, &arrivals])
+                .await;
+            if let Some(since_ms) = survey.more_since_ms().filter(|_| !self.is_blocked) {
+                self.progress.begin_backlog(since_ms);
+                return Ok(None);
+            }
             // As the core does for the histories that it gathers. Listing archives twice would be costly.
             let ends_at_cut = self.channels.name().is_some() && !survey.may_be_archived();
-            if ends_at_cut && self.progress.widen(&survey, &cut, &self.arrivals.beginnings()) {
+            if ends_at_cut && self.progress.widen(&survey, cut, &self.arrivals.beginnings()) {
                 continue;
             }
-            let misses_archive = self.progress.misses_archive(&survey);
-            let (is_unanswered, value_sources) =
-                (misses_archive || survey.is_unanswered(), Latest::sources(&survey));
-            let draft = self.progress.draft(&mut survey, &cut, &self.arrivals.beginnings());
-            match pauses.next().filter(|_| is_unanswered || draft.has_holes()) {
+            let value_sources = Latest::sources(&survey);
+            let mut is_unanswered = self.progress.misses_archive(&survey) || survey.is_unanswered();
+            let draft = self.progress.draft(&mut survey, cut, &self.arrivals_since(arrivals));
+            if draft.doubt() == Some(Outlook::Lost) {
+                self.give_up(&draft).await;
+                continue;
+            }
+            is_unanswered |= draft.doubt().is_some();
+            let is_complete =
+                !survey.has_silent_archive() && draft.advances() && survey.more_since_ms().is_none();
+            self.surveyed = is_complete.then_some(disruptions);
+            let holes = draft.holes();
+            match pauses.next().filter(|_| is_unanswered || !holes.is_empty()) {
                 Some(pause) => sleep(pause).await,
                 None => break (survey, is_unanswered, value_sources, draft),
             }
+            recall = Some(Recall::All(holes));
         };
         if is_unanswered {
             self.output.report(&self.channels, IncompleteReason::HistoryUnanswered).await;
         }
-        if survey.truncated || (self.latest.is_some() && Latest::is_truncated(&survey)) {
+        if survey.is_truncated() || (self.latest.is_some() && Latest::is_truncated(&survey)) {
             self.output.report(&self.channels, IncompleteReason::HistoryTruncated).await;
         }
         let is_archived = survey.is_archived();
         if is_archived {
             self.progress.rely_on_archive();
         }
-        let (parts, reader) = self.progress.adopt(draft, &cut);
+        let (parts, naming) = self.progress.adopt(draft, cut);
         let mut last_value = Vec::new();
         if let Some(latest) = self.latest.as_mut().filter(|_| !self.started) {
             let comes_later = |stream: &StreamId, sequence: Sequence| {
@@ -238,25 +327,46 @@ impl Replay {
             };
             last_value = latest.list(&self.host, &mut self.output, value_sources, &comes_later).await?;
         }
-        self.start(reader, last_value).await;
-        Ok(Plan {
+        self.start(&naming, last_value).await;
+        Ok(Some(Plan {
             awaited: self.progress.awaited(&survey),
             sources: survey.sources.into_iter().map(|(source, _)| source).collect(),
             parts,
             is_archived,
-        })
+        }))
     }
 
-    async fn start(&mut self, reader: Reader, last_value: Vec<Incoming>) {
-        if !std::mem::replace(&mut self.started, true) {
-            self.sender.send(Step::Start(reader, last_value)).await;
-            self.former.set_fallback(report(&self.channels, IncompleteReason::HistoryInterrupted));
+    /// Adds to the arrivals from before a survey those that need no lookup in an archive to be placed.
+    fn arrivals_since(&self, mut earlier: Cut) -> Cut {
+        let later = self.arrivals.beginnings().into_iter();
+        earlier.extend(later.filter(|(stream, before)| {
+            self.progress.is_open() || (*before == Sequence::ZERO && self.progress.can_place(stream))
+        }));
+        earlier
+    }
+
+    async fn give_up(&mut self, draft: &Draft) {
+        self.progress.give_up(draft);
+        self.output.report(&self.channels, IncompleteReason::ArchiveReplaced).await;
+    }
+
+    /// Tells the reader where a plan begins.
+    async fn start(&mut self, naming: &Naming, last_value: Vec<Incoming>) {
+        if std::mem::replace(&mut self.started, true) {
+            return self.sender.send(Step::Checkpoint(self.progress.named(naming))).await;
         }
+        self.sender.send(Step::Start(self.progress.reader(naming), last_value)).await;
+        self.former.set_fallback(report(&self.channels, IncompleteReason::HistoryInterrupted));
     }
 
-    async fn survey(&self) -> Survey {
-        let query = ReplayQuery { window: self.progress.window(), ..ReplayQuery::new(self.channels.clone()) };
-        let _turn = self.output.turn().await;
-        Survey::take(&self.host, &query, |listed| self.progress.matters(listed)).await
+    /// `known` has the ends of streams that the sources may not list.
+    async fn survey(&mut self, recall: Recall, known: &[&Cut]) -> Survey {
+        let (progress, _turn) = (&self.progress, self.output.turn().await);
+        let inquiry = progress.inquiry(&self.channels, recall, 0);
+        let survey = inquiry
+            .run(&self.host, |listed| progress.matters(listed), |survey| progress.wanted(survey, known))
+            .await;
+        self.progress.review(&survey);
+        survey
     }
 }

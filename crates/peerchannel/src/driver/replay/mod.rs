@@ -6,7 +6,8 @@
 //!                                                         └─ archive: the message store
 //! ```
 //!
-//! `follow` repeats the passes of `history` for as long as the subscription runs.
+//! `follow` repeats the passes of `history` for as long as the subscription runs. `inquiry` makes a `survey`. `plan`
+//! asks `placement` where a stream without a position stands, and `ledger` which positions it may drop.
 //!
 //! # Invariants
 //! * Nothing from a source is yielded or stored before its signature is verified here.
@@ -15,10 +16,14 @@
 
 mod follow;
 mod history;
+mod inquiry;
+mod ledger;
 mod memory;
 mod output;
 mod part;
+mod placement;
 mod plan;
+mod positions;
 mod read;
 mod schedule;
 mod serve;
@@ -32,7 +37,7 @@ mod verify;
 pub(super) use self::follow::Follower;
 pub(super) use self::history::{Began, Replay};
 pub(super) use self::memory::record_of;
-pub(super) use self::output::report;
+pub(crate) use self::output::report;
 pub(super) use self::serve::serve;
 pub(super) use self::session::{FrameReader, SessionError, connect, write_frames};
 pub(super) use self::source::{Reading, Source};

@@ -91,10 +91,6 @@ impl Output {
         }
     }
 
-    pub(super) const fn has_reported(&self) -> bool {
-        !self.reported.is_empty()
-    }
-
     /// How often something was sent: a measure of progress.
     pub(super) const fn steps(&self) -> u64 {
         self.steps

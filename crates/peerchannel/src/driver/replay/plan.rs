@@ -1,19 +1,30 @@
 //! Decides what a replay reads of each stream, and from which source. No I/O.
 //!
 //! The first plan turns what was asked for into a position per stream and a time. From then on the rule is
-//! that of a cursor: a stream without a position is unread from that time on.
+//! that of a cursor: a stream without a position is unread from that time on, except what watermarks cover.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use peerchannel_mesh::{CLOCKS_DIFFER_MS, History, Reader};
+use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
 use peerchannel_wire::{
-    ChannelName, Channels, Cursor, Listed, NodeId, Position, Sequence, StreamId, Tier, Window,
+    ChannelName, Channels, Cursor, Listed, NodeId, Position, ReplayQuery, Sequence, StreamId, Window,
 };
 
+use super::inquiry::{Inquiry, Recall};
+use super::ledger::{Advance, Ledger, NAMED_MAX, Outlook};
 use super::part::Part;
+use super::placement::{self, Resumption, begin, choose_leader};
+use super::positions::Positions;
 use super::survey::{Offer, Survey};
-use crate::dispatch::Standing;
+use crate::dispatch::{Checkpoint, Purge, Standing};
 use crate::platform::millis;
+
+/// Most covered streams that a subscription without a cursor keeps a position for. They cost only memory.
+const PLAIN_NAMED_MAX: usize = 4096;
+
+/// How old a stream must be to lose its position because no source has it (a guess: partitions heal sooner).
+const PURGE_AFTER_MS: u64 = 24 * 3600 * 1000;
 
 /// Where the core's streams stood when the live queue was opened. Later messages arrive there.
 pub(super) type Cut = HashMap<StreamId, Sequence>;
@@ -23,21 +34,39 @@ pub(super) type Cut = HashMap<StreamId, Sequence>;
 pub(super) struct Progress {
     /// Until the first plan, unless it began with a cursor.
     window: Option<Window>,
-    cursor: Cursor,
-    read: HashMap<StreamId, Sequence>,
-    /// The ends that earlier plans aimed for. Their sources may be gone since.
-    ends: HashMap<StreamId, Sequence>,
-    /// Of streams in which only a neighbor's listing supports the end: up to where messages exist for certain.
-    certain: HashMap<StreamId, Sequence>,
+    positions: Positions,
+    ledger: Ledger,
     /// A publisher whose messages are not wanted.
     silent: Option<NodeId>,
-    /// If set, streams without a position are read only from this time on, in ms since 1970.
-    floor_ms: Option<u64>,
+    /// Set for a subscription without history.
+    plain: Option<Plain>,
     is_widened: bool,
     /// A window of the last messages that the sources could not fill, until an archive has answered.
     unfilled: Option<Window>,
     /// When the subscription, or the first run with its cursor, began; in ms since 1970.
     began_ms: u64,
+    /// How many positions that no archive covers call for a purge.
+    purge_above: usize,
+}
+
+/// The start of a subscription without history.
+#[derive(Debug)]
+struct Plain {
+    /// Streams without a position are read only from this time on, in ms since 1970.
+    floor_ms: u64,
+    /// The streams in which catch-up may not have reached that time yet.
+    approaching: HashSet<StreamId>,
+}
+
+/// What a running subscription compares a survey with.
+pub(super) struct Live<'a> {
+    /// Where the core stood before `standing` was taken.
+    pub(super) cut: &'a Cut,
+    pub(super) standing: &'a Standing,
+    /// A publisher whose messages are not wanted.
+    pub(super) silent: Option<NodeId>,
+    /// Of the subscription.
+    pub(super) age_ms: u64,
 }
 
 impl Progress {
@@ -54,30 +83,57 @@ impl Progress {
             silent: silent.filter(|_| window.is_none()),
             began_ms: cursor.since_ms,
             window,
-            cursor,
-            read: HashMap::new(),
-            ends: HashMap::new(),
-            certain: HashMap::new(),
-            floor_ms: None,
+            ledger: Ledger::new(&cursor.coverage()),
+            positions: Positions::new(cursor),
+            plain: None,
             is_widened: false,
             unfilled: None,
+            purge_above: CURSOR_STREAMS_MAX,
         }
     }
 
     /// The progress of a subscription without history, which began at this time.
     pub(super) fn live(began_ms: u64) -> Self {
         let name = ChannelName::new("#").expect("a valid name");
-        Self { window: None, floor_ms: Some(began_ms), ..Self::new(name, History::Last(0), began_ms, None) }
+        let plain = Some(Plain { floor_ms: began_ms, approaching: HashSet::new() });
+        Self { window: None, plain, ..Self::new(name, History::Last(0), began_ms, None) }
     }
 
-    /// What to ask the sources for.
+    /// What to ask the sources. `age_ms` is that of the subscription.
+    pub(super) fn inquiry(&self, channels: &Channels, recall: Recall, age_ms: u64) -> Inquiry {
+        Inquiry {
+            query: ReplayQuery { window: self.window(), ..ReplayQuery::new(channels.clone()) },
+            recall,
+            watermarks: Some(self.ledger.scanned().clone()),
+            known: self.plain.is_none().then(|| self.ledger.known().clone()),
+            age_ms: match &self.plain {
+                Some(plain) => Some(self.plain_age_ms(plain, age_ms)),
+                None => self.is_open().then_some(CLOCKS_DIFFER_MS),
+            },
+        }
+    }
+
     pub(super) fn window(&self) -> Window {
         self.window.or(self.unfilled).unwrap_or(Window::Since(self.unread_since_ms()))
     }
 
+    /// What memory is asked for beside an archive: what that may not have yet.
+    pub(super) fn recent(&self) -> Recall {
+        Recall::Recent(self.window.unwrap_or(Window::Since(self.live_since_ms())))
+    }
+
     /// From when on streams without a position are unread.
-    pub(super) const fn unread_since_ms(&self) -> u64 {
-        self.cursor.since_ms.saturating_sub(CLOCKS_DIFFER_MS)
+    const fn unread_since_ms(&self) -> u64 {
+        self.positions.cursor().since_ms.saturating_sub(CLOCKS_DIFFER_MS)
+    }
+
+    /// From when on they are unread whatever the archives say.
+    pub(super) fn live_since_ms(&self) -> u64 {
+        self.unread_since_ms().max(self.ledger.horizon_ms())
+    }
+
+    pub(super) const fn horizon_ms(&self) -> u64 {
+        self.ledger.horizon_ms()
     }
 
     /// Whether the first plan is still to be made.
@@ -85,13 +141,17 @@ impl Progress {
         self.window.is_some()
     }
 
+    pub(super) const fn has_cursor(&self) -> bool {
+        self.plain.is_none()
+    }
+
     /// Whether the cursor was last used with an archive.
     pub(super) fn relies_on_archive(&self) -> bool {
-        self.cursor.relies_on_archive()
+        self.positions.cursor().relies_on_archive()
     }
 
     pub(super) fn rely_on_archive(&mut self) {
-        self.cursor.rely_on_archive();
+        self.positions.cursor_mut().rely_on_archive();
     }
 
     /// Whether a listed stream may have something to read.
@@ -105,24 +165,67 @@ impl Progress {
         }
     }
 
+    /// The streams to look up in every archive: those that one has scanned, and those with something to read.
+    /// `known` has ends that the survey may lack.
+    pub(super) fn wanted(&self, survey: &Survey, known: &[&Cut]) -> Vec<StreamId> {
+        let is_unread = |stream: &StreamId, end: Sequence| self.position(stream) < Some(end);
+        let listed = survey.streams.iter().filter(|(stream, offers)| {
+            offers.iter().any(|offer| offer.growth.is_some() || is_unread(stream, offer.end()))
+        });
+        let others = known.iter().copied().flatten().filter(|(stream, end)| is_unread(stream, **end));
+        let streams = listed.map(|(stream, _)| stream).chain(others.map(|(stream, _)| stream));
+        let streams: BTreeSet<_> = streams.chain(self.unfinished().map(|(stream, ..)| stream)).collect();
+        streams.into_iter().cloned().collect()
+    }
+
     pub(super) fn position(&self, stream: &StreamId) -> Option<Sequence> {
-        let named =
-            || self.cursor.positions.get(&(self.cursor.author(stream.origin, &stream.channel), stream.epoch));
-        self.read.get(stream).or_else(named).copied()
+        self.positions.get(stream)
+    }
+
+    /// Whether a plan will give a stream a position, whichever archives answer.
+    pub(super) fn can_place(&self, stream: &StreamId) -> bool {
+        stream.epoch.get() > self.horizon_ms() || self.position(stream).is_some()
     }
 
     /// Whether the subscription has yet to get a message.
     pub(super) fn lacks(&self, Position { stream, contiguous }: &Position) -> bool {
-        self.position(stream).map_or(stream.epoch.get() >= self.began_ms, |read| read < *contiguous)
+        let is_new = stream.epoch.get() >= self.began_ms && self.can_place(stream);
+        self.position(stream).map_or(is_new, |read| read < *contiguous)
     }
 
     /// A message exists, by its signature or by the word of an archive.
     pub(super) fn prove(&mut self, stream: &StreamId, sequence: Sequence) {
-        self.certain.get_mut(stream).into_iter().for_each(|certain| *certain = sequence.max(*certain));
+        self.positions.prove(stream, sequence);
     }
 
     pub(super) fn advance(&mut self, stream: &StreamId, through: Sequence) {
-        self.read.insert(stream.clone(), through);
+        self.positions.advance(stream, through);
+    }
+
+    /// The streams of the last plan that are not read to their end, with their position and that end.
+    pub(super) fn unfinished(&self) -> impl Iterator<Item = (&StreamId, Sequence, Sequence)> {
+        self.positions.unfinished()
+    }
+
+    /// Takes note of a survey, before a plan is drafted from it.
+    pub(super) fn review(&mut self, survey: &Survey) {
+        self.ledger.review(survey);
+        // If this node's clock is ahead of every archive's, new messages would look older than the subscription.
+        if let Some(now_ms) = survey.pages().map(|page| page.now_ms).max().filter(|_| self.is_open()) {
+            self.began_ms = self.began_ms.min(now_ms);
+            self.positions.cursor_mut().since_ms = self.began_ms;
+        }
+    }
+
+    /// Turns a window that takes several pages into the time at which it begins.
+    pub(super) fn begin_backlog(&mut self, since_ms: u64) {
+        if self.window.take().is_some() {
+            self.positions.cursor_mut().since_ms =
+                since_ms.min(self.began_ms).saturating_add(CLOCKS_DIFFER_MS);
+            self.ledger.set_history_ms(self.began_ms);
+            let coverage = self.ledger.coverage();
+            self.positions.cursor_mut().set_coverage(&coverage);
+        }
     }
 
     /// Extends a window of the last messages by those that were published since the subscription began, which
@@ -142,8 +245,9 @@ impl Progress {
     /// What is to be read, the oldest first. Changes nothing, so that it can be tried on a later survey.
     /// `arrivals` tells where live delivery began since the subscription was made.
     pub(super) fn draft(&self, survey: &mut Survey, cut: &Cut, arrivals: &Cut) -> Draft {
+        let mut draft = Draft::of(survey, &self.ledger, self.unread_since_ms());
         let mut streams = std::mem::take(&mut survey.streams);
-        for stream in cut.keys().chain(arrivals.keys()).chain(self.ends.keys()) {
+        for stream in cut.keys().chain(arrivals.keys()).chain(self.unfinished().map(|(stream, ..)| stream)) {
             streams.entry(stream.clone()).or_default();
         }
         let (leader, since_ms) = match self.window {
@@ -151,32 +255,38 @@ impl Progress {
             Some(Window::Since(ms)) => (None, ms),
             None => (None, u64::MAX),
         };
-        let part = |(stream, offers): (StreamId, Vec<Offer>)| {
+        for (stream, offers) in streams {
             let (known, live_after) = (cut.get(&stream).copied(), live_after(&stream, cut, arrivals));
             let listed = offers.iter().map(Offer::end).max().unwrap_or_default();
-            let end = known.into_iter().chain(self.ends.get(&stream).copied()).fold(listed, Sequence::max);
+            let end = known.into_iter().chain(self.positions.end(&stream)).fold(listed, Sequence::max);
             let read = match self.position(&stream) {
                 _ if self.silent == Some(stream.origin) => end,
                 Some(read) => read,
-                None if self.window.is_none() => self.resume(&stream, &offers).unwrap_or(listed),
+                None if self.window.is_none() => match self.resumption().position(&stream, &offers) {
+                    read if read < end && draft.doubts(&stream, read, &offers) => continue,
+                    read => read,
+                },
                 // What was delivered since, or follows the cut, was published after the subscription began.
                 None => {
                     let windowed = begin(&offers, leader, since_ms).unwrap_or(end);
                     let is_awaited = survey.unanswered().iter().any(|kept| kept.contains(&stream.channel));
-                    let earliest =
-                        self.earliest(&stream, end, &offers).filter(|_| is_awaited && leader.is_none());
-                    let windowed = earliest.map_or(windowed, |earliest| earliest.min(windowed));
-                    live_after.map_or(windowed, |live| live.min(windowed))
+                    let is_arriving = known.is_some()
+                        && survey.keeps(&stream.channel)
+                        && !placement::has_settled(&offers, survey);
+                    let earliest = self
+                        .earliest(&stream, end, &offers)
+                        .filter(|_| leader.is_none() && (is_awaited || is_arriving));
+                    earliest.into_iter().chain(live_after).fold(windowed, Sequence::min)
                 }
             };
             // An archive may be ahead of the core with old messages too.
             let live_after = live_after.filter(|_| !survey.may_be_archived());
-            Part { live_after, ..Part::new(stream, read..end, known, offers, survey) }
-        };
-        Draft::new(streams.into_iter().map(part).collect(), since_ms)
+            draft.parts.push(Part { live_after, ..Part::new(stream, read..end, known, offers, survey) });
+        }
+        Draft { since_ms, ..draft }.sorted()
     }
 
-    /// The last message of a stream that cannot be in the window, whatever a missing archive holds.
+    /// The last message of a stream that cannot be in the window, whatever an archive may yet offer.
     fn earliest(&self, stream: &StreamId, end: Sequence, offers: &[Offer]) -> Option<Sequence> {
         let earliest = match self.window? {
             Window::Last(count) => Sequence::new(end.get().saturating_sub(count.into()))?,
@@ -185,99 +295,260 @@ impl Progress {
         Some(offers.iter().map(|offer| offer.expired).fold(earliest, Sequence::max))
     }
 
+    /// Fixes the positions of a draft. Returns what is unread.
+    pub(super) fn adopt(&mut self, draft: Draft, cut: &Cut) -> (Vec<Part>, Naming) {
+        let Draft { mut parts, since_ms, advance, .. } = draft;
+        let is_first = self.is_open();
+        if let Some(window @ Window::Last(_)) = self.window.take() {
+            self.unfilled = (since_ms == 0 && !self.relies_on_archive()).then_some(window);
+        }
+        let cursor = self.positions.cursor_mut();
+        cursor.since_ms = cursor.since_ms.min(since_ms.saturating_add(CLOCKS_DIFFER_MS));
+        let (mut naming, names_all) = (Naming::default(), is_first && parts.len() <= NAMED_MAX);
+        for part in &parts {
+            if part.end > part.proven {
+                self.positions.distrust(&part.stream);
+            }
+            self.prove(&part.stream, part.proven);
+            let (stream, is_known) = (&part.stream, self.position(&part.stream).is_some());
+            // Live delivery is about to repeat what an archive was ahead with.
+            let is_ahead = cut.get(stream).is_some_and(|known| part.read > *known);
+            let is_named = !is_known && (names_all || is_ahead || !self.implies(part, cut));
+            if is_named {
+                // It may be about to arrive here, all of it newer than the subscription.
+                naming.streams.push((stream.clone(), part.read, !cut.contains_key(stream)));
+            }
+            if is_known || is_named || part.read < part.end || cut.contains_key(stream) {
+                self.advance(stream, part.read);
+            }
+        }
+        parts.retain(|part| part.read < part.end);
+        self.start_on(&parts, advance);
+        (parts, naming)
+    }
+
+    /// Whether a stream would get the same position again if the cursor left it out.
+    fn implies(&self, Part { stream, read, end, offers, .. }: &Part, cut: &Cut) -> bool {
+        let is_new = stream.epoch.get() >= self.unread_since_ms();
+        let is_covered = *read > Sequence::ZERO && placement::covered(offers, self.horizon_ms() > 0) == *read;
+        let is_plausible = (is_new && *read == Sequence::ZERO) || (read == end && !cut.contains_key(stream));
+        is_covered || (is_plausible && self.resumption().position(stream, offers) == *read)
+    }
+
+    /// A reader that stands before the first plan.
+    pub(super) fn reader(&self, naming: &Naming) -> Reader {
+        let mut cursor = self.positions.cursor().clone();
+        cursor
+            .positions
+            .extend(naming.streams.iter().map(|(stream, read, _)| (self.positions.key(stream), *read)));
+        let mut reader = Reader::wide(cursor, &BTreeMap::new());
+        for (stream, ..) in naming.streams.iter().filter(|(.., is_doubted)| *is_doubted) {
+            let (author, epoch) = self.positions.key(stream);
+            reader.doubt(author, epoch);
+        }
+        reader
+    }
+
+    /// What a reader has to learn of a later plan.
+    pub(super) fn named(&self, naming: &Naming) -> Checkpoint {
+        let certain = naming.streams.iter().filter(|(.., is_doubted)| !is_doubted);
+        let named = certain.map(|(stream, read, _)| (self.positions.key(stream), *read)).collect();
+        Checkpoint { named, ..Checkpoint::default() }
+    }
+
     /// Limits the old streams of an archive that has turned up late to the number of messages that was asked for.
     pub(super) fn fill_window(&mut self, survey: &Survey) {
+        if self.unfilled.is_some() && survey.more_since_ms().is_some() {
+            self.unfilled = None;
+            self.ledger.set_history_ms(self.began_ms);
+        }
         for (stream, offers) in survey.streams.iter().filter(|_| self.unfilled.is_some()) {
             let newest_ms = offers.iter().map(|offer| offer.last_ms).fold(stream.epoch.get(), u64::max);
             if self.position(stream).is_none() && newest_ms.saturating_add(CLOCKS_DIFFER_MS) < self.began_ms {
                 let end = offers.iter().map(Offer::end).max().unwrap_or_default();
-                self.read.insert(stream.clone(), begin(offers, None, 0).unwrap_or(end));
+                let covered = placement::covered(offers, self.horizon_ms() > 0);
+                self.positions.advance(stream, begin(offers, None, 0).unwrap_or(end).max(covered));
             }
         }
         self.unfilled.take_if(|_| survey.is_archived());
     }
 
-    /// What a running subscription has missed. `cut` is where the core stood before `standing` was taken, and
-    /// the messages of `silent` are not wanted.
-    pub(super) fn missed(
-        &self,
-        survey: &mut Survey,
-        cut: &Cut,
-        standing: &Standing,
-        silent: Option<NodeId>,
-    ) -> Draft {
-        let mut streams = std::mem::take(&mut survey.streams);
-        streams.retain(|stream, _| silent != Some(stream.origin) || standing.holes.contains_key(stream));
-        for stream in standing.holes.keys().chain(self.ends.keys()) {
+    /// What a running subscription has missed.
+    pub(super) fn missed(&self, survey: &mut Survey, live: &Live<'_>) -> Draft {
+        let mut draft = Draft::of(survey, &self.ledger, self.unread_since_ms());
+        let (mut streams, holes) = (std::mem::take(&mut survey.streams), &live.standing.holes);
+        streams.retain(|stream, _| live.silent != Some(stream.origin) || holes.contains_key(stream));
+        for stream in holes.keys().chain(self.unfinished().map(|(stream, ..)| stream)) {
             streams.entry(stream.clone()).or_default();
         }
-        let part = |(stream, mut offers): (StreamId, Vec<Offer>)| {
-            let is_stored = |offer: &Offer| survey.sources[offer.source].0.tier == Tier::Archive;
-            let hole = standing
-                .holes
+        for (stream, mut offers) in streams {
+            let position = self.position(&stream);
+            let hole = holes
                 .get(&stream)
-                .max(self.ends.get(&stream))
                 .copied()
-                .filter(|end| self.position(&stream) < Some(*end));
+                .max(self.positions.end(&stream))
+                .filter(|end| position < Some(*end));
             // What only memory has arrives live, or becomes a hole.
-            let end = offers.iter().filter(|offer| is_stored(offer)).map(Offer::end).chain(hole).max()?;
-            let floor_ms = self.floor_ms.filter(|_| hole.is_none() && !standing.read.contains_key(&stream));
-            let proven = self
-                .certain
-                .get(&stream)
-                .map_or(hole, |certain| hole.min(Some(*certain).max(cut.get(&stream).copied())));
-            let read = match floor_ms {
-                None => self.position(&stream).or_else(|| self.resume(&stream, &offers))?,
-                Some(floor_ms) => {
+            let stored = offers.iter().filter(|offer| survey.is_archive(offer.source)).map(Offer::end);
+            let Some(end) = stored.chain(hole).max() else { continue };
+            let (read, floor_ms) = match (&self.plain, position) {
+                (Some(plain), _)
+                    if hole.is_none() && position.is_none_or(|_| plain.approaching.contains(&stream)) =>
+                {
                     // Only archives tell when they got a batch.
-                    offers.retain(is_stored);
-                    let known = self.position(&stream).max(cut.get(&stream).copied());
-                    let is_new = stream.epoch.get() >= floor_ms;
-                    known.or(is_new.then_some(Sequence::ZERO)).or_else(|| begin(&offers, None, 0))?
+                    offers.retain(|offer| survey.is_archive(offer.source));
+                    let Some(start) = self.plain_start(plain, (&stream, &offers), survey, live) else {
+                        continue;
+                    };
+                    start
                 }
+                (_, Some(read)) => (read, None),
+                (Some(_), None) => {
+                    let before = live.standing.unplaced.get(&stream).copied().unwrap_or_default();
+                    (placement::covered(&offers, true).max(before), None)
+                }
+                (None, None) => match self.resumption().position(&stream, &offers) {
+                    read if (read < end || hole.is_some()) && draft.doubts(&stream, read, &offers) => {
+                        continue;
+                    }
+                    read => (read, None),
+                },
             };
-            (read < end).then(|| Part {
-                floor_ms,
-                is_blocked: hole > Some(read),
-                ..Part::new(stream, read..end, proven, offers, survey)
-            })
-        };
-        Draft::new(streams.into_iter().filter_map(part).collect(), u64::MAX)
+            // A stream that is parked needs a position, even if it has nothing to read.
+            if read < end || hole.is_some() {
+                let known = live.cut.get(&stream).copied();
+                let proven = self
+                    .positions
+                    .certain(&stream)
+                    .map_or(hole, |certain| hole.min(Some(certain).max(known)));
+                draft.parts.push(Part {
+                    floor_ms,
+                    is_blocked: hole > Some(read),
+                    ..Part::new(stream, read..end, proven, offers, survey)
+                });
+            }
+        }
+        draft.sorted()
+    }
+
+    /// Where a subscription without history begins in a stream that it has not had, and the time before which it
+    /// must still skip batches.
+    fn plain_start(
+        &self,
+        plain: &Plain,
+        (stream, offers): (&StreamId, &[Offer]),
+        survey: &Survey,
+        live: &Live<'_>,
+    ) -> Option<(Sequence, Option<u64>)> {
+        let known = self.position(stream).max(live.cut.get(stream).copied());
+        let covered = placement::covered(offers, self.horizon_ms() > 0);
+        if offers.iter().all(|offer| offer.growth.is_some()) {
+            let start = placement::before_start(offers, survey, self.plain_age_ms(plain, live.age_ms))?;
+            let is_first =
+                offers.iter().all(|offer| offer.held.first() > Some(start) && offer.expired <= start);
+            // The beginning of a new stream may still be on its way to the archives.
+            let is_whole = is_first && stream.epoch.get() >= plain.floor_ms && live.cut.get(stream).is_none();
+            return Some((
+                if is_whole { Sequence::ZERO } else { start }.max(covered).max(known.unwrap_or_default()),
+                None,
+            ));
+        }
+        let is_new = stream.epoch.get() >= plain.floor_ms;
+        let start = known.or(is_new.then_some(Sequence::ZERO)).or_else(|| begin(offers, None, 0))?;
+        Some((start.max(covered), Some(plain.floor_ms)))
+    }
+
+    fn plain_age_ms(&self, plain: &Plain, age_ms: u64) -> u64 {
+        age_ms.saturating_sub(plain.floor_ms.saturating_sub(self.began_ms))
     }
 
     /// Takes over the positions that live delivery has reached.
     pub(super) fn follow(&mut self, standing: &Standing) {
         // An archive stores a message a little after its delivery.
         let floor_ms = standing.forgotten_ms.saturating_add(CLOCKS_DIFFER_MS);
-        if standing.forgotten_ms > 0 && Some(floor_ms) > self.floor_ms {
-            let relied = self.relies_on_archive();
-            let read = self.unfinished().map(|(stream, read, _)| (stream.clone(), read)).collect();
-            *self = Self { read, ends: std::mem::take(&mut self.ends), ..Self::live(floor_ms) };
-            if relied {
-                self.rely_on_archive();
-            }
+        if let Some(plain) =
+            self.plain.as_mut().filter(|plain| standing.forgotten_ms > 0 && floor_ms > plain.floor_ms)
+        {
+            *plain = Plain { floor_ms, approaching: HashSet::new() };
+            self.ledger = Ledger::default();
+            self.positions.forget_finished();
+            self.positions.cursor_mut().since_ms = floor_ms;
         }
-        self.ends = self.unfinished().map(|(stream, _, end)| (stream.clone(), end)).collect();
+        if self.positions.len() > 2 * WIDE_CURSOR_STREAMS_MAX {
+            // The gate and the cursor still keep recent messages from being repeated.
+            self.positions.forget_finished();
+        }
         for (stream, read) in &standing.read {
-            // A false listing must not hide later holes.
-            let position = self.position(stream).unwrap_or_default();
-            let position = self.certain.get(stream).map_or(position, |certain| position.min(*certain));
-            self.advance(stream, position.max(*read));
+            self.positions.follow(stream, *read);
+            self.plain.iter_mut().for_each(|plain| _ = plain.approaching.remove(stream));
         }
     }
 
     /// Starts on what [`missed`](Self::missed) has found.
-    pub(super) fn pursue(&mut self, draft: Draft) -> Vec<Part> {
-        self.read.extend(draft.parts.iter().map(|part| (part.stream.clone(), part.read)));
-        self.ends = draft.parts.iter().map(|part| (part.stream.clone(), part.end)).collect();
-        draft.parts
+    pub(super) fn pursue(&mut self, Draft { mut parts, advance, .. }: Draft) -> Vec<Part> {
+        parts.iter().for_each(|part| self.positions.advance(&part.stream, part.read));
+        if let Some(plain) = &mut self.plain {
+            plain.approaching.retain(|stream| self.positions.get(stream).is_some());
+            plain
+                .approaching
+                .extend(parts.iter().filter(|part| part.floor_ms.is_some()).map(|part| part.stream.clone()));
+        }
+        parts.retain(|part| part.read < part.end);
+        self.start_on(&parts, advance);
+        parts
     }
 
-    /// The streams of the last plan that are not read to their end, with their position and that end.
-    pub(super) fn unfinished(&self) -> impl Iterator<Item = (&StreamId, Sequence, Sequence)> {
-        let streams =
-            self.ends.iter().filter_map(|(stream, end)| Some((stream, self.position(stream)?, *end)));
-        streams.filter(|(_, read, end)| read < end)
+    fn start_on(&mut self, parts: &[Part], advance: Option<Advance>) {
+        self.positions.aim_for(parts);
+        if let Some(advance) = advance {
+            self.ledger.adopt(advance, |stream| self.positions.get(stream).is_some());
+        }
+    }
+
+    /// Stops waiting for the archives that could settle a doubt: the messages count as read.
+    pub(super) fn give_up(&mut self, draft: &Draft) {
+        let cursor = self.positions.cursor_mut();
+        cursor.since_ms = cursor.since_ms.max(draft.doubt_ms.saturating_add(CLOCKS_DIFFER_MS + 1));
+    }
+
+    /// Moves the watermarks, if every plan was read. Also returns the positions that are dropped.
+    pub(super) fn checkpoint(&mut self, now_ms: u64) -> Option<(Checkpoint, Vec<(StreamId, Sequence)>)> {
+        if self.unfinished().next().is_some() || self.ledger.scanned().is_empty() {
+            return None;
+        }
+        let named_max = self.plain.is_some().then_some(PLAIN_NAMED_MAX);
+        let dropped = self.ledger.commit(|stream| self.positions.get(stream), named_max, now_ms);
+        let checkpoint = Checkpoint {
+            coverage: Some((self.ledger.coverage(), self.positions.cursor().since_ms)),
+            covered: dropped.iter().map(|(stream, read)| (self.positions.key(stream), *read)).collect(),
+            ..Checkpoint::default()
+        };
+        self.positions.apply(&checkpoint);
+        Some((checkpoint, dropped))
+    }
+
+    /// Whether many positions will never be dropped for a watermark.
+    pub(super) fn wants_purge(&self) -> bool {
+        self.positions.len().saturating_sub(self.ledger.streams().len()) > self.purge_above
+    }
+
+    /// Drops the positions of old streams that neither the core nor a complete survey of memory knows. This moves no
+    /// time, so it skips nothing.
+    pub(super) fn purge(&mut self, survey: &Survey, cut: &Cut, now_ms: u64) -> Checkpoint {
+        let before_ms = now_ms.saturating_sub(PURGE_AFTER_MS);
+        let unfinished = self.positions.unfinished().map(|(stream, ..)| stream);
+        let streams = survey.streams.keys().chain(cut.keys()).chain(self.ledger.streams()).chain(unfinished);
+        let purge =
+            Purge { available: streams.map(|stream| self.positions.key(stream)).collect(), before_ms };
+        let mut checkpoint = Checkpoint { purge: Some(purge), ..Checkpoint::default() };
+        let before = self.positions.len();
+        self.positions.apply(&checkpoint);
+        self.purge_above = CURSOR_STREAMS_MAX.max(2 * self.positions.len());
+        if self.positions.len() < before && !self.ledger.scanned().is_empty() {
+            self.ledger.raise_horizon(before_ms);
+            checkpoint.coverage = Some((self.ledger.coverage(), self.positions.cursor().since_ms));
+        }
+        checkpoint
     }
 
     /// The channels in which a message that no source has is not a gap yet.
@@ -290,60 +561,19 @@ impl Progress {
         self.relies_on_archive() && !survey.is_archived()
     }
 
-    /// Fixes the positions of a draft. Returns what is unread, and a reader that stands before it.
-    pub(super) fn adopt(&mut self, draft: Draft, cut: &Cut) -> (Vec<Part>, Reader) {
-        let Draft { mut parts, since_ms } = draft;
-        if let Some(window @ Window::Last(_)) = self.window.take() {
-            self.unfilled = (since_ms == 0 && !self.relies_on_archive()).then_some(window);
+    const fn resumption(&self) -> Resumption {
+        Resumption {
+            floor_ms: self.unread_since_ms(),
+            history_ms: self.ledger.history_ms(),
+            is_compacted: self.horizon_ms() > 0,
         }
-        self.cursor.since_ms = self.cursor.since_ms.min(since_ms.saturating_add(CLOCKS_DIFFER_MS));
-        let (mut last_ms, mut doubted) = (BTreeMap::new(), Vec::new());
-        for part in &parts {
-            if part.end > part.proven {
-                let before = self.position(&part.stream).unwrap_or_default();
-                self.certain.entry(part.stream.clone()).or_insert(before);
-            }
-            self.prove(&part.stream, part.proven);
-            let key = (self.cursor.author(part.stream.origin, &part.stream.channel), part.stream.epoch);
-            let listed_ms = part.offers.iter().map(|offer| offer.last_ms).max();
-            let is_recent = listed_ms.unwrap_or(0).max(key.1.get()) >= self.unread_since_ms();
-            let is_named = self.cursor.positions.contains_key(&key);
-            // A stream that is left out must count as read, or as unread, by the rule for such streams.
-            let is_implied = if is_recent {
-                part.read == Sequence::ZERO
-            } else {
-                part.read == part.end && !cut.contains_key(&part.stream)
-            };
-            if is_named || !is_implied {
-                self.cursor.positions.insert(key, part.read);
-                last_ms.extend(listed_ms.map(|ms| (key, ms)));
-                // It may be about to arrive here, all of it newer than the subscription.
-                doubted.extend((!is_named && !cut.contains_key(&part.stream)).then_some(key));
-            }
-        }
-        // Old streams that are left out of the cursor keep their position for this run.
-        self.read.extend(parts.iter().map(|part| (part.stream.clone(), part.read)));
-        parts.retain(|part| part.read < part.end);
-        self.ends = parts.iter().map(|part| (part.stream.clone(), part.end)).collect();
-        let mut reader = Reader::wide(self.cursor.clone(), &last_ms);
-        doubted.into_iter().for_each(|(author, epoch)| reader.doubt(author, epoch));
-        (parts, reader)
     }
+}
 
-    /// How far a stream without a position counts as read; `None` is all that is listed.
-    fn resume(&self, stream: &StreamId, offers: &[Offer]) -> Option<Sequence> {
-        let since_ms = self.unread_since_ms();
-        if stream.epoch.get() >= since_ms {
-            return Some(Sequence::ZERO);
-        }
-        offers.iter().find(|offer| offer.last_ms >= since_ms)?;
-        let start = offers.iter().filter_map(|offer| offer.start).map(|(first, _)| first).min();
-        // Without an older message as evidence, a gap too many is better than a silent loss.
-        let has_older = |start: &Sequence| {
-            offers.iter().filter_map(|offer| offer.held.first()).any(|first| first < *start)
-        };
-        Some(start.filter(has_older).map_or(Sequence::ZERO, Sequence::previous))
-    }
+/// The streams that a plan adds to the cursor, with their position and whether that is only hearsay.
+#[derive(Debug, Default)]
+pub(super) struct Naming {
+    streams: Vec<(StreamId, Sequence, bool)>,
 }
 
 /// A plan that is not adopted yet.
@@ -352,66 +582,69 @@ pub(super) struct Draft {
     parts: Vec<Part>,
     /// The publish time that the window begins at.
     since_ms: u64,
+    /// `None` if streams were left out, so that the next scan must list them again.
+    advance: Option<Advance>,
+    /// Messages up to this time may have been read, and only a missing archive knows.
+    doubt_ms: u64,
+    outlook: Outlook,
+    is_doubted: bool,
 }
 
 impl Draft {
-    fn new(mut parts: Vec<Part>, since_ms: u64) -> Self {
-        let start_ms =
-            |part: &Part| part.offers.iter().filter_map(|offer| offer.start).map(|start| start.1).min();
-        parts.sort_by_cached_key(|part| (start_ms(part), part.stream.clone()));
-        Self { parts, since_ms }
+    fn of(survey: &Survey, ledger: &Ledger, floor_ms: u64) -> Self {
+        let doubt = ledger.doubt(survey);
+        Self {
+            parts: Vec::new(),
+            since_ms: u64::MAX,
+            advance: (!survey.truncated).then(|| Ledger::advance_of(survey)),
+            doubt_ms: if doubt.until_ms >= floor_ms { doubt.until_ms } else { 0 },
+            outlook: doubt.outlook,
+            is_doubted: false,
+        }
     }
 
-    /// Whether messages are wanted that no source holds or has let expire. They may be in flight.
-    pub(super) fn has_holes(&self) -> bool {
-        self.parts.iter().any(|part| {
+    /// Whether a stream without a position has to be left out.
+    fn doubts(&mut self, stream: &StreamId, read: Sequence, offers: &[Offer]) -> bool {
+        let is_doubted = self.doubt_ms > 0 && placement::may_predate(stream, read, offers, self.doubt_ms);
+        if is_doubted {
+            (self.is_doubted, self.advance) = (true, None);
+        }
+        is_doubted
+    }
+
+    fn sorted(mut self) -> Self {
+        let start_ms =
+            |part: &Part| part.offers.iter().filter_map(|offer| offer.start).map(|start| start.1).min();
+        self.parts.sort_by_cached_key(|part| (start_ms(part), part.stream.clone()));
+        self
+    }
+
+    /// If streams were left out for a missing archive: whether that may return.
+    pub(super) fn doubt(&self) -> Option<Outlook> {
+        self.is_doubted.then_some(self.outlook)
+    }
+
+    /// Whether the scans move on with this plan.
+    pub(super) const fn advances(&self) -> bool {
+        self.advance.is_some()
+    }
+
+    /// The publishers of wanted messages that no source holds or has let expire. They may be in flight.
+    pub(super) fn holes(&self) -> BTreeSet<NodeId> {
+        let has_hole = |part: &&Part| {
             let mut through = part.offers.iter().map(|offer| offer.expired).fold(part.read, Sequence::max);
             while let Some(last) = (0..part.offers.len()).filter_map(|index| part.run(index, through)).max() {
                 through = last;
             }
             through < part.end
-        })
+        };
+        self.parts.iter().filter(has_hole).map(|part| part.stream.origin).collect()
     }
 }
 
 /// The last message of a stream before those that the core delivers to the subscription.
 fn live_after(stream: &StreamId, cut: &Cut, arrivals: &Cut) -> Option<Sequence> {
     cut.get(stream).into_iter().chain(arrivals.get(stream)).min().copied()
-}
-
-/// The source whose choice of the last messages counts, and the time of the oldest of them. No source
-/// leads if none has enough.
-fn choose_leader(
-    streams: &HashMap<StreamId, Vec<Offer>>,
-    sources: usize,
-    count: u32,
-) -> (Option<usize>, u64) {
-    if count == 0 {
-        return (None, u64::MAX);
-    }
-    // Messages, the newest time and the oldest time of each source's choice.
-    let mut choices = vec![(0_u64, 0, u64::MAX); sources];
-    for offer in streams.values().flatten() {
-        let Some((start, start_ms)) = offer.start else { continue };
-        let chosen =
-            offer.held.ranges().map(|(first, last)| (last.get() + 1).saturating_sub(first.max(start).get()));
-        let (messages, newest, oldest) = &mut choices[offer.source];
-        *messages = chosen.fold(*messages, u64::saturating_add);
-        (*newest, *oldest) = (offer.last_ms.max(*newest), start_ms.min(*oldest));
-    }
-    // Of two full choices, the one with the later beginning has seen more of the newest messages.
-    let full = choices.into_iter().enumerate().filter(|(_, (messages, ..))| *messages >= u64::from(count));
-    let best = full.max_by_key(|(_, (_, newest, oldest))| (*oldest, *newest));
-    best.map_or((None, 0), |(source, (.., oldest))| (Some(source), oldest))
-}
-
-/// The last message before a window; `None` if the stream has nothing in it.
-fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> Option<Sequence> {
-    if let Some(offer) = offers.iter().find(|offer| Some(offer.source) == leader) {
-        return Some(offer.start.map_or(offer.end(), |(first, _)| first.previous()));
-    }
-    let starts = offers.iter().filter(|offer| offer.last_ms >= since_ms).filter_map(|offer| offer.start);
-    starts.map(|(first, _)| first.previous()).min()
 }
 
 #[cfg(test)]

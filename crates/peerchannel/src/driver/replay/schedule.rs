@@ -23,6 +23,8 @@ const IDLE_ROUNDS_MAX: u32 = 3;
 /// What a round of catching up has achieved.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Round {
+    /// An archive has another page.
+    pub(super) has_more: bool,
     /// A hole got smaller.
     pub(super) progressed: bool,
     /// Messages are known to be missing.
@@ -56,7 +58,7 @@ impl Schedule {
         *self = Self { was_offline: true, ..Self::new(self.is_patient) };
     }
 
-    /// Returns the pause before the next round; `None` if only another disruption or hole calls for one.
+    /// Returns the pause before the next round; `None` if nothing is open.
     pub(super) fn on_round(&mut self, now: Instant, round: Round) -> Option<Duration> {
         self.was_offline &= round.lacks_archive;
         let waits = self.was_offline || (round.has_holes && round.awaits_archive);
@@ -67,7 +69,8 @@ impl Schedule {
         self.idle_rounds = if is_idle { self.idle_rounds.saturating_add(1) } else { 0 };
         self.fruitless_rounds =
             if is_idle && round.has_holes && !waits { self.fruitless_rounds + 1 } else { 0 };
-        is_open.then_some(if round.progressed && !round.awaits_archive { Duration::ZERO } else { pause })
+        let continues = round.has_more || (round.progressed && !round.awaits_archive);
+        (is_open || round.has_more).then_some(if continues { Duration::ZERO } else { pause })
     }
 
     /// What the next round does about messages that no source has.

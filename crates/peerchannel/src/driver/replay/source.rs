@@ -111,6 +111,7 @@ impl LocalAnswer {
     pub(super) fn new(host: Arc<Host>, request: ReplayRequest) -> Result<Self, SessionError> {
         let (tier, answer) = match request {
             ReplayRequest::List(tier, query) => (tier, Answer::list(query)),
+            ReplayRequest::Scan(tier, scan) => (tier, Answer::scan(*scan, host.now_ms())),
             ReplayRequest::Values(tier, query) => (tier, Answer::values(query)),
             ReplayRequest::Read(tier, ranges) => (tier, Answer::read(ranges)),
             _ => return Err(SessionError::Violation("a request out of turn")),

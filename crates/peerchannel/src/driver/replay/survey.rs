@@ -1,33 +1,17 @@
-//! Asks every source at once which streams it holds.
+//! What the sources hold, by their answers to an inquiry. No I/O.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::{BTreeMap, HashMap};
+use std::num::NonZeroU64;
 
 use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
 use peerchannel_wire::{
-    Channels, Listed, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, Sequence, SequenceSet, StreamId,
-    Tier,
+    ChannelName, Channels, Growth, Listed, ReplayEnd, ScanEnd, Sequence, SequenceSet, StreamId, Tier,
 };
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
 
-use super::session::SessionError;
-use super::source::{SEARCH_MAX, Source};
-use crate::driver::archives::Archives;
-use crate::driver::host::Host;
-use crate::types::StreamError;
-
-/// How long silent sources are waited for once a good one has answered: a crashed member is not known as
-/// such for some seconds.
-const GRACE: Duration = Duration::from_secs(3);
+use super::source::Source;
 
 /// Most ranges of all listings together: 32 MiB.
 const RANGES_MAX: usize = 1 << 21;
-
-/// Frames between the sources and the survey.
-const FRAMES_MAX: usize = 256;
 
 /// What the sources hold.
 #[derive(Debug, Default)]
@@ -37,6 +21,10 @@ pub(crate) struct Survey {
     pub(super) streams: HashMap<StreamId, Vec<Offer>>,
     /// Streams that matter were left out.
     pub(super) truncated: bool,
+    /// The ends of scans, by source.
+    pages: BTreeMap<usize, ScanEnd>,
+    /// The stores in the member table, with their channels.
+    stores: BTreeMap<NonZeroU64, Vec<Channels>>,
     ranges: usize,
     /// The sources that are the memory of a custodian.
     custodians: Vec<usize>,
@@ -58,6 +46,10 @@ pub(super) struct Offer {
     pub(super) doubtful: SequenceSet,
     pub(super) last_ms: u64,
     pub(super) start: Option<(Sequence, u64)>,
+    /// Set if an archive has scanned it.
+    pub(super) growth: Option<Growth>,
+    /// It is not from the source's page.
+    pub(super) is_lookup: bool,
 }
 
 impl Offer {
@@ -67,97 +59,58 @@ impl Offer {
 }
 
 impl Survey {
-    /// `matters` says which streams to keep once there are too many for all.
-    pub(crate) async fn take(
-        host: &Arc<Host>,
-        query: &ReplayQuery,
-        matters: impl Fn(&Listed) -> bool,
-    ) -> Self {
-        Self::of(Source::all, host, query, matters).await
-    }
-
-    /// The same of the sources that `choose` names.
-    pub(super) async fn of(
-        choose: fn(&Host, &Archives, &Channels) -> Vec<Source>,
-        host: &Arc<Host>,
-        query: &ReplayQuery,
-        matters: impl Fn(&Listed) -> bool,
-    ) -> Self {
-        let archives = host.archives();
-        let sources = choose(host, &archives, &query.channels);
-        let (sender, mut frames) = mpsc::channel(FRAMES_MAX);
-        let mut tasks = JoinSet::new();
-        for (index, source) in sources.iter().copied().enumerate() {
-            let (host, query, sender) = (host.clone(), query.clone(), sender.clone());
-            tasks.spawn(async move {
-                if let Err(error) = list(&host, (index, source), query, &sender).await {
-                    tracing::debug!(?source, %error, "a source of history did not answer");
-                    let _ = sender.send((index, Err(error))).await;
-                }
-            });
-        }
-        let is_custodian = |index: &usize| {
-            let neighbor = sources[*index].member.filter(|_| sources[*index].tier == Tier::Memory);
-            neighbor.is_some_and(|node| host.with(|core, _| core.is_custodian_neighbor(node)) == Ok(true))
-        };
-        let custodians = (0..sources.len()).filter(is_custodian).collect();
-        let mut survey = Self {
-            custodians,
+    pub(super) fn new(sources: Vec<Source>, is_custodian: impl Fn(&Source) -> bool) -> Self {
+        Self {
+            custodians: (0..sources.len()).filter(|index| is_custodian(&sources[*index])).collect(),
             sources: sources.into_iter().map(|source| (source, None)).collect(),
             ..Self::default()
-        };
-        let (limit, wants_archive) = (Instant::now() + SEARCH_MAX, host.knows_archive(&query.channels));
-        let (mut open, mut answering, mut grace) =
-            (survey.sources.len(), vec![false; survey.sources.len()], None);
-        while open > 0 {
-            let until = grace.filter(|_| !answering.contains(&true)).unwrap_or(limit);
-            let Ok(Some((index, frame))) = timeout_at(until, frames.recv()).await else { break };
-            answering[index] = matches!(frame, Ok(ReplayReply::Listed(_)));
-            match frame {
-                Ok(ReplayReply::Listed(listed)) if query.contains(&listed.stream) => {
-                    survey.add(index, listed, &matters);
-                }
-                Ok(ReplayReply::Listed(_)) => {}
-                Ok(ReplayReply::End(mut end)) => {
-                    end.archived &= survey.sources[index].0.tier == Tier::Archive;
-                    survey.sources[index].1 = Some(end);
-                    open -= 1;
-                }
-                other => {
-                    let is_refused = matches!(
-                        other,
-                        Err(SessionError::Stream(StreamError::NotTaken | StreamError::Unsupported))
-                    );
-                    survey.is_refused |= is_refused && survey.custodians.contains(&index);
-                    open -= 1;
-                }
-            }
-            if grace.is_none() && (survey.is_archived() || (!wants_archive && survey.has_custodian())) {
-                grace = Some(Instant::now() + GRACE);
-            }
-            if Instant::now() >= limit {
-                break;
-            }
         }
-        for archive in archives.all(&query.channels) {
-            survey.note_archive(Source::of(archive), archive.stated(), &query.channels);
-        }
-        if let Some(store) = &host.archive {
-            let kept: Vec<_> = store.rules().channels().cloned().collect();
-            survey.note_archive(Source { member: None, tier: Tier::Archive }, Some(&kept), &query.channels);
-        }
-        survey
     }
 
-    fn note_archive(&mut self, source: Source, stated: Option<&[Channels]>, asked: &Channels) {
+    /// Only the first page of a source counts: the others end its lookups.
+    pub(super) fn note_page(&mut self, source: usize, page: ScanEnd) {
+        if self.is_archive(source) {
+            self.pages.entry(source).or_insert(page);
+        }
+    }
+
+    pub(super) fn note_end(&mut self, source: usize, mut end: ReplayEnd) {
+        end.archived &= self.is_archive(source);
+        self.sources[source].1 = Some(end);
+    }
+
+    pub(super) fn note_refusal(&mut self, source: usize) {
+        self.is_refused |= self.custodians.contains(&source);
+    }
+
+    /// Accounts for an archive in the member table, with the store and the channels that it states.
+    pub(super) fn note_archive(
+        &mut self,
+        source: Source,
+        store: Option<NonZeroU64>,
+        stated: Option<&[Channels]>,
+        asked: &Channels,
+    ) {
         let end = self.sources.iter().find(|(other, _)| *other == source).and_then(|(_, end)| *end);
         let assumed = end.is_none_or(|end| end.archived).then(|| asked.clone());
-        let kept =
-            stated.unwrap_or(assumed.as_slice()).iter().filter(|kept| kept.may_overlap(asked)).cloned();
+        let kept: Vec<_> = stated
+            .unwrap_or(assumed.as_slice())
+            .iter()
+            .filter(|kept| kept.may_overlap(asked))
+            .cloned()
+            .collect();
+        self.stores.extend(store.map(|store| (store, kept.clone())));
         if end.is_some() { &mut self.answered } else { &mut self.unanswered }.extend(kept);
     }
 
-    pub(super) fn add(&mut self, source: usize, listed: Listed, matters: impl Fn(&Listed) -> bool) {
+    /// `matters` says which streams to keep once there are too many for all.
+    pub(super) fn add(
+        &mut self,
+        source: usize,
+        listed: Listed,
+        growth: Option<Growth>,
+        matters: impl Fn(&Listed) -> bool,
+    ) {
         let is_new = !self.streams.contains_key(&listed.stream);
         if is_new && self.streams.len() >= WIDE_CURSOR_STREAMS_MAX / 2 && !matters(&listed) {
             return;
@@ -169,11 +122,81 @@ impl Survey {
         }
         self.ranges = ranges;
         let Listed { stream, expired, held, doubtful, last_ms, start } = listed;
-        let expired = if self.sources[source].0.tier == Tier::Archive { expired } else { Sequence::ZERO };
+        let (expired, mut growth) =
+            if self.is_archive(source) { (expired, growth) } else { (Sequence::ZERO, None) };
+        let page = self.pages.get(&source);
+        if let Some(growth) = growth.as_mut().filter(|_| page.is_some_and(|page| !page.is_resumed)) {
+            // A first page leaves out what is older than its window, which need not have been read.
+            growth.before = Sequence::ZERO;
+        }
         let offers = self.streams.entry(stream).or_default();
         offers.retain(|offer| offer.source != source);
         offers.reserve_exact(1);
-        offers.push(Offer { source, expired, held, doubtful, last_ms, start });
+        offers.push(Offer {
+            source,
+            expired,
+            held,
+            doubtful,
+            last_ms,
+            start,
+            growth,
+            is_lookup: page.is_some(),
+        });
+    }
+
+    /// Limits the streams to what the pages of the archives reach, so that a backlog is read in the order of its
+    /// arrival. Those for which `is_exempt` holds stay whole.
+    pub(super) fn clip(&mut self, is_exempt: impl Fn(&StreamId) -> bool) {
+        let partial =
+            |offer: &&Offer| self.pages.get(&offer.source).is_some_and(|page| page.more_since_ms.is_some());
+        let paged = |offer: &Offer| offer.growth.filter(|_| !offer.is_lookup).map(|growth| growth.through);
+        self.streams.retain(|stream, offers| {
+            let Some(through) = offers.iter().filter_map(paged).max() else { return is_exempt(stream) };
+            if !is_exempt(stream) && offers.iter().any(|offer| partial(&offer)) {
+                for offer in offers {
+                    offer.held.remove(through.next(), offer.end());
+                    offer.expired = offer.expired.min(through);
+                }
+            }
+            true
+        });
+    }
+
+    /// The page of a source that has answered completely.
+    pub(super) fn page(&self, source: usize) -> Option<&ScanEnd> {
+        self.pages.get(&source).filter(|_| self.sources[source].1.is_some())
+    }
+
+    pub(super) fn pages(&self) -> impl Iterator<Item = &ScanEnd> {
+        self.pages.keys().filter_map(|source| self.page(*source))
+    }
+
+    /// If an archive has more pages: the time from which they list streams.
+    pub(super) fn more_since_ms(&self) -> Option<u64> {
+        self.pages().filter_map(|page| page.more_since_ms).min()
+    }
+
+    /// Whether streams were left out, here or by an archive that no longer knows them.
+    pub(super) fn is_truncated(&self) -> bool {
+        self.truncated || self.pages().any(|page| page.is_truncated)
+    }
+
+    /// Whether every source has answered, and no archive is missing.
+    pub(super) fn is_complete(&self) -> bool {
+        !self.truncated && self.unanswered.is_empty() && self.sources.iter().all(|(_, end)| end.is_some())
+    }
+
+    /// The channels of a store, if it is in the member table.
+    pub(super) fn kept_by(&self, store: NonZeroU64) -> Option<&[Channels]> {
+        self.stores.get(&store).map(Vec::as_slice)
+    }
+
+    pub(super) fn is_archive(&self, source: usize) -> bool {
+        self.sources[source].0.tier == Tier::Archive
+    }
+
+    pub(super) fn has_offer(&self, source: usize, stream: &StreamId) -> bool {
+        self.streams.get(stream).is_some_and(|offers| offers.iter().any(|offer| offer.source == source))
     }
 
     /// Whether an archive has answered that keeps all of the channels.
@@ -189,6 +212,11 @@ impl Survey {
     /// Whether an archive keeps the channels, or has not said that it does not.
     pub(crate) const fn may_be_archived(&self) -> bool {
         !self.answered.is_empty() || !self.unanswered.is_empty()
+    }
+
+    /// Whether an archive that answered keeps a channel.
+    pub(super) fn keeps(&self, channel: &ChannelName) -> bool {
+        self.answered.iter().any(|kept| kept.contains(channel))
     }
 
     /// The channels in which a missing message may be in an archive that did not answer.
@@ -223,22 +251,5 @@ impl Survey {
             self.sources[offer.source].0.tier == tier && (sequence <= offer.expired || holds(offer))
         };
         self.streams.get(stream).is_some_and(|offers| offers.iter().any(has))
-    }
-}
-
-/// Passes on the frames of a listing through its end.
-async fn list(
-    host: &Arc<Host>,
-    (index, source): (usize, Source),
-    query: ReplayQuery,
-    frames: &mpsc::Sender<(usize, Result<ReplayReply, SessionError>)>,
-) -> Result<(), SessionError> {
-    let mut reading = source.ask(host, |tier| ReplayRequest::List(tier, query)).await?;
-    loop {
-        let frame = reading.next().await?;
-        let goes_on = matches!(frame, ReplayReply::Listed(_));
-        if frames.send((index, Ok(frame))).await.is_err() || !goes_on {
-            return Ok(());
-        }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel_wire::{Epoch, SequenceSet};
+use peerchannel_wire::{Epoch, SequenceSet, Tier};
 
 use super::super::part::prefer_certain;
 use super::super::source::Source;
@@ -36,7 +36,7 @@ fn survey(rows: &[Row<'_>]) -> Survey {
             start: start.map(|start| (seq(start), 1000 * start)),
             ..Listed::new(stream(*origin))
         };
-        survey.add(*source, listed, |_| true);
+        survey.add(*source, listed, None, |_| true);
     }
     survey
 }
@@ -45,7 +45,8 @@ fn survey(rows: &[Row<'_>]) -> Survey {
 fn plan(history: History, rows: &[Row<'_>], cut: &[(u8, u64)]) -> (Vec<(u8, u64, u64)>, Cursor) {
     let mut progress = Progress::new(stream(0).channel, history, NOW_MS, None);
     let cut = cut.iter().map(|(origin, at)| (stream(*origin), seq(*at))).collect();
-    let (parts, reader) = progress.adopt(draft(&progress, rows, &cut), &cut);
+    let (parts, naming) = progress.adopt(draft(&progress, rows, &cut), &cut);
+    let reader = progress.reader(&naming);
     let range = |part: &Part| (part.stream.origin.as_bytes()[0], part.read.get() + 1, part.end.get());
     (parts.iter().map(range).collect(), reader.cursor().clone())
 }
@@ -116,6 +117,8 @@ fn a_withheld_body_is_read_from_a_source_that_has_it() {
         doubtful: set(doubtful),
         last_ms: 0,
         start: None,
+        growth: None,
+        is_lookup: false,
     };
     let mut offers = [offer(&[1, 9], &[2, 3, 8, 8]), offer(&[1, 5], &[])];
     prefer_certain(&mut offers);
@@ -127,19 +130,20 @@ fn sources_fill_each_other_and_only_the_rest_is_a_hole() {
     let progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
     let rows: [Row<'_>; 2] = [(0, 1, &[1, 3, 7, 9], Some(1)), (1, 1, &[3, 6], Some(3))];
     let mut draft = draft(&progress, &rows, &Cut::new());
-    assert!(!draft.has_holes());
+    assert!(draft.holes().is_empty());
     let part = &mut draft.parts[0];
     assert_eq!((part.run_of(0), part.run_of(1), part.hole()), (Some(seq(3)), None, None));
     part.read = seq(3);
     part.withdraw(1, seq(5));
     assert_eq!(part.hole(), Some(seq(5)));
-    assert!(draft.has_holes());
+    assert!(!draft.holes().is_empty());
 }
 
 /// The first and last message that a running subscription reads of each stream, if no source answers.
 fn missed(progress: &mut Progress, standing: &Standing) -> Vec<(u64, u64)> {
     progress.follow(standing);
-    let draft = progress.missed(&mut Survey::default(), &Cut::new(), standing, None);
+    let draft = progress
+        .missed(&mut Survey::default(), &Live { cut: &Cut::new(), standing, silent: None, age_ms: 0 });
     draft.parts.iter().map(|part| (part.read.get() + 1, part.end.get())).collect()
 }
 
@@ -151,11 +155,12 @@ fn a_false_listing_hides_no_later_hole() {
     survey.add(
         0,
         Listed { held: SequenceSet::from_bounds(&[1, 1 << 30]).unwrap(), ..Listed::new(stream(1)) },
+        None,
         |_| true,
     );
     progress.adopt(progress.draft(&mut survey, &cut, &cut), &cut);
     let (read, holes) = ([(stream(1), seq(3))].into(), [(stream(1), seq(5))].into());
-    assert_eq!(missed(&mut progress, &Standing { read, holes, forgotten_ms: 0 }), [(4, 5)]);
+    assert_eq!(missed(&mut progress, &Standing { read, holes, ..Standing::default() }), [(4, 5)]);
 }
 
 #[test]

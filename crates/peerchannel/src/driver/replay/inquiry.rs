@@ -1,0 +1,262 @@
+//! Asks every source at once which streams it holds, and makes a [`Survey`] of the answers.
+//!
+//! An archive lists only what grew since its watermark, so a second step looks up there the streams that other
+//! sources have named.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel_wire::limits::SCAN_STREAMS_MAX;
+use peerchannel_wire::{
+    Channels, Listed, NodeId, ReplayQuery, ReplayReply, ReplayRequest, Scan, StreamId, Tier, Watermark,
+    Window,
+};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use super::session::SessionError;
+use super::source::{SEARCH_MAX, Source};
+use super::survey::Survey;
+use crate::driver::archives::Archives;
+use crate::driver::host::Host;
+use crate::types::StreamError;
+
+/// How long silent sources are waited for once a good one has answered: a crashed member is not known as
+/// such for some seconds.
+const GRACE: Duration = Duration::from_secs(3);
+
+/// Frames between the sources and the survey.
+const FRAMES_MAX: usize = 256;
+
+/// Most publishers that are asked for their own messages (a guess).
+const PUBLISHERS_MAX: usize = 8;
+
+/// What to ask.
+#[derive(Debug)]
+pub(super) struct Inquiry {
+    pub(super) query: ReplayQuery,
+    pub(super) recall: Recall,
+    /// Where the scan of each store resumes. `None` has every stream listed.
+    pub(super) watermarks: Option<BTreeMap<NonZeroU64, Watermark>>,
+    /// The stores that need not list unchanged streams. `None` stands for all.
+    pub(super) known: Option<BTreeSet<NonZeroU64>>,
+    /// See [`Scan::age_ms`].
+    pub(super) age_ms: Option<u64>,
+}
+
+/// What is asked of memory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Recall {
+    Nothing,
+    /// This window, if an archive keeps all of the channels; otherwise everything.
+    Recent(Window),
+    /// Everything, also of these publishers if they are alive.
+    All(BTreeSet<NodeId>),
+}
+
+type Frame = (usize, Result<ReplayReply, SessionError>);
+
+impl Survey {
+    /// Lists every stream of every source. `matters` says which to keep once there are too many for all.
+    pub(crate) async fn take(
+        host: &Arc<Host>,
+        query: &ReplayQuery,
+        matters: impl Fn(&Listed) -> bool,
+    ) -> Self {
+        let recall = Recall::All(BTreeSet::new());
+        let inquiry = Inquiry { query: query.clone(), recall, watermarks: None, known: None, age_ms: None };
+        inquiry.run(host, matters, |_| Vec::new()).await
+    }
+}
+
+impl Inquiry {
+    /// `wanted` names the streams of which the survey must know what each archive holds.
+    pub(super) async fn run(
+        &self,
+        host: &Arc<Host>,
+        matters: impl Fn(&Listed) -> bool,
+        wanted: impl FnOnce(&Survey) -> Vec<StreamId>,
+    ) -> Survey {
+        let (archives, channels) = (host.archives(), &self.query.channels);
+        let sources = self.sources(host, &archives);
+        let is_custodian = |source: &Source| {
+            let neighbor = source.member.filter(|_| source.tier == Tier::Memory);
+            neighbor.is_some_and(|node| host.with(|core, _| core.is_custodian_neighbor(node)) == Ok(true))
+        };
+        let requests = sources.iter().map(|source| vec![self.request(host, &archives, *source)]).collect();
+        let mut survey = Survey::new(sources, is_custodian);
+        self.gather(host, &mut survey, requests, &matters).await;
+
+        let streams = wanted(&survey);
+        let lookups =
+            (0..survey.sources.len()).map(|source| self.lookups(&survey, source, &streams)).collect();
+        self.gather(host, &mut survey, lookups, &matters).await;
+
+        for archive in archives.all(channels) {
+            survey.note_archive(Source::of(archive), archive.store(), archive.stated(), channels);
+        }
+        if let Some(store) = &host.archive {
+            let kept: Vec<_> = store.rules().channels().cloned().collect();
+            survey.note_archive(
+                Source { member: None, tier: Tier::Archive },
+                Some(store.id()),
+                Some(&kept),
+                channels,
+            );
+        }
+        survey
+    }
+
+    fn sources(&self, host: &Host, archives: &Archives) -> Vec<Source> {
+        let mut sources = Source::all(host, archives, &self.query.channels);
+        match &self.recall {
+            Recall::Nothing => sources.retain(|source| source.tier == Tier::Archive),
+            Recall::Recent(_) => {}
+            Recall::All(publishers) => {
+                let is_alive = |node: &&NodeId| **node != host.info.node && host.is_alive(**node);
+                let others = publishers
+                    .iter()
+                    .filter(is_alive)
+                    .map(|node| Source { member: Some(*node), tier: Tier::Memory });
+                let others: Vec<_> =
+                    others.filter(|source| !sources.contains(source)).take(PUBLISHERS_MAX).collect();
+                sources.extend(others);
+            }
+        }
+        sources
+    }
+
+    fn request(&self, host: &Host, archives: &Archives, Source { member, tier }: Source) -> ReplayRequest {
+        let (query, channels) = (self.query.clone(), &self.query.channels);
+        let scan = match (tier, &self.recall, &self.watermarks) {
+            (Tier::Memory, Recall::Recent(window), _) if is_archived(host, archives, channels) => {
+                Scan::new(ReplayQuery { window: *window, ..query }, None)
+            }
+            (Tier::Archive, _, Some(watermarks)) => {
+                let store = match member {
+                    Some(node) => archives
+                        .live(&Channels::All)
+                        .find(|archive| archive.node() == node)
+                        .and_then(|archive| archive.store()),
+                    None => host.archive.as_ref().map(|store| store.id()),
+                };
+                let mut scan = Scan::new(query, store.and_then(|store| watermarks.get(&store).copied()));
+                scan.is_exhaustive = self
+                    .known
+                    .as_ref()
+                    .is_some_and(|known| store.is_none_or(|store| !known.contains(&store)));
+                scan.age_ms = self.age_ms;
+                scan
+            }
+            _ => return ReplayRequest::List(tier, query),
+        };
+        ReplayRequest::Scan(tier, Box::new(scan))
+    }
+
+    /// Requests for the streams that a source may have left out of its page.
+    fn lookups(&self, survey: &Survey, source: usize, streams: &[StreamId]) -> Vec<ReplayRequest> {
+        let Some(page) = survey.page(source).filter(|page| !page.is_exhaustive) else { return Vec::new() };
+        let unlisted: Vec<_> =
+            streams.iter().filter(|stream| !survey.has_offer(source, stream)).cloned().collect();
+        let window =
+            if let Window::Last(_) = self.query.window { Window::Last(0) } else { self.query.window };
+        let lookup = |streams: &[StreamId]| {
+            let mut scan = Scan::new(ReplayQuery { window, ..self.query.clone() }, Some(page.watermark));
+            (scan.streams, scan.age_ms) = (streams.to_vec(), self.age_ms);
+            ReplayRequest::Scan(Tier::Archive, Box::new(scan))
+        };
+        unlisted.chunks(SCAN_STREAMS_MAX).map(lookup).collect()
+    }
+
+    /// Makes each source's requests in turn. One that does not answer all of them counts as silent.
+    async fn gather(
+        &self,
+        host: &Arc<Host>,
+        survey: &mut Survey,
+        requests: Vec<Vec<ReplayRequest>>,
+        matters: impl Fn(&Listed) -> bool,
+    ) {
+        let (sender, mut frames) = mpsc::channel(FRAMES_MAX);
+        let (mut tasks, mut open) = (JoinSet::new(), BTreeSet::new());
+        for (index, requests) in requests.into_iter().enumerate().filter(|(_, requests)| !requests.is_empty())
+        {
+            let (host, source, sender) = (host.clone(), survey.sources[index].0, sender.clone());
+            survey.sources[index].1 = None;
+            open.insert(index);
+            tasks.spawn(async move {
+                if let Err(error) = list(&host, (index, source), requests, &sender).await {
+                    tracing::debug!(?source, %error, "a source of history did not answer");
+                    let _ = sender.send((index, Err(error))).await;
+                }
+            });
+        }
+        let (limit, wants_archive) = (Instant::now() + SEARCH_MAX, host.knows_archive(&self.query.channels));
+        let (mut answering, mut grace) = (BTreeSet::new(), None);
+        while !open.is_empty() && Instant::now() < limit {
+            if grace.is_none() && (survey.is_archived() || (!wants_archive && survey.has_custodian())) {
+                grace = Some(Instant::now() + GRACE);
+            }
+            let until = grace.filter(|_| answering.is_empty()).unwrap_or(limit);
+            let Ok(Some((index, frame))) = timeout_at(until, frames.recv()).await else { break };
+            answering.insert(index);
+            match frame {
+                Ok(ReplayReply::Listed(listed)) if self.query.contains(&listed.stream) => {
+                    survey.add(index, listed, None, &matters)
+                }
+                Ok(ReplayReply::Scanned(scanned)) if self.query.contains(&scanned.listed.stream) => {
+                    survey.add(index, scanned.listed, Some(scanned.growth), &matters);
+                }
+                Ok(ReplayReply::Listed(_) | ReplayReply::Scanned(_)) => {}
+                Ok(ReplayReply::ScanEnd(page)) => survey.note_page(index, page),
+                last => {
+                    match last {
+                        Ok(ReplayReply::End(end)) => survey.note_end(index, end),
+                        Err(SessionError::Stream(StreamError::NotTaken | StreamError::Unsupported)) => {
+                            survey.note_refusal(index)
+                        }
+                        _ => {}
+                    }
+                    open.remove(&index);
+                    answering.remove(&index);
+                }
+            }
+        }
+    }
+}
+
+/// Whether a live archive says that it keeps all of some channels.
+fn is_archived(host: &Host, archives: &Archives, channels: &Channels) -> bool {
+    let own = host.archive.iter().flat_map(|store| store.rules().channels());
+    let others = archives.live(channels).filter_map(|archive| archive.stated()).flatten();
+    own.chain(others).any(|kept| kept.covers(channels))
+}
+
+/// Passes on the frames of some listings, and the end of the last.
+async fn list(
+    host: &Arc<Host>,
+    (index, source): (usize, Source),
+    requests: Vec<ReplayRequest>,
+    frames: &mpsc::Sender<Frame>,
+) -> Result<(), SessionError> {
+    let mut last = None;
+    for request in requests {
+        let mut reading = source.ask(host, |_| request).await?;
+        last = loop {
+            match reading.next().await? {
+                end @ ReplayReply::End(_) => break Some(end),
+                frame @ (ReplayReply::Listed(_) | ReplayReply::Scanned(_) | ReplayReply::ScanEnd(_)) => {
+                    // The survey aborts this task when it stops listening.
+                    let _ = frames.send((index, Ok(frame))).await;
+                }
+                _ => return Err(SessionError::Violation("a frame that was not asked for")),
+            }
+        };
+    }
+    if let Some(end) = last {
+        let _ = frames.send((index, Ok(end))).await;
+    }
+    Ok(())
+}
