@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use peerchannel_store::{Changes, Limits, Log as _, OutboxEntry, Rules, Store};
-use peerchannel_wire::{GrantId, MemberFacts, MemberName, PublisherRecord, Revocation, Signature};
+use peerchannel_wire::{
+    Channels, GrantId, MemberFacts, MemberName, PublisherRecord, ReplayQuery, Revocation, Scan, Signature,
+};
 
 use crate::common::{MESH, batch, changes, history, seq, stream, values};
 
@@ -55,6 +57,15 @@ fn check(folder: &Path) -> Result<(), Box<dyn std::error::Error>> {
     assert_eq!((usage.outbox_next, usage.outbox_bytes), (3, 2 * outbox()[0].1.cost()));
     store.commit(&Changes::default(), 3000)?;
     assert_eq!(history(&store).len(), 3, "the order of eviction is intact");
+    let scan = Scan::new(ReplayQuery::new(Channels::All), None);
+    let (streams, end) = store.scan(&scan, 3000)?.ok_or("no arrival log")?;
+    assert_eq!(
+        (
+            streams.iter().map(|scanned| scanned.growth.through.get()).collect::<Vec<_>>(),
+            end.watermark.offset
+        ),
+        (vec![5, 1, 1], 3)
+    );
     Ok(())
 }
 

@@ -5,3 +5,4 @@ mod faults;
 mod format;
 mod history;
 mod limits;
+mod scans;

@@ -2,6 +2,7 @@
 
 mod archives;
 mod catch_up;
+mod cursors;
 mod outbox;
 mod patterns;
 mod values;

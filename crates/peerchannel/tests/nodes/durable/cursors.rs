@@ -1,0 +1,249 @@
+//! Cursors stay small however many publishers there were, and still neither skip nor repeat.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use peerchannel::{
+    Config, Cursor, History, Incoming, IncompleteReason, Join, Mesh, SimulatedDisk, Subscription,
+};
+use peerchannel_store::{Changes, Limits, Rules, Store};
+use peerchannel_wire::{
+    ChannelName, CredentialKind, Epoch, LoggedBatch, MeshName, NodeId, Sequence, StreamId, UnsignedBatch,
+};
+use tokio::time::{sleep, timeout};
+
+use super::{ALL, beside, crash, expect, expect_nothing, history, kill, on, publish};
+use crate::world::{World, next_message, within};
+
+const DAY: Duration = Duration::from_hours(24);
+
+/// More streams than a page of a scan has.
+const MANY: u32 = 1300;
+
+/// The same for every disk, so that their streams are.
+static NOW: LazyLock<SystemTime> = LazyLock::new(SystemTime::now);
+
+fn unsigned(world: &mut World, name: &str) -> Join {
+    let mut config = Config::default();
+    config.mesh.origin_auth = false;
+    world.join(name).config(config)
+}
+
+/// Stores each number as the only message of a publisher of its own, published that long ago.
+fn fill(disk: &SimulatedDisk, numbers: Range<u32>, age: Duration) {
+    let mesh = peerchannel_security::mesh_id(&MeshName::new("m").unwrap(), CredentialKind::Open);
+    let store =
+        Store::on_disk(Arc::new(disk.clone()), mesh, Rules::default().keep_all(Limits::default())).unwrap();
+    let now_ms = u64::try_from((*NOW - age).duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap();
+    let mut changes = Changes::default();
+    for number in numbers {
+        let (origin, at) =
+            (NodeId::from_bytes(*blake3::hash(&number.to_be_bytes()).as_bytes()), now_ms + u64::from(number));
+        let stream =
+            StreamId { origin, epoch: Epoch::new(at).unwrap(), channel: ChannelName::new("c").unwrap() };
+        let batch = UnsignedBatch::new(Sequence::ZERO.next(), at, vec![number.to_string().into()]).unwrap();
+        changes.append(LoggedBatch { stream, batch: Arc::new(batch.sign(None)), stored_ms: at });
+    }
+    store.commit(&changes, now_ms + 60_000).unwrap();
+}
+
+fn filled(numbers: Range<u32>, age: Duration) -> SimulatedDisk {
+    let disk = SimulatedDisk::default();
+    fill(&disk, numbers, age);
+    disk
+}
+
+/// The cursor as a file has it, once nothing more comes.
+async fn settled(mut subscription: Subscription) -> Cursor {
+    expect_nothing(&mut subscription).await;
+    subscription.cursor().unwrap().to_string().parse().unwrap()
+}
+
+/// Reads all of [`MANY`] streams in a run of its own.
+async fn read_all(world: &mut World, member: &Mesh) -> Cursor {
+    let reader = beside(member, unsigned(world, "reader")).await;
+    let mut all = history(&reader, "c", ALL).await;
+    expect(&mut all, 0..MANY).await;
+    let cursor = settled(all).await;
+    reader.leave().await;
+    assert!(cursor.to_string().len() < 500, "{} positions", cursor.positions.len());
+    cursor
+}
+
+async fn resume(world: &mut World, member: &Mesh, cursor: Cursor) -> Subscription {
+    let reader = beside(member, unsigned(world, "reader")).await;
+    history(&reader, "c", History::From(cursor)).await
+}
+
+async fn expect_report(subscription: &mut Subscription, reason: IncompleteReason) {
+    let item = within(subscription.next()).await.unwrap();
+    assert!(matches!(&item, Incoming::Incomplete(report) if report.reason == reason), "{item}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_of_many_publishers_is_read_once_across_runs_with_a_small_cursor() {
+    let mut world = World::new();
+    let archive = unsigned(&mut world, "archive").store_with(on(&filled(0..3000, DAY))).await.unwrap();
+    let (reader, mut start) = (beside(&archive, unsigned(&mut world, "reader")).await, ALL);
+    for numbers in [0..1, 1..1500, 1500..2048, 2048..3000] {
+        let mut run = reader.subscribe_matching("#").unwrap().history(start).await.unwrap();
+        expect(&mut run, numbers).await;
+        assert!(run.cursor().unwrap().to_string().len() < 100_000);
+        start = History::From(run.cursor().unwrap());
+    }
+    let last = reader.subscribe_matching("#").unwrap().history(start).await.unwrap();
+    assert!(settled(last).await.to_string().len() < 500);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_messages_of_many_publishers_need_no_position_for_the_others() {
+    let mut world = World::new();
+    let archive = unsigned(&mut world, "archive")
+        .store_with(on(&filled(0..MANY, Duration::from_secs(30))))
+        .await
+        .unwrap();
+    let mut last = history(&archive, "c", History::Last(10)).await;
+    expect(&mut last, MANY - 10..MANY).await;
+    let cursor = settled(last).await;
+    assert!(cursor.to_string().len() < 500);
+    expect_nothing(&mut resume(&mut world, &archive, cursor).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_site_that_was_offline_for_days_is_not_skipped() {
+    let mut world = World::new();
+    let (early, late) = (filled(0..1, 9 * DAY), filled(MANY..MANY + 3, 7 * DAY));
+    fill(&early, 1..MANY, 2 * DAY);
+    let archive = unsigned(&mut world, "archive").store_with(on(&early)).await.unwrap();
+    let cursor = read_all(&mut world, &archive).await;
+    let mut running = resume(&mut world, &archive, cursor.clone()).await;
+    expect_nothing(&mut running).await;
+    let _site = beside(&archive, unsigned(&mut world, "site").store_with(on(&late))).await;
+    expect(&mut running, MANY..MANY + 3).await;
+    expect_nothing(&mut running).await;
+    let mut resumed = resume(&mut world, &archive, cursor).await;
+    expect(&mut resumed, MANY..MANY + 3).await;
+    expect_nothing(&mut resumed).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn either_of_two_archives_resumes_a_small_cursor() {
+    let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
+    let first = unsigned(&mut world, "first").store_with(on(&disk)).await.unwrap();
+    let second = beside(&first, unsigned(&mut world, "second").store_with(on(&filled(0..MANY, DAY)))).await;
+    let cursor = read_all(&mut world, &first).await;
+    kill(&world, first);
+    publish(&second, "c", MANY..MANY + 2, 1).await;
+    let mut resumed = resume(&mut world, &second, cursor).await;
+    expect(&mut resumed, MANY..MANY + 2).await;
+    expect_nothing(&mut resumed).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_cursor_waits_for_its_archive_and_repeats_nothing_from_a_new_one() {
+    let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
+    let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();
+    let cursor = read_all(&mut world, &old).await;
+    let new = beside(&old, unsigned(&mut world, "new").store_with(on(&SimulatedDisk::default()))).await;
+    sleep(Duration::from_secs(30)).await;
+    let disk = crash(&world, old, &disk);
+    let mut resumed = resume(&mut world, &new, cursor).await;
+    expect_report(&mut resumed, IncompleteReason::HistoryUnanswered).await;
+    publish(&new, "c", MANY..MANY + 1, 1).await;
+    expect(&mut resumed, [MANY]).await;
+    let _old = beside(&new, unsigned(&mut world, "old").store_with(on(&disk))).await;
+    sleep(Duration::from_secs(60)).await;
+    while let Ok(item) = timeout(Duration::from_secs(20), resumed.next()).await {
+        assert!(
+            matches!(item, Some(Incoming::Incomplete(report)) if report.reason == IncompleteReason::HistoryUnanswered)
+        );
+    }
+    assert_eq!(settled(resumed).await.coverage().archives.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_archive_is_reported_and_its_new_messages_are_not_skipped() {
+    let (mut world, disk) = (World::new(), filled(0..MANY - 5, DAY));
+    let [backup, disk] = [(); 2].map(|()| disk.crash(|| false));
+    fill(&disk, MANY - 5..MANY, DAY);
+    let archive = unsigned(&mut world, "archive").store_with(on(&disk)).await.unwrap();
+    let cursor = read_all(&mut world, &archive).await;
+    kill(&world, archive);
+    // These get the offsets that the lost messages had.
+    fill(&backup, MANY..MANY + 9, Duration::from_secs(90));
+    let restored = unsigned(&mut world, "archive").store_with(on(&backup)).await.unwrap();
+    let mut resumed = resume(&mut world, &restored, cursor).await;
+    expect_report(&mut resumed, IncompleteReason::ArchiveReplaced).await;
+    expect(&mut resumed, MANY..MANY + 9).await;
+    let cursor = settled(resumed).await;
+    expect_nothing(&mut resume(&mut world, &restored, cursor).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_cursor_drops_live_streams_and_resumes_them_where_they_were() {
+    let mut world = World::new();
+    let archive = unsigned(&mut world, "archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
+    let [ann, reader] = [
+        beside(&archive, unsigned(&mut world, "ann")).await,
+        beside(&archive, unsigned(&mut world, "reader")).await,
+    ];
+    let mut running = reader.subscribe_matching("c/#").unwrap().history(ALL).await.unwrap();
+    let round = async |offset: u32| {
+        let mut last = None;
+        for number in 0..300 {
+            last = Some(
+                ann.channel(format!("c/{number}")).publish((offset + number).to_string()).await.unwrap(),
+            );
+        }
+        within(last.unwrap().stored(1)).await.unwrap();
+    };
+    let expect_round = async |subscription: &mut Subscription, offset: u32| {
+        let mut read = BTreeSet::new();
+        for _ in 0..300 {
+            read.insert(next_message(subscription).await.text().parse::<u32>().unwrap());
+        }
+        assert_eq!(read, (offset..offset + 300).collect());
+    };
+    round(0).await;
+    expect_round(&mut running, 0).await;
+    let cursor = settled(running).await;
+    assert!(cursor.to_string().len() < 500);
+    round(1000).await;
+    let mut resumed = reader.subscribe_matching("c/#").unwrap().history(History::From(cursor)).await.unwrap();
+    expect_round(&mut resumed, 1000).await;
+    round(2000).await;
+    expect_round(&mut resumed, 2000).await;
+    expect_nothing(&mut resumed).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_an_archive_a_cursor_drops_only_old_streams_that_nobody_has() {
+    let mut world = World::new();
+    let (ann, bob) = world.pair().await;
+    let mut first = history(&bob, "c", ALL).await;
+    publish(&ann, "c", 0..1, 0).await;
+    expect(&mut first, [0]).await;
+    let mut cursor = settled(first).await;
+    let gone = |number: u32| {
+        (NodeId::from_bytes(*blake3::hash(&number.to_be_bytes()).as_bytes()), Epoch::new(5).unwrap())
+    };
+    cursor.positions.extend((0..MANY).map(|number| (gone(number), Sequence::ZERO.next())));
+    let after = settled(history(&bob, "c", History::From(cursor.clone())).await).await;
+    assert_eq!((after.positions.len(), after.since_ms), (1, cursor.since_ms));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cursor_gets_a_publisher_whose_clock_is_days_behind() {
+    let mut world = World::new();
+    let disk = SimulatedDisk::default();
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    let cursor = settled(history(&archive, "c", History::Last(0)).await).await;
+    let slow = beside(&archive, world.join("slow").wall_clock(|| SystemTime::now() - 3 * DAY)).await;
+    publish(&slow, "c", 0..2, 1).await;
+    slow.leave().await;
+    let disk = crash(&world, archive, &disk);
+    let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+    expect(&mut history(&archive, "c", History::From(cursor)).await, 0..2).await;
+}

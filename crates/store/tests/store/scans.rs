@@ -1,0 +1,87 @@
+//! Scans list what grew since a watermark.
+#![allow(clippy::panic)]
+
+use std::time::Duration;
+
+use peerchannel_store::{Answer, Changes, Limits, Rules, SimulatedDisk, Store};
+use peerchannel_wire::{Channels, ReplayQuery, ReplayReply, Scan, ScanEnd, Scanned, Watermark, Window};
+
+use crate::common::{batch, changes, everything, frames, on, stream};
+
+fn scan(store: &Store, window: Window, after: Option<Watermark>) -> (Vec<Scanned>, ScanEnd) {
+    let scan = Scan::new(ReplayQuery { window, ..ReplayQuery::new(Channels::All) }, after);
+    let mut streams = Vec::new();
+    for frame in frames(store, Answer::scan(scan, 0)) {
+        match frame {
+            ReplayReply::Scanned(scanned) => streams.push(scanned),
+            ReplayReply::ScanEnd(end) => return (streams, end),
+            other => panic!("{other:?}"),
+        }
+    }
+    panic!("no end")
+}
+
+/// Channel, end at the watermark, and end now.
+fn grown(store: &Store, after: Watermark) -> Vec<(String, u64, u64)> {
+    let row = |Scanned { listed, growth, .. }| {
+        (listed.stream.channel.to_string(), growth.before.get(), growth.through.get())
+    };
+    scan(store, Window::Since(0), Some(after)).0.into_iter().map(row).collect()
+}
+
+fn head(store: &Store) -> Watermark {
+    scan(store, Window::Last(0), None).1.watermark
+}
+
+#[test]
+fn only_streams_that_grew_are_listed_even_after_they_expired() {
+    let store = on(
+        &SimulatedDisk::default(),
+        Rules::default().keep_all(Limits::default().age(Duration::from_secs(1))),
+    );
+    store
+        .commit(&changes([batch(&stream(1, "a"), 1, 1, &["x"]), batch(&stream(1, "b"), 1, 1, &["x"])]), 0)
+        .unwrap();
+    let watermark = head(&store);
+    assert_eq!(grown(&store, watermark), []);
+    store.commit(&changes([batch(&stream(1, "a"), 2, 2, &["y", "z"])]), 500).unwrap();
+    store.commit(&Changes::default(), 1200).unwrap();
+    assert_eq!(grown(&store, watermark), [("a".to_owned(), 1, 3)]);
+    store.commit(&Changes::default(), 9000).unwrap();
+    assert!(matches!(&grown(&store, watermark)[..], [(channel, _, 3)] if channel == "a"));
+}
+
+#[test]
+fn a_watermark_survives_a_restart_but_not_a_restore_to_before_it() {
+    let disk = SimulatedDisk::default();
+    let store = on(&disk, everything());
+    store.commit(&changes([batch(&stream(1, "a"), 1, 1, &["x"])]), 0).unwrap();
+    let (early, [backup, disk]) = (head(&store), [(); 2].map(|()| disk.crash(|| false)));
+    let [restored, restarted] = [(backup, "other"), (disk, "b")].map(|(disk, channel)| {
+        let store = on(&disk, everything());
+        store.commit(&changes([batch(&stream(1, channel), 1, 1, &["x"])]), 0).unwrap();
+        store
+    });
+    assert_eq!(grown(&restarted, early), [("b".to_owned(), 0, 1)]);
+    assert_eq!(head(&restored).offset, head(&restarted).offset);
+    assert!(!scan(&restored, Window::Since(0), Some(head(&restarted))).1.is_resumed);
+}
+
+#[test]
+fn many_streams_come_in_pages_unless_the_window_has_few() {
+    let store = on(&SimulatedDisk::default(), everything());
+    let one = |number: u64| {
+        let logged = batch(&stream(1, &format!("{number:04}")), 1, number, &["x"]);
+        peerchannel_wire::LoggedBatch { stored_ms: number, ..logged }
+    };
+    store.commit(&changes((1..=1500).map(one)), 2000).unwrap();
+    let (first, end) = scan(&store, Window::Since(0), None);
+    assert_eq!((first.len(), end.more_since_ms, end.watermark.is_backfill), (1024, Some(0), true));
+    let (second, end) = scan(&store, Window::Since(0), Some(end.watermark));
+    assert_eq!((second.len(), end.more_since_ms, end.watermark), (476, None, head(&store)));
+    for window in [Window::Last(3), Window::Since(1498)] {
+        let (streams, end) = scan(&store, window, None);
+        assert!(streams.iter().all(|scanned| scanned.listed.start.is_some()));
+        assert_eq!((streams.len(), end.watermark), (3, head(&store)), "{window:?}");
+    }
+}
