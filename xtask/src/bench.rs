@@ -25,8 +25,14 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
     let figures = target.join("bench.json");
     let (section, mut command) = match args.as_slice() {
         ["wire", rest @ ..] => return process::run(cargo(&bench("wire")).args(rest)),
-        [name @ ("durable" | "python"), ..] if record => {
+        [name @ ("cursor" | "durable" | "python"), ..] if record => {
             return Err(format!("`bench {name}` prints its table: leave --record out"));
+        }
+        // Ratios need no LTO, and the features of the workspace share dependencies with other release builds.
+        ["cursor", rest @ ..] => {
+            return process::run(
+                cargo(&["bench", "--locked", "--workspace", "--bench", "cursor", "--"]).args(rest),
+            );
         }
         ["python", rest @ ..] => return python::bench(rest),
         ["durable", rest @ ..] => {

@@ -54,6 +54,7 @@ usage: cargo xtask COMMAND
   bench durable [engines] [--quick]
                                  durable publish and replay beside NATS JetStream (needs nats-server),
                                  or the message store beside fjall
+  bench cursor [--quick]         the size and the cost of a cursor after a million publishers
   bench python [--quick]         the Python package beside eclipse-zenoh and nats-py (needs nats-server
                                  and openssl); --check as above
   bench wire [FILTER]            encoding and decoding (criterion)

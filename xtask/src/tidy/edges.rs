@@ -150,10 +150,12 @@ const TABLE: &[Allowed] = &[
     Allowed {
         package: "peerchannel-benches",
         normal: &[],
-        // A directory, and clients without what a node needs besides.
+        // A directory with bare clients, and an archive whose store is filled directly.
         dev: &[
+            "peerchannel",
             "peerchannel-resolver-service",
             "peerchannel-security",
+            "peerchannel-store",
             "peerchannel-transport",
             "peerchannel-wire",
         ],
