@@ -58,7 +58,12 @@ pub(crate) async fn visit(
             "--store is for `archive`, `publish`, `subscribe`, `node`, `chat` and `receive-files`",
         ));
     }
-    let options = MeshOptions { store: None, keep: Vec::new(), ..settings.complete(options) };
+    let options = MeshOptions {
+        store: None,
+        keep: Vec::new(),
+        forget_archive: Vec::new(),
+        ..settings.complete(options)
+    };
     join_with(Role::Transient, mesh, options, settings, stop).await
 }
 
@@ -173,12 +178,15 @@ async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Jo
     }
     match options.store {
         Some(folder) => {
+            let forgotten = options.forget_archive.into_iter();
+            let store = forgotten.fold(StoreOptions::new(folder), |store, id| store.forget_archive(id.0));
             let rules = options.keep.into_iter();
-            join = join.store_with(
-                rules.fold(StoreOptions::new(folder), |store, rule| store.keep(rule.pattern, rule.limits)),
-            );
+            join = join.store_with(rules.fold(store, |store, rule| store.keep(rule.pattern, rule.limits)));
         }
         None if !options.keep.is_empty() => return Err(Failure::usage("--keep needs --store DIR")),
+        None if !options.forget_archive.is_empty() => {
+            return Err(Failure::usage("--forget-archive needs --store DIR"));
+        }
         None => {}
     }
     if let Some(features) = options.features {

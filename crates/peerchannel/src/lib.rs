@@ -111,7 +111,7 @@ pub use types::{
     Incomplete, InviteError, JoinError, Lane, LeaveError, Left, MemberInfo, MeshEvent, MeshSize, MeshStats,
     Message, MetadataError, NeighborInfo, NetworkReport, PathReport, Printable, PublishError, Reached,
     Refusal, RelayInfo, ReloadError, ReplyError, RequestError, ResolverInfo, Result, RevokeError, StartError,
-    Status, StoreOptions, StoredError, StreamError, TicketRefusal, neighbor_loss_text,
+    Status, StoreId, StoreOptions, StoredError, StreamError, TicketRefusal, neighbor_loss_text,
 };
 
 pub use bytes::Bytes;

@@ -154,6 +154,10 @@ fn store(fields: &Options<'_>) -> PyResult<StoreOptions> {
         let limits = rule.get("max_age")?.map_or(limits, |Seconds(age)| limits.age(age));
         store = store.keep(pattern, limits);
     }
+    for id in fields.list::<String>("forget_archives")? {
+        let invalid = |_| Failure::invalid(format!("{id:?} is not the id of an archive"));
+        store = store.forget_archive(id.parse().map_err(invalid)?);
+    }
     if let Some(Count(bytes)) = fields.get("outbox_bytes")? {
         store = store.outbox_bytes(bytes);
     }

@@ -8,6 +8,8 @@ use peerchannel_wire::{
     Sequence,
 };
 
+use crate::seal::SealRow;
+
 /// What an outbox entry counts beyond its key and payload.
 const ENTRY_OVERHEAD: u64 = 256;
 
@@ -25,6 +27,8 @@ pub struct Changes {
     pub(crate) archives: Option<Vec<ArchiveScope>>,
     /// Applied after `outbox`.
     pub(crate) marks: BTreeMap<u64, Option<(NodeId, Epoch, Sequence)>>,
+    /// Applied after `outbox`. `None` removes the seal.
+    pub(crate) seals: BTreeMap<u64, Option<SealRow>>,
 }
 
 impl Changes {
@@ -80,10 +84,25 @@ impl Changes {
         self.marks.insert(id, sent_as);
     }
 
+    /// Records the signed batch of outbox entries, given the id of each of its messages. See
+    /// [`Store::outbox_batch`](crate::Store::outbox_batch).
+    pub fn seal_outbox(&mut self, ids: Vec<u64>, batch: &LoggedBatch, publisher: Option<&PublisherRecord>) {
+        if let Some(lowest) = ids.iter().copied().min() {
+            self.seals.insert(lowest, Some(SealRow::new(ids, batch, publisher)));
+        }
+    }
+
+    /// Removes the mark of an outbox entry, and the seal that is found by its id.
+    pub fn unseal_outbox(&mut self, id: u64) {
+        self.marks.insert(id, None);
+        self.seals.insert(id, None);
+    }
+
     /// Removes an outbox entry.
     pub fn remove_outbox(&mut self, id: u64) {
         self.outbox.insert(id, None);
         self.marks.remove(&id);
+        self.seals.remove(&id);
     }
 
     /// Whether there is nothing to write.
@@ -94,17 +113,21 @@ impl Changes {
             && self.revocations.is_empty()
             && self.outbox.is_empty()
             && self.marks.is_empty()
+            && self.seals.is_empty()
             && self.tails.is_empty()
             && self.archives.is_none()
     }
 
     /// Takes over what nobody would submit again after a failed commit: revocations, seen archives, tails,
-    /// marks and removals.
+    /// marks, seals and removals.
     pub fn carry_over(&mut self, failed: &Self) {
         self.archives = self.archives.take().or_else(|| failed.archives.clone());
         self.tails = failed.tails.clone().into_iter().chain(self.tails.drain()).collect();
         self.revocations.extend(&failed.revocations);
         failed.marks.iter().for_each(|(id, mark)| _ = self.marks.entry(*id).or_insert(*mark));
+        for (id, seal) in &failed.seals {
+            self.seals.entry(*id).or_insert_with(|| seal.clone());
+        }
         self.outbox
             .extend(failed.outbox.iter().filter(|(_, entry)| entry.is_none()).map(|(id, _)| (*id, None)));
     }

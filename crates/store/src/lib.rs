@@ -32,6 +32,7 @@ mod error;
 mod rules;
 
 mod changes;
+mod seal;
 #[cfg_attr(peerchannel_omit = "store", path = "omitted.rs")]
 mod store;
 mod usage;
@@ -44,6 +45,8 @@ mod arrivals;
 mod disk;
 #[cfg(not(peerchannel_omit = "store"))]
 mod folder;
+#[cfg(not(peerchannel_omit = "store"))]
+mod outbox;
 #[cfg(not(peerchannel_omit = "store"))]
 mod read;
 #[cfg(not(peerchannel_omit = "store"))]
@@ -59,5 +62,6 @@ pub use disk::{Disk, SimulatedDisk};
 pub use error::StoreError;
 pub use log::{Head, Log, Page, ValueKey, ValueStamp};
 pub use rules::{Limits, Rules};
+pub use seal::SealedBatch;
 pub use store::Store;
 pub use usage::Usage;

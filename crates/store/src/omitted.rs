@@ -10,7 +10,9 @@ use peerchannel_wire::{
     Revocation, Sequence, StreamId,
 };
 
-use crate::{Changes, Committed, Disk, Head, Log, OutboxEntry, Page, Rules, StoreError, Usage, ValueKey};
+use crate::{
+    Changes, Committed, Disk, Head, Log, OutboxEntry, Page, Rules, SealedBatch, StoreError, Usage, ValueKey,
+};
 
 /// The message store, which this build omits.
 #[derive(Debug)]
@@ -51,6 +53,16 @@ impl Store {
 
     /// Returns the entries from an id on, with their stamps in ms since 1970.
     pub fn outbox_stamped(&self, _: u64) -> Result<Vec<(u64, OutboxEntry, Option<u64>)>, StoreError> {
+        match self.0 {}
+    }
+
+    /// Returns the entries with these ids, with their stamps in ms since 1970.
+    pub fn outbox_entries(&self, _: &[u64]) -> Result<Vec<(u64, OutboxEntry, Option<u64>)>, StoreError> {
+        match self.0 {}
+    }
+
+    /// Returns the sealed batch with this lowest id.
+    pub fn outbox_batch(&self, _: u64) -> Result<Option<SealedBatch>, StoreError> {
         match self.0 {}
     }
 

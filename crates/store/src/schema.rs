@@ -294,6 +294,10 @@ impl OutboxRow {
         Self { channel: channel.to_string(), key, payload, sent_as: sent_as.map(MessageId::new), stamp_ms }
     }
 
+    pub(crate) const fn is_marked(&self) -> bool {
+        self.sent_as.is_some()
+    }
+
     pub(crate) fn marked(self, sent_as: Option<(NodeId, Epoch, Sequence)>) -> Self {
         Self { sent_as: sent_as.map(MessageId::new), ..self }
     }

@@ -75,8 +75,11 @@ pub(crate) fn apply(
         else {
             continue;
         };
-        outbox.insert(id, &row.marked(*sent_as).encode_to_vec()[..])?;
+        if sent_as.is_some() || row.is_marked() {
+            outbox.insert(id, &row.marked(*sent_as).encode_to_vec()[..])?;
+        }
     }
+    crate::outbox::write_seals(transaction, &outbox, changes)?;
     for Position { stream, contiguous } in changes.tails.values() {
         let mut tails = transaction.open_table(schema::TAILS)?;
         if tails.len()? >= TAILS_MAX && tails.get(stream.channel.as_str())?.is_none() {

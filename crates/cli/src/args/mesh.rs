@@ -12,7 +12,7 @@ use peerchannel::{Config, CongestionControl, Features};
 use serde::{Serialize, Serializer};
 
 use super::paths::path;
-use super::store::Keep;
+use super::store::{ArchiveId, Keep};
 use super::{duration_value, parse_truth};
 use crate::tuning::Tuned;
 
@@ -93,6 +93,10 @@ pub(crate) struct MeshOptions {
     /// 'sensors/#,bytes=1GB,age=30d'; default: all channels, 10 GiB
     #[arg(long, value_name = "PATTERN[,bytes=SIZE][,age=TIME]", help_heading = MESH)]
     pub(crate) keep: Vec<Keep>,
+    /// With --store: the outbox stops waiting for this retired archive (repeatable); the message that reports
+    /// the waiting gives the ID
+    #[arg(long, value_name = "ID", help_heading = MESH)]
+    pub(crate) forget_archive: Vec<ArchiveId>,
     /// Do not sign messages or verify their publisher (all members must agree)
     #[arg(long, help_heading = MESH, value_name = "BOOL", value_parser = parse_switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) no_origin_auth: Option<bool>,
@@ -300,6 +304,7 @@ impl MeshOptions {
             literal_name: self.literal_name.or(lower.literal_name),
             store: self.store.or(lower.store),
             keep: list(self.keep, lower.keep),
+            forget_archive: list(self.forget_archive, lower.forget_archive),
             no_origin_auth: self.no_origin_auth.or(lower.no_origin_auth),
             min_neighbors: self.min_neighbors.or(lower.min_neighbors),
             ideal_neighbors: self.ideal_neighbors.or(lower.ideal_neighbors),

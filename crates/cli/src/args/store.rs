@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
-use peerchannel::{ChannelPattern, Limits};
+use peerchannel::{ChannelPattern, Limits, StoreId};
 use serde::{Serialize, Serializer};
 
 use super::{MeshOptions, parse_duration, parse_size};
@@ -26,6 +26,24 @@ pub(crate) struct ArchiveArgs {
     pub(crate) mesh: Option<String>,
     #[command(flatten)]
     pub(crate) options: MeshOptions,
+}
+
+/// One `--forget-archive`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ArchiveId(pub(crate) StoreId);
+
+impl FromStr for ArchiveId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self).map_err(|_| "expected the 16 hexadecimal digits of an archive's id")
+    }
+}
+
+impl Serialize for ArchiveId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0)
+    }
 }
 
 /// One `--keep`: `PATTERN[,bytes=SIZE][,age=TIME]`.

@@ -82,11 +82,12 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         let _ = timeout(args.timeout, mesh.flush_outbox()).await;
     }
     let kept = mesh.store_usage().await.ok().flatten().map_or(0, |usage| usage.outbox_messages);
+    let awaited = outbox::awaited(&mesh);
     session::leave(&mesh).await;
     ledger.settle();
     ledger.report(why, lane).map_err(|failure| match failure {
         Failure::Runtime(text) if kept > 0 => Failure::Runtime(format!(
-            "{text}\n  the outbox holds {}, for the next run with this --store",
+            "{text}\n  the outbox holds {}, for the next run with this --store{awaited}",
             count(kept)
         )),
         failure => failure,

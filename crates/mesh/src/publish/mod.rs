@@ -15,6 +15,7 @@ mod active_publishers;
 mod budget;
 mod channels;
 mod custody;
+mod hold;
 mod legacy;
 mod outgoing;
 mod receipts;
@@ -23,6 +24,8 @@ mod striping;
 mod window;
 
 use std::collections::VecDeque;
+
+use peerchannel_wire::LoggedBatch;
 
 use self::acks::Receiver;
 use self::channels::Publishing;
@@ -52,6 +55,8 @@ pub(crate) struct Publisher {
     custody: Custody,
     peers: PerLink<Receiver>,
     events: VecDeque<PublishEvent>,
+    /// The held batches that the driver has not seen; `None` if batches are sent at once.
+    signed: Option<Vec<LoggedBatch>>,
 }
 
 /// The lower components that [`Publisher`] works with during one call.

@@ -9,6 +9,7 @@ use peerchannel_wire::limits::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, INTERACTIVE_
 use peerchannel_wire::{Batch, Body, Position, Sequence, UnsignedBatch};
 
 use super::budget::Cost;
+use super::hold::Held;
 use super::striping::Striping;
 use super::window::Priority;
 use crate::time::Time;
@@ -72,6 +73,8 @@ pub(crate) struct Outgoing {
     signing: Option<UnsignedBatch>,
     /// What it takes of the send budget.
     pub(super) signing_cost: Option<Cost>,
+    /// Signed and not yet sent, in order.
+    pub(super) held: VecDeque<Held>,
     // (last sequence, bytes) of batches above `confirmed`.
     unconfirmed: VecDeque<(Sequence, usize)>,
     /// Payload bytes above `confirmed`, small messages counted as [`MESSAGE_COST_MIN`].
@@ -130,7 +133,7 @@ impl Outgoing {
 
     /// When the next batch may be signed, if it is worth waiting for more messages.
     pub(super) fn gather_until(&self, now: Time) -> Option<Time> {
-        if self.committed == self.flooded || self.gathering.is_empty() {
+        if (self.committed == self.flooded && self.held.is_empty()) || self.gathering.is_empty() {
             return None;
         }
         let stamps = self.gathering.front()?.stamp_ms.zip(self.gathering.back()?.stamp_ms);
@@ -211,7 +214,8 @@ impl Outgoing {
     pub(super) fn restart(&mut self, signed: Vec<Arc<Batch>>) {
         let old = std::mem::take(self);
         let mut messages = Vec::new();
-        for batch in signed.into_iter().chain(old.signing.map(|batch| Arc::new(batch.sign(None)))) {
+        let signed = signed.into_iter().chain(old.held.into_iter().map(|held| held.batch));
+        for batch in signed.chain(old.signing.map(|batch| Arc::new(batch.sign(None)))) {
             for (sequence, body) in batch.messages().filter(|(sequence, _)| *sequence > old.committed) {
                 if let Body::Payload(payload) = body {
                     let key = batch.key(sequence).cloned().unwrap_or_default();

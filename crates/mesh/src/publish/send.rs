@@ -6,10 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_wire::limits::{HOPS_MAX, INTERACTIVE_BODY_MAX, KEY_MAX};
 use peerchannel_wire::{
-    AsideContent, AsideKind, ChannelName, Position, Sequence, Signature, StreamId, UnsignedAside,
+    AsideContent, AsideKind, Batch, ChannelName, LoggedBatch, Position, Sequence, Signature, StreamId,
+    UnsignedAside,
 };
 
 use super::budget::Cost;
+use super::hold::Held;
 use super::outgoing::{Unsent, window_cost};
 use super::{Env, Publisher};
 use crate::broadcast::broadcast_env;
@@ -270,12 +272,12 @@ impl Publisher {
             let batch = outgoing.next_batch(now, published_ms)?;
             let transcript = env.cx.config.origin_auth.then(|| batch.transcript(&env.cx.me.mesh, &stream));
             let cost = lane.map(|lane| Cost::of_signing(lane, gathered - outgoing.gathered_bytes()));
-            outgoing.signing_cost = cost.filter(|_| transcript.is_some());
+            outgoing.signing_cost = cost;
             Some((transcript, cost))
         });
         let Some((transcript, cost)) = cut.flatten() else { return };
+        self.publishing.budget.note_signing(cost);
         if let Some(transcript) = transcript {
-            self.publishing.budget.note_signing(cost);
             let job = env.cx.jobs.add(Job::SignBatch(channel.clone()));
             env.cx.push_output(Output::Sign { job, transcript });
         } else {
@@ -292,8 +294,23 @@ impl Publisher {
     ) {
         let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return };
         let Some(batch) = outgoing.take_signing() else { return };
-        let batch = Arc::new(batch.sign(signature));
-        self.publishing.budget.note_signed(outgoing.signing_cost.take());
+        let (batch, cost) = (Arc::new(batch.sign(signature)), outgoing.signing_cost.take());
+        let Some(signed) = &mut self.signed else { return self.send_batch(env, now, channel, batch, cost) };
+        signed.push(LoggedBatch { stream: env.cx.own_stream(channel), batch: batch.clone(), stored_ms: 0 });
+        outgoing.held.push_back(Held { batch, cost, is_cleared: false });
+        self.sign_next(env, now, channel);
+    }
+
+    /// Retains and floods a signed batch.
+    pub(super) fn send_batch(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        channel: &ChannelName,
+        batch: Arc<Batch>,
+        cost: Option<Cost>,
+    ) {
+        self.publishing.budget.note_signed(cost);
         env.cx.stats.batches_sent += 1;
         self.publishing.note_flooded(channel, batch.last(), window_cost(&batch));
         let forwarder = self.choose_forwarder(env, now, channel, &batch);
@@ -316,18 +333,20 @@ impl Publisher {
     /// Moves uncommitted messages to the streams of the next epoch, numbered from 1.
     pub(crate) fn renumber(&mut self, env: &mut Env<'_>, now: Time) {
         env.cx.jobs.cancel_batch_signatures();
+        self.signed.iter_mut().for_each(Vec::clear);
         let mut positions = Vec::new();
         let committed = |channel: &ChannelName| self.publishing.position(channel, |own| own.committed);
         self.queries.renumber(now, committed);
         for channel in self.publishing.channels.keys().cloned().collect::<Vec<_>>() {
             let stream = env.cx.own_stream(&channel);
             let restarted = self.publishing.update(&channel, |outgoing| {
-                let cost = outgoing.signing_cost;
+                let costs: Vec<_> =
+                    outgoing.held.iter().map(|held| held.cost).chain([outgoing.signing_cost]).collect();
                 outgoing.restart(env.store.take(&stream, outgoing.committed.next(), outgoing.flooded));
-                (cost, outgoing.flooded)
+                (costs, outgoing.flooded)
             });
-            let Some((cost, flooded)) = restarted else { continue };
-            self.publishing.budget.note_signed(cost);
+            let Some((costs, flooded)) = restarted else { continue };
+            costs.into_iter().for_each(|cost| self.publishing.budget.note_signed(cost));
             positions.push((channel, flooded));
         }
         self.publishing.restart_released();

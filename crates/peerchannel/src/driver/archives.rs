@@ -35,6 +35,13 @@ impl Archives {
         archives
     }
 
+    pub(super) fn without(mut self, stores: &[NonZeroU64]) -> Self {
+        for archives in [&mut self.live, &mut self.absent] {
+            archives.retain(|archive| archive.store().is_none_or(|store| !stores.contains(&store)));
+        }
+        self
+    }
+
     pub(super) fn live(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
         self.live.iter().filter(|archive| archive.may_keep(channels))
     }

@@ -499,10 +499,7 @@ impl Driver {
     /// The same after an input, which shares the core's lock with taking its orders.
     fn drain_after(&mut self, mut input: Option<Input>) {
         loop {
-            self.core.with(|core, now| {
-                if let Some(input) = input.take() {
-                    core.handle(now, input);
-                }
+            self.core.handle(input.take(), |core| {
                 core.take_batched(&mut self.orders);
                 self.durable.archive_retained(core);
             });

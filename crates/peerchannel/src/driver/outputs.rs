@@ -187,10 +187,7 @@ impl Driver {
                 let gap = Gap::new(stream, name, first, last, reason);
                 return self.registry.deliver(&channel, &[Incoming::Gap(gap)]);
             }
-            Event::Committed { channel, through } => {
-                self.core.committed(&channel, through);
-                return self.durable.note_committed(channel);
-            }
+            Event::Committed { channel, through } => return self.core.committed(&channel, through),
             Event::Uncommitted { channel, first, last } => {
                 self.readiness.send_modify(|readiness| readiness.left_behind.add_uncommitted(first, last));
                 MeshEvent::Uncommitted { channel, first, last }

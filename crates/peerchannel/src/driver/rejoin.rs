@@ -31,7 +31,6 @@ impl Driver {
             }
         };
         if self.core.rejoin(epoch, certificate) {
-            self.durable.note_rejoined(&self.core);
             let previous = self.info.epoch.send_replace(epoch);
             self.registry.event(MeshEvent::Rejoined { previous, epoch });
             self.drain();

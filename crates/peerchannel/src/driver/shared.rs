@@ -5,18 +5,25 @@
 //! driver. A message then costs no task switch, and what is published while the driver is busy
 //! travels together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use peerchannel_mesh::{Node, Priority, PublishError as Rejection, Published, Time};
+use peerchannel_mesh::{Input, Node, Priority, PublishError as Rejection, Published, Time};
 use peerchannel_store::OutboxEntry;
-use peerchannel_wire::{ChannelName, Epoch, MemberCertificate, MemberName, NodeId, Sequence, StreamId};
+use peerchannel_wire::{
+    ChannelName, Epoch, LoggedBatch, MemberCertificate, MemberName, NodeId, PublisherRecord, Sequence,
+    StreamId,
+};
 use tokio::sync::{Notify, watch};
 
 use super::command::{Accepted, Commitment};
 use super::durable::Outbox;
 use crate::platform::Clock;
+
+/// Most earlier identities whose records are kept for the batches that the outbox offers: several times what
+/// the archives fetch at once.
+const OFFERED_MAX: usize = 4096;
 
 /// The core, and what a publisher needs beside it.
 pub(super) struct SharedCore {
@@ -34,6 +41,8 @@ struct State {
     channels: BTreeMap<ChannelName, OwnChannel>,
     // Told of each message under the core's lock, so that it sees them in order.
     outbox: Option<Arc<Outbox>>,
+    // The publishers of offered batches, the latest last.
+    offered: VecDeque<PublisherRecord>,
 }
 
 struct OwnChannel {
@@ -43,8 +52,12 @@ struct OwnChannel {
 }
 
 impl SharedCore {
-    pub(super) fn new(core: Node, clock: Clock, outbox: Option<Arc<Outbox>>) -> Self {
-        let state = State { core, now: clock.now(), channels: BTreeMap::new(), outbox };
+    pub(super) fn new(mut core: Node, clock: Clock, outbox: Option<Arc<Outbox>>) -> Self {
+        if outbox.is_some() {
+            core.hold_signed();
+        }
+        let state =
+            State { core, now: clock.now(), channels: BTreeMap::new(), outbox, offered: VecDeque::new() };
         Self { state: Mutex::new(state), clock, published: Notify::new() }
     }
 
@@ -61,6 +74,16 @@ impl SharedCore {
     pub(super) fn with<T>(&self, call: impl FnOnce(&mut Node, Time) -> T) -> T {
         let state = &mut *self.lock();
         call(&mut state.core, state.now)
+    }
+
+    /// Gives the core an input, has the outbox seal what is signed, and lets `take` collect the orders.
+    pub(super) fn handle(&self, input: Option<Input>, take: impl FnOnce(&mut Node)) {
+        let state = &mut *self.lock();
+        if let Some(input) = input {
+            state.core.handle(state.now, input);
+        }
+        state.seal_signed();
+        take(&mut state.core);
     }
 
     /// The name a node shows, if it is known.
@@ -111,21 +134,47 @@ impl SharedCore {
         state.core.value_stamp(state.now, channel, key)
     }
 
-    /// Publishes an entry of the outbox. `None` if it would get another number than it is marked with.
+    /// Publishes an entry of the outbox.
     pub(super) fn publish_entry(
         &self,
+        id: u64,
         entry: &OutboxEntry,
         stamp_ms: Option<u64>,
-    ) -> Option<Result<Accepted, Rejection>> {
+    ) -> Result<(), Rejection> {
         let mut state = self.lock_now();
-        let next = state.core.last_accepted(&entry.channel).next();
-        let marked =
-            entry.sent_as.filter(|(_, epoch, sequence)| (*epoch, *sequence) == (state.core.epoch(), next));
-        let accepted = marked
-            .map(|_| state.accept(&entry.channel, entry.key.clone(), entry.payload.clone(), stamp_ms))?;
+        let accepted = state.accept(&entry.channel, entry.key.clone(), entry.payload.clone(), stamp_ms)?;
+        state.outbox.as_ref().inspect(|outbox| outbox.note_accepted(id, entry, &accepted));
         drop(state);
         self.published.notify_one();
-        Some(accepted.inspect(|accepted| tell_published(accepted, entry.payload.len())))
+        tell_published(&accepted, entry.payload.len());
+        Ok(())
+    }
+
+    /// See [`Node::send_signed`].
+    pub(super) fn send_signed(&self, stream: &StreamId, first: Sequence) {
+        let state = &mut *self.lock_now();
+        state.core.send_signed(state.now, stream, first);
+        self.published.notify_one();
+    }
+
+    /// Retains a batch from the outbox, so that archives can fetch it with the record of its publisher.
+    pub(super) fn offer(&self, logged: &LoggedBatch, publisher: Option<PublisherRecord>) {
+        let state = &mut *self.lock();
+        state.core.retain(logged);
+        let origin = logged.stream.origin;
+        // This node's present record also covers its earlier epochs.
+        if state.core.own_record().is_none_or(|own| own.facts().node != origin) {
+            state.offered.retain(|known| known.record.facts().node != origin);
+            state.offered.extend(publisher);
+            if state.offered.len() > OFFERED_MAX {
+                state.offered.pop_front();
+            }
+        }
+    }
+
+    /// The record that came with an [offered](Self::offer) batch.
+    pub(super) fn offered_by(&self, origin: NodeId) -> Option<PublisherRecord> {
+        self.lock().offered.iter().rfind(|known| known.record.facts().node == origin).cloned()
     }
 
     /// The stream and number under which an own message travels now: a rejoin renumbers uncommitted ones.
@@ -140,15 +189,14 @@ impl SharedCore {
         }
     }
 
-    /// The position up to which a channel is committed.
-    pub(super) fn committed_through(&self, channel: &ChannelName) -> Sequence {
-        self.lock().channels.get(channel).map_or(Sequence::ZERO, |own| own.commitment.borrow().through)
-    }
-
     /// Messages of a channel up to this one are committed.
     pub(super) fn committed(&self, channel: &ChannelName, through: Sequence) {
-        let own =
-            self.lock().channels.get(channel).map(|own| (own.commitment.clone(), own.position(through)));
+        let state = self.lock();
+        let own = state.channels.get(channel).map(|own| (own.commitment.clone(), own.position(through)));
+        if let Some((outbox, (_, through))) = state.outbox.as_ref().zip(own.as_ref()) {
+            outbox.note_committed(channel, *through);
+        }
+        drop(state);
         // Not under the lock: whoever is woken may publish at once.
         if let Some((commitment, through)) = own {
             commitment.send_replace(Commitment { through });
@@ -163,6 +211,7 @@ impl SharedCore {
             for own in state.channels.values_mut() {
                 own.offset = own.commitment.borrow().through.get();
             }
+            state.outbox.as_ref().inspect(|outbox| outbox.note_rejoined());
         }
         rejoined
     }
@@ -198,11 +247,26 @@ fn tell_published(accepted: &Accepted, bytes: usize) {
 }
 
 impl State {
+    fn seal_signed(&mut self) {
+        let Some(outbox) = &self.outbox else { return };
+        // Sending a batch can have the next one signed.
+        while let Some(signed) = Some(self.core.take_signed()).filter(|signed| !signed.is_empty()) {
+            for logged in signed {
+                let first = logged.batch.first();
+                let position =
+                    self.channels.get(&logged.stream.channel).map_or(first, |own| own.position(first));
+                if outbox.seal(&self.core, &logged, position) {
+                    self.core.send_signed(self.now, &logged.stream, first);
+                }
+            }
+        }
+    }
+
     fn publish(&mut self, channel: &ChannelName, key: Bytes, payload: Bytes) -> Result<Accepted, Rejection> {
         let Some(outbox) = self.outbox.clone() else { return self.accept(channel, key, payload, None) };
         let stamp_ms = (!key.is_empty()).then(|| self.core.value_stamp(self.now, channel, &key));
         let accepted = self.accept(channel, key.clone(), payload.clone(), stamp_ms)?;
-        Ok(Accepted { synced: outbox.record(&accepted, key, payload, stamp_ms), ..accepted })
+        Ok(Accepted { synced: outbox.stage(&accepted, key, payload, stamp_ms), ..accepted })
     }
 
     fn accept(

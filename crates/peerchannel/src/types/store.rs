@@ -1,6 +1,9 @@
 //! The options of a node's message store, and why a message is not known to be on disk.
 
+use std::fmt;
+use std::num::{NonZeroU64, ParseIntError};
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::sync::Arc;
 
 use peerchannel_store::{Disk, Limits, Rules, Store, StoreError};
@@ -30,6 +33,7 @@ pub struct StoreOptions {
     rules: Rules,
     archives: bool,
     pub(crate) outbox_bytes: u64,
+    pub(crate) forgotten: Vec<StoreId>,
 }
 
 #[derive(Debug, Clone)]
@@ -50,7 +54,7 @@ impl StoreOptions {
     }
 
     fn at(place: Place) -> Self {
-        Self { place, rules: Rules::default(), archives: true, outbox_bytes: 1 << 30 }
+        Self { place, rules: Rules::default(), archives: true, outbox_bytes: 1 << 30, forgotten: Vec::new() }
     }
 
     /// Archives the channels that match a pattern, within limits that they share. May be given
@@ -81,6 +85,15 @@ impl StoreOptions {
         }
     }
 
+    /// Has the outbox forget a retired archive, and not wait for it in this run even if it is a member.
+    /// [`Mesh::awaited_archives`](crate::Mesh::awaited_archives) gives the id. May be given repeatedly.
+    ///
+    /// In a channel without another archive, messages that no reachable member has are then published again.
+    pub fn forget_archive(mut self, archive: StoreId) -> Self {
+        self.forgotten.push(archive);
+        self
+    }
+
     /// Blocks.
     pub(crate) fn open(self, mesh: MeshId) -> Result<Store, StoreError> {
         let rules = match self.rules {
@@ -92,6 +105,25 @@ impl StoreOptions {
             Place::Folder(folder) => Store::open(folder, mesh, rules),
             Place::Disk(disk) => Store::on_disk(disk, mesh, rules),
         }
+    }
+}
+
+/// Identifies an archive by its store, across restarts and identities. Its text form is 16 hexadecimal digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StoreId(pub(crate) NonZeroU64);
+
+impl fmt::Display for StoreId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for StoreId {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIntError> {
+        // Only the decimal parser has an error for zero.
+        u64::from_str_radix(text, 16)?.to_string().parse().map(Self)
     }
 }
 

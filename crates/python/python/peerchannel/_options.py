@@ -57,6 +57,8 @@ class Store:
     """Archive nothing."""
     outbox_bytes: int | None = None
     """The outbox's limit. The default is 1 GiB."""
+    forget_archives: str | Sequence[str] = ()
+    """Retired archives that the outbox stops waiting for, by the id in its warning."""
 
 
 class Config(TypedDict, total=False):

@@ -33,6 +33,7 @@ pub(super) async fn run(
         failure = watch(mesh, events, None) => Err(failure),
     };
     let left = waiting(mesh).await;
+    let awaited = awaited(mesh);
     session::leave(mesh).await;
     let failure = std::iter::from_fn(|| later_events.try_next()).find_map(|event| match event {
         MeshEvent::StoreFailed { error } => Some(error),
@@ -54,7 +55,7 @@ pub(super) async fn run(
         )),
         (Ok(_), Ok(left)) => match failure {
             None => say(&format!(
-                "accepted {published}; the outbox holds {left}, which the next run with this --store sends"
+                "accepted {published}; the outbox holds {left}, which the next run with this --store sends{awaited}"
             )),
             Some(error) => {
                 Err(Failure::runtime(format!("{error}\n  {published} accepted, of which some may be lost")))
@@ -97,6 +98,13 @@ async fn drain(mesh: &Mesh, patience: Duration) -> Result<bool, Failure> {
         }
     }
     Ok(true)
+}
+
+/// A line for each archive that the outbox waits for.
+pub(super) fn awaited(mesh: &Mesh) -> String {
+    let line =
+        |id| format!("\n  it waits for the archive {id}; if that is retired, add --forget-archive {id}");
+    mesh.awaited_archives().into_iter().map(line).collect::<Vec<_>>().concat()
 }
 
 async fn waiting(mesh: &Mesh) -> Result<u64, Failure> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel_wire::{ChannelName, Position, Sequence};
+use peerchannel_wire::{ChannelName, LoggedBatch, Position, Sequence, StreamId};
 
 use crate::node::Node;
 use crate::publish::{Priority, Role, TooManyCounts, Unsent, publish_env};
@@ -18,7 +18,24 @@ impl Node {
         let before = self.cx.outputs.len();
         self.publish.send_waiting(&mut publish_env!(self), now);
         self.dispatch(now);
-        self.cx.outputs.len() > before
+        self.cx.outputs.len() > before || self.publish.has_signed()
+    }
+
+    /// From now on, an own batch waits after it is signed, until [`send_signed`](Self::send_signed).
+    pub fn hold_signed(&mut self) {
+        self.publish.hold_signed();
+    }
+
+    /// The batches that began to [wait](Self::hold_signed) since the last call. Take them with the outputs.
+    pub fn take_signed(&mut self) -> Vec<LoggedBatch> {
+        self.publish.take_signed()
+    }
+
+    /// Sends the waiting batch that begins at `first`, as soon as the earlier ones of its stream are sent.
+    /// Has no effect after a [`rejoin`](Self::rejoin), which signs its messages again.
+    pub fn send_signed(&mut self, now: Time, stream: &StreamId, first: Sequence) {
+        self.publish.send_signed(&mut publish_env!(self), now, stream, first);
+        self.dispatch(now);
     }
 
     /// Sets whether other members may rely on this node to keep their messages. The default is

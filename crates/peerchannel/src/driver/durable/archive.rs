@@ -6,8 +6,8 @@ use std::time::Duration;
 use peerchannel_wire::{ReplayEnd, ReplayReply, ReplayRequest, StreamId};
 use tokio::sync::broadcast::error::RecvError;
 
-use super::receipts::WATCHED_MAX;
-use super::sync::Demands;
+use super::pull::Demands;
+use super::receipts::{OFFERED_MAX, WATCHED_MAX};
 use super::writer::Writer;
 use crate::driver::replay::{FrameReader, SessionError, write_frames};
 use crate::net::MemberStream;
@@ -20,26 +20,32 @@ pub(super) async fn serve_receipts(
     // Before anything is read, so that no commit falls between the two.
     let mut commits = writer.commits();
     let (member, mut watched) = (frames.stream().member(), HashSet::new());
-    let mut replies =
-        vec![ReplayReply::End(ReplayEnd { store: Some(writer.store().id()), ..ReplayEnd::default() })];
+    // The other origins that were named since the last pull.
+    let mut offered = Vec::new();
+    // `archived` announces that streams of other origins may be watched.
+    let greeting = ReplayEnd { store: Some(writer.store().id()), archived: true, ..ReplayEnd::default() };
+    let mut replies = vec![ReplayReply::End(greeting)];
     loop {
         let mut encoded = Vec::new();
         replies.into_iter().for_each(|reply| reply.encode_into(&mut encoded));
         write_frames(frames.stream(), &encoded).await?;
         replies = tokio::select! {
             request = frames.request(Duration::MAX) => match request? {
-                ReplayRequest::Watch(stream) if stream.origin != member || watched.len() >= WATCHED_MAX => {
-                    return Err(SessionError::Violation("a stream of another member, or too many"));
+                ReplayRequest::Watch(stream) if watched.len() >= WATCHED_MAX && !watched.contains(&stream) => {
+                    return Err(SessionError::Violation("too many streams"));
                 }
                 ReplayRequest::Watch(stream) if !writer.store().rules().keeps(&stream.channel) => {
                     vec![ReplayReply::Declined(stream)]
                 }
                 ReplayRequest::Watch(stream) => {
+                    if stream.origin != member && offered.len() < OFFERED_MAX && !offered.contains(&stream.origin) {
+                        offered.push(stream.origin);
+                    }
                     watched.insert(stream.clone());
                     look_up(writer, vec![stream]).await?
                 }
                 ReplayRequest::Pull => {
-                    demands.pull_from(member);
+                    demands.pull_from(member, std::mem::take(&mut offered));
                     Vec::new()
                 }
                 _ => return Err(SessionError::Violation("a request out of turn")),

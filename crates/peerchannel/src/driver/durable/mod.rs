@@ -10,15 +10,12 @@
 //! # Invariants
 //! * Nothing is confirmed, here or to another member, before the store has synced it.
 //! * The driver never waits for the disk. A store that fails stops no live message.
-//! * Locks are taken in the order core, outbox or its releases, then receipts or writer, and none across an await.
+//! * Locks are taken in the order settlement, core, outbox, then receipts or writer, and none across an await.
 
 mod archive;
-mod lineage;
 mod outbox;
-mod pump;
+mod pull;
 mod receipts;
-mod release;
-mod seen;
 mod sync;
 mod writer;
 
@@ -31,18 +28,17 @@ use peerchannel_store::{Store, StoreError, Usage};
 use peerchannel_wire::{ChannelName, Channels, MeshId, Revocation, Sequence, StreamId};
 use tokio::sync::Semaphore;
 
-use self::lineage::Lineage;
 pub(crate) use self::outbox::Outbox;
+use self::outbox::{Settler, pump};
+use self::pull::Demands;
 use self::receipts::Receipts;
-use self::sync::Demands;
 pub(crate) use self::writer::Receipt;
 use self::writer::Writer;
 use super::host::Host;
 use super::replay::{FrameReader, SessionError, ValueClock, record_of};
-use super::shared::SharedCore;
 use crate::net::MemberStream;
 use crate::platform::blocking_if;
-use crate::types::{JoinError, Left, StartError, StoreOptions};
+use crate::types::{JoinError, Left, StartError, StoreId, StoreOptions};
 
 /// Replays of this node that have sessions open at once. Each has at most two per member.
 const REPLAYS_MAX: usize = 4;
@@ -64,6 +60,7 @@ impl Local {
         mesh: MeshId,
     ) -> Result<(Self, Vec<Revocation>), JoinError> {
         let (limit, may_block) = (options.outbox_bytes, options.may_block());
+        let forgotten = options.forgotten.clone();
         let open = move || {
             let store = options.open(mesh)?;
             Ok::<_, StoreError>((store.usage()?, store.revocations()?, Arc::new(store)))
@@ -71,8 +68,7 @@ impl Local {
         let (usage, revocations, store) = blocking_if(may_block, open).await.map_err(StartError::from)??;
         let demands = Arc::new(Demands::default());
         let writer = Arc::new(Writer::new(store, demands.clone()));
-        let outbox =
-            Arc::new(Outbox::new(writer.clone(), usage, limit, Lineage::load(writer.clone()).await?));
+        let outbox = Arc::new(Outbox::load(writer.clone(), usage, limit, &forgotten).await?);
         Ok((Self { writer, outbox, demands }, revocations))
     }
 
@@ -91,6 +87,8 @@ pub(crate) struct Durable {
     host: Arc<Host>,
     local: Option<Local>,
     receipts: Arc<Receipts>,
+    /// With a store.
+    settler: Option<Arc<Settler>>,
     replay_turns: Arc<Semaphore>,
     value_clock: ValueClock,
 }
@@ -98,10 +96,14 @@ pub(crate) struct Durable {
 impl Durable {
     pub(super) fn new(host: Host, local: Option<Local>) -> Self {
         let replay_turns = Arc::new(Semaphore::new(REPLAYS_MAX));
+        let (host, receipts) = (Arc::new(host), Arc::<Receipts>::default());
+        let settler =
+            |local: &Local| Arc::new(Settler::new(host.clone(), local.outbox.clone(), receipts.clone()));
         Self {
-            host: Arc::new(host),
+            settler: local.as_ref().map(settler),
+            host,
             local,
-            receipts: Arc::default(),
+            receipts,
             replay_turns,
             value_clock: ValueClock::new(),
         }
@@ -113,12 +115,22 @@ impl Durable {
         let own =
             self.local.as_ref().filter(|_| self.host.archive.is_some()).map(|local| local.writer.clone());
         let mut tasks: Vec<Task> = vec![Box::pin(receipts().collect(host(), own))];
-        if let Some(Local { writer, outbox, demands }) = &self.local {
-            tasks.push(Box::pin(pump::run(host(), outbox.clone())));
-            tasks.push(Box::pin(outbox.clone().release_continually(host(), receipts())));
+        if let Some((Local { writer, outbox, demands }, settler)) =
+            self.local.as_ref().zip(self.settler.clone())
+        {
+            let (mesh, outbox) = (host(), outbox.clone());
+            tasks.push(Box::pin(async move {
+                // Each ends only when the mesh is left.
+                let _ = tokio::join!(
+                    pump::run(&mesh, &outbox),
+                    outbox.send_sealed(&mesh),
+                    outbox.write_overdue(),
+                    settler.run(),
+                );
+            }));
             if self.host.archive.is_some() {
                 tasks.push(Box::pin(sync::from_archives(host(), writer.clone(), demands.clone())));
-                tasks.push(Box::pin(sync::from_memory(host(), writer.clone(), demands.clone())));
+                tasks.push(Box::pin(pull::from_memory(host(), writer.clone(), demands.clone())));
             }
         }
         tasks
@@ -134,7 +146,7 @@ impl Durable {
     pub(super) fn close(&self) {
         if let Some(Local { writer, outbox, .. }) = &self.local {
             if self.host.knows_members() {
-                outbox.release(&self.host, &self.receipts);
+                self.settler.as_ref().inspect(|settler| settler.finish());
             }
             outbox.close();
             writer.close();
@@ -162,16 +174,8 @@ impl Durable {
         self.host.archive.iter().flat_map(|store| store.rules().channels())
     }
 
-    pub(super) fn note_committed(&self, channel: ChannelName) {
-        self.outbox().inspect(|outbox| outbox.note_committed(channel));
-    }
-
-    pub(super) fn note_rejoined(&self, core: &SharedCore) {
-        self.outbox().inspect(|outbox| outbox.note_rejoined(core));
-    }
-
     pub(super) fn note_publish_ready(&self) {
-        self.outbox().inspect(|outbox| outbox.wake_pump());
+        self.outbox().inspect(|outbox| outbox.note_publish_ready());
     }
 
     /// The core has missed messages, which other members may have.
@@ -203,6 +207,10 @@ impl Durable {
     pub(crate) async fn usage(&self) -> Result<Option<Usage>, StoreError> {
         let Some(local) = &self.local else { return Ok(None) };
         local.writer.read(Store::usage).await.map(Some)
+    }
+
+    pub(crate) fn awaited_archives(&self) -> Vec<StoreId> {
+        self.settler.as_ref().map(|settler| settler.awaited()).unwrap_or_default()
     }
 
     pub(crate) fn outbox(&self) -> Option<&Arc<Outbox>> {

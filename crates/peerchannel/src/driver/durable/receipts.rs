@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use peerchannel_mesh::Published;
 use peerchannel_wire::{
-    Channels, Epoch, Listed, NodeId, ReplayReply, ReplayRequest, Sequence, SequenceSet, StreamId,
+    Channels, Epoch, Listed, NodeId, ReplayEnd, ReplayReply, ReplayRequest, Sequence, SequenceSet, StreamId,
+    StreamRange,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::broadcast::error::RecvError;
@@ -29,6 +30,9 @@ use crate::types::{Left, PublishError, StoredError};
 
 /// Most streams that one session watches: as many as may be busy by default.
 pub(super) const WATCHED_MAX: usize = 16_384;
+
+/// Most origins other than the asking member that one pull fetches. Each costs the archive a listing.
+pub(super) const OFFERED_MAX: usize = 256;
 
 /// Most ranges remembered per stream and store. Beyond, only its last report counts.
 const RANGES_MAX: usize = 4096;
@@ -53,6 +57,11 @@ pub(super) enum Custody {
     Stored(NonZeroU64),
     /// No live archive keeps its channel.
     NoArchive,
+    /// The live archives are of releases that fetch no stream of another origin.
+    Unsupported,
+    /// A live archive has reported on its stream, and would fetch it.
+    Lacking,
+    /// No live archive has reported yet.
     Pending,
 }
 
@@ -80,6 +89,8 @@ struct Watched {
     wanted: (Sequence, Sequence),
     stores: HashMap<NonZeroU64, Held>,
     declined: HashSet<NodeId>,
+    /// Archives that cannot be asked, because the stream is of another origin.
+    unsupported: HashSet<NodeId>,
 }
 
 #[derive(Default)]
@@ -88,6 +99,16 @@ struct Held {
     expired: Sequence,
     /// Who reported it last.
     member: Option<NodeId>,
+}
+
+/// The two ends of a session.
+#[derive(Clone, Copy)]
+struct Session {
+    own: NodeId,
+    archive: NodeId,
+    store: NonZeroU64,
+    /// The archive watches and fetches streams of other origins.
+    takes_offers: bool,
 }
 
 impl Watched {
@@ -173,14 +194,9 @@ impl Receipts {
         }
     }
 
-    /// Which archive has had a message. If this node's keeps the channel, no other counts.
-    pub(super) fn custody(
-        &self,
-        host: &Host,
-        archives: &Archives,
-        stream: &StreamId,
-        sequence: Sequence,
-    ) -> Custody {
+    /// Which archive has had a batch. If this node's keeps the channel, no other counts.
+    pub(super) fn custody(&self, host: &Host, archives: &Archives, range: &StreamRange) -> Custody {
+        let (stream, first, last) = (range.stream(), range.first(), range.last());
         let own = host.archive.as_ref().filter(|_| keeps(host, stream)).map(|store| store.id());
         let channels = Channels::One(stream.channel.clone());
         if own.is_none()
@@ -189,18 +205,31 @@ impl Receipts {
         {
             return Custody::NoArchive;
         }
-        let has = |held: &Held| sequence <= held.expired || held.synced.contains(sequence);
+        let has = |held: &Held| {
+            let from = first.max(held.expired.next());
+            from > last || held.synced.run_from(from).is_some_and(|run| run.0 <= from && last <= run.1)
+        };
         let custody = |watched: &Watched| {
-            let is_declined =
-                || archives.live(&channels).all(|archive| watched.declined.contains(&archive.node()));
-            match (own, watched.stores.iter().find(|(_, held)| has(held))) {
-                (Some(own), _) if watched.stores.get(&own).is_some_and(has) => Custody::Own,
-                (None, Some((store, _))) => Custody::Stored(*store),
-                (None, None) if is_declined() => Custody::NoArchive,
+            let takers = || {
+                archives.live(&channels).map(Archive::node).filter(|node| !watched.declined.contains(node))
+            };
+            let has_reported = |node| watched.stores.values().any(|held| held.member == Some(node));
+            // The lowest id, so that a simulation replays.
+            let holder = watched.stores.iter().filter(|(_, held)| has(held)).map(|(store, _)| *store).min();
+            match (own.map(|own| watched.stores.get(&own)), holder) {
+                (Some(Some(own)), _) if has(own) => Custody::Own,
+                (Some(Some(_)), _) => Custody::Lacking,
+                (None, Some(store)) => Custody::Stored(store),
+                (None, None) if takers().next().is_none() => Custody::NoArchive,
+                (None, None) if takers().any(has_reported) => Custody::Lacking,
+                (None, None) if takers().all(|node| watched.unsupported.contains(&node)) => {
+                    Custody::Unsupported
+                }
                 _ => Custody::Pending,
             }
         };
-        self.ask(stream, sequence, custody).unwrap_or(Custody::Pending)
+        self.ask(stream, first, |_| ());
+        self.ask(stream, last, custody).unwrap_or(Custody::Pending)
     }
 
     /// The live archives that may keep a watched stream, with their joins.
@@ -225,8 +254,12 @@ impl Receipts {
         let state = &mut *self.lock();
         state.asked = Some(Instant::now());
         if !state.streams.contains_key(stream) && state.order.len() < WATCHED_MAX {
-            let watched =
-                Watched { wanted: (sequence, sequence), stores: HashMap::new(), declined: HashSet::new() };
+            let watched = Watched {
+                wanted: (sequence, sequence),
+                stores: HashMap::new(),
+                declined: HashSet::new(),
+                unsupported: HashSet::new(),
+            };
             state.streams.insert(stream.clone(), watched);
             state.order.push(stream.clone());
             self.wanted.send_replace(());
@@ -328,15 +361,15 @@ impl Receipts {
         let (reader, writer) = tokio::io::split(stream);
         let mut frames = FrameReader::of_replies(reader);
         let greeting = frames.reply(CONNECT_TIMEOUT, CONNECT_TIMEOUT).await?;
-        let store = if let ReplayReply::End(end) = greeting { end.store } else { None };
-        let store = store.ok_or(SessionError::Violation("an archive without a store"))?;
+        let greeting = if let ReplayReply::End(end) = greeting { end } else { ReplayEnd::default() };
+        let store = greeting.store.ok_or(SessionError::Violation("an archive without a store"))?;
         // A copy of this node's own store is not another one.
         if host.archive.as_ref().is_some_and(|own| own.id() == store) {
             return Err(SessionError::Failed("its store is a copy of this node's".to_owned()));
         }
         tokio::select! {
             error = self.listen(frames, archive, store) => Err(error),
-            error = self.request(writer, archive, store) => Err(error),
+            error = self.request(writer, Session { own: host.info.node, archive, store, takes_offers: greeting.archived }) => Err(error),
         }
     }
 
@@ -380,22 +413,24 @@ impl Receipts {
     }
 
     /// Names each new stream to the archive, and has it fetch what does not arrive by itself.
-    async fn request(
-        &self,
-        mut writer: impl AsyncWrite + Unpin,
-        archive: NodeId,
-        store: NonZeroU64,
-    ) -> SessionError {
+    async fn request(&self, mut writer: impl AsyncWrite + Unpin, session: Session) -> SessionError {
         let (mut wanted, mut named) = (self.wanted.subscribe(), 0);
         let (mut missing, mut pause, mut due) = (HashMap::new(), PAUSE_MIN, Instant::now());
         loop {
-            let mut requests: Vec<ReplayRequest> =
-                self.lock().order.iter().skip(named).cloned().map(ReplayRequest::Watch).collect();
-            named += requests.len();
+            let mut requests = self.watch_new(session, &mut named);
             if Instant::now() >= due {
-                let before = std::mem::replace(&mut missing, self.missing(archive, store));
+                let before = std::mem::replace(&mut missing, self.missing(session.archive, session.store));
                 let is_stuck = missing.iter().any(|(stream, first)| before.get(stream) == Some(first));
-                requests.extend(is_stuck.then_some(ReplayRequest::Pull));
+                if is_stuck {
+                    // A pull covers the other origins that were named since the last one.
+                    let state = self.lock();
+                    let offered = state
+                        .order
+                        .iter()
+                        .filter(|stream| stream.origin != session.own && missing.contains_key(stream));
+                    requests.extend(offered.take(OFFERED_MAX).cloned().map(ReplayRequest::Watch));
+                    requests.push(ReplayRequest::Pull);
+                }
                 pause = if is_stuck { PAUSE_MAX.min(2 * pause) } else { PAUSE_MIN };
                 due = Instant::now() + pause;
             }
@@ -407,10 +442,31 @@ impl Receipts {
         }
     }
 
+    /// Names the streams after the first `named` ones, as far as the archive accepts them.
+    fn watch_new(&self, session: Session, named: &mut usize) -> Vec<ReplayRequest> {
+        let (mut requests, mut is_unsupported) = (Vec::new(), false);
+        {
+            let State { order, streams, .. } = &mut *self.lock();
+            for stream in order.iter().skip(std::mem::replace(named, order.len())) {
+                if session.takes_offers || stream.origin == session.own {
+                    requests.push(ReplayRequest::Watch(stream.clone()));
+                } else if let Some(watched) = streams.get_mut(stream) {
+                    is_unsupported |= watched.unsupported.insert(session.archive);
+                }
+            }
+        }
+        if is_unsupported {
+            self.reported.send_replace(());
+        }
+        requests
+    }
+
     /// The first wanted message of each stream that a store lacks.
     fn missing(&self, archive: NodeId, store: NonZeroU64) -> HashMap<StreamId, Sequence> {
         let state = self.lock();
-        let kept = state.streams.iter().filter(|(_, watched)| !watched.declined.contains(&archive));
+        let kept = state.streams.iter().filter(|(_, watched)| {
+            !watched.declined.contains(&archive) && !watched.unsupported.contains(&archive)
+        });
         kept.filter_map(|(stream, watched)| Some((stream.clone(), watched.first_missing(store)?))).collect()
     }
 

@@ -3,9 +3,9 @@
 //! Each archive pulls for itself: it lists a source's streams, subtracts what it has, and reads the rest.
 //! Batches are immutable and signed, so there is nothing to agree on.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::HashMap;
 use std::num::NonZeroU64;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
@@ -13,11 +13,9 @@ use peerchannel_wire::{
     Channels, Listed, LoggedBatch, NodeId, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, Sequence,
     StreamRange, Tier,
 };
-use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
-use tracing::Instrument as _;
+use tokio::time::{sleep, timeout};
 
+use super::pull::Demands;
 use super::writer::Writer;
 use crate::driver::archives::FEW_ARCHIVES;
 use crate::driver::host::Host;
@@ -29,16 +27,10 @@ use crate::types::{Left, PublishError};
 const INTERVAL: Duration = Duration::from_secs(15);
 
 /// The least pause between two rounds, whatever triggers them.
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
 /// The pause before a source that failed is asked again.
-const RETRY: Duration = Duration::from_secs(2);
-
-/// For so long after messages were missed, each neighbor is asked once.
-const NEIGHBORS_FOR: Duration = Duration::from_secs(30);
-
-/// How often one of them is asked if it fails.
-const ATTEMPTS_MAX: u32 = 3;
+pub(super) const RETRY: Duration = Duration::from_secs(2);
 
 /// Most ranges per listing; more take another one (8 MiB).
 const MISSING_MAX: usize = 1 << 16;
@@ -49,46 +41,12 @@ const COMPARED_AT_ONCE: usize = 1024;
 /// Bytes that are submitted before their commit is awaited.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
-/// Most publishers that wait to be pulled from. The others ask again.
-const PULLS_MAX: usize = 1024;
-
-/// Most publishers that are pulled from at once, so that a silent one holds up no other.
-const FETCHES_MAX: usize = 8;
-
 /// How long one source may take before the next has its turn. What it has sent stays.
 const FETCH_MAX: Duration = Duration::from_secs(120);
 
-/// Why an archive should look for messages now.
-#[derive(Default)]
-pub(super) struct Demands {
-    missed: watch::Sender<()>,
-    pulls: Mutex<VecDeque<NodeId>>,
-    pulled: Notify,
-}
-
-impl Demands {
-    /// Messages have passed that the store did not get.
-    pub(super) fn note_missed(&self) {
-        self.missed.send_replace(());
-    }
-
-    /// A publisher waits for messages that this archive lacks.
-    pub(super) fn pull_from(&self, publisher: NodeId) {
-        let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
-        if pulls.len() < PULLS_MAX && !pulls.contains(&publisher) {
-            pulls.push_back(publisher);
-        }
-        self.pulled.notify_one();
-    }
-
-    fn take_pull(&self) -> Option<NodeId> {
-        self.pulls.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
-    }
-}
-
 /// Keeps up with the other archives.
 pub(super) async fn from_archives(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
-    let (mut peers, mut missed) = (host.peers.clone(), demands.missed.subscribe());
+    let (mut peers, mut missed) = (host.peers.clone(), demands.missed());
     // By archive and rule: the store and the revision up to which everything is here.
     let mut revisions: HashMap<(NodeId, Channels), (NonZeroU64, u64)> = HashMap::new();
     while host.settled().await.is_ok() {
@@ -126,74 +84,16 @@ pub(super) async fn from_archives(host: Arc<Host>, writer: Arc<Writer>, demands:
     }
 }
 
-/// Fetches what only memory has: after downtime or a failure of the store, and when a publisher asks.
-pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
-    let (mut peers, mut missed) = (host.peers.clone(), demands.missed.subscribe());
-    // Members by `Some`, and this node by `None`.
-    let (mut asked, mut running, mut until) = (HashMap::<_, u32>::new(), HashSet::new(), None);
-    let mut tasks = JoinSet::new();
-    while host.settled().await.is_ok() {
-        // One at a time, because they hold much the same.
-        let is_due = Instant::now() < *until.get_or_insert_with(|| Instant::now() + NEIGHBORS_FOR)
-            && !running.iter().any(|(_, publisher): &(_, Option<NodeId>)| publisher.is_none());
-        let members = [None].into_iter().chain(host.neighbors().into_iter().map(Some));
-        let attempts = |member: &Option<NodeId>| asked.get(member).copied().unwrap_or(0);
-        let next = members.filter(|member| is_due && attempts(member) < ATTEMPTS_MAX).min_by_key(attempts);
-        if let Some(member) = next {
-            *asked.entry(member).or_default() += 1;
-        }
-        let room = FETCHES_MAX.saturating_sub(tasks.len());
-        let pulls = std::iter::from_fn(|| demands.take_pull())
-            .take(room)
-            .map(|publisher| (Some(publisher), Some(publisher)));
-        for job @ (member, publisher) in
-            pulls.chain(next.map(|member| (member, None))).filter(|job| running.insert(*job))
-        {
-            let (host, writer) = (host.clone(), writer.clone());
-            tasks.spawn(
-                async move {
-                    let fetch =
-                        Fetch { host: &host, writer: &writer, source: Source { member, tier: Tier::Memory } };
-                    for channels in writer.store().rules().channels() {
-                        if fetch
-                            .everything(ReplayQuery { publisher, ..ReplayQuery::new(channels.clone()) })
-                            .await
-                            .is_none()
-                        {
-                            sleep(RETRY).await;
-                            return (job, false);
-                        }
-                    }
-                    sleep(PAUSE).await;
-                    (job, true)
-                }
-                .in_current_span(),
-            );
-        }
-        tokio::select! {
-            Some(Ok((job, is_done))) = tasks.join_next() => {
-                running.remove(&job);
-                if let ((member, None), true) = (job, is_done) {
-                    asked.entry(member).and_modify(|attempts| *attempts = ATTEMPTS_MAX);
-                }
-            }
-            _ = peers.changed() => {}
-            () = demands.pulled.notified() => {}
-            _ = missed.changed() => (asked, until) = (HashMap::new(), None),
-        }
-    }
-}
-
 /// Copies from one source to the store.
-struct Fetch<'a> {
-    host: &'a Arc<Host>,
-    writer: &'a Writer,
-    source: Source,
+pub(super) struct Fetch<'a> {
+    pub(super) host: &'a Arc<Host>,
+    pub(super) writer: &'a Writer,
+    pub(super) source: Source,
 }
 
 impl Fetch<'_> {
     /// Returns the end of the listing if all that it named is on disk now.
-    async fn everything(&self, query: ReplayQuery) -> Option<ReplayEnd> {
+    pub(super) async fn everything(&self, query: ReplayQuery) -> Option<ReplayEnd> {
         let fetched = async {
             let mut previous = None;
             let end = loop {

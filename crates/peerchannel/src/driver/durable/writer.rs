@@ -9,7 +9,7 @@ use peerchannel_wire::{Listed, LoggedBatch, PublisherRecord, Sequence, StreamId}
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::{Instant, timeout};
 
-use super::sync::Demands;
+use super::pull::Demands;
 use crate::dispatch::Registry;
 use crate::platform::blocking_if;
 use crate::types::{Left, MeshEvent, PublishError};
@@ -37,7 +37,16 @@ const EXPIRY_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(crate) struct Receipt(watch::Receiver<Option<Result<(), StoreError>>>);
 
+/// Gives its [`Receipt`] the outcome of the commit that it is submitted with.
+pub(super) struct Promise(watch::Sender<Option<Result<(), StoreError>>>);
+
 impl Receipt {
+    /// A receipt for changes that are submitted later.
+    pub(super) fn promised() -> (Promise, Self) {
+        let (sender, receiver) = watch::channel(None);
+        (Promise(sender), Self(receiver))
+    }
+
     /// `None` while the commit is still to end.
     pub(super) fn is_synced(&self) -> Option<bool> {
         self.0.borrow().as_ref().map(Result::is_ok)
@@ -67,6 +76,7 @@ pub(super) type Commit = Result<Arc<[Listed]>, StoreError>;
 struct State {
     changes: Changes,
     outcome: watch::Sender<Option<Result<(), StoreError>>>,
+    promises: Vec<Promise>,
     /// Live batches in `changes`, and in the commit that is under way.
     waiting: Load,
     writing: Load,
@@ -121,11 +131,16 @@ impl Writer {
 
     /// Adds to the next commit. The caller bounds how much it submits before it awaits a receipt.
     pub(super) fn submit(&self, change: impl FnOnce(&mut Changes)) -> Receipt {
-        let mut state = self.lock();
+        self.submit_promised(|changes, _| change(changes))
+    }
+
+    /// The same for changes whose receipts were given out in advance.
+    pub(super) fn submit_promised(&self, change: impl FnOnce(&mut Changes, &mut Vec<Promise>)) -> Receipt {
+        let state = &mut *self.lock();
         if state.closed {
             return Receipt(watch::channel(None).1);
         }
-        change(&mut state.changes);
+        change(&mut state.changes, &mut state.promises);
         self.wake.notify_one();
         Receipt(state.outcome.subscribe())
     }
@@ -205,12 +220,13 @@ impl Writer {
             };
             let wait = if wait.is_zero() { wait } else { wait.max(EXPIRY_PAUSE) };
             let _ = timeout(wait, self.wake.notified()).await;
-            let (changes, outcome, closed) = {
+            let (changes, outcome, promises, closed) = {
                 let mut state = self.lock();
                 state.writing = std::mem::take(&mut state.waiting);
                 (
                     Arc::new(std::mem::take(&mut state.changes)),
                     std::mem::take(&mut state.outcome),
+                    std::mem::take(&mut state.promises),
                     state.closed,
                 )
             };
@@ -229,6 +245,7 @@ impl Writer {
             if let Err(error) = &result {
                 let _ = self.commits.send(Err(error.clone()));
             }
+            promises.into_iter().for_each(|promise| _ = promise.0.send_replace(Some(result.clone())));
             outcome.send_replace(Some(result));
             if closed {
                 let store = self.store.clone();

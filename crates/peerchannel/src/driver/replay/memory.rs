@@ -66,7 +66,7 @@ impl Log for Memory<'_> {
     }
 
     fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError> {
-        Ok(self.0.with(|core, _| record_of(core, stream.origin)))
+        Ok(self.0.offered_by(stream.origin).or_else(|| self.0.with(|core, _| record_of(core, stream.origin))))
     }
 
     fn values(

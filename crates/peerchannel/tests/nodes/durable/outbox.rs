@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use peerchannel::{FilterView, Join, PublishError, SimulatedDisk, StoreError, Verdict};
+use peerchannel::{Config, FilterView, Join, Limits, PublishError, SimulatedDisk, StoreError, Verdict};
 use tokio::time::sleep;
 
 use super::{ALL, beside, crash, expect, expect_nothing, history, on, publish};
 use crate::common::at;
-use crate::world::{World, within};
+use crate::world::{World, next_message, within};
 
 fn sensor(world: &mut World, disk: &SimulatedDisk) -> Join {
     world.join("sensor").store_with(on(disk).outbox_only())
@@ -138,7 +138,8 @@ async fn a_later_run_neither_repeats_nor_forgets_what_only_memory_has() {
         disk.set_full(is_full);
         sleep(Duration::from_secs(100)).await;
         let later = beside(&archive, sensor(&mut world, &outbox)).await;
-        within(later.flush_outbox()).await.unwrap();
+        let flushed = tokio::time::timeout(Duration::from_secs(30), later.flush_outbox()).await;
+        assert_eq!(flushed.is_ok(), kept == 0);
         assert_eq!(later.store_usage().await.unwrap().unwrap().outbox_messages, kept);
         later.leave().await;
     }
@@ -209,4 +210,150 @@ async fn readers_that_were_cut_off_get_the_runs_of_an_outbox_in_order() {
         expect(subscription, 0..8).await;
         expect_nothing(subscription).await;
     }
+}
+
+/// A reader gets a message that no archive stores, and is cut off while the next run finds an archive.
+async fn check_sent_once(configure: fn(Join) -> Join, is_queued: bool, padding: usize) {
+    let (mut world, disk, mut outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
+    let payload = format!("0{}", " ".repeat(padding));
+    if is_queued {
+        let offline = configure(sensor(&mut world, &outbox)).await.unwrap();
+        offline.channel("c").publish(payload.clone()).await.unwrap();
+        outbox = crash(&world, offline, &outbox);
+    }
+    let archive = configure(world.join("archive")).store_with(on(&disk)).await.unwrap();
+    let reader = beside(&archive, configure(world.join("reader"))).await;
+    let mut live = reader.channel("c").subscribe();
+    sleep(Duration::from_secs(1)).await;
+    disk.fail_after(0);
+    let first = beside(&archive, configure(sensor(&mut world, &outbox))).await;
+    if !is_queued {
+        first.channel("c").publish(payload).await.unwrap();
+    }
+    expect(&mut live, [0]).await;
+    sleep(Duration::from_secs(1)).await;
+    world.network.silence(reader.local_address());
+    let (disk, outbox) = (crash(&world, archive, &disk), crash(&world, first, &outbox));
+
+    let archive = configure(world.join("archive")).store_with(on(&disk)).await.unwrap();
+    let second = beside(&archive, configure(sensor(&mut world, &outbox))).await;
+    publish(&second, "c", 1..2, 1).await;
+    within(second.flush_outbox()).await.unwrap();
+    second.leave().await;
+    world.network.restore(reader.local_address());
+    let _bridge = configure(world.join("bridge")).resolver(at(&reader)).resolver(at(&archive)).await.unwrap();
+    expect(&mut live, [1]).await;
+    expect_nothing(&mut live).await;
+    let mut all = history(&archive, "c", ALL).await;
+    let stored = next_message(&mut all).await;
+    assert_eq!((stored.text().trim(), stored.name.as_str()), ("0", "sensor"));
+    expect(&mut all, [1]).await;
+    expect_nothing(&mut all).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_only_an_absent_reader_has_is_not_sent_under_a_new_number() {
+    check_sent_once(|join| join, false, 0).await;
+    check_sent_once(|join| join, true, 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_message_keeps_its_number() {
+    check_sent_once(|join| join, true, 900_000).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unsigned_message_keeps_its_number() {
+    let unsigned = |join: Join| {
+        let mut config = Config::default();
+        config.mesh.origin_auth = false;
+        join.config(config)
+    };
+    check_sent_once(unsigned, true, 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_at_any_moment_stores_nothing_twice_in_archives_that_never_met() {
+    for round in 0..20 {
+        let (mut world, outbox) = (World::new(), SimulatedDisk::default());
+        let offline = sensor(&mut world, &outbox).await.unwrap();
+        publish(&offline, "c", 0..3, 0).await;
+        let outbox = crash(&world, offline, &outbox);
+        let disk = SimulatedDisk::default();
+        let first = world.join("first").store_with(on(&disk)).await.unwrap();
+        let sending = sensor(&mut world, &outbox).resolver(at(&first)).await.unwrap();
+        within(sending.wait_online()).await.unwrap();
+        sleep(Duration::from_millis(5 * round)).await;
+        let outbox = crash(&world, sending, &outbox);
+        sleep(Duration::from_secs(1)).await;
+        let disk = crash(&world, first, &disk);
+
+        let second = world.join("second").store_with(on(&SimulatedDisk::default())).await.unwrap();
+        let last = beside(&second, sensor(&mut world, &outbox)).await;
+        publish(&last, "c", 3..4, 1).await;
+        let first = beside(&second, world.join("first").store_with(on(&disk))).await;
+        let mut all = history(&first, "c", ALL).await;
+        expect(&mut all, 0..4).await;
+        expect_nothing(&mut all).await;
+    }
+}
+
+/// An outbox with a sent message and a queued one in `c`, whose only archive is gone.
+async fn outbox_without_its_archive(world: &mut World) -> (SimulatedDisk, SimulatedDisk) {
+    let (disk, outbox) = (SimulatedDisk::default(), SimulatedDisk::default());
+    let only_c = on(&disk).keep("c".parse().unwrap(), Limits::default());
+    let archive = world.join("archive").store_with(only_c).await.unwrap();
+    let first = beside(&archive, sensor(world, &outbox)).await;
+    sleep(Duration::from_secs(1)).await;
+    disk.fail_after(0);
+    within(first.channel("c").publish("0").await.unwrap().committed()).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let (disk, outbox) = (crash(world, archive, &disk), crash(world, first, &outbox));
+    let offline = sensor(world, &outbox).await.unwrap();
+    publish(&offline, "c", 1..2, 0).await;
+    publish(&offline, "d", 0..1, 0).await;
+    (disk, crash(world, offline, &outbox))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_archive_holds_up_only_its_own_channels() {
+    let mut world = World::new();
+    let (disk, outbox) = outbox_without_its_archive(&mut world).await;
+    let reader = world.join("reader").await.unwrap();
+    let [mut c, mut d] = ["c", "d"].map(|name| reader.channel(name).subscribe());
+    let run = beside(&reader, sensor(&mut world, &outbox)).await;
+    publish(&run, "c", 2..3, 0).await;
+    publish(&run, "d", 1..3, 0).await;
+    expect(&mut d, 0..3).await;
+    expect_nothing(&mut c).await;
+
+    let _archive = beside(&reader, world.join("archive").store_with(on(&disk))).await;
+    expect(&mut c, 0..3).await;
+    within(run.flush_outbox()).await.unwrap();
+    expect_nothing(&mut c).await;
+    expect_nothing(&mut d).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outbox_forgets_a_retired_archive_for_good() {
+    let mut world = World::new();
+    let (_, outbox) = outbox_without_its_archive(&mut world).await;
+    let reader = world.join("reader").await.unwrap();
+    let mut live = reader.channel("c").subscribe();
+    let waiting = beside(&reader, sensor(&mut world, &outbox)).await;
+    expect_nothing(&mut live).await;
+    let [retired] = waiting.awaited_archives()[..] else { panic!("it waits for one archive") };
+    waiting.leave().await;
+
+    let options = on(&outbox).outbox_only();
+    let forgetting = options.clone().forget_archive(retired.to_string().parse().unwrap());
+    for (number, options) in [(2, forgetting), (3, options)] {
+        let run = beside(&reader, world.join("sensor").store_with(options)).await;
+        publish(&run, "c", number..number + 1, 0).await;
+        within(run.flush_outbox()).await.unwrap();
+        assert_eq!(run.awaited_archives(), []);
+        run.leave().await;
+    }
+    expect(&mut live, 0..4).await;
+    expect_nothing(&mut live).await;
 }

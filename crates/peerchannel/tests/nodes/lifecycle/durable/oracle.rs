@@ -102,11 +102,11 @@ impl Records {
             let payload = message.text().split(' ').next().unwrap().to_owned();
             let before = positions.insert((message.from, message.epoch, &message.channel), message.sequence);
             if before >= Some(message.sequence) {
-                verdict.violations.push(format!("{reader:?} read {payload} twice or out of order"));
+                verdict.violations.push(format!("{reader:?} read {payload} out of order"));
             }
-            // First copies only: an outbox sends again what no reachable member has.
-            if let Some(place) = self.queued.iter().position(|queued| *queued == payload)
-                && !payloads.contains(&payload)
+            if payloads.contains(&payload) {
+                verdict.violations.push(format!("{reader:?} read {payload} twice"));
+            } else if let Some(place) = self.queued.iter().position(|queued| *queued == payload)
                 && last_queued.replace(place) > Some(place)
             {
                 verdict

@@ -46,7 +46,16 @@ impl SeenArchives {
     }
 
     pub(super) fn keep(&self, channel: &ChannelName) -> bool {
-        self.scopes.iter().flat_map(|scope| &scope.channels).any(|kept| kept.contains(channel))
+        self.stores_of(channel).next().is_some()
+    }
+
+    pub(super) fn stores_of(&self, channel: &ChannelName) -> impl Iterator<Item = NonZeroU64> {
+        let keeps = |scope: &&ArchiveScope| scope.channels.iter().any(|kept| kept.contains(channel));
+        self.scopes.iter().filter(keeps).map(|scope| scope.store)
+    }
+
+    pub(super) fn forget(&mut self, stores: &[NonZeroU64]) {
+        self.changed |= self.scopes.extract_if(.., |scope| stores.contains(&scope.store)).count() > 0;
     }
 
     /// What has to be written, if anything.

@@ -9,21 +9,35 @@ use peerchannel_store::StoreError;
 use peerchannel_wire::{ChannelName, Channels, Position, Sequence, StreamId};
 
 use super::seen::SeenArchives;
-use super::writer::Writer;
 use crate::driver::archives::Archives;
+use crate::driver::durable::writer::Writer;
 
 pub(crate) struct Lineage {
     writer: Arc<Writer>,
     seen: Mutex<SeenArchives>,
+    /// The stores of archives that the operator has retired.
+    forgotten: Vec<NonZeroU64>,
     /// Of the channels in which this run has not published yet.
     tails: Mutex<HashMap<ChannelName, Position>>,
 }
 
 impl Lineage {
-    pub(super) async fn load(writer: Arc<Writer>) -> Result<Self, StoreError> {
+    pub(super) async fn load(writer: Arc<Writer>, forgotten: Vec<NonZeroU64>) -> Result<Self, StoreError> {
         let (seen, tails) = writer.read(|store| Ok((store.seen_archives()?, store.outbox_tails()?))).await?;
         let tails = tails.into_iter().map(|tail| (tail.stream.channel.clone(), tail)).collect();
-        Ok(Self { writer, seen: Mutex::new(SeenArchives::new(seen)), tails: Mutex::new(tails) })
+        let lineage =
+            Self { writer, seen: Mutex::new(SeenArchives::new(seen)), forgotten, tails: Mutex::new(tails) };
+        lineage.with_seen(|seen| seen.forget(&lineage.forgotten));
+        Ok(lineage)
+    }
+
+    pub(super) fn without_forgotten(&self, archives: Archives) -> Archives {
+        archives.without(&self.forgotten)
+    }
+
+    /// The stores that were seen to keep a channel.
+    pub(super) fn seen_archives(&self, channel: &ChannelName) -> Vec<NonZeroU64> {
+        lock(&self.seen).stores_of(channel).collect()
     }
 
     /// Whether this outbox has seen another archive for a channel, in this run or an earlier one.
@@ -39,7 +53,9 @@ impl Lineage {
     }
 
     pub(super) fn note_receipt(&self, store: NonZeroU64, channel: &ChannelName) {
-        self.with_seen(|seen| seen.note_receipt(store, channel));
+        if !self.forgotten.contains(&store) {
+            self.with_seen(|seen| seen.note_receipt(store, channel));
+        }
     }
 
     /// The mesh has a message of this run.

@@ -1,0 +1,198 @@
+//! Decides which entries on disk the pump takes next. No I/O.
+//!
+//! The pump scans the entries in the order of their ids. A channel that is *held* is passed over, and the scan
+//! returns to its first waiting entry when it is resumed. Memory depends on the channels, not on the entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use peerchannel_wire::ChannelName;
+
+#[derive(Debug)]
+pub(super) struct Backlog {
+    /// The ids that the scan has before it.
+    ahead: Range<u64>,
+    /// Lower ids were taken, except in the channels of `passed`.
+    frontier: u64,
+    passed: BTreeMap<ChannelName, Passed>,
+    held: BTreeSet<ChannelName>,
+    /// The start and end of id ranges that are never taken.
+    skipped: BTreeMap<u64, u64>,
+}
+
+/// A channel with entries that the scan has passed over.
+#[derive(Debug)]
+struct Passed {
+    /// Its lower ids were taken.
+    from: u64,
+    /// The scan has returned for them.
+    is_rewound: bool,
+}
+
+/// Whether an entry may have reached the mesh in an earlier run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Unsent,
+    Sent,
+}
+
+/// What a new message finds before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Queue {
+    Empty,
+    /// At most so many entries, which are being sent.
+    Moving(u64),
+    Held,
+}
+
+impl Backlog {
+    /// With the entries of earlier runs, whose ids are below `end`.
+    pub(super) const fn new(end: u64) -> Self {
+        Self {
+            ahead: 0..end,
+            frontier: 0,
+            passed: BTreeMap::new(),
+            held: BTreeSet::new(),
+            skipped: BTreeMap::new(),
+        }
+    }
+
+    /// Queues an entry, whose id is the highest yet.
+    pub(super) const fn push(&mut self, id: u64) {
+        if self.ahead.start >= self.ahead.end {
+            (self.ahead.start, self.frontier) = (id, id);
+        }
+        self.ahead.end = id + 1;
+    }
+
+    /// An entry is not for the pump: it was sent directly or in another one's batch, or its write failed.
+    pub(super) fn skip(&mut self, id: u64) {
+        match self.skipped.range_mut(..=id).next_back() {
+            Some((_, end)) if *end >= id => *end = (id + 1).max(*end),
+            _ => _ = self.skipped.insert(id, id + 1),
+        }
+    }
+
+    /// Keeps the unsent entries of a channel back.
+    pub(super) fn hold(&mut self, channel: &ChannelName) {
+        self.held.insert(channel.clone());
+    }
+
+    pub(super) fn resume(&mut self, channel: &ChannelName) {
+        self.held.remove(channel);
+    }
+
+    /// The ids from which the next page is read.
+    pub(super) fn begin_page(&mut self) -> Range<u64> {
+        for (channel, passed) in &mut self.passed {
+            if !passed.is_rewound && !self.held.contains(channel) {
+                passed.is_rewound = true;
+                self.ahead.start = self.ahead.start.min(passed.from);
+            }
+        }
+        self.ahead.clone()
+    }
+
+    /// Whether the pump takes the next entry of its page. No entry is taken twice.
+    pub(super) fn take(&mut self, id: u64, channel: &ChannelName, kind: Kind) -> bool {
+        let is_skipped = self.skipped.range(..=id).next_back().is_some_and(|(_, end)| id < *end);
+        let passed = self.passed.get_mut(channel);
+        let is_next =
+            passed.as_ref().map_or(id >= self.frontier, |passed| passed.is_rewound && id >= passed.from);
+        if is_skipped || !is_next {
+            return false;
+        }
+        if kind == Kind::Unsent && self.held.contains(channel) {
+            self.passed.insert(channel.clone(), Passed { from: id, is_rewound: false });
+            return false;
+        }
+        passed.into_iter().for_each(|passed| passed.from = id + 1);
+        true
+    }
+
+    /// The page had all entries below this id.
+    pub(super) fn end_page(&mut self, next: u64) {
+        self.ahead.start = self.ahead.start.max(next);
+        if self.ahead.start >= self.frontier {
+            self.frontier = self.ahead.start;
+            self.passed.retain(|_, passed| !passed.is_rewound);
+        }
+        let lowest = self.passed.values().map(|passed| passed.from).fold(self.ahead.start, u64::min);
+        while let Some(range) = self.skipped.first_entry().filter(|range| *range.get() <= lowest) {
+            range.remove();
+        }
+    }
+
+    pub(super) fn queue(&self, channel: &ChannelName) -> Queue {
+        if self.held.contains(channel) {
+            return Queue::Held;
+        }
+        let from = self.passed.get(channel).filter(|passed| !passed.is_rewound).map(|passed| passed.from);
+        match self.ahead.end.saturating_sub(from.unwrap_or(u64::MAX).min(self.ahead.start)) {
+            0 => Queue::Empty,
+            length => Queue::Moving(length),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(letter: char) -> ChannelName {
+        ChannelName::new(&letter.to_string()).unwrap()
+    }
+
+    /// Scans one page of two entries. Each letter is the channel of an unsent entry.
+    fn page(backlog: &mut Backlog, disk: &str) -> Vec<u64> {
+        let ahead = backlog.begin_page();
+        let page = ahead.start..ahead.end.min(ahead.start + 2);
+        let entries = (0..).zip(disk.chars()).filter(|(id, _)| page.contains(id));
+        let taken = entries.filter(|(id, letter)| backlog.take(*id, &name(*letter), Kind::Unsent));
+        let taken = taken.map(|(id, _)| id).collect();
+        backlog.end_page(page.end);
+        taken
+    }
+
+    fn drain(backlog: &mut Backlog, disk: &str) -> Vec<u64> {
+        disk.chars().flat_map(|_| page(backlog, disk)).collect()
+    }
+
+    #[test]
+    fn a_held_channel_is_passed_over_and_sent_in_order_later() {
+        let (disk, mut backlog) = ("abcabcabc", Backlog::new(9));
+        backlog.hold(&name('a'));
+        backlog.hold(&name('b'));
+        assert_eq!(drain(&mut backlog, disk), [2, 5, 8]);
+        assert_eq!([backlog.queue(&name('a')), backlog.queue(&name('c'))], [Queue::Held, Queue::Empty]);
+        backlog.resume(&name('b'));
+        assert_eq!(backlog.queue(&name('b')), Queue::Moving(8));
+        assert_eq!(page(&mut backlog, disk), [1]);
+        backlog.resume(&name('a'));
+        assert_eq!(drain(&mut backlog, disk), [0, 3, 4, 6, 7]);
+        assert_eq!(backlog.queue(&name('a')), Queue::Empty);
+    }
+
+    #[test]
+    fn a_channel_that_resumes_within_a_page_keeps_its_order() {
+        let mut backlog = Backlog::new(2);
+        backlog.hold(&name('a'));
+        assert!(!backlog.take(0, &name('a'), Kind::Unsent));
+        backlog.resume(&name('a'));
+        assert!(!backlog.take(1, &name('a'), Kind::Unsent));
+        backlog.end_page(2);
+        assert_eq!(drain(&mut backlog, "aa"), [0, 1]);
+    }
+
+    #[test]
+    fn what_was_sent_directly_is_not_taken_when_the_scan_returns() {
+        let (disk, mut backlog) = ("abab", Backlog::new(1));
+        backlog.hold(&name('a'));
+        assert_eq!(drain(&mut backlog, disk), []);
+        backlog.skip(1);
+        backlog.push(2);
+        backlog.resume(&name('a'));
+        backlog.skip(3);
+        assert_eq!(drain(&mut backlog, disk), [0, 2]);
+    }
+}

@@ -1,0 +1,110 @@
+//! The entries that the core has accepted and no custodian has acknowledged yet. No I/O.
+//!
+//! A *position* is a message's number in its channel, counted across rejoins.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use peerchannel_wire::{ChannelName, Sequence, StreamRange};
+
+use super::settlement::{Proof, Sent};
+
+#[derive(Debug, Default)]
+pub(super) struct InFlight {
+    // Invariant: none is empty.
+    channels: BTreeMap<ChannelName, Channel>,
+}
+
+/// Both are in the order of positions.
+#[derive(Debug, Default)]
+struct Channel {
+    /// With the position of their first message.
+    signed: VecDeque<(Sequence, Sent)>,
+    unsigned: VecDeque<(Sequence, Kept)>,
+}
+
+/// An entry, and what it counts against the outbox's limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Kept {
+    pub(super) id: u64,
+    pub(super) cost: u64,
+}
+
+impl InFlight {
+    pub(super) fn note_accepted(&mut self, channel: &ChannelName, position: Sequence, kept: Kept) {
+        self.channels.entry(channel.clone()).or_default().unsigned.push_back((position, kept));
+    }
+
+    /// Takes the unsigned entries up to a position.
+    pub(super) fn take_unsigned(
+        &mut self,
+        name: &ChannelName,
+        through: Sequence,
+    ) -> BTreeMap<Sequence, Kept> {
+        self.update(name, |channel| {
+            std::iter::from_fn(|| channel.unsigned.pop_front_if(|(at, _)| *at <= through)).collect()
+        })
+    }
+
+    pub(super) fn note_signed(&mut self, first: Sequence, range: StreamRange, entries: Vec<Kept>) {
+        let channel = self.channels.entry(range.stream().channel.clone()).or_default();
+        channel.signed.push_back((first, Sent::new(range, entries, Proof::Committed)));
+    }
+
+    /// Takes the batches up to a position.
+    pub(super) fn take_committed(&mut self, name: &ChannelName, through: Sequence) -> Vec<Sent> {
+        let is_committed = |(first, sent): &mut (Sequence, Sent)| {
+            first.plus(sent.entries.len() as u64).previous() <= through
+        };
+        self.update(name, |channel| {
+            std::iter::from_fn(|| channel.signed.pop_front_if(is_committed)).map(|(_, sent)| sent).collect()
+        })
+    }
+
+    /// A rejoin has the core sign everything again. Returns the entries that were signed.
+    pub(super) fn restart(&mut self) -> Vec<Kept> {
+        let mut unsealed = Vec::new();
+        for channel in self.channels.values_mut() {
+            while let Some((first, sent)) = channel.signed.pop_back() {
+                for (index, kept) in sent.entries.iter().enumerate().rev() {
+                    channel.unsigned.push_front((first.plus(index as u64), *kept));
+                }
+                unsealed.extend(sent.entries);
+            }
+        }
+        unsealed
+    }
+
+    fn update<T: Default>(&mut self, name: &ChannelName, change: impl FnOnce(&mut Channel) -> T) -> T {
+        let Some(channel) = self.channels.get_mut(name) else { return T::default() };
+        let result = change(channel);
+        if channel.signed.is_empty() && channel.unsigned.is_empty() {
+            self.channels.remove(name);
+        }
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::{Epoch, NodeId, StreamId};
+
+    use super::*;
+
+    #[test]
+    fn a_rejoin_makes_uncommitted_batches_unsigned_again() {
+        let (channel, at) = (ChannelName::new("c").unwrap(), |number| Sequence::new(number).unwrap());
+        let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
+        let stream = StreamId { origin, epoch, channel: channel.clone() };
+        let mut flight = InFlight::default();
+        (1..=5).for_each(|id| flight.note_accepted(&channel, at(id), Kept { id, cost: 1 }));
+        for (first, last) in [(at(1), at(2)), (at(3), at(4))] {
+            let entries = flight.take_unsigned(&channel, last).into_values().collect();
+            flight.note_signed(first, StreamRange::new(stream.clone(), first, last).unwrap(), entries);
+        }
+        assert_eq!(flight.take_committed(&channel, at(3)).len(), 1);
+        assert_eq!(flight.restart().len(), 2);
+        let unsigned = flight.take_unsigned(&channel, at(5));
+        assert!(unsigned.iter().map(|(at, kept)| (at.get(), kept.id)).eq([(3, 3), (4, 4), (5, 5)]));
+        assert!(flight.channels.is_empty());
+    }
+}

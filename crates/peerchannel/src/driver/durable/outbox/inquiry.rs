@@ -1,0 +1,155 @@
+//! Gathers the facts that the settlement decides on: receipts, the member table, the core, and surveys.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use peerchannel_wire::{ChannelName, Channels, NodeId, ReplayQuery, Sequence, StreamId, StreamRange, Tier};
+use tokio::task::JoinSet;
+use tracing::Instrument as _;
+
+use super::lineage::Lineage;
+use super::settlement::{Facts, Trace};
+use crate::driver::archives::Archives;
+use crate::driver::durable::receipts::{Custody, Receipts};
+use crate::driver::host::Host;
+use crate::driver::replay::Survey;
+
+/// Surveys that run at once, so that one with a silent archive delays no other. Each has a session with
+/// every source, of which a member serves 16.
+const SURVEYS_MAX: usize = 4;
+
+/// The identity of an earlier run, and one channel or all of them.
+type Subject = (NodeId, Option<ChannelName>);
+
+/// What the members hold of earlier runs.
+#[derive(Default)]
+pub(super) struct Surveys {
+    done: BTreeMap<Subject, Survey>,
+    running: BTreeSet<Subject>,
+    tasks: JoinSet<(Subject, Survey)>,
+}
+
+impl Surveys {
+    /// Waits until another survey is done. Cancel safe.
+    pub(super) async fn progress(&mut self) {
+        match self.tasks.join_next().await {
+            Some(Ok((subject, survey))) => {
+                self.running.remove(&subject);
+                self.done.insert(subject, survey);
+            }
+            Some(Err(_)) => *self = Self::default(),
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Has the members asked again. Returns `false`, and keeps the answers, while others are to come.
+    pub(super) fn expire(&mut self) -> bool {
+        if self.running.is_empty() {
+            self.done.clear();
+        }
+        self.running.is_empty()
+    }
+
+    /// Starts the survey if it is missing.
+    fn of(&mut self, host: &Arc<Host>, subject: Subject) -> Option<&Survey> {
+        if !self.done.contains_key(&subject)
+            && self.running.len() < SURVEYS_MAX
+            && self.running.insert(subject.clone())
+        {
+            let (host, subject) = (host.clone(), subject.clone());
+            let survey = async move {
+                let channels = subject.1.clone().map_or(Channels::All, Channels::One);
+                let query = ReplayQuery { publisher: Some(subject.0), ..ReplayQuery::new(channels) };
+                (subject, Survey::take(&host, &query, |_| true).await)
+            };
+            self.tasks.spawn(survey.in_current_span());
+        }
+        self.done.get(&subject)
+    }
+}
+
+/// The facts of one moment.
+pub(super) struct Inquiry<'a> {
+    host: &'a Arc<Host>,
+    receipts: &'a Receipts,
+    lineage: &'a Lineage,
+    /// `None` while the mesh is being left.
+    surveys: Option<&'a mut Surveys>,
+    archives: Archives,
+    /// Where the core stands, once that was needed.
+    positions: Option<HashMap<StreamId, Sequence>>,
+}
+
+impl<'a> Inquiry<'a> {
+    pub(super) fn new(
+        host: &'a Arc<Host>,
+        receipts: &'a Receipts,
+        lineage: &'a Lineage,
+        surveys: Option<&'a mut Surveys>,
+    ) -> Self {
+        let archives = lineage.without_forgotten(host.archives());
+        Self { host, receipts, lineage, surveys, archives, positions: None }
+    }
+}
+
+impl Facts for Inquiry<'_> {
+    fn custody(&mut self, range: &StreamRange) -> Custody {
+        let custody = self.receipts.custody(self.host, &self.archives, range);
+        if let Custody::Stored(store) = custody {
+            self.lineage.note_receipt(store, &range.stream().channel);
+        }
+        custody
+    }
+
+    fn expects_archive(&mut self, channel: &ChannelName) -> bool {
+        self.lineage.expects_archive(&self.archives, channel)
+    }
+
+    fn has_live_archive(&mut self, channel: &ChannelName) -> bool {
+        let channels = Channels::One(channel.clone());
+        self.host.keeps(&channels) || self.archives.live(&channels).next().is_some()
+    }
+
+    fn is_retained(&mut self, range: &StreamRange) -> bool {
+        let found = self.host.with(|core, _| {
+            let batch = core.retention().at_or_before(range.stream(), range.last());
+            batch.is_some_and(|batch| batch.last() >= range.last())
+        });
+        found == Ok(true)
+    }
+
+    fn has_passed(&mut self, range: &StreamRange) -> bool {
+        let positions = self.positions.get_or_insert_with(|| {
+            let all = self.host.with(|core, _| {
+                core.positions(&Channels::All)
+                    .map(|position| (position.stream, position.contiguous))
+                    .collect()
+            });
+            all.unwrap_or_default()
+        });
+        positions.get(range.stream()).is_some_and(|at| range.last() <= *at)
+    }
+
+    fn trace(&mut self, range: &StreamRange) -> Option<Trace> {
+        let (stream, last) = (range.stream(), range.last());
+        let (has_passed, has_live_archive) = (self.has_passed(range), self.has_live_archive(&stream.channel));
+        let is_absent = self.archives.absent(&Channels::One(stream.channel.clone())).next().is_some();
+        let expects_archive = is_absent || self.expects_archive(&stream.channel);
+        let surveys = self.surveys.as_mut()?;
+        let survey = surveys.of(self.host, (stream.origin, None))?;
+        let mut trace = Trace {
+            is_stored: survey.has(Tier::Archive, stream, last),
+            is_delivered: has_passed || survey.has(Tier::Memory, stream, last),
+            custodian_answered: survey.has_custodian(),
+            archives_answered: false,
+            expects_archive,
+        };
+        if !trace.is_stored && has_live_archive {
+            let survey = surveys.of(self.host, (stream.origin, Some(stream.channel.clone())))?;
+            trace.is_stored = survey.has(Tier::Archive, stream, last);
+            trace.archives_answered = survey.is_archived() && !is_absent;
+            trace.expects_archive |= survey.may_be_archived();
+        }
+        Some(trace)
+    }
+}

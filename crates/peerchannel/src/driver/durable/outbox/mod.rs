@@ -1,0 +1,350 @@
+//! The outbox: own reliable messages stay on disk until the mesh has them.
+//!
+//! ```text
+//!  publish ─ offline, or behind others ─► backlog ─ pump ─┐
+//!     └───── online ───────────────────────────────────► in flight ─ committed ─► settlement ─► released
+//!                                  sent by an earlier run ─ pump ───────────────────┘
+//! ```
+//!
+//! A queued message is synced before `publish` returns, and a direct one is written behind. Each signed batch
+//! leaves a *seal* on disk, from which a later run rebuilds it and offers it to the archives under its old
+//! numbers (docs/protocol.md section 9.4).
+//!
+//! `backlog`, `in_flight`, `settlement` and `seen` decide, and do no I/O. `pump`, `seal` and `settle` carry out.
+
+mod backlog;
+mod in_flight;
+mod seen;
+mod settlement;
+
+mod inquiry;
+mod lineage;
+pub(super) mod pump;
+mod seal;
+mod settle;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use peerchannel_mesh::{PublishError as Rejection, Published};
+use peerchannel_store::{OutboxEntry, StoreError, Usage};
+use peerchannel_wire::limits::KEY_MAX;
+use peerchannel_wire::{ChannelName, Sequence, StreamId};
+use tokio::sync::{Notify, watch};
+
+use self::backlog::{Backlog, Queue};
+use self::in_flight::{InFlight, Kept};
+use self::lineage::Lineage;
+use self::seal::{Staged, Syncing};
+pub(super) use self::settle::Settler;
+use self::settlement::{Fate, Sent};
+use super::writer::{Receipt, Writer};
+use crate::driver::command::{Accepted, WhenBusy};
+use crate::driver::host::Host;
+use crate::types::{Left, MeshEvent, PublishError, StoreId};
+
+/// An online publisher waits for a queue of so many messages instead of joining it. Otherwise a steady one
+/// would keep it from ever running empty.
+const SHORT_QUEUE: u64 = 256;
+
+pub(crate) struct Outbox {
+    writer: Arc<Writer>,
+    limit: u64,
+    /// Lower ids are from earlier runs.
+    inherited: u64,
+    state: Mutex<State>,
+    lineage: Lineage,
+    /// Wake the task that takes from `backlog`, `staged`, `syncing` and `arrivals`.
+    queued: Notify,
+    staged: Notify,
+    sealed: Notify,
+    arrived: Notify,
+    /// The core takes messages again.
+    publish_ready: Notify,
+    /// The queue got shorter or is held, or nothing is pending.
+    emptied: watch::Sender<()>,
+}
+
+struct State {
+    next_id: u64,
+    /// The cost of all entries.
+    bytes: u64,
+    /// How many of them this run is not done with.
+    pending: u64,
+    backlog: Backlog,
+    in_flight: InFlight,
+    staged: BTreeMap<u64, Staged>,
+    syncing: VecDeque<Syncing>,
+    /// What the settlement has not seen yet.
+    arrivals: Vec<Sent>,
+    /// Queued messages, until their write has ended.
+    writes: VecDeque<(Kept, Receipt)>,
+    /// Those who hold a queued message, and when the ones that were dropped are forgotten.
+    waiting: BTreeMap<u64, watch::Sender<Option<Accepted>>>,
+    prune_at: usize,
+    /// The application was told that messages are sent without being kept.
+    told_full: bool,
+    closed: bool,
+}
+
+impl Outbox {
+    pub(super) async fn load(
+        writer: Arc<Writer>,
+        usage: Usage,
+        limit: u64,
+        forgotten: &[StoreId],
+    ) -> Result<Self, StoreError> {
+        let lineage = Lineage::load(writer.clone(), forgotten.iter().map(|store| store.0).collect()).await?;
+        let state = State {
+            next_id: usage.outbox_next,
+            bytes: usage.outbox_bytes,
+            pending: usage.outbox_messages,
+            backlog: Backlog::new(usage.outbox_next),
+            in_flight: InFlight::default(),
+            staged: BTreeMap::new(),
+            syncing: VecDeque::new(),
+            arrivals: Vec::new(),
+            writes: VecDeque::new(),
+            waiting: BTreeMap::new(),
+            prune_at: 0,
+            told_full: false,
+            closed: false,
+        };
+        let (queued, staged, sealed, arrived, publish_ready, emptied) = Default::default();
+        let (inherited, state) = (usage.outbox_next, Mutex::new(state));
+        Ok(Self {
+            writer,
+            limit,
+            inherited,
+            state,
+            lineage,
+            queued,
+            staged,
+            sealed,
+            arrived,
+            publish_ready,
+            emptied,
+        })
+    }
+
+    /// Queues a message, or has `live` publish it at once. Cancel safe.
+    pub(crate) async fn publish(
+        &self,
+        host: &Host,
+        entry: OutboxEntry,
+        when_busy: WhenBusy,
+        live: impl Future<Output = Result<Accepted, PublishError>>,
+    ) -> Result<Accepted, PublishError> {
+        let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.readiness.clone());
+        let mut failing = self.writer.failing();
+        loop {
+            let (queue, online) = (self.queue(&entry.channel), readiness.borrow_and_update().online);
+            // Live messaging goes on without the store, ahead of the queue.
+            if online && (queue == Queue::Empty || *failing.borrow_and_update()) {
+                break;
+            }
+            let is_short = matches!(queue, Queue::Moving(..=SHORT_QUEUE));
+            if !online || !is_short || when_busy == WhenBusy::Fail {
+                match self.enqueue(host, entry.clone()).await {
+                    Err(PublishError::Store(_)) if online => break,
+                    Err(PublishError::OutboxFull { .. }) if online && when_busy == WhenBusy::Wait => {}
+                    result => return result,
+                }
+            }
+            tokio::select! {
+                _ = emptied.changed() => {}
+                _ = failing.changed() => {}
+                changed = readiness.changed() => changed.map_err(|_| Left)?,
+            }
+        }
+        match live.await {
+            // The last neighbor was lost meanwhile.
+            Err(PublishError::Rejected(Rejection::HeldFull { .. } | Rejection::TooManyChannels(_)))
+                if !host.is_online() =>
+            {
+                self.enqueue(host, entry).await
+            }
+            Ok(accepted) => {
+                let is_full = accepted.synced.is_none() && accepted.position > Sequence::ZERO;
+                if is_full && !std::mem::replace(&mut self.lock().told_full, true) {
+                    host.registry.event(MeshEvent::Overloaded("outbox"));
+                }
+                if let Some(receipt) = accepted.synced.as_ref().filter(|_| !host.is_online()) {
+                    // The core holds it whatever the store says, so an error would invite a duplicate.
+                    let _ = receipt.synced().await;
+                }
+                Ok(accepted)
+            }
+            error => error,
+        }
+    }
+
+    async fn enqueue(&self, host: &Host, entry: OutboxEntry) -> Result<Accepted, PublishError> {
+        let (size, limit, cost) = (entry.payload.len(), host.config.max_message, entry.cost());
+        if size > limit {
+            return Err(Rejection::TooLarge { size, limit }.into());
+        }
+        if entry.key.len() > KEY_MAX {
+            return Err(Rejection::KeyTooLong { size: entry.key.len(), limit: KEY_MAX }.into());
+        }
+        let stream = StreamId {
+            origin: host.info.node,
+            epoch: *host.info.epoch.borrow(),
+            channel: entry.channel.clone(),
+        };
+        let stamp_ms =
+            Some(host.core()?.value_stamp(&entry.channel, &entry.key)).filter(|_| !entry.key.is_empty());
+        let (sender, queued) = watch::channel(None);
+        let receipt = {
+            let mut state = self.lock();
+            if state.closed {
+                return Err(Left.into());
+            }
+            let kept = state.admit(cost, self.limit).ok_or(PublishError::OutboxFull { limit: self.limit })?;
+            let id = kept.id;
+            state.backlog.push(id);
+            if state.waiting.len() >= state.prune_at {
+                state.waiting.retain(|_, waiting| !waiting.is_closed());
+                state.prune_at = 2 * state.waiting.len() + 64;
+            }
+            state.waiting.insert(id, sender);
+            let receipt = self.writer.submit(|changes| changes.put_outbox_stamped(id, entry, stamp_ms));
+            state.writes.push_back((kept, receipt.clone()));
+            receipt
+        };
+        self.queued.notify_one();
+        let synced = receipt.synced().await;
+        self.settle_writes();
+        synced?;
+        let published = Published { stream, sequence: Sequence::ZERO };
+        Ok(Accepted { synced: Some(receipt), queued: Some(queued), ..Accepted::untracked(published) })
+    }
+
+    /// Waits until this run is done with every message, and that is on disk. Cancel safe.
+    pub(crate) async fn flushed(&self, host: &Host) -> Result<(), Left> {
+        let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.readiness.clone());
+        while self.lock().pending > 0 {
+            tokio::select! {
+                _ = emptied.changed() => {}
+                changed = readiness.changed() => changed.map_err(|_| Left)?,
+            }
+        }
+        // A failure is an event, and the removals are tried again.
+        let _ = self.writer.submit(|_| {}).synced().await;
+        Ok(())
+    }
+
+    /// Takes back the queued messages whose write has failed, whether or not their publishers still wait.
+    fn settle_writes(&self) {
+        let mut state = self.lock();
+        while let Some((kept, receipt)) =
+            state.writes.pop_front_if(|(.., receipt)| receipt.is_synced().is_some())
+        {
+            if receipt.is_synced() == Some(false) {
+                state.backlog.skip(kept.id);
+                self.finish_locked(&mut state, &[kept], Fate::Removed);
+            }
+        }
+    }
+
+    fn queue(&self, channel: &ChannelName) -> Queue {
+        self.lock().backlog.queue(channel)
+    }
+
+    /// The ids of the next page, once all of them can be read.
+    async fn begin_page(&self) -> Range<u64> {
+        let (ids, write) = {
+            let mut state = self.lock();
+            (state.backlog.begin_page(), state.writes.back().map(|(_, receipt)| receipt.clone()))
+        };
+        if let Some(write) = write {
+            // Its publisher is told of a failure.
+            let _ = write.synced().await;
+        }
+        self.settle_writes();
+        ids
+    }
+
+    fn end_page(&self, next: u64) {
+        self.lock().backlog.end_page(next);
+        self.emptied.send_replace(());
+    }
+
+    /// Holds a channel until a batch of an earlier run is settled.
+    fn inherit(&self, sent: Sent) {
+        let mut state = self.lock();
+        state.backlog.hold(&sent.range.stream().channel);
+        // The scan has yet to reach the other entries of the batch.
+        sent.entries.iter().for_each(|kept| state.backlog.skip(kept.id));
+        state.arrivals.push(sent);
+        self.arrived.notify_one();
+    }
+
+    fn take_arrivals(&self) -> Vec<Sent> {
+        std::mem::take(&mut self.lock().arrivals)
+    }
+
+    /// Ends the hold of a channel, unless the pump has found another batch meanwhile.
+    fn resume(&self, channel: &ChannelName) {
+        let mut state = self.lock();
+        if !state.arrivals.iter().any(|sent| sent.is_inherited() && sent.range.stream().channel == *channel) {
+            state.backlog.resume(channel);
+            self.queued.notify_one();
+            self.emptied.send_replace(());
+        }
+    }
+
+    /// This run is done with some entries.
+    fn finish(&self, entries: &[Kept], fate: Fate) {
+        self.finish_locked(&mut self.lock(), entries, fate);
+    }
+
+    fn finish_locked(&self, state: &mut State, entries: &[Kept], fate: Fate) {
+        if fate == Fate::Removed {
+            // In one commit, because a seal needs all entries of its batch.
+            self.writer.submit(|changes| entries.iter().for_each(|kept| changes.remove_outbox(kept.id)));
+            state.bytes = state.bytes.saturating_sub(entries.iter().map(|kept| kept.cost).sum());
+        }
+        entries.iter().for_each(|kept| _ = state.waiting.remove(&kept.id));
+        state.pending = state.pending.saturating_sub(entries.len() as u64);
+        if state.pending == 0 {
+            self.emptied.send_replace(());
+        }
+    }
+
+    pub(super) fn note_publish_ready(&self) {
+        self.publish_ready.notify_waiters();
+    }
+
+    pub(crate) const fn lineage(&self) -> &Lineage {
+        &self.lineage
+    }
+
+    /// Takes no more, and tells those who hold a queued message that this run will not send it.
+    pub(super) fn close(&self) {
+        self.write_staged(u64::MAX);
+        self.settle_writes();
+        let mut state = self.lock();
+        state.closed = true;
+        state.waiting.clear();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// A new entry, if there is room.
+    fn admit(&mut self, cost: u64, limit: u64) -> Option<Kept> {
+        (self.bytes + cost <= limit && !self.closed).then(|| self.admit_anyway(cost))
+    }
+
+    const fn admit_anyway(&mut self, cost: u64) -> Kept {
+        self.bytes += cost;
+        self.pending += 1;
+        self.next_id += 1;
+        Kept { id: self.next_id - 1, cost }
+    }
+}

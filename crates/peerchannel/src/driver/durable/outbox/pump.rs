@@ -1,0 +1,115 @@
+//! Reads the entries that the [`Backlog`](super::backlog::Backlog) names once there is a neighbor. It gives
+//! unsent ones to the core, and those that an earlier run may have sent to the settlement.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use peerchannel_mesh::PublishError as Rejection;
+use peerchannel_store::{OutboxEntry, SealedBatch, Store, StoreError};
+use peerchannel_wire::{StreamId, StreamRange};
+use tokio::time::{sleep, timeout};
+
+use super::Outbox;
+use super::backlog::Kind;
+use super::in_flight::Kept;
+use super::settlement::{Fate, Proof, Sent};
+use crate::driver::host::Host;
+use crate::types::Left;
+
+/// How often a busy core or a store that cannot be read is tried again without a signal.
+pub(super) const RETRY: Duration = Duration::from_millis(250);
+
+/// How long sending waits for the member table, so that the outbox knows of the archives that get its messages.
+const MEMBERS_WAIT: Duration = Duration::from_millis(250);
+
+struct Row {
+    id: u64,
+    entry: OutboxEntry,
+    stamp_ms: Option<u64>,
+    /// How an earlier run may have sent it, with the rest of its batch.
+    sent: Option<Sent>,
+}
+
+pub(in crate::driver::durable) async fn run(host: &Host, outbox: &Outbox) -> Result<(), Left> {
+    loop {
+        if outbox.lock().backlog.begin_page().is_empty() {
+            outbox.queued.notified().await;
+            continue;
+        }
+        host.readiness.clone().wait_for(|readiness| readiness.online).await.map_err(|_| Left)?;
+        let _ = timeout(MEMBERS_WAIT, host.settled()).await;
+        let (ids, inherited) = (outbox.begin_page().await, outbox.inherited);
+        let end = ids.end;
+        let Ok(page) = outbox.writer.read(move |store| read_page(store, ids, inherited)).await else {
+            sleep(RETRY).await;
+            continue;
+        };
+        let next = page.last().map_or(end, |row| row.id + 1);
+        for Row { id, entry, stamp_ms, sent } in page {
+            let kind = if sent.is_some() { Kind::Sent } else { Kind::Unsent };
+            if !outbox.lock().backlog.take(id, &entry.channel, kind) {
+                continue;
+            }
+            match sent {
+                Some(sent) => outbox.inherit(sent),
+                None => send(host, outbox, id, &entry, stamp_ms).await?,
+            }
+        }
+        outbox.end_page(next);
+    }
+}
+
+/// Gives an entry to the core, and waits while that is busy.
+pub(super) async fn send(
+    host: &Host,
+    outbox: &Outbox,
+    id: u64,
+    entry: &OutboxEntry,
+    stamp_ms: Option<u64>,
+) -> Result<(), Left> {
+    tokio::task::coop::consume_budget().await;
+    loop {
+        let ready = outbox.publish_ready.notified();
+        let result = host.core()?.publish_entry(id, entry, stamp_ms);
+        match result {
+            Ok(()) => return Ok(()),
+            Err(Rejection::Busy | Rejection::HeldFull { .. } | Rejection::TooManyChannels(_)) => {
+                let _ = timeout(RETRY, ready).await;
+            }
+            Err(Rejection::Leaving) => return Err(Left),
+            Err(error) => {
+                tracing::warn!(channel = %entry.channel, %error, "a message exceeds the current limits and stays in the outbox");
+                outbox.finish(&[Kept { id, cost: entry.cost() }], Fate::Postponed);
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Ids below `inherited` are from earlier runs.
+fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Vec<Row>, StoreError> {
+    let page = store.outbox_stamped(ids.start)?.into_iter().take_while(|(id, ..)| *id < ids.end);
+    page.map(|(id, entry, stamp_ms)| {
+        let sent = if id < inherited {
+            store.outbox_batch(id)?.and_then(sealed).or_else(|| marked(id, &entry))
+        } else {
+            None
+        };
+        Ok(Row { id, entry, stamp_ms, sent })
+    })
+    .collect()
+}
+
+fn sealed(SealedBatch { ids, logged, .. }: SealedBatch) -> Option<Sent> {
+    let messages = ids.into_iter().zip(logged.batch.messages());
+    let entries = messages.map(|(id, (at, _))| Kept { id, cost: super::seal::entry_of(&logged, at).cost() });
+    let range = StreamRange::new(logged.stream.clone(), logged.batch.first(), logged.batch.last())?;
+    Some(Sent::new(range, entries.collect(), Proof::Sealed))
+}
+
+fn marked(id: u64, entry: &OutboxEntry) -> Option<Sent> {
+    let (origin, epoch, sequence) = entry.sent_as?;
+    let stream = StreamId { origin, epoch, channel: entry.channel.clone() };
+    let range = StreamRange::new(stream, sequence, sequence)?;
+    Some(Sent::new(range, vec![Kept { id, cost: entry.cost() }], Proof::Marked))
+}

@@ -1,0 +1,213 @@
+//! Writes the seal of each signed batch, and tells the core when the batch may be sent.
+//!
+//! # Invariant
+//! An entry that is on disk without a seal has not been sent, unless the store has failed.
+//!
+//! A batch with an entry that is already written therefore waits for the sync of its seal. A message that is
+//! published directly is *staged* in memory until it is signed, shares a commit with its seal, and is sent at
+//! once.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_mesh::Node;
+use peerchannel_store::OutboxEntry;
+use peerchannel_wire::{ChannelName, LoggedBatch, Sequence, StreamId, StreamRange};
+use tokio::time::sleep;
+
+use super::in_flight::Kept;
+use super::settlement::Fate;
+use super::{Outbox, State};
+use crate::driver::archives::Archives;
+use crate::driver::command::Accepted;
+use crate::driver::durable::writer::{Promise, Receipt};
+use crate::driver::host::Host;
+use crate::driver::replay::record_of;
+use crate::types::Left;
+
+/// A message that is not signed within one to two such periods is written without a seal. Signing takes about a
+/// millisecond unless the links are congested or the node is rejoining.
+const STAGED_MAX: Duration = Duration::from_millis(20);
+
+/// An entry that is not submitted to the store yet.
+pub(super) struct Staged {
+    entry: OutboxEntry,
+    stamp_ms: Option<u64>,
+    promise: Promise,
+}
+
+/// A batch that waits for the sync of its seal.
+pub(super) struct Syncing {
+    stream: StreamId,
+    first: Sequence,
+    receipt: Receipt,
+}
+
+/// The methods that take no `Host` are called under the core's lock, so they see its events in order.
+impl Outbox {
+    /// Keeps a message that the core has accepted from a publisher. `None` if it is not kept.
+    pub(crate) fn stage(
+        &self,
+        accepted: &Accepted,
+        key: Bytes,
+        payload: Bytes,
+        stamp_ms: Option<u64>,
+    ) -> Option<Receipt> {
+        if accepted.position == Sequence::ZERO {
+            return None;
+        }
+        let channel = &accepted.published.stream.channel;
+        let entry = OutboxEntry { channel: channel.clone(), key, payload, sent_as: None };
+        let mut state = self.lock();
+        let kept = state.admit(entry.cost(), self.limit)?;
+        state.in_flight.note_accepted(channel, accepted.position, kept);
+        self.staged.notify_one();
+        Some(state.stage(kept.id, entry, stamp_ms))
+    }
+
+    /// The core has accepted an entry that is on disk.
+    pub(crate) fn note_accepted(&self, id: u64, entry: &OutboxEntry, accepted: &Accepted) {
+        let (mut state, kept) = (self.lock(), Kept { id, cost: entry.cost() });
+        state.waiting.remove(&id).inspect(|waiting| _ = waiting.send_replace(Some(accepted.clone())));
+        if accepted.position == Sequence::ZERO {
+            self.finish_locked(&mut state, &[kept], Fate::Removed);
+        } else {
+            state.in_flight.note_accepted(&entry.channel, accepted.position, kept);
+        }
+    }
+
+    /// Seals a batch whose first message has a position. Returns whether it may be sent at once.
+    pub(crate) fn seal(&self, core: &Node, logged: &LoggedBatch, position: Sequence) -> bool {
+        let LoggedBatch { stream, batch, .. } = logged;
+        let Some(range) = StreamRange::new(stream.clone(), batch.first(), batch.last()) else { return true };
+        if batch.first().get() == 1 {
+            // A later run has to know of the archives that get it.
+            self.lineage
+                .expects_archive(&self.lineage.without_forgotten(Archives::of(core)), &stream.channel);
+        }
+        let state = &mut *self.lock();
+        self.postpone_lost(state, &stream.channel, position.previous());
+        let mut kept =
+            state.in_flight.take_unsigned(&stream.channel, position.plus(batch.count() as u64).previous());
+        if kept.is_empty() {
+            return true;
+        }
+        let (mut entries, mut staged) = (Vec::new(), Vec::new());
+        for (index, (sequence, _)) in (0..).zip(batch.messages()) {
+            let entry = kept.remove(&position.plus(index)).unwrap_or_else(|| {
+                // The outbox was full, but a batch is kept whole. The publish window bounds the excess.
+                let entry = entry_of(logged, sequence);
+                let (kept, is_value) = (state.admit_anyway(entry.cost()), !entry.key.is_empty());
+                state.stage(kept.id, entry, is_value.then(|| batch.published_ms()));
+                kept
+            });
+            entries.push(entry);
+            if let Some(mut new) = state.staged.remove(&entry.id) {
+                // For releases that know no seals.
+                new.entry.sent_as = Some((stream.origin, stream.epoch, sequence));
+                staged.push((entry.id, new));
+            }
+        }
+        let is_written_behind = staged.len() == entries.len();
+        let (ids, publisher) = (entries.iter().map(|kept| kept.id).collect(), record_of(core, stream.origin));
+        let receipt = self.write(staged, |changes| changes.seal_outbox(ids, logged, publisher.as_ref()));
+        state.in_flight.note_signed(position, range, entries);
+        if !is_written_behind {
+            state.syncing.push_back(Syncing { stream: stream.clone(), first: batch.first(), receipt });
+            self.sealed.notify_one();
+        }
+        is_written_behind
+    }
+
+    /// A custodian has the messages of a channel up to a position.
+    pub(crate) fn note_committed(&self, channel: &ChannelName, through: Sequence) {
+        let state = &mut *self.lock();
+        self.postpone_lost(state, channel, through);
+        state.arrivals.extend(state.in_flight.take_committed(channel, through));
+        self.arrived.notify_one();
+    }
+
+    /// The core has renumbered the uncommitted messages.
+    pub(crate) fn note_rejoined(&self) {
+        let signed = self.lock().in_flight.restart();
+        self.unseal(&signed);
+    }
+
+    /// Forgets the numbers of entries that are about to get new ones.
+    pub(super) fn unseal(&self, entries: &[Kept]) {
+        self.writer.submit(|changes| entries.iter().for_each(|kept| changes.unseal_outbox(kept.id)));
+    }
+
+    /// Lets the core send each batch once its seal is synced.
+    pub(in crate::driver::durable) async fn send_sealed(&self, host: &Host) -> Result<(), Left> {
+        loop {
+            let Some(Syncing { stream, first, receipt }) = self.lock().syncing.pop_front() else {
+                self.sealed.notified().await;
+                continue;
+            };
+            // A full disk must not keep the outbox from draining. The writer tries the seal again.
+            let _ = receipt.synced().await;
+            host.core()?.send_signed(&stream, first);
+        }
+    }
+
+    /// Writes the staged entries that wait too long for their signature.
+    pub(in crate::driver::durable) async fn write_overdue(&self) {
+        loop {
+            self.staged.notified().await;
+            let overdue = self.lock().next_id;
+            sleep(STAGED_MAX).await;
+            self.write_staged(overdue);
+        }
+    }
+
+    /// Writes the staged entries below an id.
+    pub(super) fn write_staged(&self, below: u64) {
+        let mut state = self.lock();
+        let later = state.staged.split_off(&below);
+        let staged = std::mem::replace(&mut state.staged, later);
+        if !staged.is_empty() {
+            self.write(staged.into_iter().collect(), |_| {});
+        }
+    }
+
+    fn write(
+        &self,
+        staged: Vec<(u64, Staged)>,
+        also: impl FnOnce(&mut peerchannel_store::Changes),
+    ) -> Receipt {
+        self.writer.submit_promised(|changes, promises| {
+            for (id, Staged { entry, stamp_ms, promise }) in staged {
+                changes.put_outbox_stamped(id, entry, stamp_ms);
+                promises.push(promise);
+            }
+            also(changes);
+        })
+    }
+
+    /// Leaves to the next run what the core has passed without signing it: a rejoin found it evicted.
+    fn postpone_lost(&self, state: &mut State, channel: &ChannelName, through: Sequence) {
+        for kept in state.in_flight.take_unsigned(channel, through).into_values() {
+            self.finish_locked(state, &[kept], Fate::Postponed);
+        }
+    }
+}
+
+impl State {
+    fn stage(&mut self, id: u64, entry: OutboxEntry, stamp_ms: Option<u64>) -> Receipt {
+        let (promise, receipt) = Receipt::promised();
+        self.backlog.skip(id);
+        self.staged.insert(id, Staged { entry, stamp_ms, promise });
+        receipt
+    }
+}
+
+/// One message of an own batch.
+pub(super) fn entry_of(logged: &LoggedBatch, sequence: Sequence) -> OutboxEntry {
+    OutboxEntry {
+        channel: logged.stream.channel.clone(),
+        key: logged.batch.key(sequence).cloned().unwrap_or_default(),
+        payload: logged.batch.payload_of(sequence).cloned().unwrap_or_default(),
+        sent_as: None,
+    }
+}

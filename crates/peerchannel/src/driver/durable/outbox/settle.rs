@@ -1,0 +1,178 @@
+//! Carries out the orders of the [`Settlement`].
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerchannel_store::SealedBatch;
+use peerchannel_wire::{ChannelName, Channels};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::inquiry::{Inquiry, Surveys};
+use super::settlement::{Order, Sent, Settlement};
+use super::{Outbox, pump};
+use crate::driver::archives::Archive;
+use crate::driver::durable::receipts::{REFRESH, Receipts};
+use crate::driver::host::Host;
+use crate::driver::replay::Verifier;
+use crate::types::{Left, StoreId};
+
+/// Releases are gathered for so long, as each may cost a sync.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// How often a waiting channel is looked at without a signal.
+const TICK: Duration = Duration::from_secs(1);
+
+/// Releases, offers and resends the sent messages of one outbox.
+pub(in crate::driver::durable) struct Settler {
+    host: Arc<Host>,
+    outbox: Arc<Outbox>,
+    receipts: Arc<Receipts>,
+    settlement: Mutex<Settlement>,
+}
+
+impl Settler {
+    pub(in crate::driver::durable) fn new(
+        host: Arc<Host>,
+        outbox: Arc<Outbox>,
+        receipts: Arc<Receipts>,
+    ) -> Self {
+        // Offers leave most of retention to live messages.
+        let settlement = Mutex::new(Settlement::new(host.config.retention_bytes as u64 / 4));
+        Self { host, outbox, receipts, settlement }
+    }
+
+    pub(in crate::driver::durable) async fn run(&self) -> Result<(), Left> {
+        let (mut reports, mut peers) = (self.receipts.reports(), self.host.peers.clone());
+        let (mut surveys, mut stale_at) = (Surveys::default(), Instant::now());
+        loop {
+            // Before that, the mesh seems to have no archive.
+            self.host.settled().await?;
+            let mut orders = self.decide(Some(&mut surveys));
+            if Instant::now() >= stale_at && surveys.expire() {
+                stale_at = Instant::now() + REFRESH;
+            }
+            let mut reported = false;
+            orders.retain(|order| {
+                !matches!(order, Order::Report(_)) || !std::mem::replace(&mut reported, true)
+            });
+            for order in orders {
+                match order {
+                    Order::Offer(channel, id) => self.offer(&channel, id).await?,
+                    Order::Resend(sent) => self.resend(&sent).await?,
+                    order => self.record(order),
+                }
+            }
+            let is_waiting = self.lock().channels().next().is_some();
+            if !is_waiting {
+                surveys = Surveys::default();
+            }
+            tokio::select! {
+                biased;
+                () = self.outbox.arrived.notified() => {}
+                () = surveys.progress() => {}
+                _ = reports.changed(), if is_waiting => {}
+                _ = peers.changed(), if is_waiting => stale_at = Instant::now(),
+                () = sleep_until(Instant::now() + TICK), if is_waiting => {}
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Releases what has just been confirmed, as the mesh is left.
+    pub(in crate::driver::durable) fn finish(&self) {
+        self.decide(None).into_iter().for_each(|order| self.record(order));
+    }
+
+    /// The archives of the channels that wait.
+    pub(in crate::driver::durable) fn awaited(&self) -> Vec<StoreId> {
+        let channels: Vec<_> = self.lock().channels().cloned().collect();
+        self.archives_of(&channels)
+    }
+
+    fn decide(&self, surveys: Option<&mut Surveys>) -> Vec<Order> {
+        let (mut settlement, now) = (self.lock(), Instant::now());
+        self.outbox.take_arrivals().into_iter().for_each(|sent| settlement.add(now, sent));
+        // Without a neighbor, a survey would find nothing and have everything resent.
+        let surveys = surveys.filter(|_| self.host.is_online());
+        settlement.decide(now, &mut Inquiry::new(&self.host, &self.receipts, &self.outbox.lineage, surveys))
+    }
+
+    /// Carries out an order that needs no disk read.
+    fn record(&self, order: Order) {
+        match order {
+            Order::Release(sent, fate) => self.outbox.finish(&sent.entries, fate),
+            Order::Follow(range) => self.outbox.lineage.note_inherited(range.stream(), range.last()),
+            Order::SetTail(range) => self.outbox.lineage.note_released(range.stream(), range.last()),
+            Order::Resume(channel) => self.outbox.resume(&channel),
+            Order::Report(channel) => {
+                let archives = self.archives_of(std::slice::from_ref(&channel));
+                let archives = archives.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+                tracing::warn!(
+                    %channel,
+                    archives,
+                    "the outbox waits for an archive; if it is retired, restart with --forget-archive ID \
+                     (StoreOptions::forget_archive)"
+                );
+            }
+            Order::Offer(..) | Order::Resend(_) => {}
+        }
+    }
+
+    async fn offer(&self, channel: &ChannelName, id: u64) -> Result<(), Left> {
+        // The order is repeated while the store cannot be read.
+        let Ok(sealed) = self.outbox.writer.read(move |store| store.outbox_batch(id)).await else {
+            return Ok(());
+        };
+        let Some(SealedBatch { logged, publisher, .. }) = sealed.filter(|sealed| self.is_admitted(sealed))
+        else {
+            self.lock().note_unusable(channel, id);
+            return Ok(());
+        };
+        if self.host.keeps(&Channels::One(channel.clone())) {
+            self.outbox.writer.submit(|changes| {
+                publisher.iter().for_each(|publisher| changes.describe(publisher.clone()));
+                changes.append(logged.clone());
+            });
+        }
+        self.host.core()?.offer(&logged, publisher);
+        Ok(())
+    }
+
+    /// Whether a batch passes the checks that an archive makes: its certificate may have been revoked since.
+    fn is_admitted(&self, sealed: &SealedBatch) -> bool {
+        let mut verifier = Verifier::default();
+        sealed.publisher.clone().is_none_or(|publisher| verifier.learn(&self.host, publisher).is_ok())
+            && verifier.check(&self.host, &sealed.logged).is_ok_and(|checked| {
+                !checked.uncertified && checked.verdicts.iter().flatten().all(|verdict| verdict.propagates())
+            })
+    }
+
+    async fn resend(&self, sent: &Sent) -> Result<(), Left> {
+        let entries = loop {
+            let ids: Vec<u64> = sent.entries.iter().map(|kept| kept.id).collect();
+            match self.outbox.writer.read(move |store| store.outbox_entries(&ids)).await {
+                Ok(entries) => break entries,
+                Err(_) => sleep(pump::RETRY).await,
+            }
+        };
+        self.outbox.unseal(&sent.entries);
+        for (id, entry, stamp_ms) in entries {
+            pump::send(&self.host, &self.outbox, id, &entry, stamp_ms).await?;
+        }
+        Ok(())
+    }
+
+    fn archives_of(&self, channels: &[ChannelName]) -> Vec<StoreId> {
+        let archives = self.outbox.lineage.without_forgotten(self.host.archives());
+        let mut stores = std::collections::BTreeSet::new();
+        for channel in channels {
+            stores.extend(self.outbox.lineage.seen_archives(channel));
+            stores.extend(archives.live(&Channels::One(channel.clone())).filter_map(Archive::store));
+        }
+        stores.into_iter().map(StoreId).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Settlement> {
+        self.settlement.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

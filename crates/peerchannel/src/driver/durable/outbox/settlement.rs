@@ -1,0 +1,448 @@
+//! Decides what becomes of messages that were sent and are still in the outbox. No I/O.
+//!
+//! ```text
+//!           ┌─ an archive has it ───────────────────────────────────────────► release
+//!  sent ────┼─ an archive lacks it, and it is sealed ───────────────────────► offer the same batch
+//!           ├─ an archive is expected ──────────────────────────────────────► wait
+//!           └─ no archive can take it ─► trace ─┬─ a member has it ─────────► release
+//!                                               └─ nobody who answers has it ► resend under a new number
+//! ```
+//!
+//! Batches of earlier runs *hold* their channel, so that no later message overtakes them. Channels are
+//! independent of each other (docs/protocol.md section 9.4).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use peerchannel_wire::{ChannelName, StreamRange};
+use tokio::time::Instant;
+
+use super::in_flight::Kept;
+use crate::driver::durable::receipts::Custody;
+
+/// Batches of a channel that may wait before later ones are not looked at. It bounds the work per report
+/// while an archive is far behind.
+const WAITING_MAX: usize = 256;
+
+/// How long a live archive may take to store what the members already have, before the channel goes on
+/// (a guess: many pulls).
+const ARCHIVE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// How long a channel may wait before the operator is told (a guess: longer than a restart).
+const REPORT_AFTER: Duration = Duration::from_secs(60);
+
+/// The sent messages of an outbox. They are bounded by its limit.
+#[derive(Debug)]
+pub(super) struct Settlement {
+    // Invariant: each has a batch.
+    channels: BTreeMap<ChannelName, Channel>,
+    /// Bytes that may be on offer in all channels together, though each may offer one batch.
+    offer_bytes: u64,
+}
+
+#[derive(Debug)]
+struct Channel {
+    sent: VecDeque<Sent>,
+    is_held: bool,
+    /// The highest id of this run that was released.
+    released: Option<u64>,
+    /// When it last made progress.
+    since: Instant,
+    is_reported: bool,
+}
+
+/// Entries that were sent together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Sent {
+    pub(super) range: StreamRange,
+    pub(super) entries: Vec<Kept>,
+    pub(super) proof: Proof,
+    can_offer: bool,
+    was_offered: bool,
+}
+
+/// What is known of a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Proof {
+    /// This run has sent it, and a custodian has acknowledged it.
+    Committed,
+    /// An earlier run has signed it, and may have sent it.
+    Sealed,
+    /// An earlier run has left only its number.
+    Marked,
+}
+
+/// What the mesh says now.
+pub(super) trait Facts {
+    /// Asking also has the archives watched, and fetch what they lack.
+    fn custody(&mut self, range: &StreamRange) -> Custody;
+    fn expects_archive(&mut self, channel: &ChannelName) -> bool;
+    fn has_live_archive(&mut self, channel: &ChannelName) -> bool;
+    /// Whether an archive could fetch it from this node's memory.
+    fn is_retained(&mut self, range: &StreamRange) -> bool;
+    /// Whether live delivery is beyond it.
+    fn has_passed(&mut self, range: &StreamRange) -> bool;
+    /// `None` until the members have answered.
+    fn trace(&mut self, range: &StreamRange) -> Option<Trace>;
+}
+
+/// What the members list of a batch that cannot be offered to an archive.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Trace {
+    pub(super) is_stored: bool,
+    /// Running members have had it.
+    pub(super) is_delivered: bool,
+    pub(super) custodian_answered: bool,
+    /// An archive has answered, and none is absent.
+    pub(super) archives_answered: bool,
+    pub(super) expects_archive: bool,
+}
+
+/// To be carried out in order.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    Release(Sent, Fate),
+    /// Put the sealed batch with this id into retention, from where archives fetch it.
+    Offer(ChannelName, u64),
+    /// Publish the entries as new messages.
+    Resend(Sent),
+    /// This run's stream follows this batch of an earlier one.
+    Follow(StreamRange),
+    /// The next run's stream follows this batch.
+    SetTail(StreamRange),
+    /// Later messages of the channel may be sent.
+    Resume(ChannelName),
+    /// Tell the operator that the channel waits for an archive.
+    Report(ChannelName),
+}
+
+/// What becomes of a message that this run is done with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fate {
+    Removed,
+    /// It stays on disk, and a later run looks at it again.
+    Postponed,
+}
+
+enum Step {
+    Release(Fate),
+    Offer,
+    Resend,
+    Wait,
+}
+
+impl Settlement {
+    pub(super) const fn new(offer_bytes: u64) -> Self {
+        Self { channels: BTreeMap::new(), offer_bytes }
+    }
+
+    pub(super) fn add(&mut self, now: Instant, sent: Sent) {
+        let new = || Channel {
+            sent: VecDeque::new(),
+            is_held: false,
+            released: None,
+            since: now,
+            is_reported: false,
+        };
+        let channel = self.channels.entry(sent.range.stream().channel.clone()).or_insert_with(new);
+        channel.is_held |= sent.is_inherited();
+        channel.sent.push_back(sent);
+    }
+
+    /// A batch cannot be read from its seal, or the mesh would refuse it.
+    pub(super) fn note_unusable(&mut self, channel: &ChannelName, id: u64) {
+        let all = self.channels.get_mut(channel).into_iter().flat_map(|channel| &mut channel.sent);
+        all.filter(|sent| sent.id() == id).take(1).for_each(|sent| sent.can_offer = false);
+    }
+
+    pub(super) fn decide(&mut self, now: Instant, facts: &mut impl Facts) -> Vec<Order> {
+        let (mut orders, share) = (Vec::new(), self.offer_bytes / self.channels.len().max(1) as u64);
+        self.channels.retain(|name, channel| {
+            if channel.settle(name, share, facts, &mut orders) {
+                (channel.since, channel.is_reported) = (now, false);
+            }
+            let waited = now.saturating_duration_since(channel.since);
+            channel.resume(name, waited, facts, &mut orders);
+            if waited >= REPORT_AFTER && !std::mem::replace(&mut channel.is_reported, true) {
+                orders.push(Order::Report(name.clone()));
+            }
+            !channel.sent.is_empty()
+        });
+        orders
+    }
+
+    /// The channels that wait.
+    pub(super) fn channels(&self) -> impl Iterator<Item = &ChannelName> {
+        self.channels.keys()
+    }
+}
+
+impl Channel {
+    /// Returns whether a batch has left.
+    fn settle(
+        &mut self,
+        name: &ChannelName,
+        share: u64,
+        facts: &mut impl Facts,
+        orders: &mut Vec<Order>,
+    ) -> bool {
+        let (before, expects_archive) = (self.sent.len(), facts.expects_archive(name));
+        let (mut waiting, mut offered) = (Vec::new(), 0);
+        while waiting.len() < WAITING_MAX
+            && let Some(mut sent) = self.sent.pop_front()
+        {
+            match sent.step(expects_archive, facts) {
+                Step::Release(fate) => {
+                    if sent.is_inherited() {
+                        orders.extend(self.is_held.then(|| Order::Follow(sent.range.clone())));
+                    } else if self.released < Some(sent.id()) {
+                        self.released = Some(sent.id());
+                        orders.push(Order::SetTail(sent.range.clone()));
+                    }
+                    orders.push(Order::Release(sent, fate));
+                }
+                Step::Resend if waiting.is_empty() => orders.push(Order::Resend(sent)),
+                Step::Offer if offered == 0 || offered + sent.cost() <= share => {
+                    offered += sent.cost();
+                    // The first offer also gives the record of an earlier run's identity.
+                    if (sent.is_inherited() && !sent.was_offered) || !facts.is_retained(&sent.range) {
+                        sent.was_offered = true;
+                        orders.push(Order::Offer(name.clone(), sent.id()));
+                    }
+                    waiting.push(sent);
+                }
+                Step::Offer => {
+                    waiting.push(sent);
+                    break;
+                }
+                Step::Resend | Step::Wait => waiting.push(sent),
+            }
+        }
+        waiting.into_iter().rev().for_each(|sent| self.sent.push_front(sent));
+        self.sent.len() < before
+    }
+
+    /// Ends the hold once no batch of an earlier run can be overtaken. If the members have had them all, live
+    /// messaging does not wait for a failed archive.
+    fn resume(
+        &mut self,
+        name: &ChannelName,
+        waited: Duration,
+        facts: &mut impl Facts,
+        orders: &mut Vec<Order>,
+    ) {
+        if !self.is_held {
+            return;
+        }
+        if let Some(last) = self.sent.iter().rfind(|sent| sent.is_inherited()) {
+            let is_archive_due = waited < ARCHIVE_PATIENCE && facts.has_live_archive(name);
+            if is_archive_due || !facts.expects_archive(name) || !facts.has_passed(&last.range) {
+                return;
+            }
+            orders.push(Order::Follow(last.range.clone()));
+        }
+        self.is_held = false;
+        orders.push(Order::Resume(name.clone()));
+    }
+}
+
+impl Sent {
+    pub(super) fn new(range: StreamRange, entries: Vec<Kept>, proof: Proof) -> Self {
+        Self { range, entries, proof, can_offer: proof != Proof::Marked, was_offered: false }
+    }
+
+    pub(super) fn is_inherited(&self) -> bool {
+        self.proof != Proof::Committed
+    }
+
+    /// The id that its seal is found by.
+    fn id(&self) -> u64 {
+        self.entries.iter().map(|kept| kept.id).min().unwrap_or_default()
+    }
+
+    fn cost(&self) -> u64 {
+        self.entries.iter().map(|kept| kept.cost).sum()
+    }
+
+    fn step(&self, expects_archive: bool, facts: &mut impl Facts) -> Step {
+        if self.is_inherited() && !self.can_offer {
+            return facts.trace(&self.range).map_or(Step::Wait, Trace::step);
+        }
+        match facts.custody(&self.range) {
+            Custody::Own | Custody::Stored(_) => Step::Release(Fate::Removed),
+            Custody::Lacking if self.can_offer => Step::Offer,
+            Custody::Lacking if !facts.is_retained(&self.range) => Step::Release(Fate::Postponed),
+            Custody::Lacking | Custody::Pending => Step::Wait,
+            Custody::NoArchive if expects_archive => Step::Wait,
+            Custody::NoArchive if !self.is_inherited() => Step::Release(Fate::Removed),
+            Custody::NoArchive | Custody::Unsupported => {
+                facts.trace(&self.range).map_or(Step::Wait, Trace::step)
+            }
+        }
+    }
+}
+
+impl Trace {
+    const fn step(self) -> Step {
+        match self {
+            Self { is_stored: true, .. }
+            | Self { is_delivered: true, custodian_answered: true, expects_archive: false, .. } => {
+                Step::Release(Fate::Removed)
+            }
+            Self { is_delivered: true, .. } => Step::Release(Fate::Postponed),
+            Self { expects_archive: true, archives_answered: false, .. } => Step::Wait,
+            _ => Step::Resend,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU64;
+
+    use peerchannel_wire::{Epoch, NodeId, Sequence, StreamId};
+
+    use super::*;
+
+    /// The same answers for every batch of the channel `c`. Other channels have no archive.
+    #[derive(Clone, Copy)]
+    struct Mesh {
+        custody: Custody,
+        expects_archive: bool,
+        is_retained: bool,
+        has_passed: bool,
+        trace: Option<Trace>,
+    }
+
+    const ABSENT: Mesh = Mesh {
+        custody: Custody::NoArchive,
+        expects_archive: true,
+        is_retained: false,
+        has_passed: false,
+        trace: None,
+    };
+    const LACKING: Mesh = Mesh { custody: Custody::Lacking, ..ABSENT };
+    const STORED: Mesh = Mesh { custody: Custody::Stored(NonZeroU64::MIN), ..ABSENT };
+
+    impl Facts for Mesh {
+        fn custody(&mut self, range: &StreamRange) -> Custody {
+            if range.stream().channel.as_str() == "c" { self.custody } else { Custody::NoArchive }
+        }
+        fn expects_archive(&mut self, channel: &ChannelName) -> bool {
+            self.expects_archive && channel.as_str() == "c"
+        }
+        fn has_live_archive(&mut self, _: &ChannelName) -> bool {
+            !matches!(self.custody, Custody::NoArchive)
+        }
+        fn is_retained(&mut self, _: &StreamRange) -> bool {
+            self.is_retained
+        }
+        fn has_passed(&mut self, _: &StreamRange) -> bool {
+            self.has_passed
+        }
+        fn trace(&mut self, _: &StreamRange) -> Option<Trace> {
+            self.trace
+        }
+    }
+
+    /// Batches of 100 bytes numbered from 1, of which two may be on offer.
+    fn settlement(batches: &[(&str, Proof)]) -> (Settlement, Instant) {
+        let (mut settlement, now) = (Settlement::new(200), Instant::now());
+        for (id, (channel, proof)) in (1..).zip(batches) {
+            let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
+            let stream = StreamId { origin, epoch, channel: ChannelName::new(channel).unwrap() };
+            let at = Sequence::new(id).unwrap();
+            let range = StreamRange::new(stream, at, at).unwrap();
+            settlement.add(now, Sent::new(range, vec![Kept { id, cost: 100 }], *proof));
+        }
+        (settlement, now)
+    }
+
+    #[track_caller]
+    fn check((settlement, start): &mut (Settlement, Instant), seconds: u64, mut mesh: Mesh, expected: &str) {
+        let describe = |order: Order| match order {
+            Order::Release(sent, fate) => format!("{fate:?} {}", sent.id()),
+            Order::Offer(_, id) => format!("Offer {id}"),
+            Order::Resend(sent) => format!("Resend {}", sent.id()),
+            Order::Follow(range) => format!("Follow {}", range.last()),
+            Order::SetTail(range) => format!("Tail {}", range.last()),
+            Order::Resume(channel) => format!("Resume {channel}"),
+            Order::Report(channel) => format!("Report {channel}"),
+        };
+        let orders = settlement.decide(*start + Duration::from_secs(seconds), &mut mesh);
+        assert_eq!(orders.into_iter().map(describe).collect::<Vec<_>>().join(", "), expected);
+    }
+
+    #[test]
+    fn a_sealed_batch_is_offered_and_never_resent_while_an_archive_is_expected() {
+        let state = &mut settlement(&[("c", Proof::Sealed)]);
+        let nobody = Some(Trace { archives_answered: true, ..Trace::default() });
+        check(state, 0, Mesh { trace: nobody, ..ABSENT }, "");
+        check(state, 60, ABSENT, "Report c");
+        check(state, 61, Mesh { trace: nobody, is_retained: true, ..LACKING }, "Offer 1");
+        check(state, 62, Mesh { is_retained: true, ..LACKING }, "");
+        check(state, 63, LACKING, "Offer 1");
+        check(state, 64, STORED, "Follow 1, Removed 1, Resume c");
+    }
+
+    #[test]
+    fn offers_are_bounded() {
+        check(&mut settlement(&[("c", Proof::Sealed); 3]), 0, LACKING, "Offer 1, Offer 2");
+    }
+
+    #[test]
+    fn a_missing_archive_delays_no_other_channel() {
+        let state = &mut settlement(&[("c", Proof::Sealed), ("d", Proof::Sealed), ("e", Proof::Committed)]);
+        check(
+            state,
+            0,
+            Mesh { trace: Some(Trace::default()), ..ABSENT },
+            "Resend 2, Resume d, Tail 3, Removed 3",
+        );
+    }
+
+    #[test]
+    fn a_channel_goes_on_without_its_archive_if_the_members_have_everything() {
+        let state = &mut settlement(&[("c", Proof::Sealed)]);
+        check(state, 0, Mesh { has_passed: true, ..LACKING }, "Offer 1");
+        check(state, 1, Mesh { has_passed: true, ..ABSENT }, "Follow 1, Resume c");
+        check(state, 2, STORED, "Removed 1");
+    }
+
+    #[test]
+    fn a_batch_of_this_run_is_offered_again_after_it_left_retention() {
+        let state = &mut settlement(&[("c", Proof::Committed)]);
+        check(state, 0, Mesh { is_retained: true, ..LACKING }, "");
+        check(state, 1, LACKING, "Offer 1");
+        check(state, 2, STORED, "Tail 1, Removed 1");
+    }
+
+    #[test]
+    fn what_cannot_be_offered_is_resent_only_if_nobody_lists_it() {
+        let silent = Trace { expects_archive: true, ..Trace::default() };
+        for (trace, expected) in [
+            (silent, ""),
+            (Trace { archives_answered: true, ..silent }, "Resend 1, Resume c"),
+            (Trace { is_stored: true, ..silent }, "Follow 1, Removed 1, Resume c"),
+            (Trace { is_delivered: true, ..silent }, "Follow 1, Postponed 1, Resume c"),
+        ] {
+            for (proof, custody) in [(Proof::Marked, Custody::Lacking), (Proof::Sealed, Custody::Unsupported)]
+            {
+                check(
+                    &mut settlement(&[("c", proof)]),
+                    0,
+                    Mesh { custody, trace: Some(trace), ..ABSENT },
+                    expected,
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn nothing_is_resent_before_an_earlier_batch_is_settled() {
+        let state = &mut settlement(&[("c", Proof::Sealed), ("c", Proof::Marked)]);
+        let trace = Some(Trace::default());
+        check(state, 0, Mesh { trace, ..LACKING }, "Offer 1");
+        check(state, 1, Mesh { trace, ..STORED }, "Follow 1, Removed 1, Resend 2, Resume c");
+    }
+}
