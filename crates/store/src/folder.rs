@@ -8,6 +8,7 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use crate::error::Fault;
+use crate::reserve::Reserve;
 
 const FORMAT_FILE: &str = "format";
 const DATABASE_FILE: &str = "messages.redb";
@@ -22,6 +23,7 @@ const FORMAT_FILE_MAX: u64 = 4096;
 #[derive(Debug)]
 pub(crate) struct Folder {
     database: PathBuf,
+    pub(crate) reserve: Reserve,
     _lock: File,
 }
 
@@ -63,7 +65,7 @@ impl Folder {
         if !database.try_exists()? || database.metadata()?.len() == 0 {
             return Err(Fault::Corrupt(format!("{DATABASE_FILE} is missing or empty")));
         }
-        Ok(Self { database, _lock: lock })
+        Ok(Self { database, reserve: Reserve::new(path), _lock: lock })
     }
 
     pub(crate) fn database(&self) -> &Path {

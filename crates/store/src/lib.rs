@@ -50,6 +50,8 @@ mod outbox;
 #[cfg(not(peerchannel_omit = "store"))]
 mod read;
 #[cfg(not(peerchannel_omit = "store"))]
+mod reserve;
+#[cfg(not(peerchannel_omit = "store"))]
 mod scan;
 #[cfg(not(peerchannel_omit = "store"))]
 mod schema;

@@ -40,6 +40,18 @@ impl Store {
     }
 }
 
+impl Changes {
+    pub(crate) fn adds_to_outbox(&self) -> bool {
+        self.outbox.values().any(Option::is_some)
+    }
+
+    /// Whether it seals or removes entries, and adds no message.
+    pub(crate) fn only_drains_outbox(&self) -> bool {
+        let adds = self.adds_to_outbox() || !self.batches.is_empty() || !self.values.is_empty();
+        !adds && (!self.outbox.is_empty() || !self.seals.is_empty())
+    }
+}
+
 fn entries(
     transaction: &ReadTransaction,
     ids: &[u64],

@@ -1,7 +1,7 @@
 //! What turns outbox entries back into the signed batch that they were sent in.
 //!
 //! A seal holds the batch's header and signature, but no body. It is small, so sending writes no payload a
-//! second time, and usually succeeds on a full disk.
+//! second time.
 
 use std::sync::Arc;
 
@@ -89,5 +89,39 @@ impl SealRow {
             logged: LoggedBatch { stream, batch, stored_ms: 0 },
             publisher: record.map(|record| PublisherRecord { record, seen_ms: self.seen_ms }),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::{ChannelName, Sequence, Signature, UnsignedBatch};
+
+    use super::*;
+
+    #[test]
+    fn a_seal_opens_only_with_the_entries_that_it_was_made_of() {
+        let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
+        let (channel, first) = (ChannelName::new("c").unwrap(), Sequence::ZERO.next());
+        let batch = UnsignedBatch::new(first, 7, vec!["a".into(), "".into()]).unwrap();
+        let batch =
+            Arc::new(batch.with_keys(vec![(1, "key".into())]).sign(Some(Signature::from_bytes([2; 64]))));
+        let logged =
+            LoggedBatch { stream: StreamId { origin, epoch, channel: channel.clone() }, batch, stored_ms: 0 };
+        let entry = |payload: &'static str, sent_as| OutboxEntry {
+            channel: channel.clone(),
+            key: Bytes::new(),
+            payload: payload.into(),
+            sent_as,
+        };
+        let open = |entries: &[OutboxEntry]| SealRow::new(vec![3, 5], &logged, None).open(entries);
+
+        let opened = open(&[entry("a", Some((origin, epoch, first))), entry("", None)]).unwrap();
+        assert_eq!((&opened.logged.stream, &opened.logged.batch), (&logged.stream, &logged.batch));
+        assert!(open(&[entry("a", None)]).is_none(), "one was removed");
+        assert!(open(&[entry("b", None), entry("", None)]).is_none(), "an id was reused");
+        assert!(
+            open(&[entry("a", None), entry("", Some((origin, epoch, first)))]).is_none(),
+            "one was resent"
+        );
     }
 }

@@ -20,6 +20,7 @@ use crate::changes::{Changes, Committed, OutboxEntry};
 use crate::disk::{Backend, Disk};
 use crate::error::{Fault, StoreError};
 use crate::folder::{FORMAT, Folder};
+use crate::reserve::Reserve;
 use crate::rules::Rules;
 use crate::schema::{self, MessageId, Meta, OutboxRow, StreamRow};
 use crate::usage::Usage;
@@ -110,11 +111,25 @@ impl Store {
     /// [`StoreError`]. The changes may or may not be on disk then, and the store needs a
     /// [`reopen`](Self::reopen).
     pub fn commit(&self, changes: &Changes, now_ms: u64) -> Result<Committed, StoreError> {
-        self.with(|database| {
-            transact(database, |transaction| {
-                write::apply(transaction, &self.rules, changes, (self.era, now_ms))
+        let write = || {
+            self.with(|database| {
+                transact(database, |transaction| {
+                    write::apply(transaction, &self.rules, changes, (self.era, now_ms))
+                })
             })
-        })
+        };
+        if changes.adds_to_outbox() {
+            self.with_reserve(Reserve::fill);
+        }
+        match write() {
+            Err(StoreError::Full { .. })
+                if changes.only_drains_outbox() && self.with_reserve(Reserve::spend) == Some(true) =>
+            {
+                self.reopen()?;
+                write()
+            }
+            result => result,
+        }
     }
 
     /// Recovers after a failed commit, without unlocking the folder. Takes as long as opening does.
@@ -291,6 +306,14 @@ impl Store {
         let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
         let database = open.as_ref().ok_or_else(|| self.closed())?.database.as_ref().map_err(Clone::clone)?;
         guard(&self.path, || call(database))
+    }
+
+    /// `None` on a custom disk.
+    fn with_reserve<T>(&self, call: impl FnOnce(&Reserve) -> T) -> Option<T> {
+        match &self.open.read().unwrap_or_else(PoisonError::into_inner).as_ref()?.medium {
+            Medium::Folder(folder) => Some(call(&folder.reserve)),
+            Medium::Disk(_) => None,
+        }
     }
 
     fn closed(&self) -> StoreError {

@@ -53,13 +53,18 @@ pub(super) async fn run(
         (Ok(true), Ok(0)) => say(&format!(
             "published {published} and {inherited} from the outbox: all acknowledged by a neighbor"
         )),
-        (Ok(_), Ok(left)) => match failure {
-            None => say(&format!(
-                "accepted {published}; the outbox holds {left}, which the next run with this --store sends{awaited}"
+        (Ok(is_drained), Ok(left)) => match failure {
+            // Without input nothing can be lost.
+            Some(_) if is_drained && accepted == 0 => say(&format!(
+                "sent the outbox, but could not record that: it still holds {left}, so free some space before \
+                 the next run"
             )),
-            Some(error) => {
+            Some(error) if accepted > 0 => {
                 Err(Failure::runtime(format!("{error}\n  {published} accepted, of which some may be lost")))
             }
+            _ => say(&format!(
+                "accepted {published}; the outbox holds {left}, which the next run with this --store sends{awaited}"
+            )),
         },
         (Err(failure), _) | (_, Err(failure)) => Err(Failure::runtime(format!(
             "{failure}\n  {published} accepted: the outbox keeps what was not acknowledged"
