@@ -17,6 +17,7 @@ mod outbox;
 mod pull;
 mod receipts;
 mod sync;
+mod sync_plan;
 mod writer;
 
 use std::collections::HashMap;

@@ -3,21 +3,20 @@
 //! Each archive pulls for itself: it lists a source's streams, subtracts what it has, and reads the rest.
 //! Batches are immutable and signed, so there is nothing to agree on.
 
-use std::collections::HashMap;
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
 use peerchannel_wire::{
-    Channels, Listed, LoggedBatch, NodeId, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, Sequence,
+    Channels, LoggedBatch, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, ScanEnd, Scanned, Sequence,
     StreamRange, Tier,
 };
 use tokio::time::{sleep, timeout};
 
 use super::pull::Demands;
+use super::sync_plan::{Filtering, Peer, Share, Step, SyncPlan, lacking};
 use super::writer::Writer;
-use crate::driver::archives::FEW_ARCHIVES;
+use crate::driver::archives::{Archive, FEW_ARCHIVES};
 use crate::driver::host::Host;
 use crate::driver::replay::{Checked, Reading, SessionError, Source, Verifier};
 use crate::types::{Left, PublishError};
@@ -44,35 +43,28 @@ const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 /// How long one source may take before the next has its turn. What it has sent stays.
 const FETCH_MAX: Duration = Duration::from_secs(120);
 
+/// The end of a listing, with that of its page if it was a scan.
+type ListingEnd = (Option<ScanEnd>, ReplayEnd);
+
 /// Keeps up with the other archives.
 pub(super) async fn from_archives(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
     let (mut peers, mut missed) = (host.peers.clone(), demands.missed());
-    // By archive and rule: the store and the revision up to which everything is here.
-    let mut revisions: HashMap<(NodeId, Channels), (NonZeroU64, u64)> = HashMap::new();
+    let peer = |archive: &Archive| archive.store().map_or(Peer::Node(archive.node()), Peer::Store);
+    let mut plan = SyncPlan::default();
     while host.settled().await.is_ok() {
         let (archives, mut failed) = (host.archives(), false);
-        revisions
-            .retain(|(known, _), _| archives.live(&Channels::All).any(|archive| archive.node() == *known));
+        let live: Vec<_> = archives.live(&Channels::All).map(peer).collect();
+        plan.retain(&live, &archives.absent(&Channels::All).map(peer).collect::<Vec<_>>());
         for (index, archive) in archives.live(&Channels::All).enumerate() {
-            let (node, rules) = (archive.node(), writer.store().rules().channels());
+            let source = Source { member: Some(archive.node()), tier: Tier::Archive };
+            let (fetch, rules) =
+                (Fetch { host: &host, writer: &writer, source }, writer.store().rules().channels());
             for channels in rules.filter(|channels| index < FEW_ARCHIVES || archive.may_keep(channels)) {
-                let (key, source) =
-                    ((node, channels.clone()), Source { member: Some(node), tier: Tier::Archive });
-                let known = revisions.remove(&key);
-                let query = ReplayQuery {
-                    changed_after: known.map_or(0, |known| known.1),
-                    ..ReplayQuery::new(key.1.clone())
-                };
-                let Some(end) = Fetch { host: &host, writer: &writer, source }.everything(query).await else {
-                    revisions.extend(known.map(|known| (key, known)));
+                if fetch.limited(fetch.follow(&mut plan, &(peer(archive), channels.clone()))).await.is_none()
+                {
                     failed = true;
                     break;
-                };
-                // Another store, or one restored from a backup, counts its revisions anew.
-                let is_same = known
-                    .is_none_or(|(store, revision)| end.store == Some(store) && end.revision >= revision);
-                revisions.extend(end.store.filter(|_| is_same).map(|store| (key, (store, end.revision))));
-                failed |= !is_same;
+                }
             }
         }
         sleep(PAUSE).await;
@@ -92,81 +84,105 @@ pub(super) struct Fetch<'a> {
 }
 
 impl Fetch<'_> {
-    /// Returns the end of the listing if all that it named is on disk now.
-    pub(super) async fn everything(&self, query: ReplayQuery) -> Option<ReplayEnd> {
-        let fetched = async {
-            let mut previous = None;
-            let end = loop {
-                let (missing, end) = self.missing(&query).await?;
-                for ranges in missing.chunks(REPLAY_RANGES_MAX) {
-                    let reading =
-                        self.source.ask(self.host, |tier| ReplayRequest::Read(tier, ranges.to_vec())).await?;
-                    self.copy(reading, &query, Kind::Messages).await?;
-                }
-                match end {
-                    Some(end) => break end,
-                    None if previous.as_ref() == Some(&missing) => {
-                        return Err(SessionError::Violation("no progress"));
-                    }
-                    None => previous = Some(missing),
-                }
-            };
+    /// Copies all that a query selects. `None` if that failed.
+    pub(super) async fn everything(&self, query: ReplayQuery) -> Option<()> {
+        self.limited(async {
+            self.messages(&query, ReplayRequest::List(self.source.tier, query.clone())).await?;
             // Values outlive their batches. A publisher that waits cares for the batches only.
-            if query.publisher.is_none() {
-                let reading =
-                    self.source.ask(self.host, |tier| ReplayRequest::Values(tier, query.clone())).await?;
-                self.copy(reading, &query, Kind::Values).await?;
+            if query.publisher.is_none() { self.values(query).await } else { Ok(()) }
+        })
+        .await
+    }
+
+    /// Copies what an archive has got since the last time.
+    async fn follow(&self, plan: &mut SyncPlan, share: &Share) -> Result<(), SessionError> {
+        let mut step = plan.begin(share);
+        loop {
+            match step {
+                Step::Messages(scan) => {
+                    let (page, end) =
+                        self.messages(&scan.query.clone(), ReplayRequest::Scan(Tier::Archive, scan)).await?;
+                    step = plan.on_messages(share, page, end);
+                }
+                Step::Values(query) => return self.values(query).await.map(|()| plan.on_values(share)),
             }
-            Ok(end)
-        };
+        }
+    }
+
+    async fn limited(&self, fetch: impl Future<Output = Result<(), SessionError>>) -> Option<()> {
         let log = |error: &SessionError| tracing::debug!(source = ?self.source, %error, "the archive could not catch up");
-        timeout(FETCH_MAX, fetched).await.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(log).ok()
+        timeout(FETCH_MAX, fetch).await.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(log).ok()
+    }
+
+    /// Returns the end of a listing once all that it named is on disk.
+    async fn messages(
+        &self,
+        query: &ReplayQuery,
+        listing: ReplayRequest,
+    ) -> Result<ListingEnd, SessionError> {
+        let mut previous = None;
+        loop {
+            let (missing, end) = self.missing(query, listing.clone()).await?;
+            for ranges in missing.chunks(REPLAY_RANGES_MAX) {
+                let reading =
+                    self.source.ask(self.host, |tier| ReplayRequest::Read(tier, ranges.to_vec())).await?;
+                self.copy(reading, query, Kind::Messages).await?;
+            }
+            match end {
+                Some(end) => return Ok(end),
+                None if previous.as_ref() == Some(&missing) => {
+                    return Err(SessionError::Violation("no progress"));
+                }
+                None => previous = Some(missing),
+            }
+        }
+    }
+
+    async fn values(&self, query: ReplayQuery) -> Result<(), SessionError> {
+        let reading = self.source.ask(self.host, |tier| ReplayRequest::Values(tier, query.clone())).await?;
+        self.copy(reading, &query, Kind::Values).await
     }
 
     /// What the source has and the store lacks, and the end of the listing unless there is more.
     async fn missing(
         &self,
         query: &ReplayQuery,
-    ) -> Result<(Vec<StreamRange>, Option<ReplayEnd>), SessionError> {
-        let mut reading = self.source.ask(self.host, |tier| ReplayRequest::List(tier, query.clone())).await?;
-        let (mut missing, mut end) = (Vec::new(), None);
+        listing: ReplayRequest,
+    ) -> Result<(Vec<StreamRange>, Option<ListingEnd>), SessionError> {
+        let mut reading = self.source.ask(self.host, |_| listing).await?;
+        let (mut missing, mut page, mut end) = (Vec::new(), None, None);
         while end.is_none() && missing.len() < MISSING_MAX {
-            let mut offered: Vec<(Listed, bool)> = Vec::new();
+            let mut offered = Vec::new();
             while end.is_none() && offered.len() < COMPARED_AT_ONCE {
                 match reading.next().await? {
-                    ReplayReply::Listed(listed) if query.contains(&listed.stream) => {
+                    ReplayReply::Listed(listed) | ReplayReply::Scanned(Scanned { listed, .. })
+                        if query.contains(&listed.stream) =>
+                    {
                         let is_filtered = self.host.with(|core, _| core.is_filtered(&listed.stream))?;
-                        offered.push((listed, is_filtered));
+                        offered.push((
+                            listed,
+                            if is_filtered { Filtering::MayWithhold } else { Filtering::PassesAll },
+                        ));
                     }
+                    ReplayReply::ScanEnd(last) if page.is_none() => page = Some(last),
                     ReplayReply::End(last) => end = Some(last),
                     _ => return Err(SessionError::Violation("a frame that was not asked for")),
                 }
             }
-            let compare = self.writer.read(move |store| {
-                let mut ranges = Vec::new();
-                for (listed, is_filtered) in offered {
-                    let (own, stream) = (store.stream(&listed.stream)?, &listed.stream);
-                    let mut lacking = listed.held.without(&own.held);
-                    // What this node's own filter has withheld would only be withheld again.
-                    if !is_filtered {
-                        listed
-                            .certain()
-                            .without(&own.certain())
-                            .ranges()
-                            .for_each(|(first, last)| lacking.insert(first, last));
+            let compare =
+                self.writer.read(move |store| {
+                    let mut ranges = Vec::new();
+                    for (listed, filtering) in offered {
+                        let lacking = lacking(&listed, &store.stream(&listed.stream)?, filtering);
+                        ranges.extend(lacking.ranges().filter_map(|(first, last)| {
+                            StreamRange::new(listed.stream.clone(), first, last)
+                        }));
                     }
-                    lacking.remove(Sequence::ZERO, own.expired);
-                    ranges.extend(
-                        lacking
-                            .ranges()
-                            .filter_map(|(first, last)| StreamRange::new(stream.clone(), first, last)),
-                    );
-                }
-                Ok(ranges)
-            });
+                    Ok(ranges)
+                });
             missing.extend(compare.await?);
         }
-        Ok((missing, end))
+        Ok((missing, end.map(|end| (page, end))))
     }
 
     async fn copy(&self, mut reading: Reading, query: &ReplayQuery, kind: Kind) -> Result<(), SessionError> {

@@ -18,10 +18,11 @@ use peerchannel_wire::{MemberStatus, Sequence, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
+use super::draft::Draft;
 use super::inquiry::Recall;
 use super::ledger::Outlook;
 use super::output::{Output, Target};
-use super::plan::{Cut, Draft, Live, Progress};
+use super::plan::{Cut, Live, Progress};
 use super::read::{Missing, Pass};
 use super::schedule::{Round, Schedule};
 use super::source::Source;

@@ -18,12 +18,13 @@ use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+use super::draft::Draft;
 use super::follow::Follower;
 use super::inquiry::Recall;
 use super::ledger::Outlook;
 use super::output::{Output, Target, report};
 use super::part::Part;
-use super::plan::{Cut, Draft, Naming, Progress};
+use super::plan::{Cut, Naming, Progress};
 use super::read::{Missing, Pass};
 use super::source::Source;
 use super::survey::Survey;

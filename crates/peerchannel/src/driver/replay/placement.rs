@@ -80,14 +80,23 @@ pub(super) fn may_predate(stream: &StreamId, read: Sequence, offers: &[Offer], t
     stream.epoch.get() <= time_ms && !offers.iter().any(is_newer)
 }
 
-/// The last message before a subscription without history began, `age_ms` ago, by the archives that have scanned
+/// The last message before a subscription without history began, at this time and age, by the archives that have scanned
 /// the stream. `None` if all of them did.
-pub(super) fn before_start(offers: &[Offer], survey: &Survey, age_ms: u64) -> Option<Sequence> {
+pub(super) fn before_start(
+    offers: &[Offer],
+    survey: &Survey,
+    (began_ms, age_ms): (u64, u64),
+) -> Option<Sequence> {
     let first = |offer: &Offer| {
         let growth = offer.growth?;
+        if offer.held.first().is_none() && growth.through > growth.before && growth.through_ms >= began_ms {
+            // It has expired whole, which is a gap.
+            return Some(growth.before.next());
+        }
         // What an archive has fetched may be old. Its date must fit this node's clock, or else the archive's.
-        let floor_ms =
-            survey.page(offer.source).map(|page| page.now_ms.saturating_sub(age_ms + CLOCKS_DIFFER_MS));
+        let floor_ms = survey
+            .page(offer.source)
+            .map(|page| page.now_ms.saturating_sub(age_ms.saturating_add(CLOCKS_DIFFER_MS)));
         let fits_archive = floor_ms.is_some_and(|floor_ms| offer.last_ms >= floor_ms);
         let dated = offer.start.map(|(first, _)| first).or(fits_archive.then_some(Sequence::ZERO));
         let fetched = growth.stored_since.zip(dated).map(|(stored, dated)| stored.max(dated));

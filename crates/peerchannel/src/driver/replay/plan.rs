@@ -3,7 +3,7 @@
 //! The first plan turns what was asked for into a position per stream and a time. From then on the rule is
 //! that of a cursor: a stream without a position is unread from that time on, except what watermarks cover.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use peerchannel_mesh::{CLOCKS_DIFFER_MS, History, Reader};
 use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
@@ -11,10 +11,12 @@ use peerchannel_wire::{
     ChannelName, Channels, Cursor, Listed, NodeId, Position, ReplayQuery, Sequence, StreamId, Window,
 };
 
+use super::draft::Draft;
 use super::inquiry::{Inquiry, Recall};
-use super::ledger::{Advance, Ledger, NAMED_MAX, Outlook};
+use super::ledger::{Advance, Ledger, NAMED_MAX};
 use super::part::Part;
 use super::placement::{self, Resumption, begin, choose_leader};
+use super::plain::Plain;
 use super::positions::Positions;
 use super::survey::{Offer, Survey};
 use crate::dispatch::{Checkpoint, Purge, Standing};
@@ -47,15 +49,6 @@ pub(super) struct Progress {
     began_ms: u64,
     /// How many positions that no archive covers call for a purge.
     purge_above: usize,
-}
-
-/// The start of a subscription without history.
-#[derive(Debug)]
-struct Plain {
-    /// Streams without a position are read only from this time on, in ms since 1970.
-    floor_ms: u64,
-    /// The streams in which catch-up may not have reached that time yet.
-    approaching: HashSet<StreamId>,
 }
 
 /// What a running subscription compares a survey with.
@@ -95,7 +88,7 @@ impl Progress {
     /// The progress of a subscription without history, which began at this time.
     pub(super) fn live(began_ms: u64) -> Self {
         let name = ChannelName::new("#").expect("a valid name");
-        let plain = Some(Plain { floor_ms: began_ms, approaching: HashSet::new() });
+        let plain = Some(Plain::new(began_ms));
         Self { window: None, plain, ..Self::new(name, History::Last(0), began_ms, None) }
     }
 
@@ -107,7 +100,7 @@ impl Progress {
             watermarks: Some(self.ledger.scanned().clone()),
             known: self.plain.is_none().then(|| self.ledger.known().clone()),
             age_ms: match &self.plain {
-                Some(plain) => Some(self.plain_age_ms(plain, age_ms)),
+                Some(plain) => Some(plain.age_ms(age_ms)),
                 None => self.is_open().then_some(CLOCKS_DIFFER_MS),
             },
         }
@@ -281,9 +274,9 @@ impl Progress {
             };
             // An archive may be ahead of the core with old messages too.
             let live_after = live_after.filter(|_| !survey.may_be_archived());
-            draft.parts.push(Part { live_after, ..Part::new(stream, read..end, known, offers, survey) });
+            draft.push(Part { live_after, ..Part::new(stream, read..end, known, offers, survey) });
         }
-        Draft { since_ms, ..draft }.sorted()
+        draft.finish(since_ms)
     }
 
     /// The last message of a stream that cannot be in the window, whatever an archive may yet offer.
@@ -297,7 +290,7 @@ impl Progress {
 
     /// Fixes the positions of a draft. Returns what is unread.
     pub(super) fn adopt(&mut self, draft: Draft, cut: &Cut) -> (Vec<Part>, Naming) {
-        let Draft { mut parts, since_ms, advance, .. } = draft;
+        let (mut parts, since_ms, advance) = draft.into_parts();
         let is_first = self.is_open();
         if let Some(window @ Window::Last(_)) = self.window.take() {
             self.unfilled = (since_ms == 0 && !self.relies_on_archive()).then_some(window);
@@ -393,14 +386,15 @@ impl Progress {
             let Some(end) = stored.chain(hole).max() else { continue };
             let (read, floor_ms) = match (&self.plain, position) {
                 (Some(plain), _)
-                    if hole.is_none() && position.is_none_or(|_| plain.approaching.contains(&stream)) =>
+                    if hole.is_none() && position.is_none_or(|_| plain.is_approaching(&stream)) =>
                 {
                     // Only archives tell when they got a batch.
                     offers.retain(|offer| survey.is_archive(offer.source));
-                    let Some(start) = self.plain_start(plain, (&stream, &offers), survey, live) else {
+                    let Some((start, floor_ms)) = plain.start((&stream, &offers), position, survey, live)
+                    else {
                         continue;
                     };
-                    start
+                    (start.max(placement::covered(&offers, self.horizon_ms() > 0)), floor_ms)
                 }
                 (_, Some(read)) => (read, None),
                 (Some(_), None) => {
@@ -421,55 +415,21 @@ impl Progress {
                     .positions
                     .certain(&stream)
                     .map_or(hole, |certain| hole.min(Some(certain).max(known)));
-                draft.parts.push(Part {
+                draft.push(Part {
                     floor_ms,
                     is_blocked: hole > Some(read),
                     ..Part::new(stream, read..end, proven, offers, survey)
                 });
             }
         }
-        draft.sorted()
-    }
-
-    /// Where a subscription without history begins in a stream that it has not had, and the time before which it
-    /// must still skip batches.
-    fn plain_start(
-        &self,
-        plain: &Plain,
-        (stream, offers): (&StreamId, &[Offer]),
-        survey: &Survey,
-        live: &Live<'_>,
-    ) -> Option<(Sequence, Option<u64>)> {
-        let known = self.position(stream).max(live.cut.get(stream).copied());
-        let covered = placement::covered(offers, self.horizon_ms() > 0);
-        if offers.iter().all(|offer| offer.growth.is_some()) {
-            let start = placement::before_start(offers, survey, self.plain_age_ms(plain, live.age_ms))?;
-            let is_first =
-                offers.iter().all(|offer| offer.held.first() > Some(start) && offer.expired <= start);
-            // The beginning of a new stream may still be on its way to the archives.
-            let is_whole = is_first && stream.epoch.get() >= plain.floor_ms && live.cut.get(stream).is_none();
-            return Some((
-                if is_whole { Sequence::ZERO } else { start }.max(covered).max(known.unwrap_or_default()),
-                None,
-            ));
-        }
-        let is_new = stream.epoch.get() >= plain.floor_ms;
-        let start = known.or(is_new.then_some(Sequence::ZERO)).or_else(|| begin(offers, None, 0))?;
-        Some((start.max(covered), Some(plain.floor_ms)))
-    }
-
-    fn plain_age_ms(&self, plain: &Plain, age_ms: u64) -> u64 {
-        age_ms.saturating_sub(plain.floor_ms.saturating_sub(self.began_ms))
+        draft.finish(u64::MAX)
     }
 
     /// Takes over the positions that live delivery has reached.
     pub(super) fn follow(&mut self, standing: &Standing) {
-        // An archive stores a message a little after its delivery.
-        let floor_ms = standing.forgotten_ms.saturating_add(CLOCKS_DIFFER_MS);
-        if let Some(plain) =
-            self.plain.as_mut().filter(|plain| standing.forgotten_ms > 0 && floor_ms > plain.floor_ms)
+        if let Some(floor_ms) =
+            self.plain.as_mut().and_then(|plain| plain.skip_forgotten(standing.forgotten_ms))
         {
-            *plain = Plain { floor_ms, approaching: HashSet::new() };
             self.ledger = Ledger::default();
             self.positions.forget_finished();
             self.positions.cursor_mut().since_ms = floor_ms;
@@ -480,18 +440,16 @@ impl Progress {
         }
         for (stream, read) in &standing.read {
             self.positions.follow(stream, *read);
-            self.plain.iter_mut().for_each(|plain| _ = plain.approaching.remove(stream));
+            self.plain.iter_mut().for_each(|plain| plain.note_delivery(stream));
         }
     }
 
     /// Starts on what [`missed`](Self::missed) has found.
-    pub(super) fn pursue(&mut self, Draft { mut parts, advance, .. }: Draft) -> Vec<Part> {
+    pub(super) fn pursue(&mut self, draft: Draft) -> Vec<Part> {
+        let (mut parts, _, advance) = draft.into_parts();
         parts.iter().for_each(|part| self.positions.advance(&part.stream, part.read));
         if let Some(plain) = &mut self.plain {
-            plain.approaching.retain(|stream| self.positions.get(stream).is_some());
-            plain
-                .approaching
-                .extend(parts.iter().filter(|part| part.floor_ms.is_some()).map(|part| part.stream.clone()));
+            plain.note_plan(&parts, |stream| self.positions.get(stream).is_some());
         }
         parts.retain(|part| part.read < part.end);
         self.start_on(&parts, advance);
@@ -508,7 +466,7 @@ impl Progress {
     /// Stops waiting for the archives that could settle a doubt: the messages count as read.
     pub(super) fn give_up(&mut self, draft: &Draft) {
         let cursor = self.positions.cursor_mut();
-        cursor.since_ms = cursor.since_ms.max(draft.doubt_ms.saturating_add(CLOCKS_DIFFER_MS + 1));
+        cursor.since_ms = cursor.since_ms.max(draft.doubt_ms().saturating_add(CLOCKS_DIFFER_MS + 1));
     }
 
     /// Moves the watermarks, if every plan was read. Also returns the positions that are dropped.
@@ -574,72 +532,6 @@ impl Progress {
 #[derive(Debug, Default)]
 pub(super) struct Naming {
     streams: Vec<(StreamId, Sequence, bool)>,
-}
-
-/// A plan that is not adopted yet.
-#[derive(Debug)]
-pub(super) struct Draft {
-    parts: Vec<Part>,
-    /// The publish time that the window begins at.
-    since_ms: u64,
-    /// `None` if streams were left out, so that the next scan must list them again.
-    advance: Option<Advance>,
-    /// Messages up to this time may have been read, and only a missing archive knows.
-    doubt_ms: u64,
-    outlook: Outlook,
-    is_doubted: bool,
-}
-
-impl Draft {
-    fn of(survey: &Survey, ledger: &Ledger, floor_ms: u64) -> Self {
-        let doubt = ledger.doubt(survey);
-        Self {
-            parts: Vec::new(),
-            since_ms: u64::MAX,
-            advance: (!survey.truncated).then(|| Ledger::advance_of(survey)),
-            doubt_ms: if doubt.until_ms >= floor_ms { doubt.until_ms } else { 0 },
-            outlook: doubt.outlook,
-            is_doubted: false,
-        }
-    }
-
-    /// Whether a stream without a position has to be left out.
-    fn doubts(&mut self, stream: &StreamId, read: Sequence, offers: &[Offer]) -> bool {
-        let is_doubted = self.doubt_ms > 0 && placement::may_predate(stream, read, offers, self.doubt_ms);
-        if is_doubted {
-            (self.is_doubted, self.advance) = (true, None);
-        }
-        is_doubted
-    }
-
-    fn sorted(mut self) -> Self {
-        let start_ms =
-            |part: &Part| part.offers.iter().filter_map(|offer| offer.start).map(|start| start.1).min();
-        self.parts.sort_by_cached_key(|part| (start_ms(part), part.stream.clone()));
-        self
-    }
-
-    /// If streams were left out for a missing archive: whether that may return.
-    pub(super) fn doubt(&self) -> Option<Outlook> {
-        self.is_doubted.then_some(self.outlook)
-    }
-
-    /// Whether the scans move on with this plan.
-    pub(super) const fn advances(&self) -> bool {
-        self.advance.is_some()
-    }
-
-    /// The publishers of wanted messages that no source holds or has let expire. They may be in flight.
-    pub(super) fn holes(&self) -> BTreeSet<NodeId> {
-        let has_hole = |part: &&Part| {
-            let mut through = part.offers.iter().map(|offer| offer.expired).fold(part.read, Sequence::max);
-            while let Some(last) = (0..part.offers.len()).filter_map(|index| part.run(index, through)).max() {
-                through = last;
-            }
-            through < part.end
-        };
-        self.parts.iter().filter(has_hole).map(|part| part.stream.origin).collect()
-    }
 }
 
 /// The last message of a stream before those that the core delivers to the subscription.

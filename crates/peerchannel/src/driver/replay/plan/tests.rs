@@ -83,7 +83,7 @@ fn a_cursor_wants_everything_of_a_new_stream_and_up_to_the_cut() {
 fn what_was_delivered_since_the_subscription_began_is_read_whatever_the_window() {
     let progress = Progress::new(stream(0).channel, History::Last(0), NOW_MS, None);
     let (cut, arrivals) = ([(stream(1), seq(8))].into(), [(stream(1), seq(5))].into());
-    let part = &progress.draft(&mut Survey::default(), &cut, &arrivals).parts[0];
+    let part = &progress.draft(&mut Survey::default(), &cut, &arrivals).into_parts().0[0];
     assert_eq!((part.read, part.end), (seq(5), seq(8)));
 }
 
@@ -129,14 +129,16 @@ fn a_withheld_body_is_read_from_a_source_that_has_it() {
 fn sources_fill_each_other_and_only_the_rest_is_a_hole() {
     let progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
     let rows: [Row<'_>; 2] = [(0, 1, &[1, 3, 7, 9], Some(1)), (1, 1, &[3, 6], Some(3))];
-    let mut draft = draft(&progress, &rows, &Cut::new());
+    let draft = draft(&progress, &rows, &Cut::new());
     assert!(draft.holes().is_empty());
-    let part = &mut draft.parts[0];
+    let mut part = draft.into_parts().0.remove(0);
     assert_eq!((part.run_of(0), part.run_of(1), part.hole()), (Some(seq(3)), None, None));
     part.read = seq(3);
     part.withdraw(1, seq(5));
     assert_eq!(part.hole(), Some(seq(5)));
-    assert!(!draft.holes().is_empty());
+    let mut draft = Draft::of(&Survey::default(), &Ledger::default(), 0);
+    draft.push(part);
+    assert_eq!(draft.holes(), [stream(1).origin].into());
 }
 
 /// The first and last message that a running subscription reads of each stream, if no source answers.
@@ -144,7 +146,7 @@ fn missed(progress: &mut Progress, standing: &Standing) -> Vec<(u64, u64)> {
     progress.follow(standing);
     let draft = progress
         .missed(&mut Survey::default(), &Live { cut: &Cut::new(), standing, silent: None, age_ms: 0 });
-    draft.parts.iter().map(|part| (part.read.get() + 1, part.end.get())).collect()
+    draft.into_parts().0.iter().map(|part| (part.read.get() + 1, part.end.get())).collect()
 }
 
 #[test]

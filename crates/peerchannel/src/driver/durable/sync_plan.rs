@@ -1,0 +1,159 @@
+//! Decides what an archive asks of the others, and remembers how far it has copied each. No I/O.
+//!
+//! ```text
+//!   Messages(page) ─► Messages(next page) ─► … ─► Values ─► done until the next round
+//! ```
+
+use std::collections::HashMap;
+use std::num::NonZeroU64;
+
+use peerchannel_wire::{
+    Channels, Listed, NodeId, ReplayEnd, ReplayQuery, Scan, ScanEnd, Sequence, SequenceSet, Watermark,
+};
+
+/// Another archive: its store, or the node of one that names none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Peer {
+    Store(NonZeroU64),
+    Node(NodeId),
+}
+
+/// The channels of one rule in one archive.
+pub(super) type Share = (Peer, Channels);
+
+#[derive(Debug, Default)]
+pub(super) struct SyncPlan {
+    copied: HashMap<Share, Copied>,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+struct Copied {
+    /// Every message before it is here.
+    watermark: Option<Watermark>,
+    /// The store and the revision up to which every value is here, and every message of an archive that cannot scan.
+    revision: Option<(NonZeroU64, u64)>,
+    /// The revision at the last page, until its values are here too.
+    pending: Option<(NonZeroU64, u64)>,
+}
+
+/// What to copy next.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Messages(Box<Scan>),
+    Values(ReplayQuery),
+}
+
+impl SyncPlan {
+    /// The first step of a round.
+    pub(super) fn begin(&self, share: &Share) -> Step {
+        let copied = self.copied.get(share).copied().unwrap_or_default();
+        Step::Messages(Box::new(Scan::new(copied.query(share), copied.watermark)))
+    }
+
+    /// All messages of a page are on disk. `page` is `None` if the archive has answered with a plain listing.
+    pub(super) fn on_messages(&mut self, share: &Share, page: Option<ScanEnd>, end: ReplayEnd) -> Step {
+        let copied = self.copied.entry(share.clone()).or_default();
+        // Another store, or one restored from a backup, counts its revisions anew.
+        let is_same = |(store, revision): &(NonZeroU64, u64)| {
+            end.store == Some(*store) && end.revision >= *revision && page.is_none_or(|page| page.is_resumed)
+        };
+        let has_missed = copied.revision.take_if(|known| !is_same(known)).is_some() && page.is_none();
+        (copied.watermark, copied.pending) =
+            (page.map(|page| page.watermark), end.store.map(|store| (store, end.revision)));
+        if has_missed || page.is_some_and(|page| page.more_since_ms.is_some()) {
+            return self.begin(share);
+        }
+        Step::Values(copied.query(share))
+    }
+
+    pub(super) fn on_values(&mut self, share: &Share) {
+        self.copied.entry(share.clone()).and_modify(|copied| copied.revision = copied.pending.take());
+    }
+
+    /// Forgets the archives that are gone. Without a watermark, nothing would tell of a restore in the meantime.
+    pub(super) fn retain(&mut self, live: &[Peer], absent: &[Peer]) {
+        self.copied.retain(|(peer, _), copied| {
+            live.contains(peer) || (absent.contains(peer) && copied.watermark.is_some())
+        });
+    }
+}
+
+impl Copied {
+    fn query(&self, (_, channels): &Share) -> ReplayQuery {
+        ReplayQuery {
+            changed_after: self.revision.map_or(0, |(_, revision)| revision),
+            ..ReplayQuery::new(channels.clone())
+        }
+    }
+}
+
+/// What this node's own filter does with a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Filtering {
+    PassesAll,
+    /// What it has withheld would only be withheld again.
+    MayWithhold,
+}
+
+/// The messages of a stream that are worth copying.
+pub(super) fn lacking(offered: &Listed, own: &Listed, filtering: Filtering) -> SequenceSet {
+    let mut lacking = offered.held.without(&own.held);
+    if filtering == Filtering::PassesAll {
+        offered
+            .certain()
+            .without(&own.certain())
+            .ranges()
+            .for_each(|(first, last)| lacking.insert(first, last));
+    }
+    lacking.remove(Sequence::ZERO, own.expired);
+    lacking
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STORE: NonZeroU64 = NonZeroU64::MIN;
+    const SHARE: Share = (Peer::Store(STORE), Channels::All);
+
+    fn end(revision: u64) -> ReplayEnd {
+        ReplayEnd { store: Some(STORE), revision, ..ReplayEnd::default() }
+    }
+
+    fn page(offset: u64, is_resumed: bool, more_since_ms: Option<u64>) -> Option<ScanEnd> {
+        let mut page = ScanEnd::new(Watermark::new(STORE, 1, offset), 0);
+        (page.is_resumed, page.more_since_ms) = (is_resumed, more_since_ms);
+        Some(page)
+    }
+
+    /// The offset of a step for messages, and the revision of any.
+    fn asked(step: Step) -> (Option<u64>, u64) {
+        match step {
+            Step::Messages(scan) => {
+                (Some(scan.after.map_or(0, |after| after.offset)), scan.query.changed_after)
+            }
+            Step::Values(query) => (None, query.changed_after),
+        }
+    }
+
+    #[test]
+    fn pages_come_before_values_and_a_restore_has_all_values_copied_again() {
+        let mut plan = SyncPlan::default();
+        assert_eq!(asked(plan.on_messages(&SHARE, page(7, false, Some(0)), end(3))), (Some(7), 0));
+        assert_eq!(asked(plan.on_messages(&SHARE, page(9, true, None), end(4))), (None, 0));
+        plan.on_values(&SHARE);
+        plan.retain(&[], &[SHARE.0]);
+        assert_eq!(asked(plan.begin(&SHARE)), (Some(9), 4));
+        assert_eq!(asked(plan.on_messages(&SHARE, page(12, false, None), end(6))), (None, 0));
+    }
+
+    #[test]
+    fn an_archive_that_cannot_scan_is_listed_again_when_its_revision_goes_back() {
+        let mut plan = SyncPlan::default();
+        plan.on_messages(&SHARE, None, end(5));
+        assert_eq!(asked(plan.begin(&SHARE)), (Some(0), 0), "its values are not here yet");
+        plan.on_values(&SHARE);
+        assert_eq!(asked(plan.on_messages(&SHARE, None, end(6))), (None, 5));
+        assert_eq!(asked(plan.on_messages(&SHARE, None, end(2))), (Some(0), 0));
+    }
+}

@@ -1,0 +1,91 @@
+//! A plan that can still be dropped for one from a later survey. No I/O.
+
+use std::collections::BTreeSet;
+
+use peerchannel_wire::{NodeId, Sequence, StreamId};
+
+use super::ledger::{Advance, Ledger, Outlook};
+use super::part::Part;
+use super::placement;
+use super::survey::{Offer, Survey};
+
+/// A plan that is not adopted yet.
+#[derive(Debug)]
+pub(super) struct Draft {
+    parts: Vec<Part>,
+    /// The publish time that the window begins at.
+    since_ms: u64,
+    /// `None` if streams were left out, so that the next scan must list them again.
+    advance: Option<Advance>,
+    /// Messages up to this time may have been read, and only a missing archive knows.
+    doubt_ms: u64,
+    outlook: Outlook,
+    is_doubted: bool,
+}
+
+impl Draft {
+    pub(super) fn of(survey: &Survey, ledger: &Ledger, floor_ms: u64) -> Self {
+        let doubt = ledger.doubt(survey);
+        Self {
+            parts: Vec::new(),
+            since_ms: u64::MAX,
+            advance: (!survey.truncated).then(|| Ledger::advance_of(survey)),
+            doubt_ms: if doubt.until_ms >= floor_ms { doubt.until_ms } else { 0 },
+            outlook: doubt.outlook,
+            is_doubted: false,
+        }
+    }
+
+    /// Whether a stream without a position has to be left out.
+    pub(super) fn doubts(&mut self, stream: &StreamId, read: Sequence, offers: &[Offer]) -> bool {
+        let is_doubted = self.doubt_ms > 0 && placement::may_predate(stream, read, offers, self.doubt_ms);
+        if is_doubted {
+            (self.is_doubted, self.advance) = (true, None);
+        }
+        is_doubted
+    }
+
+    pub(super) fn push(&mut self, part: Part) {
+        self.parts.push(part);
+    }
+
+    /// Orders the parts, the oldest first. The window begins at `since_ms`.
+    pub(super) fn finish(mut self, since_ms: u64) -> Self {
+        self.since_ms = since_ms;
+        let start_ms =
+            |part: &Part| part.offers.iter().filter_map(|offer| offer.start).map(|start| start.1).min();
+        self.parts.sort_by_cached_key(|part| (start_ms(part), part.stream.clone()));
+        self
+    }
+
+    /// The parts, the time at which the window begins, and how far the scans move on.
+    pub(super) fn into_parts(self) -> (Vec<Part>, u64, Option<Advance>) {
+        (self.parts, self.since_ms, self.advance)
+    }
+
+    pub(super) const fn doubt_ms(&self) -> u64 {
+        self.doubt_ms
+    }
+
+    /// If streams were left out for a missing archive: whether that may return.
+    pub(super) fn doubt(&self) -> Option<Outlook> {
+        self.is_doubted.then_some(self.outlook)
+    }
+
+    /// Whether the scans move on with this plan.
+    pub(super) const fn advances(&self) -> bool {
+        self.advance.is_some()
+    }
+
+    /// The publishers of wanted messages that no source holds or has let expire. They may be in flight.
+    pub(super) fn holes(&self) -> BTreeSet<NodeId> {
+        let has_hole = |part: &&Part| {
+            let mut through = part.offers.iter().map(|offer| offer.expired).fold(part.read, Sequence::max);
+            while let Some(last) = (0..part.offers.len()).filter_map(|index| part.run(index, through)).max() {
+                through = last;
+            }
+            through < part.end
+        };
+        self.parts.iter().filter(has_hole).map(|part| part.stream.origin).collect()
+    }
+}

@@ -1,0 +1,78 @@
+//! Where a subscription without history begins in the streams that it catches up with. No I/O.
+
+use std::collections::HashSet;
+
+use peerchannel_mesh::CLOCKS_DIFFER_MS;
+use peerchannel_wire::{Sequence, StreamId};
+
+use super::part::Part;
+use super::placement::{before_start, begin};
+use super::plan::Live;
+use super::survey::{Offer, Survey};
+
+#[derive(Debug)]
+pub(super) struct Plain {
+    began_ms: u64,
+    /// Streams without a position are read only from this time on, in ms since 1970.
+    floor_ms: u64,
+    /// The streams in which catch-up may not have reached that time yet.
+    approaching: HashSet<StreamId>,
+}
+
+impl Plain {
+    pub(super) fn new(began_ms: u64) -> Self {
+        Self { began_ms, floor_ms: began_ms, approaching: HashSet::new() }
+    }
+
+    /// The message before the first wanted one of a stream that live delivery has not brought, by what archives
+    /// offer. With it comes the time before which batches must still be skipped, if an archive cannot scan.
+    pub(super) fn start(
+        &self,
+        (stream, offers): (&StreamId, &[Offer]),
+        position: Option<Sequence>,
+        survey: &Survey,
+        live: &Live<'_>,
+    ) -> Option<(Sequence, Option<u64>)> {
+        let (known, is_new) =
+            (position.max(live.cut.get(stream).copied()), stream.epoch.get() >= self.floor_ms);
+        if offers.iter().any(|offer| offer.growth.is_none()) {
+            let start = known.or(is_new.then_some(Sequence::ZERO)).or_else(|| begin(offers, None, 0))?;
+            return Some((start, Some(self.floor_ms)));
+        }
+        let start = before_start(offers, survey, (self.floor_ms, self.age_ms(live.age_ms)))?;
+        // The beginning of a new stream may still be on its way to the archives, or may have expired.
+        let is_whole =
+            is_new && offers.iter().all(|offer| offer.held.first().is_none_or(|first| first > start));
+        Some((if is_whole { Sequence::ZERO } else { start }.max(known.unwrap_or_default()), None))
+    }
+
+    /// How long ago the floor was, for a subscription of this age.
+    pub(super) const fn age_ms(&self, age_ms: u64) -> u64 {
+        age_ms.saturating_sub(self.floor_ms.saturating_sub(self.began_ms))
+    }
+
+    /// The gate has dropped positions of streams that were idle since this time. Returns the new floor, if it moves.
+    pub(super) fn skip_forgotten(&mut self, forgotten_ms: u64) -> Option<u64> {
+        // An archive stores a message a little after its delivery.
+        let floor_ms = forgotten_ms.saturating_add(CLOCKS_DIFFER_MS);
+        (forgotten_ms > 0 && floor_ms > self.floor_ms).then(|| {
+            self.approaching.clear();
+            self.floor_ms = floor_ms;
+            floor_ms
+        })
+    }
+
+    pub(super) fn note_plan(&mut self, parts: &[Part], has_position: impl Fn(&StreamId) -> bool) {
+        self.approaching.retain(has_position);
+        self.approaching
+            .extend(parts.iter().filter(|part| part.floor_ms.is_some()).map(|part| part.stream.clone()));
+    }
+
+    pub(super) fn note_delivery(&mut self, stream: &StreamId) {
+        self.approaching.remove(stream);
+    }
+
+    pub(super) fn is_approaching(&self, stream: &StreamId) -> bool {
+        self.approaching.contains(stream)
+    }
+}
