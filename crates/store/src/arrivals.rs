@@ -6,7 +6,7 @@
 //! Offsets alone would be ambiguous after a restore from a backup, so each run of the store writes in an *era* of
 //! its own, like a timeline in PostgreSQL or a leader epoch in Kafka.
 
-use peerchannel_wire::Watermark;
+use peerchannel_wire::{ChannelName, Channels, Watermark};
 use redb::{ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
 
 use crate::error::Fault;
@@ -21,6 +21,9 @@ const ERAS: TableDefinition<'_, u64, u64> = TableDefinition::new("eras");
 
 /// The end of the stream, the first message that arrived live or zero, and the time of the commit.
 pub(crate) type Arrival = (u64, u64, u64);
+
+/// Removed streams are remembered by so many hashes of their channel, and as many of its first level.
+const BUCKETS: u8 = 64;
 
 /// The log within one write transaction.
 pub(crate) struct ArrivalLog<'a> {
@@ -100,11 +103,19 @@ impl<'a> ArrivalLog<'a> {
     }
 
     /// Removes all entries of a stream.
-    pub(crate) fn remove(&mut self, meta: &mut Meta, number: u64) -> Result<(), Fault> {
+    pub(crate) fn remove(
+        &mut self,
+        meta: &mut Meta,
+        number: u64,
+        channel: &ChannelName,
+    ) -> Result<(), Fault> {
         for entry in self.ends.extract_from_if((number, 0)..=(number, u64::MAX), |_, _| true)? {
             let offset = entry?.0.value().1;
             self.arrivals.remove(offset)?;
-            meta.removed_offset = meta.removed_offset.max(offset);
+            for bucket in [name_bucket(channel.as_str()), level_bucket(channel.as_str())] {
+                let removed = meta.removed_offsets.entry(bucket).or_default();
+                *removed = offset.max(*removed);
+            }
         }
         Ok(())
     }
@@ -122,4 +133,30 @@ pub(crate) fn contains(
         transaction.open_table(ERAS)?.get(watermark.era)?.map(|last| last.value())
     };
     Ok(watermark.store.get() == meta.id && last >= Some(watermark.offset))
+}
+
+/// Whether streams of some channels may have been removed that grew after an offset.
+pub(crate) fn has_removed(meta: &Meta, channels: &Channels, offset: u64) -> bool {
+    let bucket = match channels {
+        Channels::One(channel) => Some(name_bucket(channel.as_str())),
+        // The prefix may end within the first level.
+        Channels::Matching(pattern) => pattern
+            .as_str()
+            .split('/')
+            .next()
+            .filter(|level| channels.prefix().starts_with(level))
+            .map(level_bucket),
+        Channels::All => None,
+    };
+    meta.removed_offsets
+        .iter()
+        .any(|(other, removed)| *removed > offset && bucket.is_none_or(|bucket| bucket == *other))
+}
+
+fn name_bucket(name: &str) -> u32 {
+    u32::from(blake3::hash(name.as_bytes()).as_bytes()[0] % BUCKETS)
+}
+
+fn level_bucket(name: &str) -> u32 {
+    u32::from(BUCKETS) + name_bucket(name.split('/').next().unwrap_or_default())
 }

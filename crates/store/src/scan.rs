@@ -67,8 +67,9 @@ impl<'a> Scanner<'a> {
         };
         let mut end = ScanEnd::new(Watermark::new(store, meta.era, meta.offset), now_ms);
         end.is_resumed = after.is_some();
-        end.is_truncated =
-            after.is_some_and(|after| !after.is_backfill && after.offset < meta.removed_offset);
+        end.is_truncated = after.is_some_and(|after| {
+            !after.is_backfill && arrivals::has_removed(&meta, &scan.query.channels, after.offset)
+        });
         Ok(Some(Self {
             streams: transaction.open_table(schema::STREAMS)?,
             heads: transaction.open_table(schema::HEADS)?,
@@ -211,6 +212,7 @@ impl<'a> Scanner<'a> {
             Some((_, (_, published_ms, stored_ms))) => published_ms.max(stored_ms),
             None => row.last_ms,
         };
+        growth.expired_ms = row.emptied_ms.unwrap_or(row.expired_ms);
         let listed = row.listed(schema::stream_of(key)?)?;
         growth.stored_since = self.stored_since(row.number, growth.before.get() + 1, listed.end().get())?;
         growth.live_since = self.live_since(row.number, growth.before)?;

@@ -91,9 +91,9 @@ pub(crate) struct Meta {
     /// The last offset of the arrival log.
     #[prost(uint64, tag = "21")]
     pub(crate) offset: u64,
-    /// The last offset of a stream that was removed whole.
-    #[prost(uint64, tag = "22")]
-    pub(crate) removed_offset: u64,
+    /// By a hash of its channel, the last offset of a stream that was removed whole.
+    #[prost(btree_map = "uint32, uint64", tag = "22")]
+    pub(crate) removed_offsets: BTreeMap<u32, u64>,
     /// At least as many messages as are stored.
     #[prost(uint64, tag = "23")]
     pub(crate) messages: u64,
@@ -116,6 +116,9 @@ pub(crate) struct StreamRow {
     /// When its last batch expired, if none is left.
     #[prost(uint64, optional, tag = "7")]
     pub(crate) emptied_ms: Option<u64>,
+    /// When a batch last expired.
+    #[prost(uint64, tag = "8")]
+    pub(crate) expired_ms: u64,
 }
 
 /// The part of a [`StreamRow`] that a lookup needs.

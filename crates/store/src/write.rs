@@ -310,7 +310,7 @@ impl<'a> Writer<'a> {
                 Pool::Expired => {
                     self.changed.remove(&schema::stream_of(&key)?);
                     self.streams.remove(&key[..])?;
-                    self.log.remove(&mut self.meta, place.2)?;
+                    self.log.remove(&mut self.meta, place.2, &schema::split_key(&key)?.0)?;
                 }
             }
             self.unlist(place)?;
@@ -324,6 +324,7 @@ impl<'a> Writer<'a> {
         listed.expired = through;
         listed.held.remove(Sequence::ZERO, through);
         listed.doubtful.remove(Sequence::ZERO, through);
+        row.expired_ms = now_ms;
         row.emptied_ms = listed.held.first().is_none().then_some(now_ms);
         let (number, emptied) = (row.number, row.emptied_ms.is_some());
         loop {

@@ -73,6 +73,8 @@ pub struct Growth {
     pub stored_since: Option<Sequence>,
     /// The first message that arrived live since the watermark or, without one, within [`Scan::age_ms`].
     pub live_since: Option<Sequence>,
+    /// When messages of the stream last expired; zero if none has, or that is unknown.
+    pub expired_ms: u64,
 }
 
 /// The end of a page.
@@ -152,13 +154,15 @@ impl Scanned {
     }
 
     pub(crate) fn to_proto(&self) -> proto::ReplayScanned {
-        let Growth { before, through, first_ms, through_ms, stored_since, live_since } = self.growth;
+        let Growth { before, through, first_ms, through_ms, stored_since, live_since, expired_ms } =
+            self.growth;
         proto::ReplayScanned {
             listed: self.listed.to_proto().encode_to_vec().into(),
             before: before.get(),
             through: through.get(),
             first_ms,
             through_ms,
+            expired_ms,
             stored_since: stored_since.map_or(0, Sequence::get),
             live_since: live_since.map_or(0, Sequence::get),
         }
@@ -171,6 +175,7 @@ impl Scanned {
             through: Sequence::decode("through", message.through)?,
             first_ms: message.first_ms,
             through_ms: message.through_ms,
+            expired_ms: message.expired_ms,
             stored_since: optional("stored_since", message.stored_since)?,
             live_since: optional("live_since", message.live_since)?,
         };

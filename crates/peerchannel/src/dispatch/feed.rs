@@ -69,7 +69,7 @@ impl Feed {
         }
         if self.backlog.is_empty() || !self.inlet.queue().is_open() {
             self.backlog = Backlog::default();
-            self.inlet.queue().caught_up();
+            self.inlet.caught_up();
         }
     }
 

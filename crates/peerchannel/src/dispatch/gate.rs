@@ -26,11 +26,16 @@ const STREAMS_MAX: usize = 1 << 16;
 /// Most parked streams, as many as the core follows by default. Further gaps are reported at once.
 const PARKED_MAX: usize = 1 << 14;
 
+/// More streams than a backlog holds.
+const DEFERRED_MAX: usize = 1 << 19;
+
 /// The position of one subscription in each stream.
 #[derive(Debug)]
 pub(super) struct Gate {
     streams: HashMap<StreamId, Track>,
     parked: BTreeMap<StreamId, Parked>,
+    /// The last item of each stream that went into the subscription's backlog, and arrives here later.
+    deferred: HashMap<StreamId, Sequence>,
     /// Bytes that may still be held.
     room: usize,
     /// Whether an archive may fill gaps.
@@ -52,8 +57,9 @@ struct Track {
     passed: Sequence,
     /// The last message that passed. One that arrives after it was reported lost is still news.
     delivered: Sequence,
-    /// The last item that went into the subscription's backlog, and arrives here later.
-    deferred: Sequence,
+    /// A live item has come, so the core has delivered or filtered everything up to its own position. Before, it
+    /// may have skipped messages as history.
+    is_live: bool,
     /// When something last passed, in ms since 1970.
     active_ms: u64,
 }
@@ -83,10 +89,11 @@ pub(crate) struct Standing {
 impl Gate {
     /// Holds at most `room` bytes.
     pub(super) fn new(room: usize, clock: WallClock) -> Self {
-        let (streams, parked, changed) = Default::default();
+        let (streams, parked, deferred, changed) = Default::default();
         Self {
             streams,
             parked,
+            deferred,
             room,
             parks: false,
             replayed: None,
@@ -120,6 +127,8 @@ impl Gate {
             let before = first.previous();
             self.parked
                 .insert(stream.clone(), Parked { through: before, held: Vec::new(), unplaced: Some(before) });
+        } else if let Some(passed) = self.skips_from(&stream, first) {
+            self.park(&stream, passed, first.previous());
         }
         if let Some(parked) = self.parked.get_mut(&stream) {
             if item.size() <= self.room && !is_recoverable(&item) {
@@ -137,15 +146,20 @@ impl Gate {
             self.park(&stream, passed, last);
             return None;
         }
+        self.track(&stream).is_live = true;
         self.pass(item)
     }
 
     /// Admits consecutive live messages at once. `false` if they have to be admitted one by one.
     pub(super) fn admit_run(&mut self, stream: &StreamId, first: Sequence, last: Sequence) -> bool {
-        if self.parked.contains_key(stream) || self.needs_placing(stream, first, 0) {
+        if self.parked.contains_key(stream)
+            || self.needs_placing(stream, first, 0)
+            || self.skips_from(stream, first).is_some()
+        {
             return false;
         }
         let track = self.track(stream);
+        track.is_live = true;
         let is_new = first > track.delivered;
         if is_new {
             (track.passed, track.delivered) = (last, last);
@@ -169,14 +183,23 @@ impl Gate {
     /// A live item went into the backlog.
     pub(super) fn defer(&mut self, item: &Incoming) {
         let Some((stream, first, last)) = item.span() else { return };
-        if self.needs_placing(&stream, first, 0) || self.is_unplaced(&stream) {
-            // It is parked when it leaves the backlog.
-            return;
+        if self.deferred.len() > DEFERRED_MAX {
+            self.deferred
+                .retain(|stream, last| self.streams.get(stream).is_some_and(|track| track.passed < *last));
         }
-        self.streams
-            .entry(stream.clone())
-            .or_insert_with(|| Track { passed: first.previous(), ..Track::default() });
-        self.track(&stream).deferred = last;
+        // Otherwise it is parked when it leaves the backlog.
+        if !self.streams.contains_key(&stream)
+            && !self.needs_placing(&stream, first, 0)
+            && !self.is_unplaced(&stream)
+        {
+            self.track(&stream).passed = first.previous();
+        }
+        self.deferred.insert(stream, last);
+    }
+
+    /// The backlog is empty.
+    pub(super) fn clear_deferred(&mut self) {
+        self.deferred = HashMap::new();
     }
 
     /// Parks a stream before its first message, unless its predecessor has passed.
@@ -231,9 +254,13 @@ impl Gate {
         let changed = std::mem::take(&mut self.changed);
         let read = |stream: &StreamId| {
             let track = self.streams.get(stream)?;
-            let is_flowing = track.deferred <= track.passed && !self.parked.contains_key(stream);
-            let filtered = delivered.get(stream).copied().filter(|_| is_flowing);
-            Some((stream.clone(), track.passed.max(filtered.unwrap_or_default())))
+            let is_flowing = track.is_live
+                && self.deferred.get(stream) <= Some(&track.passed)
+                && !self.parked.contains_key(stream);
+            let filtered =
+                delivered.get(stream).copied().filter(|position| is_flowing && *position > track.passed);
+            let is_news = filtered.is_some() || changed.contains(stream) || self.parked.contains_key(stream);
+            is_news.then(|| (stream.clone(), filtered.unwrap_or(track.passed)))
         };
         let unplaced = |(stream, parked): (&StreamId, &Parked)| Some((stream.clone(), parked.unplaced?));
         Standing {
@@ -262,6 +289,13 @@ impl Gate {
             && !self.replayed.as_ref().is_some_and(|replayed| replayed.contains(stream))
             && !self.parked.contains_key(stream)
             && self.parked.len() < PARKED_MAX
+    }
+
+    /// The position that catch-up has reached, if a stream's first live item does not connect to it.
+    fn skips_from(&self, stream: &StreamId, first: Sequence) -> Option<Sequence> {
+        let track = self.streams.get(stream).filter(|track| !track.is_live && first > track.passed.next())?;
+        (self.parks && !self.parked.contains_key(stream) && self.parked.len() < PARKED_MAX)
+            .then_some(track.passed)
     }
 
     fn is_unplaced(&self, stream: &StreamId) -> bool {
@@ -394,6 +428,26 @@ mod tests {
         assert!(gate.admit(message(5)).is_none() && gate.admit_run(&stream(2), seq(5), seq(5)));
         assert_eq!(gate.standing(&HashMap::new()).unplaced, [(stream(1), seq(4))].into());
         assert_eq!([3, 4].map(|read| gate.release(|_| Some(seq(read)))), [vec![], vec![message(5)]]);
+    }
+
+    #[test]
+    fn the_position_of_the_core_does_not_count_for_what_is_in_the_backlog() {
+        let mut gate = Gate::new(usize::MAX, WallClock::default());
+        gate.take_over(Vec::new(), 1);
+        (1..=3).for_each(|number| gate.defer(&message(number)));
+        assert_eq!((gate.admit(message(1)), gate.release(|_| Some(seq(0)))), (None, vec![message(1)]));
+        assert_eq!(gate.admit(message(2)), Some(message(2)));
+        assert_eq!(gate.standing(&[(stream(1), seq(3))].into()).read, [(stream(1), seq(2))].into());
+    }
+
+    #[test]
+    fn what_the_core_skipped_after_a_replayed_position_is_a_hole() {
+        let mut gate = Gate::new(usize::MAX, WallClock::default());
+        gate.set_parks(true);
+        gate.take_over(vec![(stream(1), seq(5))], 0);
+        assert_eq!(gate.standing(&[(stream(1), seq(10))].into()).read, HashMap::new());
+        assert_eq!(gate.admit(message(11)), None);
+        assert_eq!(gate.standing(&HashMap::new()).holes, [(stream(1), seq(10))].into());
     }
 
     #[test]

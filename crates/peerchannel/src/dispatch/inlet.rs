@@ -66,6 +66,12 @@ impl Inlet {
         self.with_gate(|gate| self.queue.push(items.into_iter().filter_map(|item| gate.admit(item))))
     }
 
+    /// Everything that was refused has been pushed.
+    pub(super) fn caught_up(&self) {
+        self.lock().clear_deferred();
+        self.queue.caught_up();
+    }
+
     /// Appends the next item of a stream from catch-up. Returns whether it was new.
     pub(crate) fn recover(&self, item: Incoming) -> bool {
         self.with_gate(|gate| gate.pass(item).is_some_and(|item| self.queue.push_paced(item)))

@@ -1998,6 +1998,9 @@ pub struct ReplayScanned {
     /// The first message that arrived live since the watermark or, without one, within `age_ms`. 0: none.
     #[prost(uint64, tag = "7")]
     pub live_since: u64,
+    /// When messages of the stream last expired. 0: never, or unknown.
+    #[prost(uint64, tag = "8")]
+    pub expired_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayScanEnd {

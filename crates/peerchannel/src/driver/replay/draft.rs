@@ -21,11 +21,18 @@ pub(super) struct Draft {
     doubt_ms: u64,
     outlook: Outlook,
     is_doubted: bool,
+    /// By source, the time up to which its archive cannot tell what was read; if that is after the floor.
+    blind: Vec<u64>,
 }
 
 impl Draft {
     pub(super) fn of(survey: &Survey, ledger: &Ledger, floor_ms: u64) -> Self {
         let doubt = ledger.doubt(survey);
+        let blind_ms = |source| {
+            let blind_ms =
+                survey.page(source).map_or(ledger.horizon_ms(), |page| ledger.blind_ms(page.watermark.store));
+            if blind_ms >= floor_ms { blind_ms } else { 0 }
+        };
         Self {
             parts: Vec::new(),
             since_ms: u64::MAX,
@@ -33,12 +40,22 @@ impl Draft {
             doubt_ms: if doubt.until_ms >= floor_ms { doubt.until_ms } else { 0 },
             outlook: doubt.outlook,
             is_doubted: false,
+            blind: (0..survey.sources.len()).map(blind_ms).collect(),
         }
     }
 
     /// Whether a stream without a position has to be left out.
     pub(super) fn doubts(&mut self, stream: &StreamId, read: Sequence, offers: &[Offer]) -> bool {
-        let is_doubted = self.doubt_ms > 0 && placement::may_predate(stream, read, offers, self.doubt_ms);
+        let mut is_doubted = self.doubt_ms > 0 && placement::may_predate(stream, read, offers, self.doubt_ms);
+        if !is_doubted && offers.iter().any(|offer| placement::is_forgotten(offer) && offer.expired > read) {
+            // No archive can tell, unless one that still holds the message is not blind.
+            let holders = offers.iter().filter(|offer| offer.held.contains(read.next()));
+            let blind_ms = holders.map(|offer| self.blind[offer.source]).min().unwrap_or_default();
+            is_doubted = blind_ms > 0 && placement::may_predate(stream, read, offers, blind_ms);
+            if is_doubted && !self.is_doubted {
+                (self.doubt_ms, self.outlook) = (blind_ms, Outlook::Lost);
+            }
+        }
         if is_doubted {
             (self.is_doubted, self.advance) = (true, None);
         }

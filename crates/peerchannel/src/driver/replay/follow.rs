@@ -149,12 +149,14 @@ impl Follower {
         }
         if draft.doubt().is_some_and(|outlook| self.gives_up(outlook)) {
             self.progress.give_up(&draft);
-            self.output.report(self.inlet.channels(), IncompleteReason::ArchiveReplaced).await;
+            self.output.report_again(self.inlet.channels(), IncompleteReason::ArchiveReplaced).await;
             self.output.room().await;
             return Ok(Round { has_more: true, ..Round::default() });
         }
         if survey.is_truncated() {
             self.output.report(self.inlet.channels(), IncompleteReason::HistoryTruncated).await;
+        } else {
+            self.output.rearm(IncompleteReason::HistoryTruncated);
         }
         let (is_doubted, has_more) =
             (draft.doubt().is_some(), draft.advances() && survey.more_since_ms().is_some());
@@ -178,7 +180,9 @@ impl Follower {
             };
             latest.refresh(&self.host, &mut self.output, &survey, &comes_later).await?;
         }
-        if let Some((checkpoint, dropped)) = self.progress.checkpoint(self.host.now_ms()) {
+        if let Some((checkpoint, dropped)) =
+            self.progress.checkpoint(self.host.now_ms(), |node| self.host.is_alive(node))
+        {
             self.inlet.take_over(dropped, self.progress.horizon_ms());
             self.checkpoint(checkpoint);
         }

@@ -168,7 +168,9 @@ impl Replay {
                 self.output.report(&self.channels, IncompleteReason::HistoryUnanswered).await;
             }
             if is_done && !receiver.has_lagged() && self.park_unfinished(&inlet) {
-                if let Some((checkpoint, dropped)) = self.progress.checkpoint(self.host.now_ms()) {
+                if let Some((checkpoint, dropped)) =
+                    self.progress.checkpoint(self.host.now_ms(), |node| self.host.is_alive(node))
+                {
                     inlet.take_over(dropped, self.progress.horizon_ms());
                     inlet.checkpoint(checkpoint);
                 }
@@ -266,7 +268,9 @@ impl Replay {
             .awaiting(awaited)
             .read(&sources, parts, missing)
             .await?;
-        if let Some((checkpoint, _)) = self.progress.checkpoint(self.host.now_ms()) {
+        if let Some((checkpoint, _)) =
+            self.progress.checkpoint(self.host.now_ms(), |node| self.host.is_alive(node))
+        {
             self.sender.send(Step::Checkpoint(checkpoint)).await;
         }
         Ok(())
@@ -348,7 +352,7 @@ impl Replay {
 
     async fn give_up(&mut self, draft: &Draft) {
         self.progress.give_up(draft);
-        self.output.report(&self.channels, IncompleteReason::ArchiveReplaced).await;
+        self.output.report_again(&self.channels, IncompleteReason::ArchiveReplaced).await;
     }
 
     /// Tells the reader where a plan begins.

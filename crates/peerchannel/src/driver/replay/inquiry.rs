@@ -15,7 +15,7 @@ use peerchannel_wire::{
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::session::SessionError;
 use super::source::{SEARCH_MAX, Source};
@@ -30,6 +30,9 @@ const GRACE: Duration = Duration::from_secs(3);
 
 /// Frames between the sources and the survey.
 const FRAMES_MAX: usize = 256;
+
+/// The pause after a page that promises more and has brought nothing, so that no archive keeps a reader busy.
+const IDLE_PAGE_PAUSE: Duration = Duration::from_millis(250);
 
 /// Most publishers that are asked for their own messages (a guess).
 const PUBLISHERS_MAX: usize = 8;
@@ -90,6 +93,10 @@ impl Inquiry {
         let mut survey = Survey::new(sources, is_custodian);
         self.gather(host, &mut survey, requests, &matters).await;
 
+        if !self.check_pages(&mut survey, |source| store_of(host, &archives, source.member)) {
+            sleep(IDLE_PAGE_PAUSE).await;
+        }
+
         let streams = wanted(&survey);
         let lookups =
             (0..survey.sources.len()).map(|source| self.lookups(&survey, source, &streams)).collect();
@@ -135,25 +142,35 @@ impl Inquiry {
             (Tier::Memory, Recall::Recent(window), _) if is_archived(host, archives, channels) => {
                 Scan::new(ReplayQuery { window: *window, ..query }, None)
             }
-            (Tier::Archive, _, Some(watermarks)) => {
-                let store = match member {
-                    Some(node) => archives
-                        .live(&Channels::All)
-                        .find(|archive| archive.node() == node)
-                        .and_then(|archive| archive.store()),
-                    None => host.archive.as_ref().map(|store| store.id()),
-                };
-                let mut scan = Scan::new(query, store.and_then(|store| watermarks.get(&store).copied()));
-                scan.is_exhaustive = self
-                    .known
-                    .as_ref()
-                    .is_some_and(|known| store.is_none_or(|store| !known.contains(&store)));
+            (Tier::Archive, _, Some(watermarks)) if let Some(store) = store_of(host, archives, member) => {
+                let mut scan = Scan::new(query, watermarks.get(&store).copied());
+                scan.is_exhaustive = self.known.as_ref().is_some_and(|known| !known.contains(&store));
                 scan.age_ms = self.age_ms;
                 scan
             }
             _ => return ReplayRequest::List(tier, query),
         };
         ReplayRequest::Scan(tier, Box::new(scan))
+    }
+
+    /// Counts an archive as silent if its page is of another store, or does not move on. Returns whether all further
+    /// pages are worth asking for at once.
+    fn check_pages(&self, survey: &mut Survey, store_of: impl Fn(Source) -> Option<NonZeroU64>) -> bool {
+        let mut is_productive = true;
+        for source in 0..survey.sources.len() {
+            let Some(page) = survey.page(source).copied() else { continue };
+            let (store, has_more) = (page.watermark.store, page.more_since_ms.is_some());
+            let sent = self.watermarks.as_ref().and_then(|watermarks| watermarks.get(&store));
+            let is_stuck =
+                has_more && page.is_resumed && sent.is_none_or(|sent| page.watermark.offset <= sent.offset);
+            if is_stuck || store_of(survey.sources[source].0) != Some(store) {
+                survey.sources[source].1 = None;
+            } else if has_more {
+                let has_streams = survey.streams.values().flatten().any(|offer| offer.source == source);
+                is_productive &= has_streams && (page.is_resumed || sent.is_none());
+            }
+        }
+        is_productive
     }
 
     /// Requests for the streams that a source may have left out of its page.
@@ -224,6 +241,14 @@ impl Inquiry {
                 }
             }
         }
+    }
+}
+
+/// The store that an archive's record names.
+fn store_of(host: &Host, archives: &Archives, member: Option<NodeId>) -> Option<NonZeroU64> {
+    match member {
+        Some(node) => archives.live(&Channels::All).find(|archive| archive.node() == node)?.store(),
+        None => host.archive.as_ref().map(|store| store.id()),
     }
 }
 

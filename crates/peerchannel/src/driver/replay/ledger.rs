@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU64;
 
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
-use peerchannel_wire::{Channels, Coverage, Sequence, StreamId, Watermark};
+use peerchannel_wire::{Channels, Coverage, NodeId, Sequence, StreamId, Watermark};
 
 use super::survey::Survey;
 
@@ -26,6 +26,12 @@ const UNSETTLED_MAX: usize = 1024;
 /// Most watermarks, 7 kB of a cursor.
 const ARCHIVES_MAX: usize = 96;
 
+/// A stream that has lasted this long keeps its position while its publisher is a member.
+const LONG_LIVED_MS: u64 = 60_000;
+
+/// Later times are lies, and must not overflow a cursor.
+const TIME_MAX_MS: u64 = 1 << 52;
+
 /// Stands for the stores whose watermarks were lost. It never answers.
 const LOST: NonZeroU64 = NonZeroU64::MAX;
 
@@ -37,6 +43,8 @@ pub(super) struct Ledger {
     scanned: BTreeMap<NonZeroU64, Watermark>,
     /// The channels of the stores that answered the last survey.
     answering: BTreeMap<NonZeroU64, Vec<Channels>>,
+    /// The channels of the archives that cannot scan. They would offer a dropped stream for as long as they hold it.
+    unscanned: Vec<Channels>,
     /// The stores that have answered in this run.
     known: BTreeSet<NonZeroU64>,
     streams: HashMap<StreamId, Ends>,
@@ -44,7 +52,7 @@ pub(super) struct Ledger {
     history_ms: u64,
     /// An archive has too many streams to list them all. A later run would not learn that a position is covered.
     is_crowded: bool,
-    /// The fastest clock of an archive, in ms since 1970.
+    /// The slowest clock of an archive, in ms since 1970.
     now_ms: u64,
 }
 
@@ -73,7 +81,7 @@ pub(super) struct Doubt {
 /// Whether an archive that can tell may return.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outlook {
-    /// Its store was restored from a backup.
+    /// Its store was restored from a backup, or its node runs a release that cannot scan.
     #[default]
     Lost,
     /// It is not in the member table.
@@ -102,21 +110,28 @@ impl Ledger {
             }
             self.answering.insert(store, survey.kept_by(store).unwrap_or_default().to_vec());
             self.is_crowded |= !page.is_exhaustive && !self.known.contains(&store);
-            self.now_ms = self.now_ms.max(page.now_ms);
         }
+        self.now_ms = survey.pages().map(|page| page.now_ms).min().unwrap_or_default();
+        self.unscanned = survey.unscanned().to_vec();
     }
 
     /// What the archives of the [reviewed](Self::review) survey cannot tell.
     pub(super) fn doubt(&self, survey: &Survey) -> Doubt {
         let outlook = |store: &NonZeroU64| match *store {
             LOST => Outlook::Lost,
-            store if self.answering.is_empty() || survey.kept_by(store).is_some() => Outlook::Expected,
+            store if survey.has_listed(store) => Outlook::Lost,
+            store if !survey.has_archive() || survey.kept_by(store).is_some() => Outlook::Expected,
             _ => Outlook::Unknown,
         };
         let missing = self.saved.keys().filter(|store| !self.answering.contains_key(store));
         let Some(outlook) = missing.map(outlook).max() else { return Doubt::default() };
         let blind = self.saved.iter().filter(|(store, _)| self.answering.contains_key(store));
         Doubt { until_ms: blind.map(|(_, (_, blind_ms))| *blind_ms).fold(self.horizon_ms, u64::min), outlook }
+    }
+
+    /// The time up to which a store cannot tell what was read.
+    pub(super) fn blind_ms(&self, store: NonZeroU64) -> u64 {
+        self.saved.get(&store).map_or(self.horizon_ms, |(_, blind_ms)| *blind_ms)
     }
 
     pub(super) fn advance_of(survey: &Survey) -> Advance {
@@ -141,6 +156,7 @@ impl Ledger {
         for (stream, store, end, time_ms) in
             advance.ends.into_iter().filter(|(stream, ..)| has_position(stream))
         {
+            let time_ms = time_ms.max(stream.epoch.get()).clamp(1, TIME_MAX_MS);
             let ends = self.streams.entry(stream).or_default();
             ends.stores.retain(|(other, _)| *other != store);
             ends.stores.push((store, end));
@@ -153,11 +169,15 @@ impl Ledger {
     pub(super) fn commit(
         &mut self,
         position: impl Fn(&StreamId) -> Option<Sequence>,
+        is_alive: impl Fn(NodeId) -> bool,
         named_max: Option<usize>,
         now_ms: u64,
     ) -> Vec<(StreamId, Sequence)> {
         for (store, watermark) in &self.scanned {
             self.saved.entry(*store).or_insert((*watermark, self.horizon_ms)).0 = *watermark;
+        }
+        if self.saved.values().all(|(watermark, _)| !watermark.is_backfill) {
+            self.history_ms = 0;
         }
         self.evict_absent();
         self.streams.retain(|stream, _| position(stream).is_some());
@@ -165,39 +185,46 @@ impl Ledger {
         if self.streams.len() <= named_max {
             return Vec::new();
         }
-        let mut dropped = self.drop_covered(&position, Quorum::All, now_ms);
-        if self.streams.len() > UNSETTLED_MAX.max(named_max) {
-            dropped.extend(self.drop_covered(&position, Quorum::Any, now_ms));
+        let is_droppable = |stream: &StreamId, ends: &Ends| {
+            let is_long_lived = ends.time_ms.saturating_sub(stream.epoch.get()) >= LONG_LIVED_MS;
+            !(self.unscanned.iter().any(|kept| kept.contains(&stream.channel))
+                || (is_long_lived && is_alive(stream.origin)))
+        };
+        let candidates = self.streams.iter().filter(|(stream, ends)| is_droppable(stream, ends));
+        let candidates: Vec<_> =
+            candidates.filter_map(|(stream, _)| Some((stream.clone(), position(stream)?))).collect();
+        // A publisher with a fast clock must not make everything look as if it may have been read.
+        let latest_ms = now_ms.max(self.now_ms).saturating_add(CLOCKS_DIFFER_MS);
+        let (mut dropped, unsettled): (Vec<_>, Vec<_>) =
+            candidates.into_iter().partition(|(stream, read)| self.is_settled(stream, *read, latest_ms));
+        if unsettled.len() > UNSETTLED_MAX.max(named_max) {
+            dropped.extend(unsettled);
         }
+        dropped.retain(|(stream, read)| self.drop_if_covered(stream, *read));
         dropped
     }
 
-    fn drop_covered(
-        &mut self,
-        position: impl Fn(&StreamId) -> Option<Sequence>,
-        quorum: Quorum,
-        now_ms: u64,
-    ) -> Vec<(StreamId, Sequence)> {
-        // A publisher with a fast clock must not make everything look as if it may have been read.
-        let (latest_ms, mut dropped) = (now_ms.max(self.now_ms).saturating_add(CLOCKS_DIFFER_MS), Vec::new());
-        self.streams.retain(|stream, ends| {
-            let Some(read) = position(stream) else { return false };
-            let covers =
-                |store: &NonZeroU64| ends.stores.iter().any(|(other, end)| other == store && *end >= read);
-            let keeps = |kept: &[Channels]| kept.iter().any(|kept| kept.contains(&stream.channel));
-            let is_awaited = || self.answering.iter().any(|(store, kept)| keeps(kept) && !covers(store));
-            if !self.saved.keys().any(covers) || (quorum == Quorum::All && is_awaited()) {
-                return true;
-            }
-            let time_ms = ends.time_ms.max(stream.epoch.get()).min(latest_ms).max(1);
-            self.horizon_ms = self.horizon_ms.max(time_ms);
-            for (_, (_, blind_ms)) in self.saved.iter_mut().filter(|(store, _)| !covers(store)) {
-                *blind_ms = time_ms.max(*blind_ms);
-            }
-            dropped.push((stream.clone(), read));
-            false
-        });
-        dropped
+    /// Whether dropping a position would make no answering archive blind, and the horizon no later than a time.
+    fn is_settled(&self, stream: &StreamId, read: Sequence, latest_ms: u64) -> bool {
+        let keeps = |kept: &[Channels]| kept.iter().any(|kept| kept.contains(&stream.channel));
+        self.streams.get(stream).is_some_and(|ends| {
+            ends.time_ms <= latest_ms
+                && self.answering.iter().all(|(store, kept)| !keeps(kept) || ends.covers(*store, read))
+        })
+    }
+
+    fn drop_if_covered(&mut self, stream: &StreamId, read: Sequence) -> bool {
+        let Some(ends) =
+            self.streams.get(stream).filter(|ends| self.saved.keys().any(|store| ends.covers(*store, read)))
+        else {
+            return false;
+        };
+        self.horizon_ms = self.horizon_ms.max(ends.time_ms);
+        for (_, (_, blind_ms)) in self.saved.iter_mut().filter(|(store, _)| !ends.covers(**store, read)) {
+            *blind_ms = ends.time_ms.max(*blind_ms);
+        }
+        self.streams.remove(stream);
+        true
     }
 
     fn evict_absent(&mut self) {
@@ -254,9 +281,8 @@ impl Ledger {
     }
 }
 
-/// Which of the archives that answer must cover a position.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Quorum {
-    All,
-    Any,
+impl Ends {
+    fn covers(&self, store: NonZeroU64, read: Sequence) -> bool {
+        self.stores.iter().any(|(other, end)| *other == store && *end >= read)
+    }
 }

@@ -83,6 +83,12 @@ impl Output {
         self.reported.retain(|other| *other != reason);
     }
 
+    /// Reports a reason, even if it was reported before.
+    pub(super) async fn report_again(&mut self, channels: &Channels, reason: IncompleteReason) {
+        self.rearm(reason);
+        self.report(channels, reason).await;
+    }
+
     /// Reports each reason once.
     pub(super) async fn report(&mut self, channels: &Channels, reason: IncompleteReason) {
         if !self.reported.contains(&reason) {

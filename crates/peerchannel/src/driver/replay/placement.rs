@@ -50,7 +50,12 @@ impl Resumption {
 
     /// The messages that were already gone when the history began.
     fn before_history(self, stream: &StreamId, offers: &[Offer]) -> Sequence {
-        let is_old = |growth: Growth| if growth.first_ms == 0 { growth.through_ms } else { growth.first_ms } < self.history_ms;
+        let is_old = |growth: Growth| {
+            (if growth.first_ms == 0 { growth.through_ms } else { growth.first_ms }) < self.history_ms
+        };
+        if growths(offers).any(|growth| growth.expired_ms >= self.history_ms) {
+            return Sequence::ZERO;
+        }
         let gone = || match offers.iter().filter_map(|offer| offer.held.first()).min() {
             Some(first) => first.previous(),
             None => offers.iter().map(Offer::end).max().unwrap_or_default(),
@@ -69,6 +74,11 @@ pub(super) fn covered(offers: &[Offer], is_compacted: bool) -> Sequence {
     // A copy in another archive may have been taken for old, by clocks that were wrong.
     let live = growths(offers).filter_map(|growth| growth.live_since).min().filter(|_| !is_compacted);
     live.map_or(covered, |live| covered.min(live.previous()))
+}
+
+/// Whether an archive has let a stream expire past its watermark, and so cannot tell how far it was read.
+pub(super) fn is_forgotten(offer: &Offer) -> bool {
+    offer.expired > Sequence::ZERO && offer.growth.is_some_and(|growth| growth.before == Sequence::ZERO)
 }
 
 /// Whether the message after `read` may be no newer than a time.

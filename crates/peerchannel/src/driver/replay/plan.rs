@@ -470,12 +470,16 @@ impl Progress {
     }
 
     /// Moves the watermarks, if every plan was read. Also returns the positions that are dropped.
-    pub(super) fn checkpoint(&mut self, now_ms: u64) -> Option<(Checkpoint, Vec<(StreamId, Sequence)>)> {
+    pub(super) fn checkpoint(
+        &mut self,
+        now_ms: u64,
+        is_alive: impl Fn(NodeId) -> bool,
+    ) -> Option<(Checkpoint, Vec<(StreamId, Sequence)>)> {
         if self.unfinished().next().is_some() || self.ledger.scanned().is_empty() {
             return None;
         }
         let named_max = self.plain.is_some().then_some(PLAIN_NAMED_MAX);
-        let dropped = self.ledger.commit(|stream| self.positions.get(stream), named_max, now_ms);
+        let dropped = self.ledger.commit(|stream| self.positions.get(stream), is_alive, named_max, now_ms);
         let checkpoint = Checkpoint {
             coverage: Some((self.ledger.coverage(), self.positions.cursor().since_ms)),
             covered: dropped.iter().map(|(stream, read)| (self.positions.key(stream), *read)).collect(),

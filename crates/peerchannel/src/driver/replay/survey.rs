@@ -25,6 +25,8 @@ pub(crate) struct Survey {
     pages: BTreeMap<usize, ScanEnd>,
     /// The stores in the member table, with their channels.
     stores: BTreeMap<NonZeroU64, Vec<Channels>>,
+    /// The channels of the archives that cannot scan.
+    unscanned: Vec<Channels>,
     ranges: usize,
     /// The sources that are the memory of a custodian.
     custodians: Vec<usize>,
@@ -100,6 +102,14 @@ impl Survey {
             .cloned()
             .collect();
         self.stores.extend(store.map(|store| (store, kept.clone())));
+        let has_page = self
+            .sources
+            .iter()
+            .position(|(other, _)| *other == source)
+            .is_some_and(|index| self.pages.contains_key(&index));
+        if store.is_none() || (end.is_some() && !has_page) {
+            self.unscanned.extend(kept.iter().cloned());
+        }
         if end.is_some() { &mut self.answered } else { &mut self.unanswered }.extend(kept);
     }
 
@@ -184,6 +194,20 @@ impl Survey {
     /// Whether every source has answered, and no archive is missing.
     pub(super) fn is_complete(&self) -> bool {
         !self.truncated && self.unanswered.is_empty() && self.sources.iter().all(|(_, end)| end.is_some())
+    }
+
+    pub(super) fn unscanned(&self) -> &[Channels] {
+        &self.unscanned
+    }
+
+    /// Whether a store has answered, with a page or without.
+    pub(super) fn has_listed(&self, store: NonZeroU64) -> bool {
+        self.sources.iter().any(|(_, end)| end.is_some_and(|end| end.store == Some(store)))
+    }
+
+    /// Whether any archive has answered.
+    pub(super) fn has_archive(&self) -> bool {
+        self.sources.iter().any(|(source, end)| source.tier == Tier::Archive && end.is_some())
     }
 
     /// The channels of a store, if it is in the member table.
