@@ -101,13 +101,11 @@ impl ValueStamp {
         Self { origin, epoch, sequence, published_ms }
     }
 
-    /// A publisher's later value beats its earlier one, whatever its clock said. Between publishers, the
-    /// later publish time wins.
+    /// The later publish time wins, then the higher origin, epoch and sequence. The order is total, so replicas
+    /// agree whatever order values arrive in. A publisher dates each value no earlier than its previous one.
     #[must_use]
     pub fn supersedes(&self, other: &Self) -> bool {
-        if self.origin == other.origin {
-            return (self.epoch, self.sequence) > (other.epoch, other.sequence);
-        }
-        (self.published_ms, self.origin) > (other.published_ms, other.origin)
+        let rank = |stamp: &Self| (stamp.published_ms, stamp.origin, stamp.epoch, stamp.sequence);
+        rank(self) > rank(other)
     }
 }

@@ -60,6 +60,8 @@ pub(crate) struct Context {
     pub(crate) me: Me,
     /// When the node joined.
     pub(crate) started: Time,
+    /// How long the clock behind [`Time`] has stood still since.
+    pub(crate) slept: Duration,
     pub(crate) leaving: Leaving,
     pub(crate) suspension: Suspension,
     pub(crate) health: Health,
@@ -85,6 +87,7 @@ impl Context {
         Self {
             me,
             started: now,
+            slept: Duration::ZERO,
             leaving: Leaving::No,
             suspension: Suspension::Active,
             health: Health::default(),
@@ -135,7 +138,8 @@ impl Context {
 
     /// The origin's wall clock for a message published now.
     pub(crate) fn wall_ms(&self, now: Time) -> u64 {
-        self.me.wall_ms + u64::try_from(now.since(self.started).as_millis()).unwrap_or(u64::MAX)
+        let elapsed = now.since(self.started).saturating_add(self.slept);
+        self.me.wall_ms.saturating_add(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
     }
 
     /// When this node's wall clock showed a time.

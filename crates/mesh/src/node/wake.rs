@@ -46,6 +46,7 @@ impl Node {
     /// The clock behind [`Time`] stood still for this long, as it does on most systems while the machine
     /// sleeps. Call before `Input::Resumed`, and not for a step of the wall clock.
     pub fn clock_stood_still(&mut self, lasted: Duration) {
+        self.cx.slept = self.cx.slept.saturating_add(lasted);
         self.broadcast.age_timelines(lasted);
     }
 

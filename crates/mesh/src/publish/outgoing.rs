@@ -1,6 +1,6 @@
 //! The state of this node's own streams: sequence numbers, batch coalescing and acknowledged positions.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,6 +66,8 @@ pub(crate) struct Outgoing {
     // Accepted, not yet in a batch.
     gathering: VecDeque<Unsent>,
     gathered_bytes: usize,
+    // The last value of each key that is not retained yet, with its stamp.
+    pending_values: BTreeMap<Bytes, (Sequence, u64)>,
     // When a batch would be due if each had waited for its turn.
     turn: Time,
     /// What the stream's first batch names as its predecessor.
@@ -127,8 +129,24 @@ impl Outgoing {
         self.unconfirmed_bytes += cost;
         self.unconfirmed.push_back((self.accepted, cost));
         self.gathered_bytes += message.payload.len();
+        if let Some(stamp_ms) = message.stamp_ms {
+            self.pending_values.insert(message.key.clone(), (self.accepted, stamp_ms));
+        }
         self.gathering.push_back(message);
         self.accepted
+    }
+
+    /// The stamp of the last value of a key, until that is retained.
+    pub(super) fn pending_stamp(&self, key: &[u8]) -> Option<u64> {
+        self.pending_values.get(key).map(|(_, stamp_ms)| *stamp_ms)
+    }
+
+    pub(super) fn note_retained(&mut self, batch: &Batch) {
+        for (sequence, key) in batch.keys() {
+            if self.pending_values.get(key).is_some_and(|(last, _)| *last == sequence) {
+                self.pending_values.remove(key);
+            }
+        }
     }
 
     /// When the next batch may be signed, if it is worth waiting for more messages.

@@ -94,8 +94,12 @@ impl Publisher {
         let verdict = self.judge_own(env, channel, &key, &payload);
         let stream = env.cx.own_stream(channel);
         let wall_ms = env.cx.wall_ms(now);
-        let stamp_ms = (!key.is_empty())
-            .then(|| stamp_ms.unwrap_or_else(|| env.store.value_stamp(&stream, &key, wall_ms)));
+        let stamp_ms = (!key.is_empty()).then(|| {
+            let pending = self.publishing.channels.get(channel).and_then(|own| own.pending_stamp(&key));
+            let previous = pending.max(env.store.own_value_stamp(&stream, &key, wall_ms));
+            let stamp_ms = stamp_ms.unwrap_or_else(|| env.store.value_stamp(&stream, &key, wall_ms));
+            stamp_ms.max(previous.unwrap_or_default())
+        });
         let published_ms = stamp_ms.unwrap_or(wall_ms);
         let sequence = if verdict.propagates() {
             let message = Unsent { key: key.clone(), payload: payload.clone(), stamp_ms };
@@ -310,6 +314,9 @@ impl Publisher {
         batch: Arc<Batch>,
         cost: Option<Cost>,
     ) {
+        if let Some(outgoing) = self.publishing.channels.get_mut(channel) {
+            outgoing.note_retained(&batch);
+        }
         self.publishing.budget.note_signed(cost);
         env.cx.stats.batches_sent += 1;
         self.publishing.note_flooded(channel, batch.last(), window_cost(&batch));

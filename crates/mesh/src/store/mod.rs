@@ -189,6 +189,16 @@ impl Store {
         self.values.stamp(stream, key, wall_ms)
     }
 
+    /// See [`Values::own_stamp`].
+    pub(crate) fn own_value_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> Option<u64> {
+        self.values.own_stamp(stream, key, wall_ms)
+    }
+
+    /// See [`Values::note_date`].
+    pub(crate) fn note_value_date(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
+        self.values.note_date(channel, key, published_ms);
+    }
+
     /// A message alone, if it is the latest value of its key.
     pub(crate) fn value(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
         self.values.get(stream, sequence)

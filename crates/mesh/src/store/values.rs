@@ -22,6 +22,9 @@ const VALUE_OVERHEAD: usize = 384;
 /// room for some more of the smallest.)
 const LISTED_MAX: usize = 8192;
 
+/// Most keys with the date of a value that is not kept: a few MiB.
+const UNKEPT_MAX: usize = 16_384;
+
 /// A value: the last message with its key.
 #[derive(Debug)]
 struct Value {
@@ -37,15 +40,14 @@ impl Value {
         self.retained.batch.memory_bytes() + key.len() + VALUE_OVERHEAD
     }
 
-    /// Whether a message comes after it in the history of a channel.
+    /// Whether a message supersedes it. The order is total, and the same as that of the message store.
     fn is_before(&self, stream: &StreamId, sequence: Sequence, batch: &Batch) -> bool {
-        let place = |stream: &StreamId, batch: &Batch| -> (u64, NodeId, Epoch) {
-            (batch.published_ms(), stream.origin, stream.epoch)
-        };
-        if self.stream.origin == stream.origin {
-            return (self.stream.epoch, self.sequence) < (stream.epoch, sequence); // whatever its clock says
-        }
-        place(&self.stream, &self.retained.batch) < place(stream, batch)
+        (self.published_ms(), self.stream.origin, self.stream.epoch, self.sequence)
+            < (batch.published_ms(), stream.origin, stream.epoch, sequence)
+    }
+
+    fn published_ms(&self) -> u64 {
+        self.retained.batch.published_ms()
     }
 }
 
@@ -61,6 +63,8 @@ pub(crate) struct Values {
     // Invariant: each value by its message.
     messages: BTreeMap<(StreamId, Sequence), Bytes>,
     evicted: EvictedKeys,
+    /// The publish times of values that other members have, and that this node may not or cannot keep.
+    unkept: BTreeMap<(ChannelName, Bytes), u64>,
 }
 
 impl Values {
@@ -73,6 +77,7 @@ impl Values {
             turns: BTreeMap::new(),
             messages: BTreeMap::new(),
             evicted: EvictedKeys::default(),
+            unkept: BTreeMap::new(),
         }
     }
 
@@ -97,6 +102,7 @@ impl Values {
                 // It would drive out all others, and go itself. The older one is no value any more.
                 self.remove(&stream.channel, key);
                 self.evicted.insert(&stream.channel, key);
+                self.note_date(&stream.channel, key, batch.published_ms());
                 continue;
             }
             // The key is a slice of the original frame, which it must not keep alive.
@@ -118,12 +124,38 @@ impl Values {
     /// The publish time for a new value in a stream: the wall clock, or later if that is needed to supersede
     /// the known value. This is a hybrid logical clock per key (Kulkarni et al., 2014).
     pub(super) fn stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> u64 {
-        let Some(known) = self.channels.get(&stream.channel).and_then(|values| values.get(key)) else {
-            return wall_ms;
-        };
-        // One publisher's values are ordered by sequence, so a fast writer does not outrun its clock.
-        let tick = u64::from(known.stream.origin != stream.origin);
-        wall_ms.max(known.retained.batch.published_ms().saturating_add(tick))
+        let after_known = self.value_of(&stream.channel, key).map(|known| {
+            // The sequence breaks a tie with an own value, so a fast writer does not outrun its clock.
+            let wins_tie = known.stream.origin == stream.origin && known.stream.epoch <= stream.epoch;
+            known.published_ms().saturating_add(u64::from(!wins_tie))
+        });
+        let unkept = (!self.unkept.is_empty()).then(|| (stream.channel.clone(), Bytes::copy_from_slice(key)));
+        let after_unkept = unkept.and_then(|key| self.unkept.get(&key)).map(|ms| ms.saturating_add(1));
+        wall_ms.max(after_known.max(after_unkept).unwrap_or_default())
+    }
+
+    /// The earliest publish time for a value that was stamped in advance: that of its publisher's previous one.
+    /// A value of an earlier run counts only if it is ahead of the clock. Otherwise it may be the later write.
+    pub(super) fn own_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> Option<u64> {
+        let known =
+            self.value_of(&stream.channel, key).filter(|known| known.stream.origin == stream.origin)?;
+        Some(known.published_ms()).filter(|ms| known.stream.epoch == stream.epoch || *ms > wall_ms)
+    }
+
+    /// Has later values of a key stamped after a publish time, whether or not that value is kept.
+    pub(super) fn note_date(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
+        if self.value_of(channel, key).is_some_and(|known| known.published_ms() >= published_ms) {
+            return;
+        }
+        if self.unkept.len() >= UNKEPT_MAX {
+            self.unkept.pop_first();
+        }
+        let known_ms = self.unkept.entry((channel.clone(), Bytes::copy_from_slice(key))).or_default();
+        *known_ms = published_ms.max(*known_ms);
+    }
+
+    fn value_of(&self, channel: &ChannelName, key: &[u8]) -> Option<&Value> {
+        self.channels.get(channel)?.get(key)
     }
 
     /// Whether the channel may have values that [`list`](Self::list) omits.
@@ -236,7 +268,7 @@ mod tests {
         values.keep(&stream(2), &batch(1, 9, &[("a", "earlier")]));
         assert_eq!(kept(&values), [(1, 4), (1, 3)]);
         values.keep(&stream(2), &batch(2, 11, &[("a", "")]));
-        values.keep(&stream(1), &batch(5, 3, &[("b", "its clock was set back")]));
+        values.keep(&stream(1), &batch(5, 10, &[("b", "the same time")]));
         assert_eq!(kept(&values), [(2, 2), (1, 5)]);
     }
 
@@ -266,16 +298,33 @@ mod tests {
     }
 
     #[test]
-    fn a_later_epoch_wins_regardless_of_the_clock() {
-        let later = StreamId { epoch: Epoch::new(2).unwrap(), ..stream(1) };
-        let runs = [(stream(1), batch(7, 50, &[("a", "old")])), (later, batch(1, 10, &[("a", "new")]))];
-        for order in [[0, 1], [1, 0]] {
+    fn the_order_of_arrival_does_not_matter() {
+        let restarted = StreamId { epoch: Epoch::new(2).unwrap(), ..stream(1) };
+        let writes = [(stream(1), 7, 50), (stream(2), 1, 30), (restarted, 1, 10)];
+        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             let mut values = Values::new(1 << 20);
-            for run in order {
-                values.keep(&runs[run].0, &runs[run].1);
+            for (stream, sequence, published_ms) in order.map(|index| &writes[index]) {
+                values.keep(stream, &batch(*sequence, *published_ms, &[("a", "x")]));
             }
-            assert_eq!(kept(&values), [(1, 1)]);
+            assert_eq!(kept(&values), [(1, 7)], "{order:?}");
         }
+    }
+
+    #[test]
+    fn a_later_epoch_wins_regardless_of_the_clock() {
+        let (later, mut values) =
+            (StreamId { epoch: Epoch::new(2).unwrap(), ..stream(1) }, Values::new(1 << 20));
+        values.keep(&stream(1), &batch(7, 50, &[("a", "old")]));
+        assert_eq!([10, 60].map(|wall_ms| values.own_stamp(&later, b"a", wall_ms)), [Some(50), None]);
+        values.keep(&later, &batch(1, values.stamp(&later, b"a", 10), &[("a", "new")]));
+        assert_eq!(kept(&values), [(1, 1)]);
+    }
+
+    #[test]
+    fn a_value_that_is_not_kept_raises_the_stamp_of_its_key() {
+        let mut values = Values::new(1 << 20);
+        values.note_date(&stream(1).channel, b"a", 50);
+        assert_eq!([b"a", b"b"].map(|key| values.stamp(&stream(1), key, 10)), [51, 10]);
     }
 
     #[test]

@@ -203,7 +203,7 @@ impl Channel {
     pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: Bytes::new() };
         let accepted = self.order(payload.into(), lane, WhenBusy::Wait).await?;
-        Ok(Published::new(accepted, &self.driver))
+        Ok(Published::new((accepted, None), &self.driver))
     }
 
     /// Like [`publish`](Self::publish), but fails immediately instead of waiting. Cancel safe in the same
@@ -214,7 +214,7 @@ impl Channel {
     pub async fn try_publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: Bytes::new() };
         let accepted = self.order(payload.into(), lane, WhenBusy::Fail).await?;
-        Ok(Published::new(accepted, &self.driver))
+        Ok(Published::new((accepted, None), &self.driver))
     }
 
     /// Publishes the value of a key. It is an ordinary message, but members also keep the last one of each
@@ -227,7 +227,9 @@ impl Channel {
     ///
     /// A value is dated later than the one that it replaces, even if that is ahead of this node's clock. For
     /// that, the first call in a channel after a connect asks the archives and neighbors for such values, and a
-    /// call within 3 s of the join waits that long for a neighbor.
+    /// call within 3 s of the join waits that long for a neighbor. [`stored`](Published::stored) and
+    /// [`committed`](Published::committed) check the date, and publish the value again if it lost to one that
+    /// existed before this call. Subscribers to all messages then get it twice.
     ///
     /// ```no_run
     /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
@@ -252,9 +254,13 @@ impl Channel {
         key: impl Into<Bytes> + Send,
         payload: impl Into<Bytes> + Send,
     ) -> Result<Published, PublishError> {
-        let lane = PublishLane::Reliable { key: key.into() };
-        let accepted = self.order(payload.into(), lane, WhenBusy::Wait).await?;
-        Ok(Published::new(accepted, &self.driver))
+        let (key, payload) = (key.into(), payload.into());
+        if key.is_empty() {
+            return self.publish(payload).await;
+        }
+        let key = (self.checked_name(&payload)?.clone(), key);
+        let written = self.driver.durable().writes().publish(&self.driver, key, payload).await?;
+        Ok(Published::new(written, &self.driver))
     }
 
     /// Like [`publish_keyed`](Self::publish_keyed), for synchronous code such as a language binding. It
@@ -264,7 +270,8 @@ impl Channel {
     /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
     /// while other publishers wait, and always with an outbox. Pass it to `publish_keyed` then.
     ///
-    /// It cannot ask other members, so a value supersedes one from a faster clock only if this node has that one.
+    /// It does not wait for the values of other members. If an earlier one turns out to have a later date, the
+    /// value is published again.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
@@ -273,8 +280,12 @@ impl Channel {
         if self.driver.durable().outbox().is_some() {
             return Ok(None);
         }
-        let accepted = self.driver.publish_now(channel, key, payload).transpose()?;
-        Ok(accepted.map(|accepted| Published::new(accepted, &self.driver)))
+        let written = if key.is_empty() {
+            self.driver.publish_now(channel, key, payload).transpose()?.map(|accepted| (accepted, None))
+        } else {
+            self.driver.durable().writes().publish_now(&self.driver, (channel, key), payload)?
+        };
+        Ok(written.map(|written| Published::new(written, &self.driver)))
     }
 
     /// Publishes a message only to the nodes within `hops` links, at most 64. With 0 it reaches only this

@@ -8,7 +8,7 @@ use peerchannel_wire::{Epoch, Sequence};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::driver::{Accepted, Command, DriverHandle, Durable, ask};
+use crate::driver::{Accepted, Command, DriverHandle, Durable, KeyedWrite, ask};
 use crate::types::{CommitError, DeliveryError, Left, Reached, StoredError};
 
 /// An accepted message of this node.
@@ -24,6 +24,8 @@ pub struct Published {
     /// node, or if it waits in the [outbox](crate::Join::store) and has no number yet.
     pub sequence: Sequence,
     accepted: Accepted,
+    // Only of a value.
+    write: Option<KeyedWrite>,
     // Weak: to remember a message is not to take part.
     commands: mpsc::WeakSender<Command>,
     durable: Weak<Durable>,
@@ -37,12 +39,13 @@ impl std::panic::UnwindSafe for Published {}
 impl std::panic::RefUnwindSafe for Published {}
 
 impl Published {
-    pub(super) fn new(accepted: Accepted, driver: &DriverHandle) -> Self {
+    pub(super) fn new((accepted, write): (Accepted, Option<KeyedWrite>), driver: &DriverHandle) -> Self {
         let (epoch, sequence) = (accepted.published.stream.epoch, accepted.published.sequence);
         Self {
             epoch,
             sequence,
             accepted,
+            write,
             commands: driver.weak_commands(),
             durable: Arc::downgrade(driver.durable()),
         }
@@ -53,15 +56,17 @@ impl Published {
     /// waiting; add a timeout if needed. Returns at once for a message that the propagation filter kept on
     /// this node. Cancel safe.
     ///
+    /// For a [value](crate::Channel::publish_keyed) it also asks the archives and neighbors for an earlier one
+    /// with a later date, and then publishes it again.
+    ///
     /// # Errors
     /// [`CommitError::Left`] if this node left the mesh first.
     pub async fn committed(&self) -> Result<(), CommitError> {
-        let sent = self.accepted.sent().await.map_err(|Left| CommitError::Left)?;
-        let Some(mut commitment) = sent.commitment.clone() else { return Ok(()) };
-        match commitment.wait_for(|commitment| commitment.through >= sent.position).await {
-            Ok(_) => Ok(()),
-            Err(_) => Err(CommitError::Left),
-        }
+        self.write.as_ref().inspect(|write| write.note_awaited());
+        committed(&self.accepted).await.map_err(|Left| CommitError::Left)?;
+        let Some(write) = &self.write else { return Ok(()) };
+        let checked = async { committed(&self.checked(write, 0).await?).await };
+        if checked.await.is_ok() || write.is_trusted() { Ok(()) } else { Err(CommitError::Left) }
     }
 
     /// Waits up to 10 s until every member has the message, and returns how many do.
@@ -108,6 +113,9 @@ impl Published {
     /// counts if it archives the channel itself. While there are too few this keeps waiting; see
     /// [`stored_within`](Self::stored_within). Cancel safe.
     ///
+    /// A [value](crate::Channel::publish_keyed) is confirmed once it also supersedes what these archives had
+    /// when it was published. It is published again if that needs a later date.
+    ///
     /// For throughput, publish many messages and await their receipts afterwards: they share syncs.
     ///
     /// ```no_run
@@ -129,8 +137,31 @@ impl Published {
     /// [`StoredError::TimedOut`] says how many archives have confirmed, and what is known of the others.
     pub async fn stored_within(&self, copies: usize, within: Duration) -> Result<(), StoredError> {
         let durable = self.durable.upgrade().ok_or(Left)?;
-        durable.receipts().stored(durable.host(), &self.accepted, copies, within).await
+        let (began, write) = (Instant::now(), self.write.as_ref().filter(|_| copies > 0));
+        write.inspect(|write| write.note_awaited());
+        durable.receipts().stored(durable.host(), &self.accepted, copies, within).await?;
+        let Some(write) = write else { return Ok(()) };
+        let rest = || within.saturating_sub(began.elapsed());
+        let Ok(checked) = timeout(rest(), self.checked(write, copies)).await else {
+            let stored = write.archives_heard();
+            return Err(StoredError::TimedOut { stored, wanted: copies, archives: copies, failure: None });
+        };
+        durable.receipts().stored(durable.host(), &checked?, copies, rest()).await
     }
+
+    /// The message that makes a write supersede the earlier values of so many archives.
+    async fn checked(&self, write: &KeyedWrite, archives: usize) -> Result<Accepted, Left> {
+        match write.checked(archives) {
+            Some(message) => Ok(message),
+            None => self.durable.upgrade().ok_or(Left)?.writes().checked(write, archives).await,
+        }
+    }
+}
+
+async fn committed(accepted: &Accepted) -> Result<(), Left> {
+    let sent = accepted.sent().await?;
+    let Some(mut commitment) = sent.commitment.clone() else { return Ok(()) };
+    commitment.wait_for(|commitment| commitment.through >= sent.position).await.map(drop).map_err(|_| Left)
 }
 
 impl fmt::Debug for Published {

@@ -31,6 +31,15 @@ pub(crate) struct DriverHandle {
 impl UnwindSafe for DriverHandle {}
 impl RefUnwindSafe for DriverHandle {}
 
+/// A reference to a driver that does not keep the mesh joined.
+pub(super) struct WeakHandle(Weak<Inner>);
+
+impl WeakHandle {
+    pub(super) fn upgrade(&self) -> Option<DriverHandle> {
+        self.0.upgrade().map(|inner| DriverHandle { inner })
+    }
+}
+
 /// What a driver shares with its handles.
 pub(super) struct Shared {
     pub(super) info: Arc<MeshInfo>,
@@ -54,7 +63,9 @@ struct Inner {
 impl DriverHandle {
     pub(super) fn new(shared: Shared) -> Self {
         let [publishers, background] = [PUBLISHERS_MAX; 2].map(Semaphore::new);
-        Self { inner: Arc::new(Inner { shared, publishers, background, turns: Turns::default() }) }
+        let inner = Arc::new(Inner { shared, publishers, background, turns: Turns::default() });
+        inner.shared.durable.writes().attach(WeakHandle(Arc::downgrade(&inner)));
+        Self { inner }
     }
 
     /// Queues a command. Cancel safe.
@@ -90,9 +101,6 @@ impl DriverHandle {
         lane: PublishLane,
         when_busy: WhenBusy,
     ) -> Result<Accepted, PublishError> {
-        if matches!(&lane, PublishLane::Reliable { key } if !key.is_empty()) {
-            Box::pin(self.durable().sync_value_clock(&channel)).await?;
-        }
         let (Some(outbox), PublishLane::Reliable { key }) = (self.durable().outbox(), &lane) else {
             return self.publish_live(channel, payload, lane, when_busy).await;
         };

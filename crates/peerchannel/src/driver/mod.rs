@@ -53,6 +53,7 @@ mod signals;
 mod start;
 mod unanswered;
 mod wake;
+mod writes;
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -102,6 +103,7 @@ pub(crate) use self::info::MeshInfo;
 pub(crate) use self::invite::Invitation;
 pub(crate) use self::replay::report;
 pub(crate) use self::start::{Plan, Secret, start, stretch};
+pub(crate) use self::writes::KeyedWrite;
 
 /// Commands that wait for the driver; further callers wait for room (a guess: a wake's
 /// worth).

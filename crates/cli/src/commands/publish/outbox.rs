@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerchannel::{Bytes, Channel, Mesh, MeshEvent};
+use peerchannel::{Bytes, Channel, Mesh, MeshEvent, Published};
 use tokio::time::timeout;
 
 use super::{LARGER, Source, count};
@@ -23,8 +23,17 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let (events, mut later_events) = (mesh.events(), mesh.events());
     let (inherited, mut accepted) = (waiting(mesh).await?, 0);
+    let is_keyed = !input.1.is_empty();
     let work = async {
-        accept(channel, input, &mut accepted).await?;
+        let last = accept(channel, input, &mut accepted).await?;
+        let is_drained = drain(mesh, patience).await?;
+        let Some(value) = last.filter(|_| is_drained && is_keyed) else { return Ok(is_drained) };
+        // A value that lost to an earlier one goes through the outbox again.
+        if !matches!(timeout(patience, value.committed()).await, Ok(Ok(()))) {
+            return Err(Failure::runtime(format!(
+                "no member confirmed the value's date within {patience:?}"
+            )));
+        }
         drain(mesh, patience).await
     };
     let result = tokio::select! {
@@ -72,13 +81,14 @@ pub(super) async fn run(
     }
 }
 
-/// Stops at the first message that is refused, so that those before it are exactly the accepted ones.
+/// Stops at the first message that is refused, so that those before it are exactly the accepted ones. Returns
+/// the last one.
 async fn accept(
     channel: &Channel,
     (mut source, key): (Source, &str),
     accepted: &mut u64,
-) -> Result<(), Failure> {
-    let key = Bytes::copy_from_slice(key.as_bytes());
+) -> Result<Option<Published>, Failure> {
+    let (key, mut last) = (Bytes::copy_from_slice(key.as_bytes()), None);
     while let Some(line) = source.next().await {
         let result = match line {
             InputLine::Bytes(payload) => {
@@ -87,10 +97,10 @@ async fn accept(
             InputLine::TooLong => Err(format!("longer than {} bytes: {LARGER}", source.limit())),
             InputLine::Failed(why) => Err(format!("stdin cannot be read: {why}")),
         };
-        result.map_err(|why| Failure::runtime(format!("message {}: {why}", *accepted + 1)))?;
+        last = Some(result.map_err(|why| Failure::runtime(format!("message {}: {why}", *accepted + 1)))?);
         *accepted += 1;
     }
-    Ok(())
+    Ok(last)
 }
 
 /// Returns whether the outbox ran empty.

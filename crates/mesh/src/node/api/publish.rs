@@ -124,7 +124,7 @@ impl Node {
     }
 
     /// Like [`enqueue`](Self::enqueue), for a value that got its [stamp](Self::value_stamp) earlier.
-    /// A message without a key ignores the stamp.
+    /// The stamp is raised to that of this node's previous value of the key. A message without a key ignores it.
     ///
     /// # Errors
     /// [`PublishError`]; nothing was changed then.

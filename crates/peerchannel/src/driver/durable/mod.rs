@@ -36,10 +36,11 @@ use self::receipts::Receipts;
 pub(crate) use self::writer::Receipt;
 use self::writer::Writer;
 use super::host::Host;
-use super::replay::{FrameReader, SessionError, ValueClock, record_of};
+use super::replay::{FrameReader, SessionError, record_of};
+use super::writes::KeyedWrites;
 use crate::net::MemberStream;
 use crate::platform::blocking_if;
-use crate::types::{JoinError, Left, StartError, StoreId, StoreOptions};
+use crate::types::{JoinError, StartError, StoreId, StoreOptions};
 
 /// Replays of this node that have sessions open at once. Each has at most two per member.
 const REPLAYS_MAX: usize = 4;
@@ -91,7 +92,7 @@ pub(crate) struct Durable {
     /// With a store.
     settler: Option<Arc<Settler>>,
     replay_turns: Arc<Semaphore>,
-    value_clock: ValueClock,
+    writes: Arc<KeyedWrites>,
 }
 
 impl Durable {
@@ -102,11 +103,11 @@ impl Durable {
             |local: &Local| Arc::new(Settler::new(host.clone(), local.outbox.clone(), receipts.clone()));
         Self {
             settler: local.as_ref().map(settler),
+            writes: Arc::new(KeyedWrites::new(host.clone())),
             host,
             local,
             receipts,
             replay_turns,
-            value_clock: ValueClock::new(),
         }
     }
 
@@ -116,6 +117,7 @@ impl Durable {
         let own =
             self.local.as_ref().filter(|_| self.host.archive.is_some()).map(|local| local.writer.clone());
         let mut tasks: Vec<Task> = vec![Box::pin(receipts().collect(host(), own))];
+        tasks.push(Box::pin(self.writes.clone().run()));
         if let Some((Local { writer, outbox, demands }, settler)) =
             self.local.as_ref().zip(self.settler.clone())
         {
@@ -199,9 +201,8 @@ impl Durable {
         archive::serve_receipts(&local.writer, &local.demands, frames).await
     }
 
-    /// See [`ValueClock::sync`].
-    pub(crate) async fn sync_value_clock(&self, channel: &ChannelName) -> Result<(), Left> {
-        self.value_clock.sync(&self.host, channel).await
+    pub(crate) fn writes(&self) -> &KeyedWrites {
+        &self.writes
     }
 
     /// How much the store holds; `None` without a store.

@@ -6,6 +6,7 @@ use peerchannel_wire::{
     Channels, Listed, LoggedBatch, NodeId, PublisherRecord, ReplayEnd, ReplayQuery, Sequence, StreamId,
 };
 
+use crate::driver::host::Host;
 use crate::driver::shared::SharedCore;
 use crate::platform::wall_ms;
 
@@ -15,7 +16,7 @@ const PAGE_ENTRIES: usize = 256;
 /// A page of values ends after so many bytes, like one of the store.
 const PAGE_BYTES: usize = 512 << 10;
 
-pub(super) struct Memory<'a>(pub(super) &'a SharedCore);
+pub(super) struct Memory<'a>(pub(super) &'a SharedCore, pub(super) &'a Host);
 
 impl Memory<'_> {
     fn read<T>(&self, read: impl FnOnce(Retention<'_>) -> T) -> Result<T, StoreError> {
@@ -66,7 +67,11 @@ impl Log for Memory<'_> {
     }
 
     fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError> {
-        Ok(self.0.offered_by(stream.origin).or_else(|| self.0.with(|core, _| record_of(core, stream.origin))))
+        // Writers compare this date with storage times. Certificates are checked by the system clock.
+        let seen_ms = if self.1.certification.is_some() { wall_ms() } else { self.1.now_ms() };
+        let publisher = self.0.with(|core, _| record_of(core, stream.origin));
+        let dated = publisher.map(|publisher| PublisherRecord { seen_ms, ..publisher });
+        Ok(self.0.offered_by(stream.origin).or(dated))
     }
 
     fn values(

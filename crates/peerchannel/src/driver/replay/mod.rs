@@ -32,7 +32,6 @@ mod serve;
 mod session;
 mod source;
 mod survey;
-mod value_clock;
 mod values;
 mod verify;
 
@@ -44,5 +43,5 @@ pub(super) use self::serve::serve;
 pub(super) use self::session::{FrameReader, SessionError, connect, write_frames};
 pub(super) use self::source::{Reading, Source};
 pub(super) use self::survey::Survey;
-pub(super) use self::value_clock::ValueClock;
+pub(super) use self::values::{Value, learn};
 pub(super) use self::verify::{Checked, Verifier};

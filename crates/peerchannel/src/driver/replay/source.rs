@@ -42,7 +42,7 @@ impl Source {
     }
 
     /// This node's archive, and every live one that may keep some channels.
-    pub(super) fn archives(host: &Host, archives: &Archives, channels: &Channels) -> Vec<Self> {
+    pub(in crate::driver) fn archives(host: &Host, archives: &Archives, channels: &Channels) -> Vec<Self> {
         let own = host.archive.as_ref().map(|_| Self { member: None, tier: Tier::Archive });
         own.into_iter().chain(archives.live(channels).map(Self::of)).collect()
     }
@@ -134,7 +134,7 @@ impl LocalAnswer {
             }
             (Tier::Memory, _) => {
                 tokio::task::yield_now().await;
-                let page = answer.page(&Memory(&*self.host.core()?));
+                let page = answer.page(&Memory(&*self.host.core()?, &self.host));
                 (answer, page)
             }
         };

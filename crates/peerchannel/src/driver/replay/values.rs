@@ -153,15 +153,39 @@ impl Latest {
     }
 }
 
-/// Has the core retain the values of one source.
-pub(super) async fn learn(
+/// Has the core learn the selected values of one source, up to a key if one is given.
+pub(crate) async fn learn(
     host: &Arc<Host>,
     source: Source,
-    query: ReplayQuery,
-) -> Result<(), (Source, SessionError)> {
-    let mut values = Values::ask(host, &[source], query).await?;
-    while values.next().await?.is_some() {}
+    mut query: ReplayQuery,
+    through: Option<ValueKey>,
+    mut select: impl FnMut(&Value) -> bool,
+) -> Result<(), SessionError> {
+    let mut reading = source.ask(host, |tier| ReplayRequest::Values(tier, query.clone())).await?;
+    let mut verifier = Verifier::default();
+    while through.is_none() || query.after < through {
+        let Some(value) = read(host, &query, &mut verifier, &mut reading).await? else { break };
+        if select(&value) {
+            keep(host, &value, &verifier.check(host, &value.logged)?)?;
+        }
+        query.after = Some(value.key);
+    }
     Ok(())
+}
+
+/// Gives a verified value to the core. Of one that it may not retain it gets the date, which writes have to beat.
+fn keep(
+    host: &Host,
+    Value { key: (channel, key), logged, .. }: &Value,
+    checked: &Checked,
+) -> Result<(), Left> {
+    host.with(|core, _| {
+        if checked.propagates() {
+            core.retain_values(logged);
+        } else {
+            core.note_value_date(channel, key, logged.batch.published_ms());
+        }
+    })
 }
 
 /// The key and the sequence of the one message that has its body in the batch of a value.
@@ -172,11 +196,11 @@ pub(super) fn key_of(value: &LoggedBatch) -> Option<(ValueKey, Sequence)> {
 }
 
 /// One source's value of a key.
-struct Value {
-    key: ValueKey,
-    sequence: Sequence,
-    stamp: ValueStamp,
-    logged: LoggedBatch,
+pub(crate) struct Value {
+    pub(crate) key: ValueKey,
+    pub(crate) sequence: Sequence,
+    pub(crate) stamp: ValueStamp,
+    pub(crate) logged: LoggedBatch,
 }
 
 /// An open answer of each source.
@@ -220,11 +244,7 @@ impl Values {
             rivals.reduce(|best, other| if other.1.stamp.supersedes(&best.1.stamp) { other } else { best });
         let Some((source, value)) = newest else { return Ok(None) };
         let checked = self.verifier.check(&self.host, &value.logged).map_err(|error| (source, error))?;
-        if checked.propagates() {
-            self.host
-                .with(|core, _| core.retain_values(&value.logged))
-                .map_err(|left| (source, left.into()))?;
-        }
+        keep(&self.host, &value, &checked).map_err(|left| (source, left.into()))?;
         Ok(Some((value, checked)))
     }
 }

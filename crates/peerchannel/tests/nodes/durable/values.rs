@@ -1,16 +1,33 @@
 //! Latest values are convergent registers.
 //!
-//! A node's wall clock starts at the real time and then follows virtual time, so a node that has run for a
-//! while is ahead of a new one.
+//! Unless it is given one, a node's wall clock starts at the real time and then follows virtual time, so a
+//! node that has run for a while is ahead of a new one.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use peerchannel::{History, Mesh, SimulatedDisk};
-use tokio::time::sleep;
+use peerchannel::{FilterView, History, Join, Mesh, SimulatedDisk, Verdict};
+use tokio::time::{Instant, sleep};
 
 use super::{beside, crash, expect, expect_nothing, history, kill, on};
 use crate::common::at;
 use crate::world::{World, next_message, within};
+
+const YEAR: i64 = 365 * 24 * 3600;
+
+/// The true time of a test, which follows virtual time.
+#[derive(Clone, Copy)]
+struct Time(Instant);
+
+impl Time {
+    fn new() -> Self {
+        Self(Instant::now())
+    }
+
+    /// A wall clock that is so many seconds ahead.
+    fn clock(self, ahead: i64) -> impl Fn() -> SystemTime + use<> {
+        move || UNIX_EPOCH + Duration::from_secs((1_800_000_000 + ahead).unsigned_abs()) + self.0.elapsed()
+    }
+}
 
 async fn write(mesh: &Mesh, value: &'static str) {
     within(mesh.channel("v").publish_keyed("key", value).await.unwrap().stored(1)).await.unwrap();
@@ -79,4 +96,208 @@ async fn the_last_listed_value_does_not_rewind_the_cursor() {
     let mut values = history(&bob, "v", History::Latest).await;
     expect(&mut values, [2, 1]).await;
     expect_nothing(&mut history(&bob, "v", History::From(values.cursor().unwrap())).await).await;
+}
+
+/// Has a node take its place in a mesh while it is cut off.
+async fn cut_off(world: &World, join: Join) -> Mesh {
+    let mesh = join.await.unwrap();
+    world.network.silence(mesh.local_address());
+    mesh
+}
+
+/// An archive, and a writer beside it whose clock is so many seconds ahead.
+async fn archive_and_writer(world: &mut World, time: Time, ahead: i64) -> (Mesh, Mesh) {
+    let disk = SimulatedDisk::default();
+    let archive = world.join("archive").wall_clock(time.clock(0)).store_with(on(&disk)).await.unwrap();
+    let ann = beside(&archive, world.join("ann").wall_clock(time.clock(ahead))).await;
+    (archive, ann)
+}
+
+/// The values of new readers on some nodes.
+async fn expect_values(meshes: &[&Mesh], values: &[u32]) {
+    for mesh in meshes {
+        let mut reader = history(mesh, "v", History::Latest).await;
+        expect(&mut reader, values.iter().copied()).await;
+        expect_nothing(&mut reader).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_identity_that_restarts_offline_behind_its_own_value_still_supersedes_it() {
+    for has_outbox in [false, true] {
+        let (mut world, time, folder) = (World::new(), Time::new(), tempfile::tempdir().unwrap());
+        let identity = folder.path().join("id");
+        let (archive, ann) = archive_and_writer(&mut world, time, 0).await;
+        let mut running = history(&ann, "v", History::Latest).await;
+        let first = world.join("sensor").identity(&identity).wall_clock(time.clock(YEAR));
+        let first = beside(&archive, first).await;
+        write(&first, "1").await;
+        first.leave().await;
+
+        let mut outbox = SimulatedDisk::default();
+        let run = |world: &mut World, outbox: &SimulatedDisk| {
+            let join = world.join("sensor").identity(&identity).wall_clock(time.clock(0));
+            if has_outbox { join.store_with(on(outbox).outbox_only()) } else { join }.resolver(at(&archive))
+        };
+        let join = run(&mut world, &outbox);
+        let mut sensor = cut_off(&world, join).await;
+        sensor.channel("v").publish_keyed("key", "2").await.unwrap();
+        if has_outbox {
+            outbox = crash(&world, sensor, &outbox);
+            sensor = run(&mut world, &outbox).await.unwrap();
+        }
+        world.network.restore(sensor.local_address());
+        expect(&mut running, [1, 2]).await;
+        expect_values(&[&archive, &ann], &[2]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_value_from_an_outbox_does_not_revive_a_key_that_its_identity_deleted() {
+    let (mut world, time, folder) = (World::new(), Time::new(), tempfile::tempdir().unwrap());
+    let identity = folder.path().join("id");
+    let (archive, _ann) = archive_and_writer(&mut world, time, 0).await;
+    let mut run = || world.join("sensor").identity(&identity).wall_clock(time.clock(0));
+    let (outbox, first, second, third) = (SimulatedDisk::default(), run(), run(), run());
+    let offline = first.store_with(on(&outbox).outbox_only()).await.unwrap();
+    offline.channel("v").publish_keyed("key", "1").await.unwrap();
+    let outbox = crash(&world, offline, &outbox);
+    sleep(Duration::from_secs(10)).await;
+    let online = beside(&archive, second).await;
+    write(&online, "").await;
+    online.leave().await;
+    let flushing = beside(&archive, third.store_with(on(&outbox).outbox_only())).await;
+    within(flushing.flush_outbox()).await.unwrap();
+    expect_values(&[&archive], &[]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_value_clock_is_fetched_again_until_the_archive_answers() {
+    let (mut world, time) = (World::new(), Time::new());
+    let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
+    write(&ann, "1").await;
+    ann.leave().await;
+    sleep(Duration::from_secs(10)).await;
+    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    sleep(Duration::from_secs(5)).await;
+    world.network.silence(archive.local_address());
+    bob.channel("v").publish_keyed("a", "0").await.unwrap();
+    world.network.restore(archive.local_address());
+    sleep(Duration::from_secs(30)).await;
+    let mut all = archive.channel("v").subscribe();
+    bob.channel("v").publish_keyed("key", "2").await.unwrap();
+    expect(&mut all, [2]).await;
+    expect_nothing(&mut all).await;
+    expect_values(&[&archive], &[0, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn publish_now_supersedes_a_value_from_a_clock_that_is_ahead() {
+    let (mut world, time) = (World::new(), Time::new());
+    let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
+    write(&ann, "1").await;
+    ann.leave().await;
+    sleep(Duration::from_secs(10)).await;
+    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    bob.channel("v").publish_now(&"key".into(), &"2".into()).unwrap().unwrap();
+    sleep(Duration::from_secs(5)).await;
+    expect_values(&[&archive, &bob], &[2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_confirmed_write_of_a_node_that_was_cut_off_supersedes_an_earlier_one() {
+    // The outage is longer than some of the skews.
+    for (ann_ahead, bob_ahead) in [(YEAR, 0), (0, -YEAR), (30, 0), (0, -30)] {
+        for has_outbox in [false, true] {
+            let (mut world, time) = (World::new(), Time::new());
+            let (archive, ann) = archive_and_writer(&mut world, time, ann_ahead).await;
+            write(&ann, "1").await;
+            let mut join = world.join("bob").wall_clock(time.clock(bob_ahead)).resolver(at(&archive));
+            if has_outbox {
+                join = join.store_with(on(&SimulatedDisk::default()).outbox_only());
+            }
+            let bob = cut_off(&world, join).await;
+            let published = bob.channel("v").publish_keyed("key", "2").await.unwrap();
+            sleep(Duration::from_secs(60)).await;
+            world.network.restore(bob.local_address());
+            within(published.stored(1)).await.unwrap();
+            kill(&world, bob);
+            expect_values(&[&archive, &ann], &[2]).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_confirmed_write_supersedes_one_that_its_node_missed_unawares() {
+    let (mut world, time) = (World::new(), Time::new());
+    let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
+    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    write(&bob, "0").await;
+    world.network.silence(bob.local_address());
+    write(&ann, "1").await;
+    let published = bob.channel("v").publish_keyed("key", "2").await.unwrap();
+    world.network.restore(bob.local_address());
+    within(published.stored(1)).await.unwrap();
+    kill(&world, bob);
+    expect_values(&[&archive, &ann], &[2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_committed_write_supersedes_an_earlier_one_without_an_archive() {
+    let (mut world, time) = (World::new(), Time::new());
+    let keeper = world.join("keeper").wall_clock(time.clock(0)).await.unwrap();
+    let ann = beside(&keeper, world.join("ann").wall_clock(time.clock(YEAR))).await;
+    within(ann.channel("v").publish_keyed("key", "1").await.unwrap().committed()).await.unwrap();
+    let join = world.join("bob").wall_clock(time.clock(0)).resolver(at(&keeper));
+    let bob = cut_off(&world, join).await;
+    let published = bob.channel("v").publish_keyed("key", "2").await.unwrap();
+    world.network.restore(bob.local_address());
+    within(published.committed()).await.unwrap();
+    bob.leave().await;
+    expect_values(&[&keeper, &ann], &[2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn confirming_a_value_from_an_outbox_does_not_undo_a_later_deletion() {
+    for (ann_ahead, bob_ahead) in [(0, 0), (YEAR, 0), (0, -YEAR)] {
+        let (mut world, time) = (World::new(), Time::new());
+        let (archive, ann) = archive_and_writer(&mut world, time, ann_ahead).await;
+        let join = world.join("bob").wall_clock(time.clock(bob_ahead)).resolver(at(&archive));
+        let bob = cut_off(&world, join.store_with(on(&SimulatedDisk::default()).outbox_only())).await;
+        let published = bob.channel("v").publish_keyed("key", "1").await.unwrap();
+        sleep(Duration::from_secs(10)).await;
+        write(&ann, "").await;
+        world.network.restore(bob.local_address());
+        within(published.stored(1)).await.unwrap();
+        expect_values(&[&archive, &ann], &[]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_confirmation_does_not_undo_a_later_write() {
+    let (mut world, time) = (World::new(), Time::new());
+    let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
+    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    let published = bob.channel("v").publish_keyed("key", "1").await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    write(&ann, "2").await;
+    within(published.committed()).await.unwrap();
+    within(published.stored(1)).await.unwrap();
+    expect_values(&[&archive, &bob], &[2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_supersedes_a_future_value_that_its_node_filters() {
+    let (mut world, time) = (World::new(), Time::new());
+    let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
+    write(&ann, "1").await;
+    ann.leave().await;
+    sleep(Duration::from_secs(10)).await;
+    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    let filter = |view: &FilterView<'_>| {
+        if &view.payload[..] == b"1" { Verdict::None } else { Verdict::LocalAndRemote }
+    };
+    bob.set_filter(filter).await.unwrap();
+    write(&bob, "2").await;
+    expect_values(&[&archive], &[2]).await;
 }

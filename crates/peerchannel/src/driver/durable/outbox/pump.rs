@@ -2,6 +2,7 @@
 //! unsent ones to the core, and those that an earlier run may have sent to the settlement.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::PublishError as Rejection;
@@ -14,6 +15,7 @@ use super::backlog::Kind;
 use super::in_flight::Kept;
 use super::settlement::{Fate, Proof, Sent};
 use crate::driver::host::Host;
+use crate::driver::writes::learn_own_values;
 use crate::types::Left;
 
 /// How often a busy core or a store that cannot be read is tried again without a signal.
@@ -30,7 +32,7 @@ struct Row {
     sent: Option<Sent>,
 }
 
-pub(in crate::driver::durable) async fn run(host: &Host, outbox: &Outbox) -> Result<(), Left> {
+pub(in crate::driver::durable) async fn run(host: &Arc<Host>, outbox: &Outbox) -> Result<(), Left> {
     loop {
         if outbox.lock().backlog.begin_page().is_empty() {
             outbox.queued.notified().await;
@@ -45,6 +47,9 @@ pub(in crate::driver::durable) async fn run(host: &Host, outbox: &Outbox) -> Res
             continue;
         };
         let next = page.last().map_or(end, |row| row.id + 1);
+        if page.iter().any(|row| row.stamp_ms.is_some() && row.sent.is_none()) {
+            learn_own_values(host).await;
+        }
         for Row { id, entry, stamp_ms, sent } in page {
             let kind = if sent.is_some() { Kind::Sent } else { Kind::Unsent };
             if !outbox.lock().backlog.take(id, &entry.channel, kind) {

@@ -1,0 +1,173 @@
+//! The task that checks the stamps of this node's writes, and publishes again those that lost to an earlier value.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_store::ValueKey;
+use peerchannel_wire::ChannelName;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tracing::Instrument as _;
+
+use super::KeyedWrites;
+use super::rivals::{Claim, find};
+use super::slot::{Checked, Slot, Verdict, Write};
+use super::sources::{ANSWER_WAIT, has_legacy_neighbor};
+use crate::driver::command::{Accepted, PublishLane, WhenBusy};
+use crate::driver::handle::WeakHandle;
+use crate::driver::host::Host;
+use crate::driver::shared::SharedCore;
+use crate::types::{Left, PublishError};
+
+/// Channels that are checked at once: a quarter of the sessions that a member serves to one node.
+const CHECKS_MAX: usize = 4;
+
+/// The pause after a check that failed, and between looks at the writes that nobody waits for (a guess).
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// A check gets a write back from each source, unless it is larger than this and has a synced stamp.
+const ECHO_BYTES_MAX: usize = 64 << 10;
+
+/// A write as it was when its check began.
+struct Subject {
+    key: ValueKey,
+    slot: Arc<Slot>,
+    number: u64,
+    message: Accepted,
+    is_trusted: bool,
+}
+
+impl KeyedWrites {
+    /// Runs until the mesh is left.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let (mut tasks, mut busy) = (JoinSet::new(), HashMap::<_, ChannelName>::new());
+        let (mut readiness, mut next_look) = (self.host.readiness.clone(), Instant::now());
+        loop {
+            while busy.len() < CHECKS_MAX {
+                let due = self.lock().take_due(|channel| busy.values().any(|other| other == channel));
+                let Some((channel, archives)) = due else { break };
+                let check = self.clone().check_paced(channel.clone(), archives);
+                busy.insert(tasks.spawn(check.in_current_span()).id(), channel);
+            }
+            let looks = readiness.borrow_and_update().online && self.lock().has_pinned();
+            tokio::select! {
+                biased;
+                Some(ended) = tasks.join_next_with_id() => {
+                    busy.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
+                    self.checks.send_replace(());
+                }
+                () = sleep_until(next_look), if looks => {
+                    self.lock().demand_pinned();
+                    next_look = Instant::now() + PAUSE;
+                }
+                () = self.wanted.notified() => {}
+                changed = readiness.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    async fn check_paced(self: Arc<Self>, channel: ChannelName, archives_min: usize) {
+        if !matches!(self.check(&channel, archives_min).await, Ok(true)) {
+            self.checks.send_replace(());
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Checks all open writes of a channel. Returns whether enough sources answered.
+    async fn check(&self, channel: &ChannelName, archives_min: usize) -> Result<bool, PublishError> {
+        let host = &self.host;
+        if host.is_online() {
+            let _ = timeout(ANSWER_WAIT, host.settled()).await;
+        }
+        let (subjects, claims) = self.open_writes(channel, archives_min)?;
+        if subjects.is_empty() {
+            return Ok(true);
+        }
+        let mut findings = find(host, channel, claims, archives_min).await;
+        let is_answered = findings.answers > 0 || has_legacy_neighbor(host);
+        for subject in subjects.into_iter().filter(|subject| is_answered || subject.is_trusted) {
+            let verdict = subject.slot.lock().judge(subject.number, findings.rivals.remove(&subject.key.1));
+            let message = match verdict {
+                Verdict::Stands => Some(subject.message.clone()),
+                Verdict::Republish => self.republish(host, &subject).await?,
+                Verdict::Undecided => None,
+            };
+            let (mut table, mut slot) = (self.lock(), subject.slot.lock());
+            if let Some(message) = message {
+                slot.checked =
+                    Some(Checked { through: subject.number, archives: findings.archives, message });
+            }
+            if slot.latest.as_ref().is_some_and(|latest| latest.number == subject.number) {
+                table.unpin(&subject.key);
+            }
+        }
+        // `publish_now` cannot wait for the value clock, so its later writes rely on this.
+        self.clock.refresh(host, channel)?;
+        Ok(is_answered && findings.archives >= archives_min)
+    }
+
+    /// The latest write of each key, unless a check that heard so many archives covers it.
+    fn open_writes(
+        &self,
+        channel: &ChannelName,
+        archives_min: usize,
+    ) -> Result<(Vec<Subject>, BTreeMap<Bytes, Claim>), Left> {
+        let (core, slots) = (self.host.core()?, self.lock().slots_of(channel));
+        let (mut subjects, mut claims) = (Vec::new(), BTreeMap::new());
+        for (key, slot) in slots {
+            let mut state = slot.lock();
+            let Some(number) = state.latest.as_ref().map(|write| write.number) else { continue };
+            let is_open = state.check_of(number, archives_min).is_none();
+            let Some(write) = state.latest.as_mut().filter(|_| is_open) else { continue };
+            claims.insert(key.clone(), claim(&core, write));
+            let (message, is_trusted) = (write.accepted.clone(), write.is_trusted());
+            drop(state);
+            subjects.push(Subject { key: (channel.clone(), key), slot, number, message, is_trusted });
+        }
+        Ok((subjects, claims))
+    }
+
+    /// Publishes a write again, now that the core knows its rival. Returns the message that stands for it, or
+    /// `None` if the application has written the key again.
+    async fn republish(&self, host: &Host, subject: &Subject) -> Result<Option<Accepted>, PublishError> {
+        let _order = self.order.write().await;
+        let payload = {
+            let state = subject.slot.lock();
+            match state.latest.as_ref().filter(|write| write.number == subject.number) {
+                None => return Ok(None),
+                // A cancelled write may have been accepted, and must not be overwritten.
+                Some(write) if state.begun > write.number => return Ok(Some(write.accepted.clone())),
+                Some(write) => write.payload.clone(),
+            }
+        };
+        let (channel, key) = subject.key.clone();
+        tracing::debug!(%channel, "a value lost to an earlier one with a later date, and is published again");
+        let driver = self.driver.get().and_then(WeakHandle::upgrade).ok_or(Left)?;
+        let stamp_ms = host.core()?.value_stamp(&channel, &key);
+        let accepted =
+            driver.publish(channel, payload, PublishLane::Reliable { key }, WhenBusy::Wait).await?;
+        if let Some(write) = &mut subject.slot.lock().latest {
+            (write.accepted, write.dating.stamp_ms) = (accepted.clone(), stamp_ms);
+        }
+        Ok(Some(accepted))
+    }
+}
+
+fn claim(core: &SharedCore, write: &mut Write) -> Claim {
+    let sent = write.sent().unwrap_or_else(|| write.accepted.clone());
+    let dating = &mut write.dating;
+    dating.slept += dating.sleep.take();
+    let skips_echo = dating.was_synced && write.payload.len() > ECHO_BYTES_MAX;
+    Claim {
+        message: core.locate(&sent.published, sent.position),
+        stamp_ms: dating.stamp_ms,
+        since_ms: dating.stamp_ms.saturating_add(skips_echo.into()),
+        published: dating.at,
+        published_ms: dating.wall_ms,
+        // The two clocks behind it are not read at the same instant.
+        slept: Duration::from_secs(dating.slept.as_secs()),
+        was_queued: write.accepted.queued.is_some(),
+    }
+}

@@ -1,0 +1,203 @@
+//! This node's writes of keys: each is stamped after the values that exist, and confirmed only if that came true
+//! (docs/protocol.md section 4.13).
+//!
+//! ```text
+//!  value clock ─► publish ─► receipt ─► check ─ no rival, or a later one ─► confirmed
+//!                               ▲         └─ an earlier rival ─► publish again ─┐
+//!                               └───────────────────────────────────────────────┘
+//! ```
+//!
+//! A *rival* is a value that supersedes a write. A write that was stamped without the value clock is checked
+//! once it has reached the mesh, even if nobody waits for a confirmation.
+//!
+//! # Invariants
+//! * Only this node's latest write of a key is published again, and never one of an earlier run.
+//! * Locks are taken in the order table, slot, core, and none of them across an await.
+
+mod check;
+mod precedence;
+mod rivals;
+mod slot;
+mod sources;
+mod table;
+mod value_clock;
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_store::ValueKey;
+use peerchannel_wire::{ChannelName, Sequence};
+use tokio::sync::{Notify, RwLock, watch};
+use tokio::time::Instant;
+
+use self::slot::{Dating, Slot, Write};
+use self::table::Table;
+use self::value_clock::ValueClock;
+pub(super) use self::value_clock::learn_own_values;
+use super::command::{Accepted, PublishLane, WhenBusy};
+use super::handle::{DriverHandle, WeakHandle};
+use super::host::Host;
+use crate::platform::SleepClock;
+use crate::types::{Left, PublishError};
+
+/// The writes of one mesh.
+pub(crate) struct KeyedWrites {
+    host: Arc<Host>,
+    driver: OnceLock<WeakHandle>,
+    clock: ValueClock,
+    /// Held for reading by the application's writes, and for writing while one is published again.
+    order: RwLock<()>,
+    table: Mutex<Table>,
+    /// A check is due, or a write was pinned.
+    wanted: Notify,
+    /// A check has ended.
+    checks: watch::Sender<()>,
+}
+
+/// One write, as its confirmations refer to it.
+#[derive(Clone)]
+pub(crate) struct KeyedWrite {
+    key: ValueKey,
+    slot: Arc<Slot>,
+    number: u64,
+}
+
+/// An accepted message, and its write unless the propagation filter kept it.
+type Written = (Accepted, Option<KeyedWrite>);
+
+impl KeyedWrites {
+    pub(super) fn new(host: Arc<Host>) -> Self {
+        let (driver, order, table, wanted, checks) = Default::default();
+        Self { host, driver, clock: ValueClock::new(), order, table, wanted, checks }
+    }
+
+    /// Sets the way by which writes are published again.
+    pub(super) fn attach(&self, driver: WeakHandle) {
+        self.driver.get_or_init(|| driver);
+    }
+
+    /// Cancel safe: the value is either accepted or not published at all.
+    pub(crate) async fn publish(
+        &self,
+        driver: &DriverHandle,
+        (channel, key): ValueKey,
+        payload: Bytes,
+    ) -> Result<Written, PublishError> {
+        self.clock.sync(&self.host, &channel).await?;
+        let _order = self.order.read().await;
+        let (write, dating) = self.begin(&channel, &key)?;
+        let result =
+            driver.publish(channel, payload.clone(), PublishLane::Reliable { key }, WhenBusy::Wait).await;
+        let write = self.finish(write, dating, payload, result.as_ref().ok());
+        Ok((result?, write))
+    }
+
+    /// Publishes without waiting for the value clock. `None` if the value cannot be accepted at once.
+    pub(crate) fn publish_now(
+        &self,
+        driver: &DriverHandle,
+        (channel, key): (&ChannelName, &Bytes),
+        payload: &Bytes,
+    ) -> Result<Option<Written>, PublishError> {
+        let Ok(_order) = self.order.try_read() else { return Ok(None) };
+        let (write, dating) = self.begin(channel, key)?;
+        let result = driver.publish_now(channel, key, payload).transpose();
+        let write =
+            self.finish(write, dating, payload.clone(), result.as_ref().ok().and_then(Option::as_ref));
+        Ok(result?.map(|accepted| (accepted, write)))
+    }
+
+    /// Waits until a write was checked against so many archives, or with zero against any member. Returns the
+    /// message that has to be confirmed too: the write itself, its repetition, or a later write. Cancel safe.
+    pub(crate) async fn checked(&self, write: &KeyedWrite, archives: usize) -> Result<Accepted, Left> {
+        let (mut checks, mut readiness) = (self.checks.subscribe(), self.host.readiness.clone());
+        loop {
+            if let Some(message) = write.checked(archives) {
+                return Ok(message);
+            }
+            write.note_awaited();
+            self.lock().demand(&write.key.0, archives);
+            self.wanted.notify_one();
+            tokio::select! {
+                biased;
+                _ = checks.changed() => {}
+                changed = readiness.changed() => changed.map_err(|_| Left)?,
+            }
+        }
+    }
+
+    fn begin(&self, channel: &ChannelName, key: &[u8]) -> Result<(KeyedWrite, Dating), Left> {
+        let core = self.host.core()?;
+        let dating = Dating {
+            was_synced: self.clock.is_synced(&self.host, channel),
+            wall_ms: core.value_stamp(channel, &[]),
+            stamp_ms: core.value_stamp(channel, key),
+            at: Instant::now(),
+            sleep: SleepClock::new(),
+            slept: Duration::ZERO,
+        };
+        let key = (channel.clone(), Bytes::copy_from_slice(key));
+        let slot = self.lock().slot(&key);
+        let number = {
+            let mut state = slot.lock();
+            state.begun += 1;
+            state.begun
+        };
+        Ok((KeyedWrite { key, slot, number }, dating))
+    }
+
+    fn finish(
+        &self,
+        write: KeyedWrite,
+        dating: Dating,
+        payload: Bytes,
+        accepted: Option<&Accepted>,
+    ) -> Option<KeyedWrite> {
+        let (mut table, mut state, number) = (self.lock(), write.slot.lock(), write.number);
+        let is_sent = |accepted: &&Accepted| accepted.queued.is_some() || accepted.position > Sequence::ZERO;
+        let Some(accepted) = accepted.filter(is_sent).cloned() else {
+            state.begun -= u64::from(state.begun == number);
+            return None;
+        };
+        if state.latest.as_ref().is_none_or(|latest| latest.number < number) {
+            if dating.was_synced {
+                table.unpin(&write.key);
+            } else {
+                table.pin(write.key.clone(), write.slot.clone(), payload.len());
+                self.wanted.notify_one();
+            }
+            let (is_awaited, doubt, was_outranked) = Default::default();
+            state.latest =
+                Some(Write { number, payload, accepted, dating, is_awaited, doubt, was_outranked });
+        }
+        drop(state);
+        Some(write)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl KeyedWrite {
+    /// Notes that the application waits for a confirmation.
+    pub(crate) fn note_awaited(&self) {
+        self.slot.lock().note_awaited(Instant::now());
+    }
+
+    /// What [`KeyedWrites::checked`] returns, if it need not wait.
+    pub(crate) fn checked(&self, archives: usize) -> Option<Accepted> {
+        self.slot.lock().check_of(self.number, archives).map(|checked| checked.message.clone())
+    }
+
+    /// How many archives it was checked against.
+    pub(crate) fn archives_heard(&self) -> usize {
+        self.slot.lock().check_of(self.number, 0).map_or(0, |checked| checked.archives)
+    }
+
+    /// Whether it was stamped by a synced value clock, and no earlier rival is known.
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.slot.lock().latest.as_ref().is_some_and(Write::is_trusted)
+    }
+}

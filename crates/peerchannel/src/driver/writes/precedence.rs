@@ -1,0 +1,112 @@
+//! Decides whether a value that supersedes a write existed before that write was published. No I/O.
+//!
+//! Stamps cannot tell, because they come from different clocks. Ages can: the value's by the clock of the archive
+//! that stored it, and the write's by this node's monotonic clock.
+
+use std::ops::RangeInclusive;
+
+/// By how much a date may be in the future before its clock is distrusted, in ms (a guess).
+const SKEW_MAX_MS: u64 = 1000;
+
+/// Up to this round trip, a reading of a source's clock can confirm that it agrees with this node's, in ms.
+const READING_ERROR_MAX_MS: u64 = 500;
+
+/// When a rival was written, compared to the write that it supersedes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Precedence {
+    Later,
+    /// The clocks disagree, and no archive has measured it.
+    Unknown,
+    Earlier,
+}
+
+/// When a write was published.
+#[derive(Debug, Clone)]
+pub(super) struct Publication {
+    /// By this node's clock, in ms since 1970.
+    pub(super) own_ms: u64,
+    /// By the clock of the rival's source, if that could be read.
+    pub(super) source_ms: Option<RangeInclusive<u64>>,
+    pub(super) age_ms: u64,
+    /// It waited in the outbox, so it may be much older than its confirmation.
+    pub(super) was_queued: bool,
+}
+
+/// The dates of a rival, in ms since 1970.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Dates {
+    pub(super) published_ms: u64,
+    /// By the clock of its source, if that is an archive.
+    pub(super) stored_ms: Option<u64>,
+}
+
+impl Publication {
+    pub(super) fn compare(&self, rival: Dates) -> Precedence {
+        let Some(reading) = &self.source_ms else { return Precedence::Unknown };
+        let is_exact = reading.end().saturating_sub(*reading.start()) <= READING_ERROR_MAX_MS;
+        // In doubt the write counts as late, which repeats it rather than losing it.
+        let published_ms = if is_exact && reading.contains(&self.own_ms) {
+            self.own_ms
+        } else {
+            reading.end().saturating_add(1)
+        };
+        let is_future = |date_ms: u64, published_ms: u64| {
+            date_ms.saturating_sub(published_ms) > self.age_ms.saturating_add(SKEW_MAX_MS)
+        };
+        let rival_ms = rival.stored_ms.unwrap_or(rival.published_ms);
+        if rival_ms < published_ms {
+            return if rival.stored_ms.is_some() { Precedence::Earlier } else { Precedence::Unknown };
+        }
+        // An archive's clock may have stepped back, or it may have copied the rival late.
+        let is_suspect = !self.was_queued && is_future(rival.published_ms, self.own_ms);
+        if is_suspect || is_future(rival_ms, published_ms) { Precedence::Unknown } else { Precedence::Later }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Precedence::{Earlier, Later, Unknown};
+    use super::*;
+
+    const NOW: u64 = 1_000_000;
+    const FAR: u64 = 9_000_000;
+
+    /// A write from a minute ago, when the source's clock showed [`NOW`].
+    fn write(own_ms: u64) -> Publication {
+        Publication { own_ms, source_ms: Some(NOW - 20..=NOW + 20), age_ms: 60_000, was_queued: true }
+    }
+
+    fn check(write: &Publication, published_ms: u64, stored_ms: Option<u64>, expected: Precedence) {
+        assert_eq!(write.compare(Dates { published_ms, stored_ms }), expected);
+    }
+
+    #[test]
+    fn an_archive_decides_whatever_the_clocks_of_the_writers_say() {
+        for own_ms in [5, NOW - 30_000, NOW] {
+            for published_ms in [NOW + 10, FAR] {
+                check(&write(own_ms), published_ms, Some(NOW - 1), Earlier);
+                check(&write(own_ms), published_ms, Some(NOW + 5000), Later);
+            }
+        }
+    }
+
+    #[test]
+    fn a_race_is_decided_only_if_the_clocks_agree() {
+        check(&write(NOW), NOW + 1, Some(NOW + 5), Later);
+        check(&write(NOW - 100), NOW + 1, Some(NOW + 5), Earlier);
+    }
+
+    #[test]
+    fn without_an_archive_only_agreeing_clocks_decide() {
+        check(&write(NOW), NOW + 5000, None, Later);
+        check(&write(NOW), FAR, None, Unknown);
+        check(&write(5), NOW - 5000, None, Unknown);
+    }
+
+    #[test]
+    fn doubtful_dates_decide_nothing() {
+        check(&write(NOW), FAR, Some(FAR), Unknown);
+        check(&Publication { source_ms: None, ..write(NOW) }, NOW + 5, Some(NOW + 5), Unknown);
+        check(&Publication { was_queued: false, ..write(NOW) }, FAR, Some(NOW + 5000), Unknown);
+    }
+}

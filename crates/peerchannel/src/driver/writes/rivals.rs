@@ -1,0 +1,193 @@
+//! Looks up the values that supersede this node's writes in the archives and the neighbors.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_mesh::Published;
+use peerchannel_store::ValueStamp;
+use peerchannel_wire::{
+    ChannelName, Channels, ReplayQuery, ReplayReply, ReplayRequest, StreamRange, Tier, Window,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::precedence::{Dates, Precedence, Publication};
+use super::sources::{ANSWER_WAIT, ask_all, value_sources};
+use crate::driver::host::Host;
+use crate::driver::replay::{SessionError, Source, Value, learn};
+use crate::platform::millis;
+
+/// The pauses before a source's clock is read again, because the write that is needed for it may be in flight.
+const READING_PAUSES: [Duration; 3] =
+    [Duration::ZERO, Duration::from_millis(100), Duration::from_millis(200)];
+
+/// A write whose rivals are looked for.
+#[derive(Debug, Clone)]
+pub(super) struct Claim {
+    /// Its sequence is zero while it waits in the outbox.
+    pub(super) message: Published,
+    /// Its stamp, or a lower one.
+    pub(super) stamp_ms: u64,
+    /// The earliest stamp to ask for.
+    pub(super) since_ms: u64,
+    /// When it was published, by both clocks, and how long the machine has slept since.
+    pub(super) published: Instant,
+    pub(super) published_ms: u64,
+    pub(super) slept: Duration,
+    pub(super) was_queued: bool,
+}
+
+/// The value that supersedes a write.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Rival {
+    pub(super) stamp: ValueStamp,
+    pub(super) precedence: Precedence,
+}
+
+/// What the sources said.
+pub(super) struct Findings {
+    pub(super) answers: usize,
+    /// How many of the answers are from archives.
+    pub(super) archives: usize,
+    pub(super) rivals: BTreeMap<Bytes, Rival>,
+}
+
+/// One source's values of the claimed keys.
+#[derive(Default)]
+struct Answer {
+    values: BTreeMap<Bytes, Sighting>,
+    clock: Option<ClockReading>,
+}
+
+#[derive(Clone, Copy)]
+struct Sighting {
+    stamp: ValueStamp,
+    dates: Dates,
+    is_own: bool,
+    is_rival: bool,
+}
+
+/// A source's clock showed this between two instants.
+#[derive(Clone, Copy)]
+struct ClockReading {
+    now_ms: u64,
+    asked: Instant,
+    answered: Instant,
+}
+
+/// Asks the archives of a channel, and the neighbors too if no archive is required. The core learns the rivals.
+pub(super) async fn find(
+    host: &Arc<Host>,
+    channel: &ChannelName,
+    claims: BTreeMap<Bytes, Claim>,
+    archives_min: usize,
+) -> Findings {
+    let (claims, mut sources) = (Arc::new(claims), value_sources(host, &Channels::One(channel.clone())));
+    sources.retain(|source| archives_min == 0 || source.tier == Tier::Archive);
+    let answers =
+        ask_all(sources, archives_min, |source| ask(host.clone(), source, channel.clone(), claims.clone()))
+            .await;
+    let rival = |(key, claim): (&Bytes, &Claim)| {
+        let sightings =
+            || answers.iter().filter_map(|(_, answer)| Some((answer.values.get(key)?, answer.clock)));
+        let values = sightings().map(|(sighting, _)| sighting);
+        let newest =
+            values.reduce(|best, other| if other.stamp.supersedes(&best.stamp) { other } else { best });
+        let stamp = newest.filter(|newest| newest.is_rival)?.stamp;
+        // An archive's word counts before that of a neighbor.
+        let verdicts = sightings()
+            .filter(|(sighting, _)| sighting.stamp == stamp)
+            .map(|(sighting, clock)| (sighting.dates.stored_ms.is_some(), claim.compare(sighting, clock)));
+        Some((key.clone(), Rival { stamp, precedence: verdicts.max()?.1 }))
+    };
+    Findings {
+        answers: answers.len(),
+        archives: answers.iter().filter(|(source, _)| source.tier == Tier::Archive).count(),
+        rivals: claims.iter().filter_map(rival).collect(),
+    }
+}
+
+async fn ask(
+    host: Arc<Host>,
+    source: Source,
+    channel: ChannelName,
+    claims: Arc<BTreeMap<Bytes, Claim>>,
+) -> Result<Answer, SessionError> {
+    let query = ReplayQuery {
+        window: Window::Since(claims.values().map(|claim| claim.since_ms).min().unwrap_or_default()),
+        after: claims.keys().next().map(|first| (channel.clone(), key_before(first))),
+        ..ReplayQuery::new(Channels::One(channel.clone()))
+    };
+    let (last, mut answer) =
+        (claims.keys().next_back().map(|last| (channel, last.clone())), Answer::default());
+    let select = |value: &Value| {
+        let Some((key, claim)) = claims.get_key_value(&value.key.1) else { return false };
+        let sighting = claim.sight(value);
+        answer.values.insert(key.clone(), sighting);
+        sighting.is_rival
+    };
+    learn(&host, source, query, last, select).await?;
+    if answer.values.values().any(|sighting| sighting.is_rival && !sighting.is_own) {
+        let sent = claims.values().map(|claim| &claim.message).filter(|message| message.sequence.get() > 0);
+        let reading = read_clock(&host, source, sent.min_by_key(|message| message.sequence));
+        answer.clock = timeout(ANSWER_WAIT, reading).await.unwrap_or_default();
+    }
+    Ok(answer)
+}
+
+/// A member that serves a message from memory dates its publisher's record with the present time.
+async fn read_clock(host: &Arc<Host>, source: Source, own: Option<&Published>) -> Option<ClockReading> {
+    if source.member.is_none() {
+        return Some(ClockReading { now_ms: host.now_ms(), asked: Instant::now(), answered: Instant::now() });
+    }
+    let range = own.and_then(|own| StreamRange::new(own.stream.clone(), own.sequence, own.sequence))?;
+    let memory = Source { tier: Tier::Memory, ..source };
+    for pause in READING_PAUSES {
+        sleep(pause).await;
+        let asked = Instant::now();
+        let mut reading =
+            memory.ask(host, |tier| ReplayRequest::Read(tier, vec![range.clone()])).await.ok()?;
+        if let ReplayReply::Publisher(publisher) = reading.next().await.ok()? {
+            return Some(ClockReading { now_ms: publisher.seen_ms, asked, answered: Instant::now() });
+        }
+    }
+    None
+}
+
+/// A key that sorts shortly before another one.
+fn key_before(key: &[u8]) -> Bytes {
+    let mut before = key.to_vec();
+    let last = before.pop().and_then(|last| last.checked_sub(1));
+    before.extend(last);
+    before.into()
+}
+
+impl Claim {
+    fn sight(&self, Value { stamp, sequence, logged, .. }: &Value) -> Sighting {
+        let (ours, theirs, published_ms) =
+            (&self.message.stream, &logged.stream, logged.batch.published_ms());
+        let is_own = theirs.origin == ours.origin;
+        let is_rival = if is_own {
+            published_ms > self.stamp_ms && (theirs.epoch, *sequence) < (ours.epoch, self.message.sequence)
+        } else {
+            (published_ms, theirs.origin) > (self.stamp_ms, ours.origin)
+        };
+        let dates = Dates { published_ms, stored_ms: Some(logged.stored_ms).filter(|ms| *ms > 0) };
+        Sighting { stamp: *stamp, dates, is_own, is_rival }
+    }
+
+    fn compare(&self, rival: &Sighting, clock: Option<ClockReading>) -> Precedence {
+        if rival.is_own {
+            return Precedence::Earlier;
+        }
+        let age_ms = |at: Instant| millis(at.saturating_duration_since(self.published) + self.slept);
+        // Each of the two clocks is rounded to a millisecond.
+        let source_ms = clock.map(|ClockReading { now_ms, asked, answered }| {
+            now_ms.saturating_sub(age_ms(answered) + 1)
+                ..=now_ms.saturating_sub(age_ms(asked)).saturating_add(1)
+        });
+        let (own_ms, was_queued) = (self.published_ms, self.was_queued);
+        Publication { own_ms, source_ms, age_ms: age_ms(Instant::now()), was_queued }.compare(rival.dates)
+    }
+}

@@ -1,0 +1,73 @@
+//! Which members a writer asks for their values, and how long it waits for them.
+
+use std::time::Duration;
+
+use peerchannel_wire::{Channels, Tier};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use crate::driver::host::Host;
+use crate::driver::replay::{SessionError, Source};
+
+/// How long an archive is waited for that is not needed, and how much longer the others once enough have
+/// answered (guesses).
+pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(3);
+const GRACE: Duration = Duration::from_millis(500);
+
+/// Neighbors that are asked beside the archives.
+const NEIGHBORS_MAX: usize = 2;
+
+/// The archives that can be reached and may keep some channels, and a few neighbors, custodians if possible.
+pub(super) fn value_sources(host: &Host, channels: &Channels) -> Vec<Source> {
+    let mut sources = Source::archives(host, &host.archives(), channels);
+    sources.retain(|source| if source.member.is_some() { host.is_online() } else { host.keeps(channels) });
+    let is_custodian = |node: &_| host.with(|core, _| core.is_custodian_neighbor(*node)) == Ok(true);
+    let (custodians, others): (Vec<_>, Vec<_>) = host.neighbors().into_iter().partition(is_custodian);
+    let neighbors = if custodians.is_empty() && sources.is_empty() { others } else { custodians };
+    let memory = |node| Source { member: Some(node), tier: Tier::Memory };
+    sources.extend(neighbors.into_iter().take(NEIGHBORS_MAX).map(memory));
+    sources
+}
+
+/// Whether a neighbor is of release 0.1.0, which never answers.
+pub(super) fn has_legacy_neighbor(host: &Host) -> bool {
+    host.with(|core, _| core.has_legacy_neighbor()) == Ok(true)
+}
+
+/// Asks all sources at once, and returns the answers. Once `archives_min` archives have answered, the rest
+/// get a short time only.
+pub(super) async fn ask_all<T: Send + 'static, F>(
+    sources: Vec<Source>,
+    archives_min: usize,
+    ask: impl Fn(Source) -> F,
+) -> Vec<(Source, T)>
+where
+    F: Future<Output = Result<T, SessionError>> + Send + 'static,
+{
+    let has_archive = sources.iter().any(|source| source.tier == Tier::Archive);
+    let mut tasks = JoinSet::new();
+    for source in sources {
+        let answer = ask(source);
+        tasks.spawn(async move { (source, answer.await) });
+    }
+    let (mut answers, mut archives, mut limit) = (Vec::new(), 0, None);
+    loop {
+        let ended = match limit {
+            Some(limit) => timeout_at(limit, tasks.join_next()).await.unwrap_or_default(),
+            None => tasks.join_next().await,
+        };
+        match ended {
+            None => return answers,
+            Some(Ok((source, Ok(answer)))) => {
+                archives += usize::from(source.tier == Tier::Archive);
+                answers.push((source, answer));
+                if archives >= archives_min {
+                    let end = Instant::now() + if has_archive && archives == 0 { ANSWER_WAIT } else { GRACE };
+                    limit = Some(end.min(limit.unwrap_or(end)));
+                }
+            }
+            Some(Ok((source, Err(error)))) => tracing::debug!(?source, %error, "a source of values failed"),
+            Some(Err(_)) => {}
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The keys whose writes may still need a check, and the channels in which one is due. No I/O.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use peerchannel_store::ValueKey;
+use peerchannel_wire::ChannelName;
+
+use super::slot::{Slot, Write};
+
+/// The most memory for writes that are checked without a confirmation, and what each costs beside its payload.
+/// Beyond it, a write is checked only if the application waits for one.
+const PINNED_BYTES_MAX: usize = 32 << 20;
+const PINNED_OVERHEAD: usize = 512;
+
+#[derive(Default)]
+pub(super) struct Table {
+    /// A slot lives as long as the application has a handle of one of its writes, or it is pinned.
+    slots: BTreeMap<ValueKey, Weak<Slot>>,
+    prune_at: usize,
+    /// Writes that were stamped without the value clock, with their cost.
+    pinned: BTreeMap<ValueKey, (Arc<Slot>, usize)>,
+    pinned_bytes: usize,
+    /// How many archives the check of a channel has to hear.
+    due: BTreeMap<ChannelName, usize>,
+    last_taken: Option<ChannelName>,
+}
+
+impl Table {
+    pub(super) fn slot(&mut self, key: &ValueKey) -> Arc<Slot> {
+        if let Some(slot) = self.slots.get(key).and_then(Weak::upgrade) {
+            return slot;
+        }
+        if self.slots.len() >= self.prune_at {
+            self.slots.retain(|_, slot| slot.strong_count() > 0);
+            self.prune_at = 2 * self.slots.len() + 64;
+        }
+        let slot = Arc::default();
+        self.slots.insert(key.clone(), Arc::downgrade(&slot));
+        slot
+    }
+
+    pub(super) fn slots_of(&self, channel: &ChannelName) -> Vec<(Bytes, Arc<Slot>)> {
+        let slots =
+            self.slots.range((channel.clone(), Bytes::new())..).take_while(|(key, _)| key.0 == *channel);
+        slots.filter_map(|(key, slot)| Some((key.1.clone(), slot.upgrade()?))).collect()
+    }
+
+    /// Keeps a slot until it is checked, if there is room.
+    pub(super) fn pin(&mut self, key: ValueKey, slot: Arc<Slot>, payload_bytes: usize) {
+        self.unpin(&key);
+        let cost = payload_bytes + PINNED_OVERHEAD;
+        if self.pinned_bytes + cost <= PINNED_BYTES_MAX {
+            self.pinned_bytes += cost;
+            self.pinned.insert(key, (slot, cost));
+        }
+    }
+
+    pub(super) fn unpin(&mut self, key: &ValueKey) {
+        self.pinned_bytes -= self.pinned.remove(key).map_or(0, |(_, cost)| cost);
+    }
+
+    pub(super) fn has_pinned(&self) -> bool {
+        !self.pinned.is_empty()
+    }
+
+    /// Makes a check due for each pinned write that has reached the mesh.
+    pub(super) fn demand_pinned(&mut self) {
+        for ((channel, _), (slot, _)) in &self.pinned {
+            if !self.due.contains_key(channel) && slot.lock().latest.as_ref().is_some_and(Write::is_committed)
+            {
+                self.due.insert(channel.clone(), 0);
+            }
+        }
+    }
+
+    pub(super) fn demand(&mut self, channel: &ChannelName, archives: usize) {
+        let due = self.due.entry(channel.clone()).or_default();
+        *due = archives.max(*due);
+    }
+
+    /// The next due channel in turn, with the archives that its check has to hear.
+    pub(super) fn take_due(
+        &mut self,
+        is_busy: impl Fn(&ChannelName) -> bool,
+    ) -> Option<(ChannelName, usize)> {
+        let after = self.last_taken.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+        let in_turn = self.due.range::<ChannelName, _>((after, Bound::Unbounded)).chain(&self.due);
+        let channel = in_turn.map(|(channel, _)| channel).find(|channel| !is_busy(channel))?.clone();
+        self.due.remove_entry(self.last_taken.insert(channel))
+    }
+}

@@ -1,0 +1,176 @@
+//! Fetches the values that are ahead of this node's clock before it writes a key.
+//!
+//! The core stamps a value later than the one that it knows. A node that has just connected knows none, so
+//! without this a write from a fast clock would beat all later ones. Afterwards values arrive live. A writer
+//! waits for a bounded time, and the fetch goes on in the background until every archive has answered.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerchannel_wire::{ChannelName, Channels, ReplayQuery, Tier, Window};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::sources::{ANSWER_WAIT, ask_all, has_legacy_neighbor, value_sources};
+use crate::driver::host::{Disruptions, Host};
+use crate::driver::replay::{Source, learn};
+use crate::types::Left;
+
+/// How long after its join a node waits for the mesh before it writes by its own clock: LAN discovery takes up
+/// to two seconds.
+const JOIN_WAIT: Duration = Duration::from_secs(3);
+
+/// The pause before a fetch is repeated, which doubles (guesses).
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Channels that are fetched one by one. A writer of more fetches all at once.
+const CHANNELS_MAX: usize = 8;
+
+pub(super) struct ValueClock {
+    joined: Instant,
+    /// The lock is fair, so writers keep their order.
+    turn: tokio::sync::Mutex<()>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The fetches began after these disruptions.
+    since: Disruptions,
+    fetches: Vec<Fetch>,
+    /// One for each fetch.
+    tasks: JoinSet<()>,
+}
+
+#[derive(Clone)]
+struct Fetch {
+    channels: Channels,
+    /// Until when writers wait for it.
+    limit: Instant,
+    progress: watch::Receiver<Progress>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Asking,
+    Retrying,
+    Answered,
+}
+
+impl ValueClock {
+    pub(super) fn new() -> Self {
+        Self { joined: Instant::now(), turn: tokio::sync::Mutex::default(), state: Mutex::default() }
+    }
+
+    /// Takes a bounded time, and none after the first call since a disruption. Cancel safe.
+    pub(super) async fn sync(&self, host: &Arc<Host>, channel: &ChannelName) -> Result<(), Left> {
+        let _turn = self.turn.lock().await;
+        let Fetch { limit, mut progress, .. } = match self.fetch_of(host, channel) {
+            Some(fetch) => fetch,
+            None => {
+                let _ = timeout_at(self.joined + JOIN_WAIT, host.settled()).await;
+                if host.is_online() {
+                    let _ = timeout(ANSWER_WAIT, host.settled()).await;
+                }
+                self.start(host, channel)?
+            }
+        };
+        if *progress.borrow() == Progress::Asking && Instant::now() < limit {
+            let _ = timeout_at(limit, progress.wait_for(|progress| *progress != Progress::Asking)).await;
+        }
+        Ok(())
+    }
+
+    /// Starts a fetch if none is current, without waiting for it.
+    pub(super) fn refresh(&self, host: &Arc<Host>, channel: &ChannelName) -> Result<(), Left> {
+        if host.is_online() && self.fetch_of(host, channel).is_none() {
+            self.start(host, channel)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the core knows the values that are ahead of its clock, as far as this node can tell.
+    pub(super) fn is_synced(&self, host: &Host, channel: &ChannelName) -> bool {
+        host.is_online()
+            && self
+                .fetch_of(host, channel)
+                .is_some_and(|fetch| *fetch.progress.borrow() == Progress::Answered)
+    }
+
+    fn fetch_of(&self, host: &Host, channel: &ChannelName) -> Option<Fetch> {
+        let (disruptions, state) = (*host.disruptions.borrow(), self.lock());
+        let fetch = state.fetches.iter().find(|fetch| fetch.channels.contains(channel));
+        fetch.filter(|_| state.since == disruptions).cloned()
+    }
+
+    fn start(&self, host: &Arc<Host>, channel: &ChannelName) -> Result<Fetch, Left> {
+        let (since, window) =
+            (*host.disruptions.borrow(), Window::Since(host.core()?.value_stamp(channel, &[])));
+        let mut state = self.lock();
+        if state.since != since {
+            *state = State { since, ..State::default() };
+        }
+        if let Some(fetch) = state.fetches.iter().find(|fetch| fetch.channels.contains(channel)) {
+            return Ok(fetch.clone());
+        }
+        let channels =
+            if state.fetches.len() < CHANNELS_MAX { Channels::One(channel.clone()) } else { Channels::All };
+        let (sender, progress) = watch::channel(Progress::Asking);
+        let query = ReplayQuery { window, ..ReplayQuery::new(channels.clone()) };
+        state.tasks.spawn(fetch_until_answered(host.clone(), query, since, sender));
+        let fetch = Fetch { channels, limit: Instant::now() + ANSWER_WAIT, progress };
+        state.fetches.push(fetch.clone());
+        Ok(fetch)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Has the core learn the values of this identity's earlier runs that are ahead of its clock, so that the
+/// values from its outbox supersede them. Takes a bounded time.
+pub(crate) async fn learn_own_values(host: &Arc<Host>) {
+    let _ = timeout(ANSWER_WAIT, host.settled()).await;
+    let (publisher, window) = (Some(host.info.node), Window::Since(host.now_ms()));
+    let query = ReplayQuery { publisher, window, ..ReplayQuery::new(Channels::All) };
+    let _ = timeout(ANSWER_WAIT, fetch(host, value_sources(host, &query.channels), &query)).await;
+}
+
+/// Ends early with the mesh, or after a disruption, which makes the answers stale.
+async fn fetch_until_answered(
+    host: Arc<Host>,
+    query: ReplayQuery,
+    since: Disruptions,
+    progress: watch::Sender<Progress>,
+) {
+    let (mut answered, mut pause) = (Vec::new(), PAUSE_MIN);
+    while host.core().is_ok() && *host.disruptions.borrow() == since {
+        let sources = value_sources(&host, &query.channels);
+        answered.retain(|source| sources.contains(source));
+        let silent = sources.iter().copied().filter(|source| !answered.contains(source)).collect();
+        answered.extend(fetch(&host, silent, &query).await);
+        let mut archives = sources.iter().filter(|source| source.tier == Tier::Archive);
+        if archives.all(|archive| answered.contains(archive))
+            && (!answered.is_empty() || has_legacy_neighbor(&host))
+        {
+            progress.send_replace(Progress::Answered);
+            return;
+        }
+        progress.send_replace(Progress::Retrying);
+        sleep(pause).await;
+        pause = PAUSE_MAX.min(2 * pause);
+    }
+}
+
+/// Returns the sources that answered.
+async fn fetch(host: &Arc<Host>, sources: Vec<Source>, query: &ReplayQuery) -> Vec<Source> {
+    let archives_min = usize::from(sources.iter().any(|source| source.tier == Tier::Archive));
+    let ask = |source| {
+        let (host, query) = (host.clone(), query.clone());
+        async move { learn(&host, source, query, None, |_| true).await }
+    };
+    ask_all(sources, archives_min, ask).await.into_iter().map(|(source, ())| source).collect()
+}
