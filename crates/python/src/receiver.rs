@@ -65,10 +65,16 @@ impl Receiver {
     ) -> PyResult<Bound<'py, PyAny>> {
         let subscription = if options.flag("lossless")? { subscription.lossless() } else { subscription };
         let receiver = move |subscription| Self::new(runtime, Source::Messages(subscription));
+        let is_latest = options.flag("latest")?;
         match history(options)? {
             Some(history) => {
-                Pending::inline(runtime, async move { Ok(receiver(subscription.history(history).await?)) })
-                    .wait(py)
+                let begun = async move {
+                    Ok(receiver(match history {
+                        History::From(cursor) if is_latest => subscription.resume_latest(cursor).await?,
+                        history => subscription.history(history).await?,
+                    }))
+                };
+                Pending::inline(runtime, begun).wait(py)
             }
             None => receiver(subscription).into_bound_py_any(py),
         }

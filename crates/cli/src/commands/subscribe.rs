@@ -122,8 +122,7 @@ async fn begin(
     let history = history.or(place.map(|_| History::Last(0)));
     let mut merged = Merged::default();
     for (index, selection) in selections.iter().enumerate() {
-        let resumed = place.and_then(|place| place.cursor(index)).map(History::From);
-        merged.add(mesh, selection, resumed.or_else(|| history.clone())).await?;
+        merged.add(mesh, selection, history.clone(), place.and_then(|place| place.cursor(index))).await?;
     }
     Ok(merged)
 }

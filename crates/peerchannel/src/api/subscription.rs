@@ -258,6 +258,32 @@ impl Subscribed<Incoming> {
     /// # Errors
     /// [`HistoryError`].
     pub async fn history(self, history: History) -> Result<Self, HistoryError> {
+        self.begin(history, false).await
+    }
+
+    /// Resumes a subscription that began with [`History::Latest`]. Like [`History::From`], but it leaves out
+    /// superseded values, and yields the latest value of each changed key even if its message has expired.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh, saved: Option<peerchannel::Cursor>) -> peerchannel::Result<()> {
+    /// let valves = mesh.channel("valves").subscribe();
+    /// let valves = match saved {
+    ///     Some(cursor) => valves.resume_latest(cursor).await?,
+    ///     None => valves.history(peerchannel::History::Latest).await?,
+    /// };
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Dropping the future drops the subscription.
+    ///
+    /// # Errors
+    /// [`HistoryError`].
+    pub async fn resume_latest(self, cursor: Cursor) -> Result<Self, HistoryError> {
+        self.begin(History::From(cursor), true).await
+    }
+
+    async fn begin(self, history: History, resumes_latest: bool) -> Result<Self, HistoryError> {
         let Self { receiver: before, driver, channels, .. } = self;
         let (largest, lossless) = (before.largest(), before.is_lossless());
         let channels = channels?;
@@ -275,9 +301,16 @@ impl Subscribed<Incoming> {
             _ => None,
         };
         let latest = history == History::Latest;
-        let registers = latest.then(|| (Registers::default(), Registers::screen as Screen<_>));
-        let begin =
-            |reply| Command::History { channels: channels.clone(), largest, lossless, history, reply };
+        let registers = (latest || resumes_latest)
+            .then(|| (Registers::new(resumes_latest), Registers::screen as Screen<_>));
+        let begin = |reply| Command::History {
+            channels: channels.clone(),
+            largest,
+            lossless,
+            history,
+            resumes_latest,
+            reply,
+        };
         let Begun { prelude, receiver, start } = driver.ask(begin).await?;
         let progress = Progress {
             prelude: Some(prelude),

@@ -7,7 +7,7 @@ use peerchannel_mesh::IncompleteReason;
 use peerchannel_store::{ValueKey, ValueStamp};
 use peerchannel_wire::Sequence;
 
-use crate::types::{Incoming, Incomplete, Lane, Message};
+use crate::types::{Baseline, Incoming, Incomplete, Lane, Message};
 
 /// Most keys, about 200 MiB. An archive with default limits keeps about as many small values.
 const KEYS_MAX: usize = 1 << 20;
@@ -18,15 +18,35 @@ pub(crate) struct Registers {
     keys: HashMap<ValueKey, Register>,
     /// A key did not fit.
     overflowed: bool,
+    /// The application has values from earlier runs.
+    is_resumed: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Register {
     stamp: ValueStamp,
     is_set: bool,
+    /// Set until this run has yielded the value.
+    baseline: Option<Baseline>,
+}
+
+impl Register {
+    fn admits(&self, stamp: &ValueStamp, message: &Message) -> bool {
+        let is_due = match self.baseline {
+            Some(Baseline::Unread) => true,
+            // The cursor decides about what comes in the order of its stream.
+            Some(Baseline::Read) => !message.listed,
+            None => false,
+        };
+        stamp.supersedes(&self.stamp) || (is_due && *stamp == self.stamp)
+    }
 }
 
 impl Registers {
+    pub(crate) fn new(is_resumed: bool) -> Self {
+        Self { is_resumed, ..Self::default() }
+    }
+
     /// Whether the application gets an item, and a report that follows it.
     pub(crate) fn screen(&mut self, item: &Incoming) -> (bool, Option<Incoming>) {
         let Incoming::Message(message) = item else { return (true, None) };
@@ -44,15 +64,16 @@ impl Registers {
         // A copy, because the key is a slice of its batch.
         let key = (message.channel.clone(), Bytes::copy_from_slice(&message.key));
         let (known, is_set) = (self.keys.get(&key).copied(), !message.payload.is_empty());
-        if known.is_some_and(|known| !stamp.supersedes(&known.stamp)) {
+        if known.is_some_and(|known| !known.admits(&stamp, message)) {
             return false;
         }
         if known.is_some() || self.keys.len() < KEYS_MAX {
-            self.keys.insert(key, Register { stamp, is_set });
+            self.keys.insert(key, Register { stamp, is_set, baseline: message.baseline });
         } else {
             self.overflowed = true;
         }
         // An old deletion matters only to a reader that has the value.
-        is_set || !message.history || known.map_or(self.overflowed, |known| known.is_set)
+        let may_have_value = self.is_resumed || known.map_or(self.overflowed, |known| known.is_set);
+        message.baseline.is_none() && (is_set || !message.history || may_have_value)
     }
 }

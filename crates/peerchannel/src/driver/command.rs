@@ -33,6 +33,8 @@ pub(crate) enum Command {
         largest: usize,
         lossless: bool,
         history: History,
+        /// The cursor is that of a subscription to latest values.
+        resumes_latest: bool,
         reply: oneshot::Sender<Begun>,
     },
     /// How many have a message of this node?

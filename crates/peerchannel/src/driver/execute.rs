@@ -20,8 +20,8 @@ impl Driver {
                 let limit = self.links.datagram_limit();
                 self.publishing.publish(&self.core, &self.info, limit, order);
             }
-            Command::History { channels, largest, lossless, history, reply } => {
-                self.begin_history(channels, largest, lossless, history, reply);
+            Command::History { channels, largest, lossless, history, resumes_latest, reply } => {
+                self.begin_history(channels, largest, lossless, (history, resumes_latest), reply);
             }
             Command::CountMembersWith { channel, sequence, within, reply } => {
                 let sequence = self.core.sequence_at(&channel, sequence);

@@ -48,7 +48,7 @@ impl Driver {
         channels: Channels,
         largest: usize,
         lossless: bool,
-        history: History,
+        (history, resumes_latest): (History, bool),
         reply: oneshot::Sender<Begun>,
     ) {
         let name = match &channels {
@@ -65,7 +65,14 @@ impl Driver {
             beginning.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         }
         let ((output, prelude), start) = (prelude(largest), Arc::default());
-        let began = Began { channels, name, history, wall_ms: self.registry.clock().now_ms(), arrivals };
+        let began = Began {
+            channels,
+            name,
+            history,
+            resumes_latest,
+            wall_ms: self.registry.clock().now_ms(),
+            arrivals,
+        };
         let waiting =
             Waiting { began, output, beginning, start: Arc::clone(&start), reports: Vec::new(), past: None };
         if !self.replays(&waiting.began) {

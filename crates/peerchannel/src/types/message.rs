@@ -69,6 +69,15 @@ pub struct Message {
     pub history: bool,
     // From a listing of latest values, outside the order of its stream: no cursor moves for it.
     pub(crate) listed: bool,
+    // It only tells a resumed subscription what the latest value is, and is not yielded.
+    pub(crate) baseline: Option<Baseline>,
+}
+
+/// Whether the runs before a cursor have read a latest value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Baseline {
+    Read,
+    Unread,
 }
 
 impl Message {
@@ -93,6 +102,7 @@ impl Message {
             own: delivery.own,
             history: false,
             listed: false,
+            baseline: None,
         }
     }
 

@@ -34,3 +34,4 @@ pub use self::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reach
 pub use self::store::{StoreId, StoreOptions, StoredError};
 
 pub(crate) use self::message::Author;
+pub(crate) use self::message::Baseline;

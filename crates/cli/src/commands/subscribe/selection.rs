@@ -69,7 +69,12 @@ impl Selection {
         }
     }
 
-    async fn subscribe(&self, mesh: &Mesh, history: Option<History>) -> Result<Subscription, Failure> {
+    async fn subscribe(
+        &self,
+        mesh: &Mesh,
+        history: Option<History>,
+        cursor: Option<Cursor>,
+    ) -> Result<Subscription, Failure> {
         let subscription = match self {
             Self::Channel(name) => mesh.channel(name.as_str()).subscribe(),
             Self::Pattern(pattern) => mesh
@@ -78,8 +83,13 @@ impl Selection {
             Self::All => mesh.subscribe_all(),
         }
         .lossless();
-        let Some(history) = history else { return Ok(subscription) };
-        subscription.history(history).await.map_err(|error| Failure::runtime(error.to_string()))
+        let begun = match (cursor, history) {
+            (Some(cursor), Some(History::Latest)) => subscription.resume_latest(cursor).await,
+            (Some(cursor), _) => subscription.history(History::From(cursor)).await,
+            (None, Some(history)) => subscription.history(history).await,
+            (None, None) => Ok(subscription),
+        };
+        begun.map_err(|error| Failure::runtime(error.to_string()))
     }
 }
 
@@ -103,14 +113,15 @@ pub(super) struct Merged {
 }
 
 impl Merged {
-    /// Subscribes to one more selection.
+    /// Subscribes to one more selection, from its cursor if it has one.
     pub(super) async fn add(
         &mut self,
         mesh: &Mesh,
         selection: &Selection,
         history: Option<History>,
+        cursor: Option<Cursor>,
     ) -> Result<(), Failure> {
-        self.subscriptions.push((selection.channels(), selection.subscribe(mesh, history).await?));
+        self.subscriptions.push((selection.channels(), selection.subscribe(mesh, history, cursor).await?));
         Ok(())
     }
 

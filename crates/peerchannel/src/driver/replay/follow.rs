@@ -82,7 +82,7 @@ impl Follower {
         covered: Option<Disruptions>,
     ) -> Self {
         // Values are listed again when an archive returns, so they need not wait for it.
-        let schedule = Schedule::new(latest.is_none());
+        let schedule = Schedule::new(latest.as_ref().is_none_or(Latest::is_resumed));
         Self { host, inlet, progress, output, latest, schedule, covered }
     }
 
@@ -176,7 +176,7 @@ impl Follower {
         if let Some(latest) = &mut self.latest {
             // A value outlives its message, and may be older than the subscription.
             let comes_later = |stream: &StreamId, sequence: Sequence| {
-                self.progress.position(stream).is_some_and(|read| sequence > read)
+                self.progress.position(stream).map(|read| sequence > read)
             };
             latest.refresh(&self.host, &mut self.output, &survey, &comes_later).await?;
         }

@@ -49,6 +49,7 @@ pub(crate) struct Began {
     /// The channel or the pattern, as a cursor names it.
     pub(crate) name: ChannelName,
     pub(crate) history: History,
+    pub(crate) resumes_latest: bool,
     /// When, in ms since 1970.
     pub(crate) wall_ms: u64,
     pub(crate) arrivals: Arc<Arrivals>,
@@ -89,12 +90,12 @@ impl Replay {
         sender: PreludeSender<Incoming>,
         former: Beginning<Incoming>,
     ) -> Self {
-        let Began { channels, name, history, wall_ms, arrivals } = began;
+        let Began { channels, name, history, resumes_latest, wall_ms, arrivals } = began;
         former.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         former.abandon();
         let (silent, sender) = ((!host.config.echo).then_some(host.info.node), Arc::new(sender));
         Self {
-            latest: (history == History::Latest).then(|| Latest::new(channels.clone())),
+            latest: Latest::of(&channels, &history, resumes_latest),
             progress: Progress::new(name, history, wall_ms, silent),
             output: Output::new(host.clone(), turns, Target::Prelude(sender.clone())),
             started: false,
@@ -160,6 +161,9 @@ impl Replay {
             let (is_done, awaits_archive) =
                 (pass.read(&sources, parts, missing).await?, pass.awaits_archive());
             idle_passes = if self.output.steps() == steps { idle_passes + 1 } else { 0 };
+            if is_done {
+                self.list_expired_values().await?;
+            }
             if is_done && self.former.is_lossless() {
                 registry.make_lossless(&receiver);
             }
@@ -209,18 +213,20 @@ impl Replay {
     /// Yields what this node's own archive has.
     async fn replay_alone(&mut self) -> Result<(), Left> {
         let (mut survey, cut) = (self.survey(self.progress.recent(), &[]).await, Cut::new());
-        if let Some(latest) = &mut self.latest {
+        if let Some(latest) = self.latest.as_mut().filter(|latest| !latest.is_resumed()) {
             let last =
-                latest.list(&self.host, &mut self.output, Latest::sources(&survey), &|_, _| false).await?;
+                latest.list(&self.host, &mut self.output, Latest::sources(&survey), &|_, _| None).await?;
             self.output.send_values(last).await;
             return Ok(());
         }
         if let Some(since_ms) = survey.more_since_ms() {
             self.progress.begin_backlog(since_ms);
-            return self.read_backlog(Missing::Stop).await;
+            self.read_backlog(Missing::Stop).await?;
+        } else {
+            let draft = self.progress.draft(&mut survey, &cut, &self.arrivals.beginnings());
+            self.read_stored(&survey, draft, Missing::Stop).await?;
         }
-        let draft = self.progress.draft(&mut survey, &cut, &self.arrivals.beginnings());
-        self.read_stored(&survey, draft, Missing::Stop).await
+        self.list_expired_values().await
     }
 
     /// Reads page after page from the archives, until none has more.
@@ -258,6 +264,9 @@ impl Replay {
             self.progress.rely_on_archive();
         }
         let (parts, naming) = self.progress.adopt(draft, &Cut::new());
+        if self.latest.as_ref().is_some_and(Latest::is_resumed) {
+            self.list_values(Latest::sources(survey)).await?;
+        }
         self.start(&naming, Vec::new()).await;
         if survey.is_truncated() {
             self.output.report(&self.channels, IncompleteReason::HistoryTruncated).await;
@@ -315,7 +324,7 @@ impl Replay {
         if is_unanswered {
             self.output.report(&self.channels, IncompleteReason::HistoryUnanswered).await;
         }
-        if survey.is_truncated() || (self.latest.is_some() && Latest::is_truncated(&survey)) {
+        if survey.is_truncated() || self.latest.as_ref().is_some_and(|latest| latest.is_truncated(&survey)) {
             self.output.report(&self.channels, IncompleteReason::HistoryTruncated).await;
         }
         let is_archived = survey.is_archived();
@@ -323,15 +332,7 @@ impl Replay {
             self.progress.rely_on_archive();
         }
         let (parts, naming) = self.progress.adopt(draft, cut);
-        let mut last_value = Vec::new();
-        if let Some(latest) = self.latest.as_mut().filter(|_| !self.started) {
-            let comes_later = |stream: &StreamId, sequence: Sequence| {
-                self.progress
-                    .position(stream)
-                    .map_or_else(|| self.arrivals.has(stream), |read| sequence > read)
-            };
-            last_value = latest.list(&self.host, &mut self.output, value_sources, &comes_later).await?;
-        }
+        let last_value = self.list_values(value_sources).await?;
         self.start(&naming, last_value).await;
         Ok(Some(Plan {
             awaited: self.progress.awaited(&survey),
@@ -353,6 +354,23 @@ impl Replay {
     async fn give_up(&mut self, draft: &Draft) {
         self.progress.give_up(draft);
         self.output.report_again(&self.channels, IncompleteReason::ArchiveReplaced).await;
+    }
+
+    /// Lists the latest values before the start. Returns the last one, which is not sent yet.
+    async fn list_values(&mut self, sources: Vec<Source>) -> Result<Vec<Incoming>, Left> {
+        let Some(latest) = self.latest.as_mut().filter(|_| !self.started) else { return Ok(Vec::new()) };
+        let comes_later = |stream: &StreamId, sequence: Sequence| {
+            let position = self.progress.position(stream);
+            position.map(|read| sequence > read).or_else(|| self.arrivals.has(stream).then_some(true))
+        };
+        latest.list(&self.host, &mut self.output, sources, &comes_later).await
+    }
+
+    async fn list_expired_values(&mut self) -> Result<(), Left> {
+        let Some(latest) = &mut self.latest else { return Ok(()) };
+        let comes_later =
+            |stream: &StreamId, sequence| self.progress.position(stream).map(|read| sequence > read);
+        latest.list_unread(&self.host, &mut self.output, &comes_later).await
     }
 
     /// Tells the reader where a plan begins.

@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use peerchannel_mesh::IncompleteReason;
+use bytes::Bytes;
+use peerchannel_mesh::{History, IncompleteReason};
 use peerchannel_store::{ValueKey, ValueStamp};
 use peerchannel_wire::{
-    Channels, LoggedBatch, ReplayQuery, ReplayReply, ReplayRequest, Sequence, StreamId, Tier,
+    Channels, LoggedBatch, ReplayQuery, ReplayReply, ReplayRequest, Sequence, StreamId, Tier, Window,
 };
 use tokio::time::Instant;
 
@@ -16,7 +17,7 @@ use super::source::{Reading, Source};
 use super::survey::Survey;
 use super::verify::{Checked, Verifier};
 use crate::driver::host::Host;
-use crate::types::{Incoming, Left};
+use crate::types::{Baseline, Incoming, Left, Message};
 
 /// Neighbors whose latest values are merged with those of the archives: each may send 8 MiB.
 const NEIGHBORS_MAX: usize = 2;
@@ -29,14 +30,51 @@ pub(super) struct Latest {
     steps: u64,
     /// The last value of a listing, which is not sent yet.
     last: Vec<Incoming>,
+    resumed: Option<Resumed>,
 }
 
-/// Whether a value is left out of a listing because it comes as an ordinary message.
-pub(super) type ComesLater<'a> = &'a (dyn Fn(&StreamId, Sequence) -> bool + Sync);
+/// A subscription that resumes a cursor. Its first listing is a [`Baseline`]: the unread values follow in their
+/// streams, where they move the cursor.
+struct Resumed {
+    /// The time of the cursor.
+    since_ms: u64,
+    has_baseline: bool,
+    /// The earliest publish time of the unread values, until they were listed again.
+    unread_ms: Option<u64>,
+}
+
+impl Resumed {
+    fn baseline(&mut self, logged: &LoggedBatch, comes_later: Option<bool>) -> Baseline {
+        let published_ms = logged.batch.published_ms();
+        // A value may outlive every trace of its stream.
+        let arrived_ms = if logged.stored_ms > 0 { logged.stored_ms } else { published_ms };
+        if !comes_later.unwrap_or(arrived_ms >= self.since_ms) {
+            return Baseline::Read;
+        }
+        self.unread_ms = Some(self.unread_ms.map_or(published_ms, |earliest| earliest.min(published_ms)));
+        Baseline::Unread
+    }
+}
+
+/// Whether a value comes as an ordinary message, so that a listing leaves it out. `None` in an unknown stream.
+pub(super) type ComesLater<'a> = &'a (dyn Fn(&StreamId, Sequence) -> Option<bool> + Sync);
 
 impl Latest {
-    pub(super) fn new(channels: Channels) -> Self {
-        Self { query: ReplayQuery::new(channels), listed: Vec::new(), steps: 0, last: Vec::new() }
+    /// `None` for a subscription to all messages.
+    pub(super) fn of(channels: &Channels, history: &History, resumes_latest: bool) -> Option<Self> {
+        let resumed = match history {
+            History::Latest => None,
+            History::From(cursor) if resumes_latest => {
+                Some(Resumed { since_ms: cursor.since_ms, has_baseline: false, unread_ms: None })
+            }
+            _ => return None,
+        };
+        let query = ReplayQuery::new(channels.clone());
+        Some(Self { query, listed: Vec::new(), steps: 0, last: Vec::new(), resumed })
+    }
+
+    pub(super) const fn is_resumed(&self) -> bool {
+        self.resumed.is_some()
     }
 
     /// The archives that answered, this node's memory, and the neighbors that listed the most streams.
@@ -51,8 +89,11 @@ impl Latest {
         others.into_iter().chain(neighbors).map(|((source, _), _)| *source).collect()
     }
 
-    /// Whether the best sources have evicted values.
-    pub(super) fn is_truncated(survey: &Survey) -> bool {
+    /// Whether the best sources have evicted values. After a cursor, gaps report what is missing instead.
+    pub(super) fn is_truncated(&self, survey: &Survey) -> bool {
+        if self.is_resumed() {
+            return false;
+        }
         let mut ends = survey.sources.iter().filter_map(|(_, end)| *end);
         if survey.is_archived() {
             ends.filter(|end| end.archived).all(|end| end.truncated)
@@ -79,6 +120,23 @@ impl Latest {
         Ok(())
     }
 
+    /// Lists the unread values of the baseline once more, for those whose messages have expired.
+    pub(super) async fn list_unread(
+        &mut self,
+        host: &Arc<Host>,
+        output: &mut Output,
+        comes_later: ComesLater<'_>,
+    ) -> Result<(), Left> {
+        let Some(since_ms) = self.resumed.as_mut().and_then(|resumed| resumed.unread_ms.take()) else {
+            return Ok(());
+        };
+        let window = std::mem::replace(&mut self.query.window, Window::Since(since_ms));
+        let last = self.list(host, output, self.listed.clone(), comes_later).await?;
+        self.query.window = window;
+        output.send_values(last).await;
+        Ok(())
+    }
+
     /// Sends all values but the last, which it returns.
     pub(super) async fn list(
         &mut self,
@@ -100,6 +158,9 @@ impl Latest {
             let (source, error) = match self.take_turn(host, output, &sources, comes_later).await {
                 Ok(true) => {
                     (self.listed, self.steps) = (sources, output.steps());
+                    if let Some(resumed) = &mut self.resumed {
+                        resumed.has_baseline = true;
+                    }
                     return Ok(std::mem::take(&mut self.last));
                 }
                 Ok(false) => continue,
@@ -130,7 +191,16 @@ impl Latest {
         let (began, mut values) = (Instant::now(), Values::ask(host, sources, self.query.clone()).await?);
         while let Some((Value { key, sequence, logged, .. }, checked)) = values.next().await? {
             let is_deletion = logged.batch.payload_of(sequence).is_some_and(|payload| payload.is_empty());
-            if !(comes_later(&logged.stream, sequence) || (is_deletion && checked.uncertified)) {
+            let comes_later = comes_later(&logged.stream, sequence);
+            if let Some(resumed) = self.resumed.as_mut().filter(|resumed| !resumed.has_baseline) {
+                let baseline = Some(resumed.baseline(&logged, comes_later));
+                let mark = |message| Message { payload: Bytes::new(), listed: true, baseline, ..message };
+                let messages = output
+                    .items(&logged, &checked, sequence, sequence)
+                    .into_iter()
+                    .filter_map(Incoming::message);
+                output.send_values(messages.map(mark).map(Incoming::Message).collect()).await;
+            } else if !(comes_later == Some(true) || (is_deletion && checked.uncertified)) {
                 let mut items = output.items(&logged, &checked, sequence, sequence);
                 for item in &mut items {
                     match item {

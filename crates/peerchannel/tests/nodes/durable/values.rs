@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use peerchannel::{FilterView, History, Join, Mesh, SimulatedDisk, Verdict};
+use peerchannel::{FilterView, History, Incoming, Join, Limits, Mesh, SimulatedDisk, Verdict};
 use tokio::time::{Instant, sleep};
 
 use super::{beside, crash, expect, expect_nothing, history, kill, on};
@@ -133,6 +133,7 @@ async fn an_identity_that_restarts_offline_behind_its_own_value_still_supersedes
         let first = beside(&archive, first).await;
         write(&first, "1").await;
         first.leave().await;
+        drop(first);
 
         let mut outbox = SimulatedDisk::default();
         let run = |world: &mut World, outbox: &SimulatedDisk| {
@@ -144,6 +145,7 @@ async fn an_identity_that_restarts_offline_behind_its_own_value_still_supersedes
         sensor.channel("v").publish_keyed("key", "2").await.unwrap();
         if has_outbox {
             outbox = crash(&world, sensor, &outbox);
+            sleep(Duration::from_secs(10)).await;
             sensor = run(&mut world, &outbox).await.unwrap();
         }
         world.network.restore(sensor.local_address());
@@ -300,4 +302,64 @@ async fn a_write_supersedes_a_future_value_that_its_node_filters() {
     bob.set_filter(filter).await.unwrap();
     write(&bob, "2").await;
     expect_values(&[&archive], &[2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resumed_reader_gets_only_the_latest_value_of_each_changed_key() {
+    for has_archive in [false, true] {
+        let (mut world, time) = (World::new(), Time::new());
+        let mut join = world.join("keeper").wall_clock(time.clock(0));
+        if has_archive {
+            join = join.store_with(on(&SimulatedDisk::default()));
+        }
+        let keeper = join.await.unwrap();
+        let ann = beside(&keeper, world.join("ann").wall_clock(time.clock(0))).await;
+        let bob = beside(&keeper, world.join("bob").wall_clock(time.clock(0))).await;
+        let set = async |mesh: &Mesh, key: &'static str, value: &'static str| {
+            within(mesh.channel("v").publish_keyed(key, value).await.unwrap().committed()).await.unwrap();
+            sleep(Duration::from_secs(1)).await;
+        };
+        for (key, value) in [("deleted", "1"), ("key", "2"), ("same", "3")] {
+            set(&ann, key, value).await;
+        }
+        let mut reader = history(&keeper, "v", History::Latest).await;
+        expect(&mut reader, [1, 2, 3]).await;
+        let mut cursor = reader.cursor().unwrap();
+
+        set(&bob, "key", "4").await;
+        set(&ann, "key", "5").await;
+        set(&bob, "", "no key").await;
+        set(&bob, "key", "6").await;
+        set(&bob, "deleted", "").await;
+        // Each run ends after one message.
+        for expected in ["no key", "6", ""] {
+            let mut reader = keeper.channel("v").subscribe().resume_latest(cursor).await.unwrap();
+            assert_eq!(next_message(&mut reader).await.text(), expected);
+            cursor = reader.cursor().unwrap();
+        }
+        expect_nothing(&mut keeper.channel("v").subscribe().resume_latest(cursor).await.unwrap()).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resumed_reader_gets_a_value_whose_message_has_expired() {
+    let (mut world, time, disk) = (World::new(), Time::new(), SimulatedDisk::default());
+    let store = |disk| on(disk).keep("v".parse().unwrap(), Limits::default().age(Duration::from_secs(60)));
+    let archive = world.join("archive").wall_clock(time.clock(0)).store_with(store(&disk)).await.unwrap();
+    let ann = beside(&archive, world.join("ann").wall_clock(time.clock(0))).await;
+    write(&ann, "1").await;
+    let mut reader = history(&ann, "v", History::Latest).await;
+    expect(&mut reader, [1]).await;
+    let cursor = reader.cursor().unwrap();
+    drop(reader);
+    write(&ann, "2").await;
+    kill(&world, ann);
+    sleep(Duration::from_secs(200)).await;
+    let disk = crash(&world, archive, &disk);
+    let archive = world.join("archive").wall_clock(time.clock(0)).store_with(store(&disk)).await.unwrap();
+    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    let mut reader = bob.channel("v").subscribe().resume_latest(cursor).await.unwrap();
+    assert!(matches!(within(reader.next()).await, Some(Incoming::Gap(_))));
+    expect(&mut reader, [2]).await;
+    expect_nothing(&mut reader).await;
 }

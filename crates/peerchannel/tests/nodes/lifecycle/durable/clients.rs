@@ -9,7 +9,8 @@ use super::{READERS, Site, ms};
 /// Starts a reader that runs to the end.
 pub(super) async fn stay(site: &Site, reader: Reader, history: Option<History>) {
     let mesh = site.join(READERS).await.unwrap();
-    let pattern = if history == Some(History::Latest) { "values" } else { "log/#" };
+    let pattern =
+        if history == Some(History::Latest) || reader == Reader::ValueLog { "values" } else { "log/#" };
     let mut subscription = mesh.subscribe_matching(pattern).unwrap().lossless();
     if let Some(history) = history {
         subscription = subscription.history(history).await.unwrap();
@@ -58,10 +59,7 @@ pub(super) async fn steady_writer(site: &Site) {
 pub(super) async fn one_shot_writers(site: &Site) {
     while site.pause(6000).await {
         let mesh = site.join(3 + site.below(2)).role(Role::Transient).await.unwrap();
-        let key = format!("key {}", site.below(3));
-        let value = if site.below(3) == 0 { String::new() } else { site.oracle.unique() };
-        let published = mesh.channel("values").publish_keyed(key.clone(), value.clone()).await.unwrap();
-        site.oracle.wrote(key, value, published.stored_within(2, ms(4000)).await.is_ok());
+        super::values::write(site, &mesh).await;
         append(site, &mesh, "log/one-shot").await;
         mesh.leave().await;
     }

@@ -90,6 +90,7 @@ pub(super) async fn step_clocks(site: &Site, is_enabled: bool) {
         let ahead = if site.below(2) == 0 { SKEW_MAX_S + skew } else { SKEW_MAX_S - skew };
         let machine = usize::from(site.below(MACHINES));
         tracing::info!(machine, seconds = ahead.wrapping_sub(SKEW_MAX_S).cast_signed(), "clock step");
+        site.oracle.clock_stepped();
         site.clocks[machine].store(ahead, Ordering::Relaxed);
     }
 }

@@ -4,6 +4,7 @@
 mod clients;
 mod faults;
 mod oracle;
+mod values;
 
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -66,16 +67,21 @@ pub(crate) async fn run(seed: u64) -> Verdict {
     clients::stay(&site, Reader::Plain, None).await;
     clients::stay(&site, Reader::History, Some(History::Last(u32::MAX))).await;
     clients::stay(&site, Reader::Latest, Some(History::Latest)).await;
-    let (outbox, resumed, ..) = tokio::join!(
+    let (value_outbox, outbox, resumed, ..) = tokio::join!(
+        values::outbox_runs(&site),
         clients::outbox_runs(&site),
         clients::cursor_runs(&site),
         clients::steady_writer(&site),
         clients::one_shot_writers(&site),
+        values::identity_runs(&site),
+        values::resuming_reader(&site),
         archives.inject_faults(),
         faults::step_clocks(&site, seed % 2 == 1),
     );
     let _flushing = clients::with_outbox(&site, &outbox).await;
     clients::stay(&site, Reader::Cursor, Some(resumed)).await;
+    let _flushing_values = clients::with_outbox(&site, &value_outbox).await;
+    clients::stay(&site, Reader::ValueLog, Some(History::Last(u32::MAX))).await;
     clients::stay(&site, Reader::LateLatest, Some(History::Latest)).await;
     for _ in 0..SETTLE_MAX {
         if site.oracle.verdict().violations.is_empty() {

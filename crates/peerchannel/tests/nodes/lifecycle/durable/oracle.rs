@@ -6,6 +6,7 @@ use std::sync::Mutex;
 
 use peerchannel::{Incoming, Message};
 
+use super::values::{Write, Writes};
 use crate::lifecycle::oracle::Verdict;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,6 +18,10 @@ pub(super) enum Reader {
     Latest,
     /// It starts after the last write.
     LateLatest,
+    /// All runs that share a cursor in the latest values.
+    ResumedLatest,
+    /// Every write of a key.
+    ValueLog,
 }
 
 #[derive(Default)]
@@ -27,9 +32,7 @@ struct Records {
     payloads: u64,
     stored: Vec<String>,
     queued: Vec<String>,
-    /// By key, the values that may be final: the last confirmed one, and all that were never confirmed.
-    confirmed: BTreeMap<String, String>,
-    unconfirmed: BTreeSet<(String, String)>,
+    writes: Writes,
     items: Vec<(Reader, Incoming)>,
     transcript: DefaultHasher,
 }
@@ -54,13 +57,16 @@ impl Oracle {
         self.0.lock().unwrap().queued.clear();
     }
 
-    pub(super) fn wrote(&self, key: String, value: String, is_confirmed: bool) {
-        let records = &mut *self.0.lock().unwrap();
-        if is_confirmed {
-            records.confirmed.insert(key, value);
-        } else {
-            records.unconfirmed.insert((key, value));
-        }
+    pub(super) fn wrote(&self, write: Write) {
+        self.0.lock().unwrap().writes.all.push(write);
+    }
+
+    pub(super) fn clock_stepped(&self) {
+        self.0.lock().unwrap().writes.clocks_differ = true;
+    }
+
+    pub(super) fn forget(&self, reader: Reader) {
+        self.0.lock().unwrap().items.retain(|(other, _)| *other != reader);
     }
 
     pub(super) fn read(&self, reader: Reader, item: Incoming) {
@@ -129,21 +135,10 @@ impl Records {
     }
 
     fn check_values(&self, verdict: &mut Verdict) {
-        let [running, late] = [Reader::Latest, Reader::LateLatest].map(|reader| {
-            let entry = |message: &Message| (message.key_text().into_owned(), message.text().into_owned());
-            let mut values: BTreeMap<_, _> = self.messages(reader).map(entry).collect();
-            values.retain(|_, value| !value.is_empty());
-            values
-        });
-        if running != late {
-            verdict.violations.push(format!("a running reader has {running:?}, a new one {late:?}"));
-        }
-        for (key, confirmed) in &self.confirmed {
-            let value = late.get(key).cloned().unwrap_or_default();
-            if value != *confirmed && !self.unconfirmed.contains(&(key.clone(), value.clone())) {
-                verdict.violations.push(format!("{key} is {value:?}, but {confirmed:?} was confirmed last"));
-            }
-        }
+        let readers = [Reader::LateLatest, Reader::Latest, Reader::ResumedLatest];
+        let readers = readers.map(|reader| (reader, self.messages(reader).collect()));
+        let log: Vec<_> = self.messages(Reader::ValueLog).collect();
+        verdict.violations.extend(self.writes.check(&readers, &log));
     }
 
     fn items(&self, reader: Reader) -> impl Iterator<Item = &Incoming> {

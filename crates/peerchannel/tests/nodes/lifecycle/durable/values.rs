@@ -1,0 +1,178 @@
+//! The writers and the resuming reader of latest values, and what their writes allow readers to see.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerchannel::{Cursor, History, Identity, Mesh, Message, Role, SimulatedDisk, Subscription};
+use tokio::time::{Instant, timeout};
+
+use super::clients::with_outbox;
+use super::oracle::Reader;
+use super::{READERS, Site, ms};
+
+/// One call of `publish_keyed`. An empty value is a deletion, and all others are unique.
+#[derive(Debug)]
+pub(super) struct Write {
+    key: String,
+    value: String,
+    began: Instant,
+    ended: Instant,
+    outcome: Outcome,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Confirmed,
+    /// It was accepted into an outbox, and nobody waited for more.
+    Queued,
+    TimedOut,
+}
+
+#[derive(Default)]
+pub(super) struct Writes {
+    pub(super) all: Vec<Write>,
+    pub(super) clocks_differ: bool,
+}
+
+/// Sets or deletes a random key, and waits for two archives.
+pub(super) async fn write(site: &Site, mesh: &Mesh) {
+    write_with(site, mesh, true).await;
+}
+
+async fn write_with(site: &Site, mesh: &Mesh, waits: bool) {
+    let (key, began) = (format!("key {}", site.below(3)), Instant::now());
+    let value = if site.below(3) == 0 { String::new() } else { site.oracle.unique() };
+    let published = mesh.channel("values").publish_keyed(key.clone(), value.clone()).await.unwrap();
+    let outcome = match waits {
+        false => Outcome::Queued,
+        true if published.stored_within(2, ms(4000)).await.is_ok() => Outcome::Confirmed,
+        true => Outcome::TimedOut,
+    };
+    tracing::info!(key, value, ?outcome, node = %mesh.node_id().short(), "wrote");
+    site.oracle.wrote(Write { key, value, began, ended: Instant::now(), outcome });
+}
+
+/// Runs of one identity that each write a few keys.
+pub(super) async fn identity_runs(site: &Site) {
+    let identity = Identity::generate();
+    while site.pause(8000).await {
+        let mesh = site.join(3).role(Role::Transient).identity_key(identity.clone()).await.unwrap();
+        for _ in 0..=site.below(3) {
+            write(site, &mesh).await;
+            site.pause(3000).await;
+        }
+        mesh.leave().await;
+    }
+}
+
+/// Runs that write keys through one outbox, and crash. Returns its disk.
+pub(super) async fn outbox_runs(site: &Site) -> SimulatedDisk {
+    let mut disk = SimulatedDisk::default();
+    while site.pause(10_000).await {
+        let mesh = with_outbox(site, &disk).await;
+        let is_offline = site.below(2) == 0;
+        if is_offline {
+            site.world.network.silence(mesh.local_address());
+        }
+        write_with(site, &mesh, !is_offline && site.below(2) == 0).await;
+        site.pause(2000).await;
+        site.world.kill(mesh);
+        disk = disk.crash(|| false);
+    }
+    disk
+}
+
+/// Short runs that each resume the cursor of the previous one, and a last one that stays.
+pub(super) async fn resuming_reader(site: &Site) {
+    let mut cursor = None;
+    while site.pause(10_000).await {
+        let (mesh, mut subscription) = resume(site, cursor.clone()).await;
+        let reading = async {
+            while let Some(item) = subscription.next().await {
+                site.oracle.read(Reader::ResumedLatest, item);
+            }
+        };
+        let _ = timeout(ms(site.below(8000).into()), reading).await;
+        cursor = subscription.cursor().or(cursor);
+        site.world.kill(mesh);
+    }
+    let ((_, mut subscription), oracle) = (resume(site, cursor).await, site.oracle.clone());
+    tokio::spawn(async move {
+        while let Some(item) = subscription.next().await {
+            oracle.read(Reader::ResumedLatest, item);
+        }
+    });
+}
+
+async fn resume(site: &Site, cursor: Option<Cursor>) -> (Mesh, Subscription) {
+    let mesh = site.join(READERS).await.unwrap();
+    let subscription = mesh.channel("values").subscribe().lossless();
+    let begun = match cursor {
+        Some(cursor) => subscription.resume_latest(cursor).await,
+        None => {
+            // Without a cursor, a program has kept nothing.
+            site.oracle.forget(Reader::ResumedLatest);
+            subscription.history(History::Latest).await
+        }
+    };
+    (mesh, begun.unwrap())
+}
+
+impl Writes {
+    /// The violations in what some readers got. The first one started after the last write.
+    pub(super) fn check(&self, readers: &[(Reader, Vec<&Message>)], log: &[&Message]) -> Vec<String> {
+        let (mut violations, late) = (Vec::new(), final_values(&readers[0].1));
+        for (reader, messages) in readers {
+            let values = final_values(messages);
+            if values != late {
+                violations.push(format!("{reader:?} has {values:?}, a new reader {late:?}"));
+            }
+            violations.extend(self.check_order(*reader, messages, log));
+        }
+        let confirmed = self.all.iter().filter(|write| write.outcome == Outcome::Confirmed);
+        for key in confirmed.map(|write| &write.key).collect::<BTreeSet<_>>() {
+            let value = late.get(key).map_or("", String::as_str);
+            let mut writes = self.all.iter().filter(|write| write.key == *key && write.value == value);
+            if writes.all(|write| self.all.iter().any(|other| self.must_win(other, write))) {
+                violations.push(format!("{key} is {value:?}, but a later write was confirmed"));
+            }
+        }
+        violations
+    }
+
+    /// A write that was published twice lost at first, so a reader may see the earlier value between its copies.
+    fn check_order(&self, reader: Reader, messages: &[&Message], log: &[&Message]) -> Vec<String> {
+        let write_of = |message: &&Message| {
+            self.all.iter().find(|write| !write.value.is_empty() && write.value == message.text())
+        };
+        let is_repeated =
+            |write: &Write| log.iter().filter(|message| message.text() == write.value).count() > 1;
+        let (writes, mut violations) = (messages.iter().filter_map(write_of).collect::<Vec<_>>(), Vec::new());
+        for (index, write) in writes.iter().enumerate() {
+            let mut earlier = writes[..index].iter().filter(|earlier| !is_repeated(earlier));
+            if let Some(newer) = earlier.find(|earlier| self.must_win(earlier, write)) {
+                violations
+                    .push(format!("{reader:?} got {} after {}, which is newer", write.value, newer.value));
+            }
+        }
+        violations
+    }
+
+    fn must_win(&self, later: &Write, earlier: &Write) -> bool {
+        let has_place = match earlier.outcome {
+            Outcome::Confirmed => true,
+            Outcome::Queued => !self.clocks_differ,
+            Outcome::TimedOut => false,
+        };
+        has_place
+            && later.outcome == Outcome::Confirmed
+            && later.key == earlier.key
+            && later.began >= earlier.ended
+    }
+}
+
+fn final_values(messages: &[&Message]) -> BTreeMap<String, String> {
+    let entry = |message: &&Message| (message.key_text().into_owned(), message.text().into_owned());
+    let mut values: BTreeMap<_, _> = messages.iter().map(entry).collect();
+    values.retain(|_, value| !value.is_empty());
+    values
+}
