@@ -349,6 +349,7 @@ class Channel:
             latest: Begin with the newest message of each key.
             cursor: Resume after an earlier `Subscription.cursor`. It overrides the options above,
                 so `subscribe(cursor=saved, last=0)` also serves a first run with `saved=None`.
+                With `latest`, superseded values are left out.
             lossless: If this reader falls 16 MiB or 65,536 messages behind, slow the publishers
                 down instead of dropping the oldest messages. They wait 10 s for a stalled reader.
         """

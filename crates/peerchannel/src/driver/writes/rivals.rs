@@ -8,7 +8,7 @@ use bytes::Bytes;
 use peerchannel_mesh::Published;
 use peerchannel_store::ValueStamp;
 use peerchannel_wire::{
-    ChannelName, Channels, ReplayQuery, ReplayReply, ReplayRequest, StreamRange, Tier, Window,
+    ChannelName, Channels, ReplayQuery, ReplayReply, ReplayRequest, Scan, StreamRange, Tier, Window,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -76,6 +76,12 @@ struct ClockReading {
     answered: Instant,
 }
 
+impl ClockReading {
+    fn taken(now_ms: u64, asked: Instant) -> Self {
+        Self { now_ms, asked, answered: Instant::now() }
+    }
+}
+
 /// Asks the archives of a channel, and the neighbors too if no archive is required. The core learns the rivals.
 pub(super) async fn find(
     host: &Arc<Host>,
@@ -128,20 +134,35 @@ async fn ask(
         sighting.is_rival
     };
     learn(&host, source, query, last, select).await?;
-    if answer.values.values().any(|sighting| sighting.is_rival && !sighting.is_own) {
-        let sent = claims.values().map(|claim| &claim.message).filter(|message| message.sequence.get() > 0);
-        let reading = read_clock(&host, source, sent.min_by_key(|message| message.sequence));
-        answer.clock = timeout(ANSWER_WAIT, reading).await.unwrap_or_default();
+    // The first of the sent ones is the most likely to have arrived.
+    let writes = claims.values().map(|claim| &claim.message);
+    let own = writes.min_by_key(|message| (message.sequence.get() == 0, message.sequence));
+    if let Some(own) = own.filter(|_| answer.values.values().any(|value| value.is_rival && !value.is_own)) {
+        answer.clock = timeout(ANSWER_WAIT, read_clock(&host, source, own)).await.unwrap_or_default();
     }
     Ok(answer)
 }
 
-/// A member that serves a message from memory dates its publisher's record with the present time.
-async fn read_clock(host: &Arc<Host>, source: Source, own: Option<&Published>) -> Option<ClockReading> {
-    if source.member.is_none() {
-        return Some(ClockReading { now_ms: host.now_ms(), asked: Instant::now(), answered: Instant::now() });
+/// An archive tells its time at the end of a scan. Any other member dates a publisher's record with it, when it
+/// serves a message from memory.
+async fn read_clock(host: &Arc<Host>, source: Source, own: &Published) -> Option<ClockReading> {
+    if source.tier == Tier::Archive {
+        let channels = Channels::One(own.stream.channel.clone());
+        let mut scan =
+            Scan::new(ReplayQuery { publisher: Some(own.stream.origin), ..ReplayQuery::new(channels) }, None);
+        (scan.streams, scan.age_ms) = (vec![own.stream.clone()], Some(0));
+        let asked = Instant::now();
+        let mut reading = source.ask(host, |tier| ReplayRequest::Scan(tier, Box::new(scan))).await.ok()?;
+        loop {
+            match reading.next().await.ok()? {
+                ReplayReply::Scanned(_) => {}
+                ReplayReply::ScanEnd(end) => return Some(ClockReading::taken(end.now_ms, asked)),
+                // It is of a release without scans.
+                _ => break,
+            }
+        }
     }
-    let range = own.and_then(|own| StreamRange::new(own.stream.clone(), own.sequence, own.sequence))?;
+    let range = StreamRange::new(own.stream.clone(), own.sequence, own.sequence)?;
     let memory = Source { tier: Tier::Memory, ..source };
     for pause in READING_PAUSES {
         sleep(pause).await;
@@ -149,7 +170,7 @@ async fn read_clock(host: &Arc<Host>, source: Source, own: Option<&Published>) -
         let mut reading =
             memory.ask(host, |tier| ReplayRequest::Read(tier, vec![range.clone()])).await.ok()?;
         if let ReplayReply::Publisher(publisher) = reading.next().await.ok()? {
-            return Some(ClockReading { now_ms: publisher.seen_ms, asked, answered: Instant::now() });
+            return Some(ClockReading::taken(publisher.seen_ms, asked));
         }
     }
     None
