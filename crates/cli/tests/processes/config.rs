@@ -69,6 +69,7 @@ fn every_line_of_the_default_file_can_be_set() {
         {
             let line = line.replace("[ADDR:]PORT", "127.0.0.1:9464").replace("ADDR:PORT", "192.0.2.7:4000");
             let line = line.replace("PATTERN[,bytes=SIZE][,age=TIME]", "sensors/#,bytes=1GB,age=30d");
+            let line = line.replace("\"ID\"", "\"5f0c9a17d2e4b683\"");
             let (key, value) = line.split_once(" = ").unwrap();
             let shown = shown(&format!("{table}{line}\n"), &[], &[]);
             // That it is not this credential says nothing.

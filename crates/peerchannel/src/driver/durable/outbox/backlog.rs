@@ -188,7 +188,7 @@ mod tests {
     fn what_was_sent_directly_is_not_taken_when_the_scan_returns() {
         let (disk, mut backlog) = ("abab", Backlog::new(1));
         backlog.hold(&name('a'));
-        assert_eq!(drain(&mut backlog, disk), []);
+        assert!(drain(&mut backlog, disk).is_empty());
         backlog.skip(1);
         backlog.push(2);
         backlog.resume(&name('a'));
