@@ -1,7 +1,7 @@
 //! The writers and readers of a run.
 
 use peerchannel::{History, Mesh, Role, SimulatedDisk, StoreOptions};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::oracle::Reader;
 use super::{READERS, Site, ms};
@@ -21,6 +21,37 @@ pub(super) async fn stay(site: &Site, reader: Reader, history: Option<History>) 
             oracle.read(reader, item);
         }
     });
+}
+
+/// Starts a reader without history at a random time.
+pub(super) async fn latecomer(site: &Site) {
+    site.pause(25_000).await;
+    let old = site.oracle.stored_so_far();
+    sleep(ms(5000)).await;
+    stay(site, Reader::LatePlain, None).await;
+    site.oracle.late_reader_started(old);
+}
+
+/// Publishes one message in each of so many channels: enough streams for cursors to drop positions.
+pub(super) async fn burst(site: &Site, channels: u16) {
+    if channels == 0 || !site.pause(30_000).await {
+        return;
+    }
+    let (mesh, mut pending) = (site.join(4).role(Role::Transient).await.unwrap(), Vec::new());
+    for channel in 0..channels {
+        let payload = site.oracle.unique();
+        pending.push((
+            mesh.channel(format!("log/burst/{channel}")).publish(payload.clone()).await.unwrap(),
+            payload,
+        ));
+    }
+    let deadline = Instant::now() + ms(10_000);
+    for (published, payload) in pending {
+        if published.stored_within(2, deadline.saturating_duration_since(Instant::now())).await.is_ok() {
+            site.oracle.stored(payload);
+        }
+    }
+    mesh.leave().await;
 }
 
 /// Short runs that each resume the cursor of the previous one. Returns where the next one begins.

@@ -71,6 +71,17 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         values::outbox_runs(&site),
         clients::outbox_runs(&site),
         clients::cursor_runs(&site),
+        clients::latecomer(&site),
+        clients::burst(
+            &site,
+            if seed % 32 == 5 {
+                1100
+            } else if seed % 8 < 2 {
+                280
+            } else {
+                0
+            }
+        ),
         clients::steady_writer(&site),
         clients::one_shot_writers(&site),
         values::identity_runs(&site),

@@ -12,6 +12,8 @@ use crate::lifecycle::oracle::Verdict;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reader {
     Plain,
+    /// It has no history, and starts among the faults.
+    LatePlain,
     History,
     /// All runs that share a cursor.
     Cursor,
@@ -32,6 +34,8 @@ struct Records {
     payloads: u64,
     stored: Vec<String>,
     queued: Vec<String>,
+    /// The last payload before [`Reader::LatePlain`] subscribed, and those that were stored well before.
+    late_start: Option<(u64, Vec<String>)>,
     writes: Writes,
     items: Vec<(Reader, Incoming)>,
     transcript: DefaultHasher,
@@ -46,6 +50,15 @@ impl Oracle {
 
     pub(super) fn stored(&self, payload: String) {
         self.0.lock().unwrap().stored.push(payload);
+    }
+
+    pub(super) fn stored_so_far(&self) -> Vec<String> {
+        self.0.lock().unwrap().stored.clone()
+    }
+
+    pub(super) fn late_reader_started(&self, old: Vec<String>) {
+        let records = &mut *self.0.lock().unwrap();
+        records.late_start = Some((records.payloads, old));
     }
 
     pub(super) fn queued(&self, payload: String) {
@@ -92,7 +105,7 @@ impl Oracle {
 
     pub(super) fn verdict(&self) -> Verdict {
         let (records, mut verdict) = (self.0.lock().unwrap(), Verdict::default());
-        for reader in [Reader::Plain, Reader::History, Reader::Cursor] {
+        for reader in [Reader::Plain, Reader::LatePlain, Reader::History, Reader::Cursor] {
             records.check_log(reader, &mut verdict);
         }
         records.check_values(&mut verdict);
@@ -121,8 +134,17 @@ impl Records {
             }
             payloads.insert(payload);
         }
+        let (first, old) = match (reader, &self.late_start) {
+            (Reader::LatePlain, Some((last, old))) => (last + 1, &old[..]),
+            _ => (0, &[][..]),
+        };
+        // With wrong clocks, a message that may be new is delivered rather than lost.
+        if let Some(old) = old.iter().find(|old| payloads.contains(*old) && !self.writes.clocks_differ) {
+            verdict.violations.push(format!("{reader:?} got {old}, which is history"));
+        }
         for (kind, due) in [("stored", &self.stored), ("queued", &self.queued)] {
-            let missing: Vec<_> = due.iter().filter(|payload| !payloads.contains(*payload)).collect();
+            let due: Vec<_> = due.iter().filter(|payload| payload.parse::<u64>().unwrap() >= first).collect();
+            let missing: Vec<_> = due.iter().filter(|payload| !payloads.contains(**payload)).collect();
             verdict.delivered += due.len() - missing.len();
             if !missing.is_empty() {
                 let reports = self.items(reader).filter(|item| !matches!(item, Incoming::Message(_)));
