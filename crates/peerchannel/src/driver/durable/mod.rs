@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use peerchannel_mesh::Node;
 use peerchannel_store::{Store, StoreError, Usage};
-use peerchannel_wire::{ChannelName, Channels, MeshId, Revocation, Sequence, StreamId};
+use peerchannel_wire::{Channels, MeshId, Revocation, Sequence, StreamId};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::outbox::Outbox;
