@@ -23,6 +23,8 @@ pub struct Changes {
     pub(crate) revocations: Vec<Revocation>,
     /// `None` removes the entry.
     pub(crate) outbox: BTreeMap<u64, Option<(OutboxEntry, Option<u64>)>>,
+    /// The highest epoch of the seals.
+    pub(crate) sealed_epoch: u64,
     pub(crate) tails: HashMap<ChannelName, Position>,
     pub(crate) archives: Option<Vec<ArchiveScope>>,
     /// Applied after `outbox`.
@@ -88,6 +90,7 @@ impl Changes {
     /// [`Store::outbox_batch`](crate::Store::outbox_batch).
     pub fn seal_outbox(&mut self, ids: Vec<u64>, batch: &LoggedBatch, publisher: Option<&PublisherRecord>) {
         if let Some(lowest) = ids.iter().copied().min() {
+            self.sealed_epoch = self.sealed_epoch.max(batch.stream.epoch.get());
             self.seals.insert(lowest, Some(SealRow::new(ids, batch, publisher)));
         }
     }
@@ -123,6 +126,7 @@ impl Changes {
     pub fn carry_over(&mut self, failed: &Self) {
         self.archives = self.archives.take().or_else(|| failed.archives.clone());
         self.tails = failed.tails.clone().into_iter().chain(self.tails.drain()).collect();
+        self.sealed_epoch = self.sealed_epoch.max(failed.sealed_epoch);
         self.revocations.extend(&failed.revocations);
         failed.marks.iter().for_each(|(id, mark)| _ = self.marks.entry(*id).or_insert(*mark));
         for (id, seal) in &failed.seals {

@@ -45,6 +45,15 @@ impl Changes {
         self.outbox.values().any(Option::is_some)
     }
 
+    /// The epochs in which its messages were sent.
+    pub(crate) fn outbox_epochs(&self) -> impl Iterator<Item = u64> {
+        let entries = self.outbox.values().flatten().map(|(entry, _)| &entry.sent_as);
+        let sent = entries.chain(self.marks.values()).flatten().map(|(_, epoch, _)| epoch);
+        sent.chain(self.tails.values().map(|tail| &tail.stream.epoch))
+            .map(|epoch| epoch.get())
+            .chain([self.sealed_epoch])
+    }
+
     /// Whether it seals or removes entries, and adds no message.
     pub(crate) fn only_drains_outbox(&self) -> bool {
         let adds = self.adds_to_outbox() || !self.batches.is_empty() || !self.values.is_empty();

@@ -85,6 +85,9 @@ pub(crate) struct Meta {
     /// The encoded scopes of the archives that the outbox has seen.
     #[prost(bytes = "vec", repeated, tag = "10")]
     pub(crate) archives: Vec<Vec<u8>>,
+    /// The highest epoch in which the outbox has sent a message.
+    #[prost(uint64, tag = "11")]
+    pub(crate) outbox_epoch: u64,
     /// The era of the arrival log. Releases without one drop this field, and the log is built again.
     #[prost(fixed64, tag = "20")]
     pub(crate) era: u64,

@@ -254,6 +254,7 @@ impl Store {
                 values: transaction.open_table(schema::VALUES)?.len()?,
                 outbox_messages: outbox.len()?,
                 outbox_bytes: meta.outbox_bytes,
+                outbox_epoch: meta.outbox_epoch,
                 outbox_next: outbox.last()?.map_or(0, |(id, _)| id.value().saturating_add(1)),
             })
         })

@@ -57,6 +57,7 @@ pub(crate) fn apply(
     let expiry_ms = writer.enforce_limits()?;
     let (mut meta, streams) = writer.finish()?;
 
+    meta.outbox_epoch = changes.outbox_epochs().fold(meta.outbox_epoch, u64::max);
     let mut outbox = transaction.open_table(schema::OUTBOX)?;
     for (id, entry) in &changes.outbox {
         let old = match entry {

@@ -120,7 +120,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     if archive.is_some() {
         plan.role = Role::Custodian;
     }
-    let epoch = node.next_epoch(mesh, 0).await?;
+    let epoch = node.next_epoch(mesh, store.as_ref().map_or(0, durable::Local::epoch_min)).await?;
     let delegate = Delegate { mesh, node: node.state().id, epoch, name: plan.name.clone() };
     let history_trust = loaded.as_mut().map(|loaded| std::mem::take(&mut loaded.history)).unwrap_or_default();
     let reloader = match loaded.zip(plan.certificate) {

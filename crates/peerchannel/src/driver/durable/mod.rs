@@ -53,6 +53,7 @@ pub(super) struct Local {
     writer: Arc<Writer>,
     outbox: Arc<Outbox>,
     demands: Arc<Demands>,
+    last_epoch: u64,
 }
 
 impl Local {
@@ -71,7 +72,12 @@ impl Local {
         let demands = Arc::new(Demands::default());
         let writer = Arc::new(Writer::new(store, demands.clone()));
         let outbox = Arc::new(Outbox::load(writer.clone(), usage, limit, &forgotten).await?);
-        Ok((Self { writer, outbox, demands }, revocations))
+        Ok((Self { writer, outbox, demands, last_epoch: usage.outbox_epoch }, revocations))
+    }
+
+    /// The runs of an outbox are ordered by their epochs, whatever their identities and clocks.
+    pub(super) const fn epoch_min(&self) -> u64 {
+        self.last_epoch.saturating_add(1)
     }
 
     /// The store, if it archives any channel.
@@ -118,7 +124,7 @@ impl Durable {
             self.local.as_ref().filter(|_| self.host.archive.is_some()).map(|local| local.writer.clone());
         let mut tasks: Vec<Task> = vec![Box::pin(receipts().collect(host(), own))];
         tasks.push(Box::pin(self.writes.clone().run()));
-        if let Some((Local { writer, outbox, demands }, settler)) =
+        if let Some((Local { writer, outbox, demands, .. }, settler)) =
             self.local.as_ref().zip(self.settler.clone())
         {
             let (mesh, outbox) = (host(), outbox.clone());

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerchannel_mesh::CLOCKS_DIFFER_MS;
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
 use peerchannel_wire::{
     Channels, LoggedBatch, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, ScanEnd, Scanned, Sequence,
@@ -122,11 +123,13 @@ impl Fetch<'_> {
     ) -> Result<ListingEnd, SessionError> {
         let mut previous = None;
         loop {
-            let (missing, end) = self.missing(query, listing.clone()).await?;
+            let (missing, newest_ms, end) = self.missing(query, listing.clone()).await?;
+            // A publisher that asks for this is waiting for its newest messages, whatever its clock says.
+            let live_from_ms = query.publisher.map(|_| newest_ms.saturating_sub(CLOCKS_DIFFER_MS));
             for ranges in missing.chunks(REPLAY_RANGES_MAX) {
                 let reading =
                     self.source.ask(self.host, |tier| ReplayRequest::Read(tier, ranges.to_vec())).await?;
-                self.copy(reading, query, Kind::Messages).await?;
+                self.copy(reading, query, Kind::Messages { live_from_ms }).await?;
             }
             match end {
                 Some(end) => return Ok(end),
@@ -143,14 +146,14 @@ impl Fetch<'_> {
         self.copy(reading, &query, Kind::Values).await
     }
 
-    /// What the source has and the store lacks, and the end of the listing unless there is more.
+    /// What the source has and the store lacks, its newest publish time, and the end of the listing unless there is more.
     async fn missing(
         &self,
         query: &ReplayQuery,
         listing: ReplayRequest,
-    ) -> Result<(Vec<StreamRange>, Option<ListingEnd>), SessionError> {
+    ) -> Result<(Vec<StreamRange>, u64, Option<ListingEnd>), SessionError> {
         let mut reading = self.source.ask(self.host, |_| listing).await?;
-        let (mut missing, mut page, mut end) = (Vec::new(), None, None);
+        let (mut missing, mut newest_ms, mut page, mut end) = (Vec::new(), 0, None, None);
         while end.is_none() && missing.len() < MISSING_MAX {
             let mut offered = Vec::new();
             while end.is_none() && offered.len() < COMPARED_AT_ONCE {
@@ -158,6 +161,7 @@ impl Fetch<'_> {
                     ReplayReply::Listed(listed) | ReplayReply::Scanned(Scanned { listed, .. })
                         if query.contains(&listed.stream) =>
                     {
+                        newest_ms = listed.last_ms.max(newest_ms);
                         let is_filtered = self.host.with(|core, _| core.is_filtered(&listed.stream))?;
                         offered.push((
                             listed,
@@ -182,7 +186,7 @@ impl Fetch<'_> {
                 });
             missing.extend(compare.await?);
         }
-        Ok((missing, end.map(|end| (page, end))))
+        Ok((missing, newest_ms, end.map(|end| (page, end))))
     }
 
     async fn copy(&self, mut reading: Reading, query: &ReplayQuery, kind: Kind) -> Result<(), SessionError> {
@@ -199,7 +203,12 @@ impl Fetch<'_> {
                         self.writer.submit(|changes| {
                             checked.publisher.into_iter().for_each(|publisher| changes.describe(publisher));
                             match kind {
-                                Kind::Messages => changes.append(logged),
+                                Kind::Messages { live_from_ms: Some(ms) }
+                                    if logged.batch.published_ms() >= ms =>
+                                {
+                                    changes.append_live(logged)
+                                }
+                                Kind::Messages { .. } => changes.append(logged),
                                 Kind::Values => changes.append_values(logged),
                             }
                         })
@@ -226,7 +235,10 @@ impl Fetch<'_> {
 
 #[derive(Clone, Copy)]
 enum Kind {
-    Messages,
+    /// Those published from this time on count as live.
+    Messages {
+        live_from_ms: Option<u64>,
+    },
     Values,
 }
 
