@@ -137,10 +137,12 @@ impl<T> Subscribed<T> {
     }
 
     fn apply_checkpoints(&mut self) {
-        if let Some(Progress { reader: Some(reader), prelude: None, .. }) = self.progress.as_deref_mut() {
-            while let Some(checkpoint) = self.receiver.take_checkpoint() {
-                checkpoint.apply(reader);
-            }
+        let Some(Progress { reader, start, prelude: None, .. }) = self.progress.as_deref_mut() else {
+            return;
+        };
+        while let Some(checkpoint) = self.receiver.take_checkpoint() {
+            *reader = reader.take().or_else(|| start.get().cloned());
+            reader.iter_mut().for_each(|reader| checkpoint.apply(reader));
         }
     }
 
@@ -233,7 +235,7 @@ impl Subscribed<Incoming> {
     /// of channel and key.
     ///
     /// Without an archive, history is what this node and its neighbors still retain: the newest 64 MiB of the
-    /// mesh. If such a mesh uses certificates or has members of release 0.1.0, it is not streamed, and a
+    /// mesh. If such a mesh has members of release 0.1.0, it is not streamed, and a
     /// subscription starts with at most half of [`subscription_bytes`](crate::Config::subscription_bytes),
     /// each message counting 256 bytes extra (fewer than 32,768 messages by default). These messages are
     /// marked ([`Message::history`](crate::Message::history)). They include this node's own, unless it

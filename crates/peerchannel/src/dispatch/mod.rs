@@ -28,6 +28,6 @@ pub(crate) use self::gate::Standing;
 pub(crate) use self::inlet::Inlet;
 pub(crate) use self::items::Messages;
 pub(crate) use self::prelude::{Next, Prelude, PreludeSender, Step, prelude};
-pub(crate) use self::queue::{Beginning, QueueLimits, QueueReceiver};
+pub(crate) use self::queue::{Beginning, QueueLimits, QueueReceiver, Queued};
 pub(crate) use self::registers::Registers;
 pub(crate) use self::registry::Registry;

@@ -122,6 +122,11 @@ impl Registry {
         self.lock().unfollowed.drain(..).filter_map(|inlet| inlet.upgrade()).collect()
     }
 
+    /// Takes one subscription from those that nobody catches up yet. `false` if somebody does.
+    pub(crate) fn claim(&self, inlet: &Arc<Inlet>) -> bool {
+        self.lock().unfollowed.extract_if(.., |other| other.as_ptr() == Arc::as_ptr(inlet)).count() > 0
+    }
+
     pub(crate) const fn clock(&self) -> &WallClock {
         &self.clock
     }
@@ -153,12 +158,12 @@ impl Registry {
         channels: &Channels,
         largest: usize,
         arrivals: &Arc<Arrivals>,
-    ) -> (Beginning<Incoming>, QueueReceiver<Incoming>) {
+    ) -> (Beginning<Incoming>, Weak<Inlet>, QueueReceiver<Incoming>) {
         let (inlet, receiver) = self.inlet(channels, largest);
         let (beginning, mut subscribed) = (inlet.queue().hold(), self.lock());
         subscribed.await_follower(&inlet);
-        self.add_feed(&mut subscribed, channels, Feed::new(inlet, Arc::downgrade(arrivals)));
-        (beginning, receiver)
+        self.add_feed(&mut subscribed, channels, Feed::new(inlet.clone(), Arc::downgrade(arrivals)));
+        (beginning, Arc::downgrade(&inlet), receiver)
     }
 
     /// The first subscription begins with the join, so that nothing happens unseen between

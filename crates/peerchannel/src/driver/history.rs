@@ -2,7 +2,7 @@
 //! there are archives. The core gathers a history only if a replay cannot; see [`Driver::replays`].
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use peerchannel_mesh::{History, IncompleteReason, Past, PastItem, Reader};
 use peerchannel_wire::Channels;
@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::Driver;
 use super::command::Begun;
 use super::replay::{Began, Follower, Replay, report};
-use crate::dispatch::{Beginning, PreludeSender, prelude};
+use crate::dispatch::{Beginning, Inlet, PreludeSender, Queued as _, prelude};
 use crate::types::{Gap, Incoming, Message};
 
 /// Those that wait, by the core's numbers. The application makes them more, nobody else.
@@ -25,9 +25,10 @@ struct Waiting {
     // Unused unless it becomes a replay.
     output: PreludeSender<Incoming>,
     beginning: Beginning<Incoming>,
+    inlet: Weak<Inlet>,
     start: Arc<OnceLock<Reader>>,
     reports: Vec<Incoming>,
-    // Set while it waits for the names of its publishers.
+    // Set while it waits for the member table.
     past: Option<Past>,
 }
 
@@ -57,7 +58,7 @@ impl Driver {
             Channels::All => return,
         };
         let arrivals = Arc::default();
-        let (beginning, receiver) = self.registry.messages_after(&channels, largest, &arrivals);
+        let (beginning, inlet, receiver) = self.registry.messages_after(&channels, largest, &arrivals);
         if lossless {
             self.registry.make_lossless(&receiver);
         }
@@ -73,8 +74,15 @@ impl Driver {
             wall_ms: self.registry.clock().now_ms(),
             arrivals,
         };
-        let waiting =
-            Waiting { began, output, beginning, start: Arc::clone(&start), reports: Vec::new(), past: None };
+        let waiting = Waiting {
+            began,
+            output,
+            beginning,
+            inlet,
+            start: Arc::clone(&start),
+            reports: Vec::new(),
+            past: None,
+        };
         if !self.replays(&waiting.began) {
             let (Began { name, history, .. }, most) = (&waiting.began, self.registry.history_bytes());
             let token = self.core.with(|core, now| core.history(now, name, history.clone(), most));
@@ -87,7 +95,7 @@ impl Driver {
     }
 
     /// Whether a history is replayed. Otherwise the core gathers it from the neighbors, which also works with
-    /// release 0.1.0, and without the certificates of departed publishers that only archives keep.
+    /// release 0.1.0, and asks nobody for a history without messages.
     fn replays(&self, Began { channels, history, .. }: &Began) -> bool {
         let host = self.durable.host();
         let needs_replay = matches!(history, History::From(cursor)
@@ -96,7 +104,6 @@ impl Driver {
             return true;
         }
         *history != History::Last(0)
-            && host.certification.is_none()
             && host.knows_members()
             && !self.core.with(|core, _| core.has_legacy_member())
     }
@@ -139,7 +146,7 @@ impl Driver {
         self.core.with(|core, _| core.positions(channels).any(|position| position.stream.channel != *name))
     }
 
-    /// The members are known: tells the histories that waited for their names.
+    /// The members are known: tells the histories that waited for that.
     pub(super) fn tell_held_histories(&mut self) {
         let waiting = self.beginnings.0.iter_mut();
         let held: Vec<_> =
@@ -154,9 +161,12 @@ impl Driver {
             self.replay_waiting_histories();
         }
         let Some(mut waiting) = self.beginnings.0.remove(&token) else { return };
-        // The answer may overtake the neighbor's list of members, which the core awaits for a bounded time.
+        // The answer may overtake the member table, which has the publishers' names and the archives. The core awaits
+        // it for a bounded time.
         let is_nameless = |item: &PastItem| matches!(item, PastItem::Message(delivery) if self.core.name_of(delivery.stream.origin).is_none());
-        if !self.readiness.borrow().members_known && past.items.iter().any(is_nameless) {
+        let may_replay = waiting.began.history != History::Last(0)
+            && !self.core.with(|core, _| core.has_legacy_neighbor());
+        if !self.readiness.borrow().members_known && (may_replay || past.items.iter().any(is_nameless)) {
             self.beginnings.0.insert(token, Waiting { past: Some(past), ..waiting });
             return;
         }
@@ -169,7 +179,7 @@ impl Driver {
                 waiting.reports.push(report(&waiting.began.channels, IncompleteReason::HistoryUnanswered));
             }
         }
-        let Waiting { beginning, start, reports, .. } = waiting;
+        let Waiting { began, beginning, inlet, start, reports, .. } = waiting;
         let items: Vec<Incoming> = past
             .items
             .into_iter()
@@ -188,14 +198,20 @@ impl Driver {
                 }
             })
             .collect();
-        // Before the first item is there to be read.
         // A wide cursor can only be resumed by a replay, which release 0.1.0 does not serve.
         let is_narrow = self.core.with(|core, _| core.has_legacy_member());
-        let _ = start.set(if is_narrow {
-            Reader::new(past.read)
-        } else {
-            Reader::wide(past.read, &BTreeMap::new())
-        });
+        let mut reader =
+            if is_narrow { Reader::new(past.read) } else { Reader::wide(past.read, &BTreeMap::new()) };
+        // Before the first item is there to be read.
+        let _ = start.set(reader.clone());
+        let has_cursor = !is_narrow && began.history != History::Latest && !began.resumes_latest;
+        if let Some(inlet) = inlet.upgrade().filter(|inlet| has_cursor && self.registry.claim(inlet)) {
+            items.iter().for_each(|item| _ = item.read(&mut reader));
+            let (host, turns) = (self.durable.host().clone(), self.durable.replay_turns().clone());
+            self.spawn_background(
+                Follower::after_gathered(host, turns, inlet, reader.cursor().clone()).run(),
+            );
+        }
         beginning.begin_with(reports.into_iter().chain(items));
     }
 }

@@ -1,6 +1,7 @@
 //! The core's monotonic clock, and the wall clock.
 
 use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -28,15 +29,17 @@ impl Clock {
 
 /// The source of a node's epochs, publish times and storage times: the system clock, or the application's.
 #[derive(Clone, Default)]
-pub(crate) struct WallClock(Option<Arc<dyn Fn() -> SystemTime + Send + Sync>>);
+pub(crate) struct WallClock(Option<Arc<AssertUnwindSafe<Box<Now>>>>);
+
+type Now = dyn Fn() -> SystemTime + Send + Sync;
 
 impl WallClock {
     pub(crate) fn custom(now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(now)))
+        Self(Some(Arc::new(AssertUnwindSafe(Box::new(now)))))
     }
 
     pub(crate) fn now(&self) -> SystemTime {
-        self.0.as_ref().map_or_else(SystemTime::now, |now| now())
+        self.0.as_ref().map_or_else(SystemTime::now, |now| (now.0)())
     }
 
     /// Milliseconds since 1970; 0 where the clock is before that.

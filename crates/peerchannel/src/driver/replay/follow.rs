@@ -13,8 +13,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_mesh::IncompleteReason;
-use peerchannel_wire::{MemberStatus, Sequence, StreamId};
+use peerchannel_mesh::{History, IncompleteReason};
+use peerchannel_wire::{Cursor, MemberStatus, Sequence, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -72,6 +72,20 @@ impl Follower {
             host,
             inlet,
         }
+    }
+
+    /// For a subscription whose history the core has gathered, and which stands at a cursor after that.
+    pub(crate) fn after_gathered(
+        host: Arc<Host>,
+        turns: Arc<Semaphore>,
+        inlet: Arc<Inlet>,
+        cursor: Cursor,
+    ) -> Self {
+        let progress = Progress::new(cursor.channel.clone(), History::From(cursor), inlet.began_ms(), None);
+        let output =
+            Output::new(host.clone(), turns, Target::Live { inlet: inlet.clone(), has_history: true });
+        let covered = Some(*host.disruptions.borrow());
+        Self::after_history(host, inlet, (progress, output), None, covered)
     }
 
     pub(super) fn after_history(
@@ -168,7 +182,8 @@ impl Follower {
             .map(|part| (part.stream.clone(), part.read))
             .collect();
         let sources: Vec<Source> = survey.sources.iter().map(|(source, _)| *source).collect();
-        let mut pass = Pass::new(&self.host, &mut self.progress, &mut self.output).awaiting(awaited);
+        let mut pass = Pass::new(&self.host, self.inlet.channels(), &mut self.progress, &mut self.output)
+            .awaiting(awaited);
         pass.read(&sources, parts, self.schedule.missing(Instant::now())).await?;
         let awaits_archive = pass.awaits_archive();
         self.output.room().await;

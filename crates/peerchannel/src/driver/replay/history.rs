@@ -157,7 +157,8 @@ impl Replay {
             }
             let missing = if idle_passes < IDLE_PASSES_MAX { Missing::Retry } else { Missing::Gap };
             let steps = self.output.steps();
-            let mut pass = Pass::new(&self.host, &mut self.progress, &mut self.output).awaiting(awaited);
+            let mut pass =
+                Pass::new(&self.host, &self.channels, &mut self.progress, &mut self.output).awaiting(awaited);
             let (is_done, awaits_archive) =
                 (pass.read(&sources, parts, missing).await?, pass.awaits_archive());
             idle_passes = if self.output.steps() == steps { idle_passes + 1 } else { 0 };
@@ -273,7 +274,7 @@ impl Replay {
         }
         let sources: Vec<Source> = survey.sources.iter().map(|(source, _)| *source).collect();
         let awaited = self.progress.awaited(survey);
-        Pass::new(&self.host, &mut self.progress, &mut self.output)
+        Pass::new(&self.host, &self.channels, &mut self.progress, &mut self.output)
             .awaiting(awaited)
             .read(&sources, parts, missing)
             .await?;

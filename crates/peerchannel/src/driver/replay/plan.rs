@@ -180,9 +180,18 @@ impl Progress {
         stream.epoch.get() > self.horizon_ms() || self.position(stream).is_some()
     }
 
-    /// Whether the subscription has yet to get a message.
-    pub(super) fn lacks(&self, Position { stream, contiguous }: &Position) -> bool {
-        let is_new = stream.epoch.get() >= self.began_ms && self.can_place(stream);
+    /// Whether the subscription has yet to get the predecessor of a batch that was published at `published_ms`.
+    /// `now_ms` is this node's clock.
+    pub(super) fn lacks(
+        &self,
+        Position { stream, contiguous }: &Position,
+        published_ms: u64,
+        now_ms: u64,
+    ) -> bool {
+        // By the publisher's own clock, which may be behind.
+        let is_recent =
+            published_ms.saturating_sub(stream.epoch.get()) <= now_ms.saturating_sub(self.began_ms);
+        let is_new = (is_recent || stream.epoch.get() >= self.began_ms) && self.can_place(stream);
         self.position(stream).map_or(is_new, |read| read < *contiguous)
     }
 

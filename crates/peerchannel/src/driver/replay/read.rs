@@ -38,17 +38,22 @@ pub(super) struct Pass<'a> {
     output: &'a mut Output,
     verifier: Verifier,
     awaited: Vec<Channels>,
-    /// Streams that wait for their predecessor, with the last message that was passed over.
-    deferred: HashMap<StreamId, (Position, Sequence)>,
+    /// Streams that wait for their predecessor, with their publish time and the last message that was passed over.
+    deferred: HashMap<StreamId, (Position, u64, Sequence)>,
 }
 
 impl<'a> Pass<'a> {
-    pub(super) fn new(host: &'a Arc<Host>, progress: &'a mut Progress, output: &'a mut Output) -> Self {
+    pub(super) fn new(
+        host: &'a Arc<Host>,
+        channels: &Channels,
+        progress: &'a mut Progress,
+        output: &'a mut Output,
+    ) -> Self {
         Self {
             host,
             progress,
             output,
-            verifier: Verifier::default(),
+            verifier: Verifier::for_history(host, channels),
             awaited: Vec::new(),
             deferred: HashMap::new(),
         }
@@ -75,7 +80,11 @@ impl<'a> Pass<'a> {
             self.pass_holes(&mut active, missing).await?;
             active.retain(|part| part.read < part.end);
             aside.extend(active.extract_if(.., |part| self.deferred.contains_key(&part.stream)));
-            if self.deferred.values().any(|(predecessor, _)| !self.progress.lacks(predecessor)) {
+            if self
+                .deferred
+                .values()
+                .any(|(predecessor, at, _)| !self.progress.lacks(predecessor, *at, self.host.now_ms()))
+            {
                 // All of them, because each run of an outbox waits for the one before.
                 self.deferred.clear();
                 aside.drain(..).rev().for_each(|part| waiting.push_front(part));
@@ -144,7 +153,9 @@ impl<'a> Pass<'a> {
     /// The message of an earlier run that has to come before a batch. Only the publisher says that it exists, so it
     /// delays no other stream and never becomes a gap.
     fn awaited_predecessor(&self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
-        let predecessor = logged.batch.follows().filter(|predecessor| self.progress.lacks(predecessor))?;
+        let predecessor = logged.batch.follows().filter(|predecessor| {
+            self.progress.lacks(predecessor, logged.batch.published_ms(), self.host.now_ms())
+        })?;
         let waits = match missing {
             Missing::Retry => true,
             Missing::Gap => self.is_awaited(&logged.stream),
@@ -197,7 +208,7 @@ impl<'a> Pass<'a> {
             let Some((part, last)) = wanted else {
                 return Err(SessionError::Violation("a batch that was not asked for"));
             };
-            if let Some((_, passed_over)) = self.deferred.get_mut(&part.stream) {
+            if let Some((.., passed_over)) = self.deferred.get_mut(&part.stream) {
                 if std::mem::replace(passed_over, logged.batch.last()) >= logged.batch.first()
                     || began.elapsed() > PATIENCE
                 {
@@ -213,7 +224,8 @@ impl<'a> Pass<'a> {
             if let Some(predecessor) =
                 self.awaited_predecessor(&logged, missing).filter(|_| part.read == Sequence::ZERO)
             {
-                self.deferred.insert(logged.stream, (predecessor, logged.batch.last()));
+                self.deferred
+                    .insert(logged.stream, (predecessor, logged.batch.published_ms(), logged.batch.last()));
                 continue;
             }
             let through = logged.batch.last().min(*last);

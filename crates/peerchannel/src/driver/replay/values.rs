@@ -65,7 +65,9 @@ impl Latest {
         let resumed = match history {
             History::Latest => None,
             History::From(cursor) if resumes_latest => {
-                Some(Resumed { since_ms: cursor.since_ms, has_baseline: false, unread_ms: None })
+                // The streams that the cursor has dropped were read.
+                let since_ms = cursor.since_ms.max(cursor.coverage().horizon_ms.saturating_add(1));
+                Some(Resumed { since_ms, has_baseline: false, unread_ms: None })
             }
             _ => return None,
         };
@@ -294,7 +296,7 @@ impl Values {
             let reading = source.ask(host, |tier| ReplayRequest::Values(tier, query.clone())).await;
             open.push((source, reading.map_err(|error| (source, error))?, None));
         }
-        Ok(Self { host: host.clone(), query, verifier: Verifier::default(), open })
+        Ok(Self { host: host.clone(), verifier: Verifier::for_history(host, &query.channels), query, open })
     }
 
     /// The newest value of the next key, which the core retains too.

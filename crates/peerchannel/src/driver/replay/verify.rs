@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerchannel_mesh::Verdict;
 use peerchannel_security::{Applicant, verify};
-use peerchannel_wire::{LoggedBatch, MemberName, NodeId, PublisherRecord};
+use peerchannel_wire::{Channels, LoggedBatch, MemberName, NodeId, PublisherRecord};
 
 use super::memory::record_of;
 use super::session::SessionError;
@@ -21,6 +21,8 @@ pub(crate) struct Verifier {
     // With whether the mesh admits the record.
     current: HashMap<NodeId, (PublisherRecord, bool)>,
     previous: HashMap<NodeId, (PublisherRecord, bool)>,
+    /// A publisher without a record is accepted on its signature alone.
+    accepts_departed: bool,
 }
 
 /// An authentic batch.
@@ -44,6 +46,15 @@ impl Checked {
 }
 
 impl Verifier {
+    /// For the history of a subscription. Only archives keep the records of departed publishers, so without any, a
+    /// channel's history is accepted as the core accepts it (docs/protocol.md section 2.6).
+    pub(super) fn for_history(host: &Host, channels: &Channels) -> Self {
+        Self {
+            accepts_departed: channels.name().is_some() && !host.knows_archive(&Channels::All),
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn learn(&mut self, host: &Host, publisher: PublisherRecord) -> Result<(), SessionError> {
         let (record, node) = (&publisher.record, publisher.record.facts().node);
         let known = self.get(node).filter(|(known, admitted)| *admitted && known.record == *record).cloned();
@@ -75,7 +86,8 @@ impl Verifier {
         Ok(host.with(|core, _| {
             let publisher = replayed.or_else(|| record_of(core, stream.origin).filter(|_| told.is_none()));
             // Where member tables are samples, the core accepts live messages without a record too.
-            let needs_record = host.certification.is_some() && (core.members_complete() || told.is_some());
+            let needs_record = host.certification.is_some()
+                && ((core.members_complete() && !self.accepts_departed) || told.is_some());
             let uncertified = needs_record && publisher.is_none();
             Checked { publisher, verdicts: core.judge_replayed(stream, batch), uncertified }
         })?)

@@ -219,6 +219,17 @@ async fn a_running_cursor_drops_live_streams_and_resumes_them_where_they_were() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cursor_from_before_the_first_archive_gets_a_watermark() {
+    let mut world = World::new();
+    let (ann, bob) = world.pair().await;
+    let mut running = history(&bob, "c", History::Last(0)).await;
+    publish(&ann, "c", 0..2, 0).await;
+    expect(&mut running, 0..2).await;
+    let _archive = beside(&ann, world.join("archive").store_with(on(&SimulatedDisk::default()))).await;
+    assert_eq!(settled(running).await.coverage().archives.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_an_archive_a_cursor_drops_only_old_streams_that_nobody_has() {
     let mut world = World::new();
     let (ann, bob) = world.pair().await;

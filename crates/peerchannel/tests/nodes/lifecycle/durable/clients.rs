@@ -26,7 +26,7 @@ pub(super) async fn stay(site: &Site, reader: Reader, history: Option<History>) 
 /// Starts a reader without history at a random time.
 pub(super) async fn latecomer(site: &Site) {
     site.pause(25_000).await;
-    let old = site.oracle.stored_so_far();
+    let old = site.oracle.arrived_so_far();
     sleep(ms(5000)).await;
     stay(site, Reader::LatePlain, None).await;
     site.oracle.late_reader_started(old);

@@ -34,7 +34,7 @@ struct Records {
     payloads: u64,
     stored: Vec<String>,
     queued: Vec<String>,
-    /// The last payload before [`Reader::LatePlain`] subscribed, and those that were stored well before.
+    /// The last payload before [`Reader::LatePlain`] subscribed, and those that had arrived well before.
     late_start: Option<(u64, Vec<String>)>,
     writes: Writes,
     items: Vec<(Reader, Incoming)>,
@@ -52,8 +52,11 @@ impl Oracle {
         self.0.lock().unwrap().stored.push(payload);
     }
 
-    pub(super) fn stored_so_far(&self) -> Vec<String> {
-        self.0.lock().unwrap().stored.clone()
+    /// The stored payloads that have reached the readers' machine.
+    pub(super) fn arrived_so_far(&self) -> Vec<String> {
+        let records = self.0.lock().unwrap();
+        let read = records.messages(Reader::Plain).map(|message| message.text().trim_end().to_owned());
+        read.filter(|payload| records.stored.contains(payload)).collect()
     }
 
     pub(super) fn late_reader_started(&self, old: Vec<String>) {
