@@ -66,7 +66,7 @@ impl Published {
         committed(&self.accepted).await.map_err(|Left| CommitError::Left)?;
         let Some(write) = &self.write else { return Ok(()) };
         let checked = async { committed(&self.checked(write, 0).await?).await };
-        if checked.await.is_ok() || write.is_trusted() { Ok(()) } else { Err(CommitError::Left) }
+        if checked.await.is_ok() || write.unopposed().is_some() { Ok(()) } else { Err(CommitError::Left) }
     }
 
     /// Waits up to 10 s until every member has the message, and returns how many do.

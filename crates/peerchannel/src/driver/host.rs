@@ -77,6 +77,18 @@ impl Host {
         self.keeps(channels) || self.archives().all(channels).next().is_some()
     }
 
+    /// Whether this node or one of some archives says that it keeps all of some channels.
+    pub(super) fn is_covered<'a>(
+        &self,
+        mut archives: impl Iterator<Item = &'a Archive>,
+        channels: &Channels,
+    ) -> bool {
+        let mut own = self.archive.iter().flat_map(|store| store.rules().channels());
+        own.any(|kept| kept.covers(channels))
+            || archives
+                .any(|archive| archive.stated().into_iter().flatten().any(|kept| kept.covers(channels)))
+    }
+
     /// Whether this node archives any of some channels.
     pub(super) fn keeps(&self, channels: &Channels) -> bool {
         self.archive.iter().flat_map(|store| store.rules().channels()).any(|kept| kept.may_overlap(channels))

@@ -42,6 +42,7 @@ mod leave;
 mod links;
 mod metrics;
 mod moved;
+mod offers;
 mod outputs;
 mod publish;
 mod reachability;

@@ -5,7 +5,7 @@
 //! driver. A message then costs no task switch, and what is published while the driver is busy
 //! travels together.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -19,11 +19,8 @@ use tokio::sync::{Notify, watch};
 
 use super::command::{Accepted, Commitment};
 use super::durable::Outbox;
+use super::offers::Offers;
 use crate::platform::Clock;
-
-/// Most earlier identities whose records are kept for the batches that the outbox offers: several times what
-/// the archives fetch at once.
-const OFFERED_MAX: usize = 4096;
 
 /// The core, and what a publisher needs beside it.
 pub(super) struct SharedCore {
@@ -41,8 +38,7 @@ struct State {
     channels: BTreeMap<ChannelName, OwnChannel>,
     // Told of each message under the core's lock, so that it sees them in order.
     outbox: Option<Arc<Outbox>>,
-    // The publishers of offered batches, the latest last.
-    offered: VecDeque<PublisherRecord>,
+    offers: Offers,
 }
 
 struct OwnChannel {
@@ -57,7 +53,7 @@ impl SharedCore {
             core.hold_signed();
         }
         let state =
-            State { core, now: clock.now(), channels: BTreeMap::new(), outbox, offered: VecDeque::new() };
+            State { core, now: clock.now(), channels: BTreeMap::new(), outbox, offers: Offers::default() };
         Self { state: Mutex::new(state), clock, published: Notify::new() }
     }
 
@@ -161,20 +157,18 @@ impl SharedCore {
     pub(super) fn offer(&self, logged: &LoggedBatch, publisher: Option<PublisherRecord>) {
         let state = &mut *self.lock();
         state.core.retain(logged);
+        state.offers.add(logged);
         let origin = logged.stream.origin;
         // This node's present record also covers its earlier epochs.
         if state.core.own_record().is_none_or(|own| own.facts().node != origin) {
-            state.offered.retain(|known| known.record.facts().node != origin);
-            state.offered.extend(publisher);
-            if state.offered.len() > OFFERED_MAX {
-                state.offered.pop_front();
-            }
+            state.offers.set_record(origin, publisher);
         }
     }
 
-    /// The record that came with an [offered](Self::offer) batch.
-    pub(super) fn offered_by(&self, origin: NodeId) -> Option<PublisherRecord> {
-        self.lock().offered.iter().rfind(|known| known.record.facts().node == origin).cloned()
+    /// A call with the core and what is [offered](Self::offer).
+    pub(super) fn with_offers<T>(&self, call: impl FnOnce(&Node, &mut Offers) -> T) -> T {
+        let state = &mut *self.lock();
+        call(&state.core, &mut state.offers)
     }
 
     /// The stream and number under which an own message travels now: a rejoin renumbers uncommitted ones.

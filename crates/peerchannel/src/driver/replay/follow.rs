@@ -13,7 +13,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_mesh::{History, IncompleteReason};
+use peerchannel_mesh::{History, IncompleteReason, Node};
 use peerchannel_wire::{Cursor, MemberStatus, Sequence, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -59,8 +59,12 @@ impl Follower {
         inlet.set_parks(host.knows_archive(inlet.channels()));
         // A new subscription has missed nothing yet.
         let covered = Some(*host.disruptions.borrow()).filter(|_| inlet.age() < SETTLE);
+        let cut = |core: &mut Node, _| {
+            core.positions(inlet.channels()).map(|at| (at.stream, at.contiguous)).collect()
+        };
+        let start = covered.and_then(|_| host.with(cut).ok()).unwrap_or_default();
         Self {
-            progress: Progress::live(inlet.began_ms()),
+            progress: Progress::live(inlet.began_ms(), start),
             output: Output::new(
                 host.clone(),
                 turns,

@@ -198,8 +198,11 @@ impl Replay {
             self.progress.horizon_ms(),
         );
         self.host.registry.attach(inlet);
+        let is_archived = self.progress.relies_on_archive()
+            || self.host.is_covered(self.host.archives().all(&self.channels), &self.channels);
         self.host.with(|core, now| {
-            if !self.progress.is_open() {
+            // Where archives bring old streams, the core must not: its neighbors would take them for new.
+            if !self.progress.is_open() && !is_archived {
                 core.want_since(now, self.channels.clone(), self.progress.live_since_ms());
             }
             cut(core)

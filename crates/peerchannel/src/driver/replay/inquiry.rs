@@ -139,7 +139,9 @@ impl Inquiry {
     fn request(&self, host: &Host, archives: &Archives, Source { member, tier }: Source) -> ReplayRequest {
         let (query, channels) = (self.query.clone(), &self.query.channels);
         let scan = match (tier, &self.recall, &self.watermarks) {
-            (Tier::Memory, Recall::Recent(window), _) if is_archived(host, archives, channels) => {
+            (Tier::Memory, Recall::Recent(window), _)
+                if host.is_covered(archives.live(channels), channels) =>
+            {
                 Scan::new(ReplayQuery { window: *window, ..query }, None)
             }
             (Tier::Archive, _, Some(watermarks)) if let Some(store) = store_of(host, archives, member) => {
@@ -250,13 +252,6 @@ fn store_of(host: &Host, archives: &Archives, member: Option<NodeId>) -> Option<
         Some(node) => archives.live(&Channels::All).find(|archive| archive.node() == node)?.store(),
         None => host.archive.as_ref().map(|store| store.id()),
     }
-}
-
-/// Whether a live archive says that it keeps all of some channels.
-fn is_archived(host: &Host, archives: &Archives, channels: &Channels) -> bool {
-    let own = host.archive.iter().flat_map(|store| store.rules().channels());
-    let others = archives.live(channels).filter_map(|archive| archive.stated()).flatten();
-    own.chain(others).any(|kept| kept.covers(channels))
 }
 
 /// Passes on the frames of some listings, and the end of the last.

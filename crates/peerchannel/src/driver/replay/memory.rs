@@ -1,9 +1,11 @@
 //! The core's retention as a [`Log`], so that memory is replayed like an archive.
 
+use std::sync::Arc;
+
 use peerchannel_mesh::{Node, Retention};
 use peerchannel_store::{Head, Log, Page, StoreError, ValueKey};
 use peerchannel_wire::{
-    Channels, Listed, LoggedBatch, NodeId, PublisherRecord, ReplayEnd, ReplayQuery, Sequence, StreamId,
+    Batch, Channels, Listed, LoggedBatch, NodeId, PublisherRecord, ReplayEnd, ReplayQuery, Sequence, StreamId,
 };
 
 use crate::driver::host::Host;
@@ -19,6 +21,15 @@ const PAGE_BYTES: usize = 512 << 10;
 pub(super) struct Memory<'a>(pub(super) &'a SharedCore, pub(super) &'a Host);
 
 impl Memory<'_> {
+    /// The retained or offered batch that holds a message, or else the next one.
+    fn next_batch(&self, stream: &StreamId, sequence: Sequence) -> Option<Arc<Batch>> {
+        self.0.with_offers(|core, offers| {
+            let batches =
+                [core.retention().at_or_after(stream, sequence), offers.at_or_after(stream, sequence)];
+            batches.into_iter().flatten().min_by_key(|batch| batch.first()).cloned()
+        })
+    }
+
     fn read<T>(&self, read: impl FnOnce(Retention<'_>) -> T) -> Result<T, StoreError> {
         Ok(self.0.with(|core, _| read(core.retention())))
     }
@@ -47,12 +58,20 @@ impl Log for Memory<'_> {
         let mut items: Vec<Listed> =
             self.read(|retention| retention.streams(&query.channels, after).take(PAGE_ENTRIES).collect())?;
         let next = items.get(PAGE_ENTRIES - 1).map(|listed| listed.stream.clone());
+        self.0.with_offers(|core, offers| {
+            let is_evicted =
+                |stream: &&StreamId| core.retention().at_or_after(stream, Sequence::ZERO).is_none();
+            items.extend(
+                offers.streams().filter(|_| next.is_none()).filter(is_evicted).cloned().map(Listed::new),
+            );
+            items.iter_mut().for_each(|listed| offers.extend(listed));
+        });
         items.retain(|listed| query.contains(&listed.stream));
         Ok(Page { items, next })
     }
 
     fn at_or_after(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError> {
-        self.read(|retention| retention.at_or_after(stream, sequence).map(|batch| Head::from(&**batch)))
+        Ok(self.next_batch(stream, sequence).map(|batch| Head::from(&*batch)))
     }
 
     fn at_or_before(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError> {
@@ -60,10 +79,8 @@ impl Log for Memory<'_> {
     }
 
     fn batch(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<LoggedBatch>, StoreError> {
-        self.read(|retention| {
-            let batch = retention.at_or_after(stream, sequence).filter(|batch| batch.first() <= sequence)?;
-            Some(LoggedBatch { stream: stream.clone(), batch: batch.clone(), stored_ms: 0 })
-        })
+        let batch = self.next_batch(stream, sequence).filter(|batch| batch.first() <= sequence);
+        Ok(batch.map(|batch| LoggedBatch { stream: stream.clone(), batch, stored_ms: 0 }))
     }
 
     fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError> {
@@ -71,7 +88,7 @@ impl Log for Memory<'_> {
         let seen_ms = if self.1.certification.is_some() { wall_ms() } else { self.1.now_ms() };
         let publisher = self.0.with(|core, _| record_of(core, stream.origin));
         let dated = publisher.map(|publisher| PublisherRecord { seen_ms, ..publisher });
-        Ok(self.0.offered_by(stream.origin).or(dated))
+        Ok(self.0.with_offers(|_, offers| offers.record(stream.origin).cloned()).or(dated))
     }
 
     fn values(

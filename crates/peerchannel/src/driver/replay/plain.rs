@@ -7,8 +7,11 @@ use peerchannel_wire::{Sequence, StreamId};
 
 use super::part::Part;
 use super::placement::{before_start, begin};
-use super::plan::Live;
+use super::plan::{Cut, Live};
 use super::survey::{Offer, Survey};
+
+/// Most predecessors that are looked up, one lookup.
+const PREDECESSORS_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct Plain {
@@ -17,11 +20,21 @@ pub(super) struct Plain {
     floor_ms: u64,
     /// The streams in which catch-up may not have reached that time yet.
     approaching: HashSet<StreamId>,
+    /// Where the core's streams stood at the start, if that is known. Later it may skip what it cannot date.
+    start: Cut,
+    /// The earlier runs that outboxes have named, and that began after the start.
+    predecessors: HashSet<StreamId>,
 }
 
 impl Plain {
-    pub(super) fn new(began_ms: u64) -> Self {
-        Self { began_ms, floor_ms: began_ms, approaching: HashSet::new() }
+    pub(super) fn new(began_ms: u64, start: Cut) -> Self {
+        Self {
+            began_ms,
+            floor_ms: began_ms,
+            approaching: HashSet::new(),
+            start,
+            predecessors: HashSet::new(),
+        }
     }
 
     /// The message before the first wanted one of a stream that live delivery has not brought, by what archives
@@ -39,6 +52,10 @@ impl Plain {
             let start = known.or(is_new.then_some(Sequence::ZERO)).or_else(|| begin(offers, None, 0))?;
             return Some((start, Some(self.floor_ms)));
         }
+        if self.predecessors.contains(stream) {
+            return Some((position.max(self.start.get(stream).copied()).unwrap_or_default(), None));
+        }
+        let known = position.max(self.start.get(stream).copied());
         let start = before_start(offers, survey, (self.floor_ms, self.age_ms(live.age_ms)))?;
         // The beginning of a new stream may still be on its way to the archives, or may have expired.
         let is_whole =
@@ -63,9 +80,26 @@ impl Plain {
     }
 
     pub(super) fn note_plan(&mut self, parts: &[Part], has_position: impl Fn(&StreamId) -> bool) {
+        self.predecessors.retain(|stream| !has_position(stream));
         self.approaching.retain(has_position);
         self.approaching
             .extend(parts.iter().filter(|part| part.floor_ms.is_some()).map(|part| part.stream.clone()));
+    }
+
+    /// A stream waits for this one, which is therefore wanted whatever its dates say.
+    pub(super) fn await_predecessor(&mut self, stream: &StreamId) {
+        if self.predecessors.len() >= PREDECESSORS_MAX {
+            self.predecessors.clear();
+        }
+        self.predecessors.insert(stream.clone());
+    }
+
+    pub(super) fn awaits(&self, stream: &StreamId) -> bool {
+        self.predecessors.contains(stream)
+    }
+
+    pub(super) fn predecessors(&self) -> impl Iterator<Item = &StreamId> {
+        self.predecessors.iter()
     }
 
     pub(super) fn note_delivery(&mut self, stream: &StreamId) {

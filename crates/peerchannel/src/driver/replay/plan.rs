@@ -85,10 +85,10 @@ impl Progress {
         }
     }
 
-    /// The progress of a subscription without history, which began at this time.
-    pub(super) fn live(began_ms: u64) -> Self {
+    /// The progress of a subscription without history, which began at this time and at this cut.
+    pub(super) fn live(began_ms: u64, start: Cut) -> Self {
         let name = ChannelName::new("#").expect("a valid name");
-        let plain = Some(Plain::new(began_ms));
+        let plain = Some(Plain::new(began_ms, start));
         Self { window: None, plain, ..Self::new(name, History::Last(0), began_ms, None) }
     }
 
@@ -167,6 +167,7 @@ impl Progress {
         });
         let others = known.iter().copied().flatten().filter(|(stream, end)| is_unread(stream, **end));
         let streams = listed.map(|(stream, _)| stream).chain(others.map(|(stream, _)| stream));
+        let streams = streams.chain(self.plain.iter().flat_map(Plain::predecessors));
         let streams: BTreeSet<_> = streams.chain(self.unfinished().map(|(stream, ..)| stream)).collect();
         streams.into_iter().cloned().collect()
     }
@@ -193,6 +194,13 @@ impl Progress {
             published_ms.saturating_sub(stream.epoch.get()) <= now_ms.saturating_sub(self.began_ms);
         let is_new = (is_recent || stream.epoch.get() >= self.began_ms) && self.can_place(stream);
         self.position(stream).map_or(is_new, |read| read < *contiguous)
+    }
+
+    /// A stream waits for the last message of this one.
+    pub(super) fn await_predecessor(&mut self, stream: &StreamId) {
+        if let Some(plain) = self.plain.as_mut().filter(|_| self.positions.get(stream).is_none()) {
+            plain.await_predecessor(stream);
+        }
     }
 
     /// A message exists, by its signature or by the word of an archive.
@@ -403,7 +411,9 @@ impl Progress {
                     else {
                         continue;
                     };
-                    (start.max(placement::covered(&offers, self.horizon_ms() > 0)), floor_ms)
+                    let covered = Some(placement::covered(&offers, self.horizon_ms() > 0))
+                        .filter(|_| !plain.awaits(&stream));
+                    (start.max(covered.unwrap_or_default()), floor_ms)
                 }
                 (_, Some(read)) => (read, None),
                 (Some(_), None) => {

@@ -224,6 +224,7 @@ impl<'a> Pass<'a> {
             if let Some(predecessor) =
                 self.awaited_predecessor(&logged, missing).filter(|_| part.read == Sequence::ZERO)
             {
+                self.progress.await_predecessor(&predecessor.stream);
                 self.deferred
                     .insert(logged.stream, (predecessor, logged.batch.published_ms(), logged.batch.last()));
                 continue;

@@ -95,12 +95,23 @@ impl KeyedWrites {
                 Verdict::Undecided => None,
             };
             let (mut table, mut slot) = (self.lock(), subject.slot.lock());
+            let is_provisional = !subject.is_trusted && !findings.has_remote && !has_legacy_neighbor(host);
+            let is_met = message.is_some() && findings.archives >= archives_min;
             if let Some(message) = message {
-                slot.checked =
-                    Some(Checked { through: subject.number, archives: findings.archives, message });
+                slot.checked = Some(Checked {
+                    through: subject.number,
+                    archives: findings.archives,
+                    message,
+                    is_provisional,
+                });
             }
-            if slot.latest.as_ref().is_some_and(|latest| latest.number == subject.number) {
-                table.unpin(&subject.key);
+            if let Some(latest) = slot.latest.as_mut().filter(|latest| latest.number == subject.number) {
+                // A doubt must not repeat a write that was confirmed.
+                latest.is_awaited &= !is_met;
+                slot.is_demanded &= !is_met;
+                if !is_provisional {
+                    table.unpin(&subject.key);
+                }
             }
         }
         // `publish_now` cannot wait for the value clock, so its later writes rely on this.
@@ -108,7 +119,7 @@ impl KeyedWrites {
         Ok(is_answered && findings.archives >= archives_min)
     }
 
-    /// The latest write of each key, unless a check that heard so many archives covers it.
+    /// The latest write of each key, unless a check covers it, and heard so many archives if that was asked for.
     fn open_writes(
         &self,
         channel: &ChannelName,
@@ -119,7 +130,10 @@ impl KeyedWrites {
         for (key, slot) in slots {
             let mut state = slot.lock();
             let Some(number) = state.latest.as_ref().map(|write| write.number) else { continue };
-            let is_open = state.check_of(number, archives_min).is_none();
+            let is_open = state.check_of(number, 0).is_none_or(|checked| {
+                (state.is_demanded && checked.archives < archives_min)
+                    || (checked.is_provisional && self.host.is_online())
+            });
             let Some(write) = state.latest.as_mut().filter(|_| is_open) else { continue };
             claims.insert(key.clone(), claim(&core, write));
             let (message, is_trusted) = (write.accepted.clone(), write.is_trusted());
@@ -132,7 +146,7 @@ impl KeyedWrites {
     /// Publishes a write again, now that the core knows its rival. Returns the message that stands for it, or
     /// `None` if the application has written the key again.
     async fn republish(&self, host: &Host, subject: &Subject) -> Result<Option<Accepted>, PublishError> {
-        let _order = self.order.write().await;
+        let _order = subject.slot.order.write().await;
         let payload = {
             let state = subject.slot.lock();
             match state.latest.as_ref().filter(|write| write.number == subject.number) {
@@ -168,6 +182,6 @@ fn claim(core: &SharedCore, write: &mut Write) -> Claim {
         published_ms: dating.wall_ms,
         // The two clocks behind it are not read at the same instant.
         slept: Duration::from_secs(dating.slept.as_secs()),
-        was_queued: write.accepted.queued.is_some(),
+        trusts_storage_time: dating.was_synced || write.accepted.queued.is_some(),
     }
 }

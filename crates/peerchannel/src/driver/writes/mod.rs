@@ -28,7 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_store::ValueKey;
 use peerchannel_wire::{ChannelName, Sequence};
-use tokio::sync::{Notify, RwLock, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::slot::{Dating, Slot, Write};
@@ -46,8 +46,6 @@ pub(crate) struct KeyedWrites {
     host: Arc<Host>,
     driver: OnceLock<WeakHandle>,
     clock: ValueClock,
-    /// Held for reading by the application's writes, and for writing while one is published again.
-    order: RwLock<()>,
     table: Mutex<Table>,
     /// A check is due, or a write was pinned.
     wanted: Notify,
@@ -68,8 +66,8 @@ type Written = (Accepted, Option<KeyedWrite>);
 
 impl KeyedWrites {
     pub(super) fn new(host: Arc<Host>) -> Self {
-        let (driver, order, table, wanted, checks) = Default::default();
-        Self { host, driver, clock: ValueClock::new(), order, table, wanted, checks }
+        let (driver, table, wanted, checks) = Default::default();
+        Self { host, driver, clock: ValueClock::new(), table, wanted, checks }
     }
 
     /// Sets the way by which writes are published again.
@@ -85,8 +83,9 @@ impl KeyedWrites {
         payload: Bytes,
     ) -> Result<Written, PublishError> {
         self.clock.sync(&self.host, &channel).await?;
-        let _order = self.order.read().await;
-        let (write, dating) = self.begin(&channel, &key)?;
+        let (name, slot) = self.slot(&channel, &key);
+        let _order = slot.order.read().await;
+        let (write, dating) = self.begin(name, slot.clone())?;
         let result =
             driver.publish(channel, payload.clone(), PublishLane::Reliable { key }, WhenBusy::Wait).await;
         let write = self.finish(write, dating, payload, result.as_ref().ok());
@@ -100,8 +99,9 @@ impl KeyedWrites {
         (channel, key): (&ChannelName, &Bytes),
         payload: &Bytes,
     ) -> Result<Option<Written>, PublishError> {
-        let Ok(_order) = self.order.try_read() else { return Ok(None) };
-        let (write, dating) = self.begin(channel, key)?;
+        let (name, slot) = self.slot(channel, key);
+        let Ok(_order) = slot.order.try_read() else { return Ok(None) };
+        let (write, dating) = self.begin(name, slot.clone())?;
         let result = driver.publish_now(channel, key, payload).transpose();
         let write =
             self.finish(write, dating, payload.clone(), result.as_ref().ok().and_then(Option::as_ref));
@@ -116,6 +116,13 @@ impl KeyedWrites {
             if let Some(message) = write.checked(archives) {
                 return Ok(message);
             }
+            // The member that acknowledged it has gone, and nobody else can be asked. It stays pinned.
+            if archives == 0
+                && !readiness.borrow_and_update().online
+                && let Some(message) = write.unopposed()
+            {
+                return Ok(message);
+            }
             write.note_awaited();
             self.lock().demand(&write.key.0, archives);
             self.wanted.notify_one();
@@ -127,18 +134,22 @@ impl KeyedWrites {
         }
     }
 
-    fn begin(&self, channel: &ChannelName, key: &[u8]) -> Result<(KeyedWrite, Dating), Left> {
-        let core = self.host.core()?;
+    fn slot(&self, channel: &ChannelName, key: &[u8]) -> (ValueKey, Arc<Slot>) {
+        let key = (channel.clone(), Bytes::copy_from_slice(key));
+        let slot = self.lock().slot(&key);
+        (key, slot)
+    }
+
+    fn begin(&self, key: ValueKey, slot: Arc<Slot>) -> Result<(KeyedWrite, Dating), Left> {
+        let (core, channel) = (self.host.core()?, &key.0);
         let dating = Dating {
             was_synced: self.clock.is_synced(&self.host, channel),
             wall_ms: core.value_stamp(channel, &[]),
-            stamp_ms: core.value_stamp(channel, key),
+            stamp_ms: core.value_stamp(channel, &key.1),
             at: Instant::now(),
             sleep: SleepClock::new(),
             slept: Duration::ZERO,
         };
-        let key = (channel.clone(), Bytes::copy_from_slice(key));
-        let slot = self.lock().slot(&key);
         let number = {
             let mut state = slot.lock();
             state.begun += 1;
@@ -196,8 +207,10 @@ impl KeyedWrite {
         self.slot.lock().check_of(self.number, 0).map_or(0, |checked| checked.archives)
     }
 
-    /// Whether it was stamped by a synced value clock, and no earlier rival is known.
-    pub(crate) fn is_trusted(&self) -> bool {
-        self.slot.lock().latest.as_ref().is_some_and(Write::is_trusted)
+    /// The latest message of its key, if that is committed and no earlier rival is known.
+    pub(crate) fn unopposed(&self) -> Option<Accepted> {
+        let state = self.slot.lock();
+        let write = state.latest.as_ref().filter(|write| !write.was_outranked && write.is_committed())?;
+        Some(write.accepted.clone())
     }
 }

@@ -28,8 +28,9 @@ pub(super) struct Publication {
     /// By the clock of the rival's source, if that could be read.
     pub(super) source_ms: Option<RangeInclusive<u64>>,
     pub(super) age_ms: u64,
-    /// It waited in the outbox, so it may be much older than its confirmation.
-    pub(super) was_queued: bool,
+    /// A rival from a fast clock that was stored later is later: the write was stamped after every value that the
+    /// archives had, or waited in the outbox.
+    pub(super) trusts_storage_time: bool,
 }
 
 /// The dates of a rival, in ms since 1970.
@@ -58,7 +59,7 @@ impl Publication {
             return if rival.stored_ms.is_some() { Precedence::Earlier } else { Precedence::Unknown };
         }
         // An archive's clock may have stepped back, or it may have copied the rival late.
-        let is_suspect = !self.was_queued && is_future(rival.published_ms, self.own_ms);
+        let is_suspect = !self.trusts_storage_time && is_future(rival.published_ms, self.own_ms);
         if is_suspect || is_future(rival_ms, published_ms) { Precedence::Unknown } else { Precedence::Later }
     }
 }
@@ -73,7 +74,12 @@ mod tests {
 
     /// A write from a minute ago, when the source's clock showed [`NOW`].
     fn write(own_ms: u64) -> Publication {
-        Publication { own_ms, source_ms: Some(NOW - 20..=NOW + 20), age_ms: 60_000, was_queued: true }
+        Publication {
+            own_ms,
+            source_ms: Some(NOW - 20..=NOW + 20),
+            age_ms: 60_000,
+            trusts_storage_time: true,
+        }
     }
 
     fn check(write: &Publication, published_ms: u64, stored_ms: Option<u64>, expected: Precedence) {
@@ -107,6 +113,6 @@ mod tests {
     fn doubtful_dates_decide_nothing() {
         check(&write(NOW), FAR, Some(FAR), Unknown);
         check(&Publication { source_ms: None, ..write(NOW) }, NOW + 5, Some(NOW + 5), Unknown);
-        check(&Publication { was_queued: false, ..write(NOW) }, FAR, Some(NOW + 5000), Unknown);
+        check(&Publication { trusts_storage_time: false, ..write(NOW) }, FAR, Some(NOW + 5000), Unknown);
     }
 }

@@ -35,7 +35,8 @@ pub(super) struct Claim {
     pub(super) published: Instant,
     pub(super) published_ms: u64,
     pub(super) slept: Duration,
-    pub(super) was_queued: bool,
+    /// See [`Publication::trusts_storage_time`].
+    pub(super) trusts_storage_time: bool,
 }
 
 /// The value that supersedes a write.
@@ -50,6 +51,8 @@ pub(super) struct Findings {
     pub(super) answers: usize,
     /// How many of the answers are from archives.
     pub(super) archives: usize,
+    /// Another member has answered.
+    pub(super) has_remote: bool,
     pub(super) rivals: BTreeMap<Bytes, Rival>,
 }
 
@@ -109,6 +112,7 @@ pub(super) async fn find(
     };
     Findings {
         answers: answers.len(),
+        has_remote: answers.iter().any(|(source, _)| source.member.is_some()),
         archives: answers.iter().filter(|(source, _)| source.tier == Tier::Archive).count(),
         rivals: claims.iter().filter_map(rival).collect(),
     }
@@ -208,7 +212,8 @@ impl Claim {
             now_ms.saturating_sub(age_ms(answered) + 1)
                 ..=now_ms.saturating_sub(age_ms(asked)).saturating_add(1)
         });
-        let (own_ms, was_queued) = (self.published_ms, self.was_queued);
-        Publication { own_ms, source_ms, age_ms: age_ms(Instant::now()), was_queued }.compare(rival.dates)
+        let (own_ms, trusts_storage_time) = (self.published_ms, self.trusts_storage_time);
+        Publication { own_ms, source_ms, age_ms: age_ms(Instant::now()), trusts_storage_time }
+            .compare(rival.dates)
     }
 }

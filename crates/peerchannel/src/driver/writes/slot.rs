@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_store::ValueStamp;
+use tokio::sync::RwLock;
 use tokio::time::Instant;
 
 use super::precedence::Precedence;
@@ -17,7 +18,11 @@ const PROMPT: Duration = Duration::from_secs(1);
 
 /// Shared by the handles of all writes of one key. Only the latest one may be published again.
 #[derive(Debug, Default)]
-pub(super) struct Slot(Mutex<State>);
+pub(super) struct Slot {
+    state: Mutex<State>,
+    /// Held for reading by the application's writes, and for writing while one is published again.
+    pub(super) order: RwLock<()>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -25,6 +30,8 @@ pub(super) struct State {
     pub(super) begun: u64,
     pub(super) latest: Option<Write>,
     pub(super) checked: Option<Checked>,
+    /// A confirmation has been asked for since the last check.
+    pub(super) is_demanded: bool,
 }
 
 #[derive(Debug)]
@@ -61,6 +68,8 @@ pub(super) struct Checked {
     pub(super) archives: usize,
     /// The message that supersedes their earlier values.
     pub(super) message: Accepted,
+    /// Only this node has vouched for a stamp that was made without the value clock.
+    pub(super) is_provisional: bool,
 }
 
 /// What follows from a check.
@@ -74,7 +83,7 @@ pub(super) enum Verdict {
 
 impl Slot {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -85,6 +94,7 @@ impl State {
     }
 
     pub(super) fn note_awaited(&mut self, now: Instant) {
+        self.is_demanded = true;
         if let Some(Write { dating, is_awaited, .. }) = &mut self.latest {
             *is_awaited |= !dating.was_synced || now <= dating.at + PROMPT;
         }

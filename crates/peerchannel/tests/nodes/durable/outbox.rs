@@ -357,3 +357,42 @@ async fn an_outbox_forgets_a_retired_archive_for_good() {
     expect(&mut live, 0..4).await;
     expect_nothing(&mut live).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn more_than_retention_reaches_an_archive_that_returns() {
+    let mut config = Config::default();
+    config.mesh.max_message = 64 << 10;
+    config.mesh = config.mesh.within(4 << 20);
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").config(config.clone()).store_with(on(&disk)).await.unwrap();
+    let reader = beside(&archive, world.join("reader").config(config.clone())).await;
+    let _live = reader.channel("c").subscribe();
+    let online = beside(&archive, sensor(&mut world, &SimulatedDisk::default()).config(config.clone())).await;
+    publish(&online, "c", 0..1, 1).await;
+    let disk = crash(&world, archive, &disk);
+    for number in 1..100 {
+        let published = online.channel("c").publish(format!("{number:60000}")).await.unwrap();
+        within(published.committed()).await.unwrap();
+    }
+    let archive = beside(&reader, world.join("archive").config(config).store_with(on(&disk))).await;
+    within(online.flush_outbox()).await.unwrap();
+    assert_eq!(online.store_usage().await.unwrap().unwrap().outbox_messages, 0);
+    expect(&mut history(&archive, "c", ALL).await, 0..100).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn runs_that_are_minutes_apart_reach_a_reader_while_the_archive_is_down() {
+    let (mut world, mut outbox) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
+    let reader = beside(&archive, world.join("reader")).await;
+    let (mut live, mut archive) = (reader.channel("c").subscribe(), Some(archive));
+    for number in 0..3 {
+        let run = beside(&reader, sensor(&mut world, &outbox)).await;
+        publish(&run, "c", number..number + 1, usize::from(number == 0)).await;
+        expect(&mut live, [number]).await;
+        sleep(Duration::from_secs(1)).await;
+        outbox = crash(&world, run, &outbox);
+        archive.take().into_iter().for_each(|archive| super::kill(&world, archive));
+        sleep(Duration::from_secs(200)).await;
+    }
+}

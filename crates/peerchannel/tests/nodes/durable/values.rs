@@ -363,3 +363,35 @@ async fn a_resumed_reader_gets_a_value_whose_message_has_expired() {
     expect(&mut reader, [2]).await;
     expect_nothing(&mut reader).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_prompt_deletion_from_a_fast_clock_is_not_undone() {
+    let (mut world, time) = (World::new(), Time::new());
+    let archive = world
+        .join("archive")
+        .wall_clock(time.clock(0))
+        .store_with(on(&SimulatedDisk::default()))
+        .await
+        .unwrap();
+    let ann = beside(&archive, world.join("ann").wall_clock(time.clock(0))).await;
+    let worker = beside(&archive, world.join("worker").wall_clock(time.clock(5))).await;
+    write(&worker, "0").await;
+    sleep(Duration::from_secs(10)).await;
+    let job = ann.channel("v").publish_keyed("key", "1").await.unwrap();
+    sleep(Duration::from_millis(300)).await;
+    write(&worker, "").await;
+    within(job.stored(1)).await.unwrap();
+    expect_nothing(&mut history(&archive, "v", History::Latest).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_is_committed_although_its_only_custodian_has_left() {
+    let mut world = World::new();
+    let ann = world.join("ann").await.unwrap();
+    let published = ann.channel("v").publish_keyed("key", "1").await.unwrap();
+    let bob = world.join("bob").role(peerchannel::Role::Custodian).resolver(at(&ann)).await.unwrap();
+    expect(&mut bob.channel("v").subscribe(), [1]).await;
+    sleep(Duration::from_millis(25)).await;
+    kill(&world, bob);
+    within(published.committed()).await.unwrap();
+}

@@ -111,11 +111,13 @@ impl Facts for Inquiry<'_> {
     }
 
     fn is_retained(&mut self, range: &StreamRange) -> bool {
-        let found = self.host.with(|core, _| {
-            let batch = core.retention().at_or_before(range.stream(), range.last());
-            batch.is_some_and(|batch| batch.last() >= range.last())
-        });
-        found == Ok(true)
+        let (stream, last) = (range.stream(), range.last());
+        self.host.core().is_ok_and(|core| {
+            core.with_offers(|core, offers| {
+                let batches = [core.retention().at_or_after(stream, last), offers.at_or_after(stream, last)];
+                batches.into_iter().flatten().any(|batch| batch.first() <= last)
+            })
+        })
     }
 
     fn has_passed(&mut self, range: &StreamRange) -> bool {

@@ -100,7 +100,10 @@ impl Settler {
     /// Carries out an order that needs no disk read.
     fn record(&self, order: Order) {
         match order {
-            Order::Release(sent, fate) => self.outbox.finish(&sent.entries, fate),
+            Order::Release(sent, fate) => {
+                self.withdraw(&sent);
+                self.outbox.finish(&sent.entries, fate);
+            }
             Order::Follow(range) => self.outbox.lineage.note_inherited(range.stream(), range.last()),
             Order::SetTail(range) => self.outbox.lineage.note_released(range.stream(), range.last()),
             Order::Resume(channel) => self.outbox.resume(&channel),
@@ -155,11 +158,16 @@ impl Settler {
                 Err(_) => sleep(pump::RETRY).await,
             }
         };
+        self.withdraw(sent);
         self.outbox.unseal(&sent.entries);
         for (id, entry, stamp_ms) in entries {
             pump::send(&self.host, &self.outbox, id, &entry, stamp_ms).await?;
         }
         Ok(())
+    }
+
+    fn withdraw(&self, sent: &Sent) {
+        self.host.core().iter().for_each(|core| core.with_offers(|_, offers| offers.withdraw(&sent.range)));
     }
 
     fn archives_of(&self, channels: &[ChannelName]) -> Vec<StoreId> {

@@ -236,7 +236,13 @@ impl Channel {
         }
         if let Some(last) = self.sent.iter().rfind(|sent| sent.is_inherited()) {
             let is_archive_due = waited < ARCHIVE_PATIENCE && facts.has_live_archive(name);
-            if is_archive_due || !facts.expects_archive(name) || !facts.has_passed(&last.range) {
+            if is_archive_due || !facts.expects_archive(name) {
+                return;
+            }
+            // A joining node is not told of streams that ended minutes ago.
+            if !facts.has_passed(&last.range)
+                && !facts.trace(&last.range).is_some_and(|trace| trace.is_delivered)
+            {
                 return;
             }
             orders.push(Order::Follow(last.range.clone()));
