@@ -101,11 +101,14 @@ impl ValueStamp {
         Self { origin, epoch, sequence, published_ms }
     }
 
-    /// The later publish time wins, then the higher origin, epoch and sequence. The order is total, so replicas
-    /// agree whatever order values arrive in. A publisher dates each value no earlier than its previous one.
+    /// Within one stream the later message wins. Otherwise the later publish time does, then the higher origin and
+    /// epoch. A publisher's dates do not fall within a stream, so the order is total and replicas converge.
     #[must_use]
     pub fn supersedes(&self, other: &Self) -> bool {
-        let rank = |stamp: &Self| (stamp.published_ms, stamp.origin, stamp.epoch, stamp.sequence);
+        if (self.origin, self.epoch) == (other.origin, other.epoch) {
+            return self.sequence > other.sequence;
+        }
+        let rank = |stamp: &Self| (stamp.published_ms, stamp.origin, stamp.epoch);
         rank(self) > rank(other)
     }
 }

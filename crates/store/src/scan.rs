@@ -231,7 +231,7 @@ impl<'a> Scanner<'a> {
             match self.head_from(number, probe)? {
                 Some((last, (_, _, stored_ms))) if stored_ms < floor_ms => low = last + 1,
                 Some((_, (first, ..))) => {
-                    (found, high) = (Some(first.max(lowest)), probe.min(first).saturating_sub(1))
+                    (found, high) = (Some(first.max(lowest)), probe.min(first).saturating_sub(1));
                 }
                 None => high = probe - 1,
             }

@@ -16,6 +16,6 @@ pub struct Usage {
     pub outbox_bytes: u64,
     /// A number above the id of all messages in the outbox.
     pub outbox_next: u64,
-    /// The highest epoch in which the outbox has sent a message; zero if that is unknown.
+    /// The highest epoch in which the outbox has sent a message, in ms since 1970; zero if that is unknown.
     pub outbox_epoch: u64,
 }

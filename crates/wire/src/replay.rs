@@ -17,7 +17,7 @@ use crate::limits::{KEY_MAX, REPLAY_FAILURE_MAX, REPLAY_RANGES_MAX, REPLAY_SPANS
 use crate::member::MemberRecord;
 use crate::name::ChannelName;
 use crate::pattern::{ChannelPattern, Channels};
-use crate::scan::{Scan, ScanEnd, Scanned};
+use crate::scan::{Scan, ScanEnd, Scanned, Watermark};
 use crate::sequence_set::SequenceSet;
 use crate::stream::{StreamId, StreamRange, channel, ranges_to_proto};
 
@@ -112,6 +112,8 @@ pub enum ReplayReply {
     Scanned(Scanned),
     /// The page of a scan is complete. [`End`](Self::End) follows.
     ScanEnd(ScanEnd),
+    /// Precedes the page of a scan: the archive holds what another store had in these channels at this watermark.
+    Copied(Watermark),
 }
 
 /// What a member holds of one stream.
@@ -321,6 +323,7 @@ impl ReplayReply {
             Self::Failed(why) => Kind::Failed(why[..why.floor_char_boundary(REPLAY_FAILURE_MAX)].to_owned()),
             Self::Scanned(scanned) => Kind::Scanned(scanned.to_proto()),
             Self::ScanEnd(end) => Kind::ScanEnd(end.to_proto()),
+            Self::Copied(watermark) => Kind::Copied(watermark.to_proto()),
         };
         let message = proto::ReplayReply { kind: Some(kind) };
         prost::encoding::encode_varint(message.encoded_len() as u64, buffer);
@@ -355,6 +358,7 @@ impl ReplayReply {
             }
             Kind::Scanned(scanned) => Self::Scanned(Scanned::from_proto(scanned)?),
             Kind::ScanEnd(end) => Self::ScanEnd(ScanEnd::from_proto(end)?),
+            Kind::Copied(watermark) => Self::Copied(Watermark::from_proto(watermark)?),
         }))
     }
 }
@@ -475,8 +479,7 @@ mod tests {
 
     #[test]
     fn a_scan_round_trips_and_is_a_listing_to_earlier_releases() {
-        let (query, watermark) =
-            (ReplayQuery::new(Channels::All), crate::Watermark::new(NonZeroU64::MAX, 2, 3));
+        let (query, watermark) = (ReplayQuery::new(Channels::All), Watermark::new(NonZeroU64::MAX, 2, 3));
         let scan =
             Scan { streams: vec![stream("a")], age_ms: Some(0), ..Scan::new(query.clone(), Some(watermark)) };
         let request = ReplayRequest::Scan(Tier::Archive, Box::new(scan));
@@ -487,9 +490,11 @@ mod tests {
 
         let growth = crate::Growth { through: seq(2), live_since: Some(seq(1)), ..Default::default() };
         let end = ScanEnd { more_since_ms: Some(0), ..ScanEnd::new(watermark, 5) };
-        for reply in
-            [ReplayReply::Scanned(Scanned::new(Listed::new(stream("a")), growth)), ReplayReply::ScanEnd(end)]
-        {
+        for reply in [
+            ReplayReply::Scanned(Scanned::new(Listed::new(stream("a")), growth)),
+            ReplayReply::ScanEnd(end),
+            ReplayReply::Copied(watermark),
+        ] {
             assert_eq!(ReplayReply::decode(body(&encoded(&reply), REPLAY_REPLY_MAX)), Ok(Some(reply)));
         }
     }

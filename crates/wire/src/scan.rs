@@ -102,12 +102,12 @@ impl Watermark {
         Self { store, era, offset, is_backfill: false }
     }
 
-    const fn to_proto(self) -> proto::Watermark {
+    pub(crate) const fn to_proto(self) -> proto::Watermark {
         let Self { store, era, offset, is_backfill } = self;
         proto::Watermark { store: store.get(), era, offset, backfill: is_backfill }
     }
 
-    fn from_proto(message: proto::Watermark) -> Result<Self, DecodeError> {
+    pub(crate) fn from_proto(message: proto::Watermark) -> Result<Self, DecodeError> {
         let proto::Watermark { store, era, offset, backfill } = message;
         let store = NonZeroU64::new(store).filter(|_| offset <= SEQUENCE_MAX);
         let store = store.ok_or(DecodeError::Invalid { field: "watermark", why: "out of range" })?;

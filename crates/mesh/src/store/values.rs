@@ -42,8 +42,11 @@ impl Value {
 
     /// Whether a message supersedes it. The order is total, and the same as that of the message store.
     fn is_before(&self, stream: &StreamId, sequence: Sequence, batch: &Batch) -> bool {
-        (self.published_ms(), self.stream.origin, self.stream.epoch, self.sequence)
-            < (batch.published_ms(), stream.origin, stream.epoch, sequence)
+        if self.stream == *stream {
+            return self.sequence < sequence;
+        }
+        (self.published_ms(), self.stream.origin, self.stream.epoch)
+            < (batch.published_ms(), stream.origin, stream.epoch)
     }
 
     fn published_ms(&self) -> u64 {

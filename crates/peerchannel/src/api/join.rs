@@ -220,7 +220,7 @@ impl Join {
         self.of_node("socket")
     }
 
-    /// A replacement for the system clock; see [`NodeOptions::wall_clock`].
+    /// A custom wall clock; see [`NodeOptions::wall_clock`]. Default: the system clock.
     pub fn wall_clock(mut self, now: impl Fn() -> std::time::SystemTime + Send + Sync + 'static) -> Self {
         self.options = self.options.wall_clock(now);
         self.of_node("wall_clock")

@@ -137,7 +137,7 @@ impl Mesh {
     /// The archives that the [outbox](Join::store) is waiting for. If one is retired, pass it to
     /// [`StoreOptions::forget_archive`](crate::StoreOptions::forget_archive) in the next run.
     #[must_use]
-    pub fn awaited_archives(&self) -> Vec<crate::StoreId> {
+    pub fn awaited_archives(&self) -> Vec<crate::types::StoreId> {
         self.driver.durable().awaited_archives()
     }
 

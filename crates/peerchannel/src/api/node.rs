@@ -69,8 +69,8 @@ impl NodeOptions {
         self
     }
 
-    /// A replacement for the system clock, to test clock skew and steps. It dates epochs, messages, stored
-    /// data and cursors. Certificates and tickets are still checked against the system clock.
+    /// A custom wall clock, to test clock skew and steps. It dates epochs, messages, stored data and cursors,
+    /// but certificates and tickets are not checked against it. Default: the system clock.
     pub fn wall_clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
         self.clock = WallClock::custom(now);
         self

@@ -124,7 +124,7 @@ impl<T> Subscribed<T> {
                 Next::Item(item) => return Poll::Ready(Some(item)),
                 Next::Start(reader) => (progress.reader, progress.latest) = (Some(*reader), false),
                 Next::Checkpoint(checkpoint) => {
-                    progress.reader.iter_mut().for_each(|reader| checkpoint.apply(reader))
+                    progress.reader.iter_mut().for_each(|reader| checkpoint.apply(reader));
                 }
                 Next::Live(receiver) => {
                     receiver.inherit(&self.receiver);

@@ -42,6 +42,11 @@ impl Archives {
         self
     }
 
+    pub(super) fn without_absent(mut self, stores: &[NonZeroU64]) -> Self {
+        self.absent.retain(|archive| archive.store().is_none_or(|store| !stores.contains(&store)));
+        self
+    }
+
     pub(super) fn live(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
         self.live.iter().filter(|archive| archive.may_keep(channels))
     }

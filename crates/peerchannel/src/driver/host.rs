@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use peerchannel_mesh::{Node, Time};
 use peerchannel_security::{AdmissionRule, Certification, HistoryTrust};
 use peerchannel_store::Store;
-use peerchannel_wire::{ChannelName, Channels, MemberStatus, NodeId, Sequence, StreamId};
+use peerchannel_wire::{ChannelName, Channels, MemberStatus, NodeId, Sequence, StreamId, Watermark};
 use tokio::sync::{mpsc, watch};
 
 use super::archives::{Archive, Archives};
@@ -42,6 +42,8 @@ pub(crate) struct Host {
     pub(super) rule: Option<AdmissionRule>,
     /// This node's store, if it archives any channel.
     pub(super) archive: Option<Arc<Store>>,
+    /// How far it has copied the other archives, in the channels of each rule.
+    pub(super) copied: watch::Sender<Vec<(Channels, Watermark)>>,
 }
 
 impl Host {

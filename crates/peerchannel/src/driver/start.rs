@@ -240,6 +240,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         history_trust,
         rule: plan.rule,
         archive,
+        copied: watch::Sender::default(),
     };
     let durable = Arc::new(Durable::new(host, store));
     let handle = DriverHandle::new(Shared {

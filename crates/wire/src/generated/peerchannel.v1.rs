@@ -1948,7 +1948,7 @@ pub struct ReplayRanges {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayReply {
-    #[prost(oneof = "replay_reply::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "replay_reply::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub kind: ::core::option::Option<replay_reply::Kind>,
 }
 /// Nested message and enum types in `ReplayReply`.
@@ -1974,6 +1974,9 @@ pub mod replay_reply {
         Scanned(super::ReplayScanned),
         #[prost(message, tag = "8")]
         ScanEnd(super::ReplayScanEnd),
+        /// Precedes a page: the archive holds what another store had in these channels at this watermark.
+        #[prost(message, tag = "9")]
+        Copied(super::Watermark),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

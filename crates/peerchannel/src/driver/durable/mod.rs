@@ -15,6 +15,7 @@
 mod archive;
 mod outbox;
 mod pull;
+mod pull_plan;
 mod receipts;
 mod sync;
 mod sync_plan;

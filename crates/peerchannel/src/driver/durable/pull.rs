@@ -1,8 +1,7 @@
 //! Fills this node's archive from the memory of members: after downtime, and when a publisher asks.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use peerchannel_wire::{NodeId, ReplayQuery, Tier};
 use tokio::sync::{Notify, watch};
@@ -10,22 +9,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
+use super::pull_plan::{Pull, PullPlan};
 use super::sync::{Fetch, PAUSE, RETRY};
 use super::writer::Writer;
 use crate::driver::host::Host;
 use crate::driver::replay::Source;
 
-/// For so long after messages were missed, each neighbor is asked once.
-const NEIGHBORS_FOR: Duration = Duration::from_secs(30);
-
-/// How often one of them is asked if it fails.
-const ATTEMPTS_MAX: u32 = 3;
-
 /// Most publishers that wait to be pulled from. The others ask again.
 const PULLS_MAX: usize = 1024;
-
-/// Most publishers that are pulled from at once, so that a silent one holds up no other.
-const FETCHES_MAX: usize = 8;
 
 /// Why an archive should look for messages now.
 #[derive(Default)]
@@ -64,58 +55,42 @@ impl Demands {
 /// Fetches what only memory has: after downtime or a failure of the store, and when a publisher asks.
 pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
     let (mut peers, mut missed) = (host.peers.clone(), demands.missed());
-    // Members by `Some`, and this node by `None`.
-    let (mut asked, mut running, mut until) = (HashMap::<_, u32>::new(), HashSet::new(), None);
-    let mut tasks = JoinSet::new();
+    let (mut plan, mut tasks) = (PullPlan::default(), JoinSet::new());
     while host.settled().await.is_ok() {
-        // One at a time, because they hold much the same.
-        let is_due = Instant::now() < *until.get_or_insert_with(|| Instant::now() + NEIGHBORS_FOR)
-            && !running.iter().any(|(_, publisher): &(_, Option<NodeId>)| publisher.is_none());
-        let members = [None].into_iter().chain(host.neighbors().into_iter().map(Some));
-        let attempts = |member: &Option<NodeId>| asked.get(member).copied().unwrap_or(0);
-        let next = members.filter(|member| is_due && attempts(member) < ATTEMPTS_MAX).min_by_key(attempts);
-        if let Some(member) = next {
-            *asked.entry(member).or_default() += 1;
-        }
-        let room = FETCHES_MAX.saturating_sub(tasks.len());
-        let pulls = std::iter::from_fn(|| demands.take_pull())
-            .take(room)
-            .map(|(publisher, offered)| ((Some(publisher), Some(publisher)), offered));
-        for (job @ (member, publisher), offered) in pulls
-            .chain(next.map(|member| ((member, None), Vec::new())))
-            .filter(|(job, _)| running.insert(*job))
-        {
+        let waiting: Vec<_> = std::iter::from_fn(|| demands.take_pull()).take(plan.room()).collect();
+        let sweep = plan.start_sweep(Instant::now(), &host.neighbors()).map(|pull| (pull, Vec::new()));
+        let start = |(publisher, offered)| Some((plan.start_publisher(publisher)?, offered));
+        for (pull, offered) in waiting.into_iter().filter_map(start).chain(sweep) {
             let (host, writer) = (host.clone(), writer.clone());
-            tasks.spawn(
-                async move {
-                    let fetch =
-                        Fetch { host: &host, writer: &writer, source: Source { member, tier: Tier::Memory } };
-                    // The runs of an outbox, the earliest first.
-                    for publisher in offered.into_iter().map(Some).chain([publisher]) {
-                        for channels in writer.store().rules().channels() {
-                            let query = ReplayQuery { publisher, ..ReplayQuery::new(channels.clone()) };
-                            if fetch.everything(query).await.is_none() {
-                                sleep(RETRY).await;
-                                return (job, false);
-                            }
-                        }
-                    }
-                    sleep(PAUSE).await;
-                    (job, true)
-                }
-                .in_current_span(),
-            );
+            let task = async move {
+                let is_complete = fetch(&host, &writer, pull, offered).await.is_some();
+                sleep(if is_complete { PAUSE } else { RETRY }).await;
+                (pull, is_complete)
+            };
+            tasks.spawn(task.in_current_span());
         }
         tokio::select! {
-            Some(Ok((job, is_done))) = tasks.join_next() => {
-                running.remove(&job);
-                if let ((member, None), true) = (job, is_done) {
-                    asked.entry(member).and_modify(|attempts| *attempts = ATTEMPTS_MAX);
-                }
+            Some(Ok((pull, is_complete))) = tasks.join_next() => {
+                if is_complete { plan.on_completed(pull) } else { plan.on_failed(pull) }
             }
             _ = peers.changed() => {}
             () = demands.pulled.notified() => {}
-            _ = missed.changed() => (asked, until) = (HashMap::new(), None),
+            _ = missed.changed() => plan.on_missed(),
         }
     }
+}
+
+/// `offered` are the earlier runs of a publisher's outbox, the earliest first. `None` if the source fails.
+async fn fetch(host: &Arc<Host>, writer: &Arc<Writer>, pull: Pull, offered: Vec<NodeId>) -> Option<()> {
+    let (member, publisher) = match pull {
+        Pull::Sweep(member) => (member, None),
+        Pull::Publisher(publisher) => (Some(publisher), Some(publisher)),
+    };
+    let fetch = Fetch { host, writer, source: Source { member, tier: Tier::Memory } };
+    for publisher in offered.into_iter().map(Some).chain([publisher]) {
+        for channels in writer.store().rules().channels() {
+            fetch.everything(ReplayQuery { publisher, ..ReplayQuery::new(channels.clone()) }).await?;
+        }
+    }
+    Some(())
 }

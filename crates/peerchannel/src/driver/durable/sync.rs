@@ -68,6 +68,7 @@ pub(super) async fn from_archives(host: Arc<Host>, writer: Arc<Writer>, demands:
                 }
             }
         }
+        host.copied.send_replace(plan.watermarks().collect());
         sleep(PAUSE).await;
         tokio::select! {
             _ = peers.changed() => {}
@@ -169,6 +170,7 @@ impl Fetch<'_> {
                         ));
                     }
                     ReplayReply::ScanEnd(last) if page.is_none() => page = Some(last),
+                    ReplayReply::Copied(_) => {}
                     ReplayReply::End(last) => end = Some(last),
                     _ => return Err(SessionError::Violation("a frame that was not asked for")),
                 }
@@ -206,7 +208,7 @@ impl Fetch<'_> {
                                 Kind::Messages { live_from_ms: Some(ms) }
                                     if logged.batch.published_ms() >= ms =>
                                 {
-                                    changes.append_live(logged)
+                                    changes.append_live(logged);
                                 }
                                 Kind::Messages { .. } => changes.append(logged),
                                 Kind::Values => changes.append_values(logged),

@@ -70,6 +70,11 @@ impl SyncPlan {
         self.copied.entry(share.clone()).and_modify(|copied| copied.revision = copied.pending.take());
     }
 
+    /// How far the messages of each share are here.
+    pub(super) fn watermarks(&self) -> impl Iterator<Item = (Channels, Watermark)> {
+        self.copied.iter().filter_map(|((_, channels), copied)| Some((channels.clone(), copied.watermark?)))
+    }
+
     /// Forgets the archives that are gone. Without a watermark, nothing would tell of a restore in the meantime.
     pub(super) fn retain(&mut self, live: &[Peer], absent: &[Peer]) {
         self.copied.retain(|(peer, _), copied| {

@@ -223,18 +223,19 @@ impl Inquiry {
             answering.insert(index);
             match frame {
                 Ok(ReplayReply::Listed(listed)) if self.query.contains(&listed.stream) => {
-                    survey.add(index, listed, None, &matters)
+                    survey.add(index, listed, None, &matters);
                 }
                 Ok(ReplayReply::Scanned(scanned)) if self.query.contains(&scanned.listed.stream) => {
                     survey.add(index, scanned.listed, Some(scanned.growth), &matters);
                 }
                 Ok(ReplayReply::Listed(_) | ReplayReply::Scanned(_)) => {}
+                Ok(ReplayReply::Copied(watermark)) => survey.note_copied(index, watermark),
                 Ok(ReplayReply::ScanEnd(page)) => survey.note_page(index, page),
                 last => {
                     match last {
                         Ok(ReplayReply::End(end)) => survey.note_end(index, end),
                         Err(SessionError::Stream(StreamError::NotTaken | StreamError::Unsupported)) => {
-                            survey.note_refusal(index)
+                            survey.note_refusal(index);
                         }
                         _ => {}
                     }
@@ -267,7 +268,10 @@ async fn list(
         last = loop {
             match reading.next().await? {
                 end @ ReplayReply::End(_) => break Some(end),
-                frame @ (ReplayReply::Listed(_) | ReplayReply::Scanned(_) | ReplayReply::ScanEnd(_)) => {
+                frame @ (ReplayReply::Listed(_)
+                | ReplayReply::Scanned(_)
+                | ReplayReply::ScanEnd(_)
+                | ReplayReply::Copied(_)) => {
                     // The survey aborts this task when it stops listening.
                     let _ = frames.send((index, Ok(frame))).await;
                 }

@@ -6,10 +6,12 @@
 //! # Invariants
 //! * A watermark is saved only when everything before it was read, so no message is skipped.
 //! * A dropped stream is no newer than the *horizon*. An archive that lacked it is *blind* up to its time.
+//!   That ends when it has copied another archive that had the stream.
 //! * So an archive alone can tell whether a message was read if the message is newer than its blind time.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
 use peerchannel_wire::{Channels, Coverage, NodeId, Sequence, StreamId, Watermark};
@@ -24,7 +26,7 @@ pub(super) const NAMED_MAX: usize = 256;
 const UNSETTLED_MAX: usize = 1024;
 
 /// Most watermarks, 7 kB of a cursor.
-const ARCHIVES_MAX: usize = 96;
+pub(super) const ARCHIVES_MAX: usize = 96;
 
 /// A stream that has lasted this long keeps its position while its publisher is a member.
 const LONG_LIVED_MS: u64 = 60_000;
@@ -35,10 +37,12 @@ const TIME_MAX_MS: u64 = 1 << 52;
 /// Stands for the stores whose watermarks were lost. It never answers.
 const LOST: NonZeroU64 = NonZeroU64::MAX;
 
+type Marks = BTreeMap<NonZeroU64, (Watermark, u64)>;
+
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// The watermarks of the cursor, with their blind times.
-    saved: BTreeMap<NonZeroU64, (Watermark, u64)>,
+    saved: Marks,
     /// Where the next scans begin. Everything before was read, or is in a plan.
     scanned: BTreeMap<NonZeroU64, Watermark>,
     /// The channels of the stores that answered the last survey.
@@ -47,6 +51,10 @@ pub(super) struct Ledger {
     unscanned: Vec<Channels>,
     /// The stores that have answered in this run.
     known: BTreeSet<NonZeroU64>,
+    /// Of each blind store: the saved watermarks of when it last fell behind. Copying one of them makes it as good.
+    owed: BTreeMap<NonZeroU64, Arc<Marks>>,
+    /// Each store with how far it had copied another one, before its scanned watermark.
+    copies: Vec<(NonZeroU64, Watermark)>,
     streams: HashMap<StreamId, Ends>,
     horizon_ms: u64,
     history_ms: u64,
@@ -67,6 +75,7 @@ struct Ends {
 #[derive(Debug, Default)]
 pub(super) struct Advance {
     watermarks: Vec<Watermark>,
+    copies: Vec<(NonZeroU64, Watermark)>,
     ends: Vec<(StreamId, NonZeroU64, Sequence, u64)>,
 }
 
@@ -135,8 +144,11 @@ impl Ledger {
     }
 
     pub(super) fn advance_of(survey: &Survey) -> Advance {
-        let mut advance =
-            Advance { watermarks: survey.pages().map(|page| page.watermark).collect(), ends: Vec::new() };
+        let mut advance = Advance {
+            watermarks: survey.pages().map(|page| page.watermark).collect(),
+            copies: survey.copies().collect(),
+            ends: Vec::new(),
+        };
         for (stream, offers) in &survey.streams {
             for (page, growth) in
                 offers.iter().filter_map(|offer| survey.page(offer.source).zip(offer.growth))
@@ -149,6 +161,7 @@ impl Ledger {
 
     /// Everything in a survey is read, or in a plan. Only the streams that `has_position` selects are remembered.
     pub(super) fn adopt(&mut self, advance: Advance, has_position: impl Fn(&StreamId) -> bool) {
+        self.copies = advance.copies;
         for watermark in advance.watermarks {
             self.scanned.insert(watermark.store, watermark);
             self.known.insert(watermark.store);
@@ -173,9 +186,7 @@ impl Ledger {
         named_max: Option<usize>,
         now_ms: u64,
     ) -> Vec<(StreamId, Sequence)> {
-        for (store, watermark) in &self.scanned {
-            self.saved.entry(*store).or_insert((*watermark, self.horizon_ms)).0 = *watermark;
-        }
+        self.save_watermarks();
         if self.saved.values().all(|(watermark, _)| !watermark.is_backfill) {
             self.history_ms = 0;
         }
@@ -204,6 +215,25 @@ impl Ledger {
         dropped
     }
 
+    fn save_watermarks(&mut self) {
+        let before = Arc::new(self.saved.clone());
+        for (store, watermark) in &self.scanned {
+            let (saved, blind_ms) = self.saved.entry(*store).or_insert((*watermark, self.horizon_ms));
+            *saved = *watermark;
+            if *blind_ms == 0 {
+                continue;
+            }
+            let owed = self.owed.entry(*store).or_insert_with(|| before.clone());
+            for (_, copied) in self.copies.iter().filter(|(copier, _)| copier == store) {
+                if let Some((_, other_ms)) =
+                    owed.get(&copied.store).filter(|(other, _)| other.offset <= copied.offset)
+                {
+                    *blind_ms = (*blind_ms).min(*other_ms);
+                }
+            }
+        }
+    }
+
     /// Whether dropping a position would make no answering archive blind, and the horizon no later than a time.
     fn is_settled(&self, stream: &StreamId, read: Sequence, latest_ms: u64) -> bool {
         let keeps = |kept: &[Channels]| kept.iter().any(|kept| kept.contains(&stream.channel));
@@ -220,8 +250,9 @@ impl Ledger {
             return false;
         };
         self.horizon_ms = self.horizon_ms.max(ends.time_ms);
-        for (_, (_, blind_ms)) in self.saved.iter_mut().filter(|(store, _)| !ends.covers(**store, read)) {
+        for (store, (_, blind_ms)) in self.saved.iter_mut().filter(|(store, _)| !ends.covers(**store, read)) {
             *blind_ms = ends.time_ms.max(*blind_ms);
+            self.owed.remove(store);
         }
         self.streams.remove(stream);
         true
@@ -236,6 +267,7 @@ impl Ledger {
     }
 
     fn lose(&mut self, store: NonZeroU64) {
+        self.owed.clear();
         self.streams.values_mut().for_each(|ends| ends.stores.retain(|(other, _)| *other != store));
         if self.saved.remove(&store).is_some() && self.horizon_ms > 0 {
             self.saved.insert(LOST, (Watermark::new(LOST, 0, 0), self.horizon_ms));

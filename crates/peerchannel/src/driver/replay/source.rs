@@ -7,6 +7,7 @@ use peerchannel_store::Answer;
 use peerchannel_wire::{Channels, NodeId, ReplayReply, ReplayRequest, Tier};
 use tokio::time::timeout;
 
+use super::ledger::ARCHIVES_MAX;
 use super::memory::Memory;
 use super::session::{FrameReader, SessionError, connect};
 use crate::driver::archives::{Archive, Archives, FEW_ARCHIVES};
@@ -103,12 +104,22 @@ impl Reading {
 pub(super) struct LocalAnswer {
     host: Arc<Host>,
     tier: Tier,
+    /// Frames before the first page.
+    preamble: Vec<ReplayReply>,
     // `None` while a page is being made, and after a failure.
     answer: Option<Answer>,
 }
 
 impl LocalAnswer {
     pub(super) fn new(host: Arc<Host>, request: ReplayRequest) -> Result<Self, SessionError> {
+        let mut preamble = Vec::new();
+        if let ReplayRequest::Scan(Tier::Archive, scan) = &request
+            && scan.streams.is_empty()
+        {
+            let copied = host.copied.borrow();
+            let copied = copied.iter().filter(|(channels, _)| channels.covers(&scan.query.channels));
+            preamble.extend(copied.take(ARCHIVES_MAX).map(|(_, watermark)| ReplayReply::Copied(*watermark)));
+        }
         let (tier, answer) = match request {
             ReplayRequest::List(tier, query) => (tier, Answer::list(query)),
             ReplayRequest::Scan(tier, scan) => (tier, Answer::scan(*scan, host.now_ms())),
@@ -116,7 +127,7 @@ impl LocalAnswer {
             ReplayRequest::Read(tier, ranges) => (tier, Answer::read(ranges)),
             _ => return Err(SessionError::Violation("a request out of turn")),
         };
-        Ok(Self { host, tier, answer: Some(answer) })
+        Ok(Self { host, tier, preamble, answer: Some(answer) })
     }
 
     pub(super) async fn page(&mut self) -> Result<Vec<ReplayReply>, SessionError> {
@@ -139,6 +150,6 @@ impl LocalAnswer {
             }
         };
         self.answer = page.is_ok().then_some(answer);
-        Ok(page?)
+        Ok(self.preamble.drain(..).chain(page?).collect())
     }
 }

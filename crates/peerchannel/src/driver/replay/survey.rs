@@ -6,8 +6,10 @@ use std::num::NonZeroU64;
 use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
 use peerchannel_wire::{
     ChannelName, Channels, Growth, Listed, ReplayEnd, ScanEnd, Sequence, SequenceSet, StreamId, Tier,
+    Watermark,
 };
 
+use super::ledger::ARCHIVES_MAX;
 use super::source::Source;
 
 /// Most ranges of all listings together: 32 MiB.
@@ -27,6 +29,8 @@ pub(crate) struct Survey {
     stores: BTreeMap<NonZeroU64, Vec<Channels>>,
     /// The channels of the archives that cannot scan.
     unscanned: Vec<Channels>,
+    /// By source, how far it has copied other archives.
+    copied: BTreeMap<usize, Vec<Watermark>>,
     ranges: usize,
     /// The sources that are the memory of a custodian.
     custodians: Vec<usize>,
@@ -74,6 +78,11 @@ impl Survey {
         if self.is_archive(source) {
             self.pages.entry(source).or_insert(page);
         }
+    }
+
+    pub(super) fn note_copied(&mut self, source: usize, watermark: Watermark) {
+        let copied = self.copied.entry(source).or_default();
+        copied.extend((copied.len() < ARCHIVES_MAX).then_some(watermark));
     }
 
     pub(super) fn note_end(&mut self, source: usize, mut end: ReplayEnd) {
@@ -208,6 +217,16 @@ impl Survey {
     /// Whether any archive has answered.
     pub(super) fn has_archive(&self) -> bool {
         self.sources.iter().any(|(source, end)| source.tier == Tier::Archive && end.is_some())
+    }
+
+    /// The stores whose last page is here, each with a watermark up to which it had copied another one.
+    pub(super) fn copies(&self) -> impl Iterator<Item = (NonZeroU64, Watermark)> {
+        let complete = |source| self.page(source).filter(|page| page.more_since_ms.is_none());
+        let copies = self
+            .copied
+            .iter()
+            .filter_map(move |(source, copied)| Some((complete(*source)?.watermark.store, copied)));
+        copies.flat_map(|(store, copied)| copied.iter().map(move |watermark| (store, *watermark)))
     }
 
     /// The channels of a store, if it is in the member table.

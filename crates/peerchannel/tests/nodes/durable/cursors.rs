@@ -164,6 +164,24 @@ async fn a_small_cursor_waits_for_its_archive_and_repeats_nothing_from_a_new_one
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_archive_that_has_copied_the_old_one_replaces_it_even_for_late_messages() {
+    let mut world = World::new();
+    let old = unsigned(&mut world, "old").store_with(on(&filled(0..MANY, DAY))).await.unwrap();
+    let cursor = read_all(&mut world, &old).await;
+    let new = beside(&old, unsigned(&mut world, "new").store_with(on(&SimulatedDisk::default()))).await;
+    sleep(Duration::from_secs(10)).await;
+    let cursor = settled(resume(&mut world, &new, cursor).await).await;
+    old.leave().await;
+    let site =
+        beside(&new, unsigned(&mut world, "site").store_with(on(&filled(MANY..MANY + 3, 7 * DAY)))).await;
+    sleep(Duration::from_secs(10)).await;
+    site.leave().await;
+    let mut resumed = resume(&mut world, &new, cursor).await;
+    expect(&mut resumed, MANY..MANY + 3).await;
+    expect_nothing(&mut resumed).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_archive_is_reported_and_its_new_messages_are_not_skipped() {
     let (mut world, disk) = (World::new(), filled(0..MANY - 5, DAY));
     let [backup, disk] = [(); 2].map(|()| disk.crash(|| false));

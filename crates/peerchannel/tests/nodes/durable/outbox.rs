@@ -385,6 +385,8 @@ async fn runs_that_are_minutes_apart_reach_a_reader_while_the_archive_is_down() 
     let (mut world, mut outbox) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
     let reader = beside(&archive, world.join("reader")).await;
+    // A reader that loses its last link would be told that the archive does not answer.
+    let _bystander = beside(&reader, world.join("bystander")).await;
     let (mut live, mut archive) = (reader.channel("c").subscribe(), Some(archive));
     for number in 0..3 {
         let run = beside(&reader, sensor(&mut world, &outbox)).await;
@@ -394,5 +396,25 @@ async fn runs_that_are_minutes_apart_reach_a_reader_while_the_archive_is_down() 
         outbox = crash(&world, run, &outbox);
         archive.take().into_iter().for_each(|archive| super::kill(&world, archive));
         sleep(Duration::from_secs(200)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forgotten_archive_stays_so_while_members_still_list_it() {
+    let (mut world, outbox) = (World::new(), SimulatedDisk::default());
+    let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
+    let reader = beside(&archive, world.join("reader")).await;
+    let _live = reader.channel("c").subscribe();
+    archive.leave().await;
+    let waiting = beside(&reader, sensor(&mut world, &outbox)).await;
+    publish(&waiting, "c", 0..1, 0).await;
+    sleep(Duration::from_secs(2)).await;
+    let [retired] = waiting.awaited_archives()[..] else { panic!("it waits for one archive") };
+    waiting.leave().await;
+    for options in [on(&outbox).forget_archive(retired), on(&outbox)] {
+        let run = beside(&reader, world.join("sensor").store_with(options.outbox_only())).await;
+        publish(&run, "c", 1..2, 0).await;
+        tokio::time::timeout(Duration::from_secs(20), run.flush_outbox()).await.unwrap().unwrap();
+        run.leave().await;
     }
 }

@@ -51,8 +51,8 @@ impl Surveys {
     }
 
     /// Starts the survey if it is missing.
-    fn of(&mut self, host: &Arc<Host>, subject: Subject) -> Option<&Survey> {
-        if !self.done.contains_key(&subject)
+    fn of(&mut self, host: &Arc<Host>, subject: &Subject) -> Option<&Survey> {
+        if !self.done.contains_key(subject)
             && self.running.len() < SURVEYS_MAX
             && self.running.insert(subject.clone())
         {
@@ -64,7 +64,7 @@ impl Surveys {
             };
             self.tasks.spawn(survey.in_current_span());
         }
-        self.done.get(&subject)
+        self.done.get(subject)
     }
 }
 
@@ -138,7 +138,7 @@ impl Facts for Inquiry<'_> {
         let is_absent = self.archives.absent(&Channels::One(stream.channel.clone())).next().is_some();
         let expects_archive = is_absent || self.expects_archive(&stream.channel);
         let surveys = self.surveys.as_mut()?;
-        let survey = surveys.of(self.host, (stream.origin, None))?;
+        let survey = surveys.of(self.host, &(stream.origin, None))?;
         let mut trace = Trace {
             is_stored: survey.has(Tier::Archive, stream, last),
             is_delivered: has_passed || survey.has(Tier::Memory, stream, last),
@@ -147,7 +147,7 @@ impl Facts for Inquiry<'_> {
             expects_archive,
         };
         if !trace.is_stored && has_live_archive {
-            let survey = surveys.of(self.host, (stream.origin, Some(stream.channel.clone())))?;
+            let survey = surveys.of(self.host, &(stream.origin, Some(stream.channel.clone())))?;
             trace.is_stored = survey.has(Tier::Archive, stream, last);
             trace.archives_answered = survey.is_archived() && !is_absent;
             trace.expects_archive |= survey.may_be_archived();

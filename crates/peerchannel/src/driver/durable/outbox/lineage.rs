@@ -11,6 +11,7 @@ use peerchannel_wire::{ChannelName, Channels, Position, Sequence, StreamId};
 use super::seen::SeenArchives;
 use crate::driver::archives::Archives;
 use crate::driver::durable::writer::Writer;
+use crate::types::StoreId;
 
 pub(crate) struct Lineage {
     writer: Arc<Writer>,
@@ -27,12 +28,15 @@ impl Lineage {
         let tails = tails.into_iter().map(|tail| (tail.stream.channel.clone(), tail)).collect();
         let lineage =
             Self { writer, seen: Mutex::new(SeenArchives::new(seen)), forgotten, tails: Mutex::new(tails) };
-        lineage.with_seen(|seen| seen.forget(&lineage.forgotten));
+        for store in lineage.forgotten.iter().filter(|store| !lineage.with_seen(|seen| seen.forget(**store)))
+        {
+            tracing::warn!(archive = %StoreId(*store), "the outbox was told to forget an archive that it has not seen");
+        }
         Ok(lineage)
     }
 
     pub(super) fn without_forgotten(&self, archives: Archives) -> Archives {
-        archives.without(&self.forgotten)
+        archives.without(&self.forgotten).without_absent(&lock(&self.seen).retired())
     }
 
     /// The stores that were seen to keep a channel.

@@ -54,8 +54,20 @@ impl SeenArchives {
         self.scopes.iter().filter(keeps).map(|scope| scope.store)
     }
 
-    pub(super) fn forget(&mut self, stores: &[NonZeroU64]) {
-        self.changed |= self.scopes.extract_if(.., |scope| stores.contains(&scope.store)).count() > 0;
+    /// Keeps a store without channels, because the member table may name it for some time yet. Returns whether it
+    /// was known.
+    pub(super) fn forget(&mut self, store: NonZeroU64) -> bool {
+        let Some(scope) = self.scopes.iter_mut().find(|scope| scope.store == store) else {
+            self.add(ArchiveScope::new(store, Vec::new()));
+            return false;
+        };
+        self.changed |= !std::mem::take(&mut scope.channels).is_empty();
+        true
+    }
+
+    /// The stores that were forgotten, and have not been alive since.
+    pub(super) fn retired(&self) -> Vec<NonZeroU64> {
+        self.scopes.iter().filter(|scope| scope.channels.is_empty()).map(|scope| scope.store).collect()
     }
 
     /// What has to be written, if anything.

@@ -6,9 +6,18 @@ use tokio::time::{Instant, sleep, timeout};
 use super::oracle::Reader;
 use super::{READERS, Site, ms};
 
-/// Starts a reader that runs to the end.
-pub(super) async fn stay(site: &Site, reader: Reader, history: Option<History>) {
-    let mesh = site.join(READERS).await.unwrap();
+/// Starts readers that run to the end, on one node or on one each.
+pub(super) async fn stay(site: &Site, readers: Vec<(Reader, Option<History>)>) {
+    let mut mesh = site.join(READERS).await.unwrap();
+    for (index, (reader, history)) in readers.into_iter().enumerate() {
+        if index > 0 && !site.readers_share_nodes {
+            mesh = site.join(READERS).await.unwrap();
+        }
+        read(site, &mesh, reader, history).await;
+    }
+}
+
+async fn read(site: &Site, mesh: &Mesh, reader: Reader, history: Option<History>) {
     let pattern =
         if history == Some(History::Latest) || reader == Reader::ValueLog { "values" } else { "log/#" };
     let mut subscription = mesh.subscribe_matching(pattern).unwrap().lossless();
@@ -28,7 +37,7 @@ pub(super) async fn latecomer(site: &Site) {
     site.pause(25_000).await;
     let old = site.oracle.arrived_so_far();
     sleep(ms(5000)).await;
-    stay(site, Reader::LatePlain, None).await;
+    stay(site, vec![(Reader::LatePlain, None)]).await;
     site.oracle.late_reader_started(old);
 }
 

@@ -44,6 +44,7 @@ struct Site {
     processes: AtomicU16,
     /// By machine, how far its clock is ahead of the slowest possible one, in seconds.
     clocks: Arc<[AtomicU64; MACHINES as usize]>,
+    readers_share_nodes: bool,
     end: Instant,
 }
 
@@ -61,27 +62,25 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         rng: Mutex::new(rng),
         processes: AtomicU16::new(0),
         clocks: Arc::new(std::array::from_fn(|_| AtomicU64::new(SKEW_MAX_S))),
+        readers_share_nodes: seed % 3 != 0,
         end: Instant::now() + FAULTS_FOR,
     };
-    let mut archives = Archives::start(&site, if seed % 16 == 7 { 17 } else { 0 }).await;
-    clients::stay(&site, Reader::Plain, None).await;
-    clients::stay(&site, Reader::History, Some(History::Last(u32::MAX))).await;
-    clients::stay(&site, Reader::Latest, Some(History::Latest)).await;
+    let mut archives = Archives::start(&site, if seed % 32 == 7 { 17 } else { 0 }).await;
+    let burst = match seed % 64 {
+        5 => 1100,
+        0 | 17 | 34 | 51 => 280,
+        _ => 0,
+    };
+    let (all, latest) = (Some(History::Last(u32::MAX)), Some(History::Latest));
+    let readers =
+        vec![(Reader::Plain, None), (Reader::History, all.clone()), (Reader::Latest, latest.clone())];
+    clients::stay(&site, readers).await;
     let (value_outbox, outbox, resumed, ..) = tokio::join!(
         values::outbox_runs(&site),
         clients::outbox_runs(&site),
         clients::cursor_runs(&site),
         clients::latecomer(&site),
-        clients::burst(
-            &site,
-            if seed % 32 == 5 {
-                1100
-            } else if seed % 8 < 2 {
-                280
-            } else {
-                0
-            }
-        ),
+        clients::burst(&site, burst),
         clients::steady_writer(&site),
         clients::one_shot_writers(&site),
         values::identity_runs(&site),
@@ -90,10 +89,10 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         faults::step_clocks(&site, seed % 2 == 1),
     );
     let _flushing = clients::with_outbox(&site, &outbox).await;
-    clients::stay(&site, Reader::Cursor, Some(resumed)).await;
     let _flushing_values = clients::with_outbox(&site, &value_outbox).await;
-    clients::stay(&site, Reader::ValueLog, Some(History::Last(u32::MAX))).await;
-    clients::stay(&site, Reader::LateLatest, Some(History::Latest)).await;
+    let readers =
+        vec![(Reader::Cursor, Some(resumed)), (Reader::ValueLog, all), (Reader::LateLatest, latest)];
+    clients::stay(&site, readers).await;
     for _ in 0..SETTLE_MAX {
         if site.oracle.verdict().violations.is_empty() {
             break;

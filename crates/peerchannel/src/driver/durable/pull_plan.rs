@@ -1,0 +1,115 @@
+//! Decides whose memory an archive reads next. No I/O.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use peerchannel_wire::NodeId;
+use tokio::time::Instant;
+
+/// For so long after messages were missed, each neighbor is asked once.
+const SWEEP_FOR: Duration = Duration::from_secs(30);
+
+/// How often a neighbor is asked if it fails.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// Most fetches at once, so that a silent publisher holds up no other.
+const FETCHES_MAX: usize = 8;
+
+/// One fetch from memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Pull {
+    /// Everything that a neighbor retains, or this node if `None`.
+    Sweep(Option<NodeId>),
+    /// The messages for which a publisher awaits a receipt.
+    Publisher(NodeId),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PullPlan {
+    attempts: HashMap<Option<NodeId>, u32>,
+    running: HashSet<Pull>,
+    /// `None` until the sweep has begun.
+    sweep_until: Option<Instant>,
+}
+
+impl PullPlan {
+    /// Messages have passed that the store did not get, so every neighbor is asked again.
+    pub(super) fn on_missed(&mut self) {
+        (self.attempts, self.sweep_until) = (HashMap::new(), None);
+    }
+
+    /// Starts the next sweep, if one is due. Only one runs at a time, because neighbors retain much the same.
+    pub(super) fn start_sweep(&mut self, now: Instant, neighbors: &[NodeId]) -> Option<Pull> {
+        let until = *self.sweep_until.get_or_insert(now + SWEEP_FOR);
+        if now >= until || self.running.iter().any(|pull| matches!(pull, Pull::Sweep(_))) {
+            return None;
+        }
+        let attempts = |member: &Option<NodeId>| self.attempts.get(member).copied().unwrap_or(0);
+        let members = [None].into_iter().chain(neighbors.iter().copied().map(Some));
+        let member = members.filter(|member| attempts(member) < ATTEMPTS_MAX).min_by_key(attempts)?;
+        *self.attempts.entry(member).or_default() += 1;
+        self.running.insert(Pull::Sweep(member));
+        Some(Pull::Sweep(member))
+    }
+
+    /// How many more publishers may be pulled from.
+    pub(super) fn room(&self) -> usize {
+        FETCHES_MAX.saturating_sub(self.running.len())
+    }
+
+    /// `None` if a fetch from this publisher is running. It asks again if it still lacks its receipt then.
+    pub(super) fn start_publisher(&mut self, publisher: NodeId) -> Option<Pull> {
+        self.running.insert(Pull::Publisher(publisher)).then_some(Pull::Publisher(publisher))
+    }
+
+    pub(super) fn on_failed(&mut self, pull: Pull) {
+        self.running.remove(&pull);
+    }
+
+    pub(super) fn on_completed(&mut self, pull: Pull) {
+        self.running.remove(&pull);
+        if let Pull::Sweep(member) = pull {
+            // Not if the sweep was restarted meanwhile.
+            self.attempts.entry(member).and_modify(|attempts| *attempts = ATTEMPTS_MAX);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NEIGHBOR: NodeId = NodeId::from_bytes([1; 32]);
+
+    #[test]
+    fn a_sweep_reads_each_member_once_and_retries_a_failing_one() {
+        let (mut plan, now) = (PullPlan::default(), Instant::now());
+        assert_eq!([(); 2].map(|()| plan.start_sweep(now, &[NEIGHBOR])), [Some(Pull::Sweep(None)), None]);
+        plan.on_completed(Pull::Sweep(None));
+        for _ in 0..ATTEMPTS_MAX {
+            assert_eq!(plan.start_sweep(now, &[NEIGHBOR]), Some(Pull::Sweep(Some(NEIGHBOR))));
+            plan.on_failed(Pull::Sweep(Some(NEIGHBOR)));
+        }
+        assert_eq!(plan.start_sweep(now, &[NEIGHBOR]), None);
+    }
+
+    #[test]
+    fn messages_missed_during_a_fetch_repeat_it() {
+        let (mut plan, now) = (PullPlan::default(), Instant::now());
+        let pull = plan.start_sweep(now, &[]).unwrap();
+        plan.on_missed();
+        plan.on_completed(pull);
+        assert_eq!(plan.start_sweep(now + SWEEP_FOR, &[]), Some(pull));
+        plan.on_completed(pull);
+        assert_eq!(plan.start_sweep(now + 2 * SWEEP_FOR, &[NEIGHBOR]), None, "the sweep is over");
+    }
+
+    #[test]
+    fn a_publisher_is_pulled_from_once_at_a_time() {
+        let (mut plan, pull) = (PullPlan::default(), Pull::Publisher(NEIGHBOR));
+        assert_eq!([(); 2].map(|()| plan.start_publisher(NEIGHBOR)), [Some(pull), None]);
+        assert_eq!(plan.room(), FETCHES_MAX - 1);
+        plan.on_failed(pull);
+        assert_eq!(plan.start_publisher(NEIGHBOR), Some(pull));
+    }
+}
