@@ -63,15 +63,16 @@ pub(super) async fn run(
             "published {published} and {inherited} from the outbox: all acknowledged by a neighbor"
         )),
         (Ok(is_drained), Ok(left)) => match failure {
-            // Without input nothing can be lost.
-            Some(_) if is_drained && accepted == 0 => say(&format!(
-                "sent the outbox, but could not record that: it still holds {left}, so free some space before \
-                 the next run"
-            )),
             Some(error) if accepted > 0 => {
                 Err(Failure::runtime(format!("{error}\n  {published} accepted, of which some may be lost")))
             }
-            _ => say(&format!(
+            // Without input nothing can be lost.
+            Some(error) if is_drained => say(&format!(
+                "sent the outbox, but could not record that: {error}\n  it still holds {left}, so repair this \
+                 before the next run"
+            )),
+            Some(error) => Err(Failure::runtime(format!("{error}\n  the outbox still holds {left}{awaited}"))),
+            None => say(&format!(
                 "accepted {published}; the outbox holds {left}, which the next run with this --store sends{awaited}"
             )),
         },

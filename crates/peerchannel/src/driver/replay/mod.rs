@@ -26,6 +26,7 @@ mod placement;
 mod plain;
 mod plan;
 mod positions;
+mod predecessors;
 mod read;
 mod schedule;
 mod serve;

@@ -10,9 +10,6 @@ use super::placement::{before_start, begin};
 use super::plan::{Cut, Live};
 use super::survey::{Offer, Survey};
 
-/// Most predecessors that are looked up, one lookup.
-const PREDECESSORS_MAX: usize = 1024;
-
 #[derive(Debug)]
 pub(super) struct Plain {
     began_ms: u64,
@@ -22,19 +19,11 @@ pub(super) struct Plain {
     approaching: HashSet<StreamId>,
     /// Where the core's streams stood at the start, if that is known. Later it may skip what it cannot date.
     start: Cut,
-    /// The earlier runs that outboxes have named, and that began after the start.
-    predecessors: HashSet<StreamId>,
 }
 
 impl Plain {
     pub(super) fn new(began_ms: u64, start: Cut) -> Self {
-        Self {
-            began_ms,
-            floor_ms: began_ms,
-            approaching: HashSet::new(),
-            start,
-            predecessors: HashSet::new(),
-        }
+        Self { began_ms, floor_ms: began_ms, approaching: HashSet::new(), start }
     }
 
     /// The message before the first wanted one of a stream that live delivery has not brought, by what archives
@@ -51,9 +40,6 @@ impl Plain {
         if offers.iter().any(|offer| offer.growth.is_none()) {
             let start = known.or(is_new.then_some(Sequence::ZERO)).or_else(|| begin(offers, None, 0))?;
             return Some((start, Some(self.floor_ms)));
-        }
-        if self.predecessors.contains(stream) {
-            return Some((position.max(self.start.get(stream).copied()).unwrap_or_default(), None));
         }
         let known = position.max(self.start.get(stream).copied());
         let start = before_start(offers, survey, (self.floor_ms, self.age_ms(live.age_ms)))?;
@@ -80,26 +66,14 @@ impl Plain {
     }
 
     pub(super) fn note_plan(&mut self, parts: &[Part], has_position: impl Fn(&StreamId) -> bool) {
-        self.predecessors.retain(|stream| !has_position(stream));
         self.approaching.retain(has_position);
         self.approaching
             .extend(parts.iter().filter(|part| part.floor_ms.is_some()).map(|part| part.stream.clone()));
     }
 
-    /// A stream waits for this one, which is therefore wanted whatever its dates say.
-    pub(super) fn await_predecessor(&mut self, stream: &StreamId) {
-        if self.predecessors.len() >= PREDECESSORS_MAX {
-            self.predecessors.clear();
-        }
-        self.predecessors.insert(stream.clone());
-    }
-
-    pub(super) fn awaits(&self, stream: &StreamId) -> bool {
-        self.predecessors.contains(stream)
-    }
-
-    pub(super) fn predecessors(&self) -> impl Iterator<Item = &StreamId> {
-        self.predecessors.iter()
+    /// How far a stream had come when the subscription began, as far as the core knew.
+    pub(super) fn position_at_start(&self, stream: &StreamId) -> Sequence {
+        self.start.get(stream).copied().unwrap_or_default()
     }
 
     pub(super) fn note_delivery(&mut self, stream: &StreamId) {

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use peerchannel_mesh::{CLOCKS_DIFFER_MS, History, Reader};
 use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
 use peerchannel_wire::{
-    ChannelName, Channels, Cursor, Listed, NodeId, Position, ReplayQuery, Sequence, StreamId, Window,
+    ChannelName, Channels, Cursor, Listed, LoggedBatch, NodeId, Position, ReplayQuery, Sequence, StreamId,
+    Window,
 };
 
 use super::draft::Draft;
@@ -18,6 +19,7 @@ use super::part::Part;
 use super::placement::{self, Resumption, begin, choose_leader};
 use super::plain::Plain;
 use super::positions::Positions;
+use super::predecessors::Predecessors;
 use super::survey::{Offer, Survey};
 use crate::dispatch::{Checkpoint, Purge, Standing};
 use crate::platform::millis;
@@ -42,6 +44,7 @@ pub(super) struct Progress {
     silent: Option<NodeId>,
     /// Set for a subscription without history.
     plain: Option<Plain>,
+    predecessors: Predecessors,
     is_widened: bool,
     /// A window of the last messages that the sources could not fill, until an archive has answered.
     unfilled: Option<Window>,
@@ -79,6 +82,7 @@ impl Progress {
             ledger: Ledger::new(&cursor.coverage()),
             positions: Positions::new(cursor),
             plain: None,
+            predecessors: Predecessors::default(),
             is_widened: false,
             unfilled: None,
             purge_above: CURSOR_STREAMS_MAX,
@@ -167,7 +171,7 @@ impl Progress {
         });
         let others = known.iter().copied().flatten().filter(|(stream, end)| is_unread(stream, **end));
         let streams = listed.map(|(stream, _)| stream).chain(others.map(|(stream, _)| stream));
-        let streams = streams.chain(self.plain.iter().flat_map(Plain::predecessors));
+        let streams = streams.chain(self.predecessors.streams());
         let streams: BTreeSet<_> = streams.chain(self.unfinished().map(|(stream, ..)| stream)).collect();
         streams.into_iter().cloned().collect()
     }
@@ -181,26 +185,30 @@ impl Progress {
         stream.epoch.get() > self.horizon_ms() || self.position(stream).is_some()
     }
 
-    /// Whether the subscription has yet to get the predecessor of a batch that was published at `published_ms`.
-    /// `now_ms` is this node's clock.
-    pub(super) fn lacks(
-        &self,
-        Position { stream, contiguous }: &Position,
-        published_ms: u64,
-        now_ms: u64,
-    ) -> bool {
-        // By the publisher's own clock, which may be behind.
-        let is_recent =
-            published_ms.saturating_sub(stream.epoch.get()) <= now_ms.saturating_sub(self.began_ms);
-        let is_new = (is_recent || stream.epoch.get() >= self.began_ms) && self.can_place(stream);
-        self.position(stream).map_or(is_new, |read| read < *contiguous)
+    /// The predecessor of a batch, if the subscription has yet to get it. Later plans will place it. `now_ms` is
+    /// this node's clock.
+    pub(super) fn await_predecessor(&mut self, logged: &LoggedBatch, now_ms: u64) -> Option<Position> {
+        let predecessor = logged.batch.follows()?;
+        let stream = &predecessor.stream;
+        let start_ms = self.predecessors.start_ms(logged, now_ms.saturating_sub(self.began_ms));
+        // Until an archive has answered, any stream in the window may still turn up.
+        let is_unsurveyed = self.has_cursor() && self.ledger.scanned().is_empty();
+        let wanted_ms = if is_unsurveyed { self.unread_since_ms() } else { self.began_ms };
+        let is_new = stream.epoch.get() >= start_ms.min(wanted_ms) && self.can_place(stream);
+        if self.has_read(&predecessor) || (self.position(stream).is_none() && !is_new) {
+            return None;
+        }
+        self.predecessors.insert(stream.clone(), start_ms);
+        Some(predecessor)
     }
 
-    /// A stream waits for the last message of this one.
-    pub(super) fn await_predecessor(&mut self, stream: &StreamId) {
-        if let Some(plain) = self.plain.as_mut().filter(|_| self.positions.get(stream).is_none()) {
-            plain.await_predecessor(stream);
-        }
+    pub(super) fn has_read(&self, Position { stream, contiguous }: &Position) -> bool {
+        self.position(stream) >= Some(*contiguous)
+    }
+
+    /// Whether the last plan has yet to be read to its end in a stream.
+    pub(super) fn is_unfinished(&self, stream: &StreamId) -> bool {
+        self.positions.end(stream).is_some()
     }
 
     /// A message exists, by its signature or by the word of an archive.
@@ -289,6 +297,7 @@ impl Progress {
                     earliest.into_iter().chain(live_after).fold(windowed, Sequence::min)
                 }
             };
+            tracing::trace!(?stream, ?known, %read, %end, ?offers, "history placed a stream");
             // An archive may be ahead of the core with old messages too.
             let live_after = live_after.filter(|_| !survey.may_be_archived());
             draft.push(Part { live_after, ..Part::new(stream, read..end, known, offers, survey) });
@@ -328,7 +337,8 @@ impl Progress {
                 // It may be about to arrive here, all of it newer than the subscription.
                 naming.streams.push((stream.clone(), part.read, !cut.contains_key(stream)));
             }
-            if is_known || is_named || part.read < part.end || cut.contains_key(stream) {
+            let is_needed = cut.contains_key(stream) || self.predecessors.contains(stream);
+            if is_known || is_named || is_needed || part.read < part.end {
                 self.advance(stream, part.read);
             }
         }
@@ -401,7 +411,12 @@ impl Progress {
             // What only memory has arrives live, or becomes a hole.
             let stored = offers.iter().filter(|offer| survey.is_archive(offer.source)).map(Offer::end);
             let Some(end) = stored.chain(hole).max() else { continue };
+            let is_awaited = self.predecessors.contains(&stream);
             let (read, floor_ms) = match (&self.plain, position) {
+                // Its successor has shown it to be recent, whatever its dates say.
+                (Some(plain), None) if is_awaited && hole.is_none() && has_scans(&offers, survey) => {
+                    (plain.position_at_start(&stream), None)
+                }
                 (Some(plain), _)
                     if hole.is_none() && position.is_none_or(|_| plain.is_approaching(&stream)) =>
                 {
@@ -411,9 +426,7 @@ impl Progress {
                     else {
                         continue;
                     };
-                    let covered = Some(placement::covered(&offers, self.horizon_ms() > 0))
-                        .filter(|_| !plain.awaits(&stream));
-                    (start.max(covered.unwrap_or_default()), floor_ms)
+                    (start.max(placement::covered(&offers, self.horizon_ms() > 0)), floor_ms)
                 }
                 (_, Some(read)) => (read, None),
                 (Some(_), None) => {
@@ -427,8 +440,9 @@ impl Progress {
                     read => (read, None),
                 },
             };
-            // A stream that is parked needs a position, even if it has nothing to read.
-            if read < end || hole.is_some() {
+            tracing::trace!(?stream, ?position, ?hole, %read, %end, ?offers, "catch-up placed a stream");
+            // A stream that is parked or awaited needs a position, even if it has nothing to read.
+            if read < end || hole.is_some() || is_awaited {
                 let known = live.cut.get(&stream).copied();
                 let proven = self
                     .positions
@@ -458,6 +472,7 @@ impl Progress {
             self.positions.forget_finished();
         }
         for (stream, read) in &standing.read {
+            tracing::trace!(?stream, %read, "live delivery reached a position");
             self.positions.follow(stream, *read);
             self.plain.iter_mut().for_each(|plain| plain.note_delivery(stream));
         }
@@ -477,6 +492,8 @@ impl Progress {
 
     fn start_on(&mut self, parts: &[Part], advance: Option<Advance>) {
         self.positions.aim_for(parts);
+        self.predecessors
+            .retain(|stream| self.positions.get(stream).is_none() || self.positions.end(stream).is_some());
         if let Some(advance) = advance {
             self.ledger.adopt(advance, |stream| self.positions.get(stream).is_some());
         }
@@ -555,6 +572,11 @@ impl Progress {
 #[derive(Debug, Default)]
 pub(super) struct Naming {
     streams: Vec<(StreamId, Sequence, bool)>,
+}
+
+/// Whether every archive that offers a stream has scanned it.
+fn has_scans(offers: &[Offer], survey: &Survey) -> bool {
+    offers.iter().all(|offer| offer.growth.is_some() || !survey.is_archive(offer.source))
 }
 
 /// The last message of a stream before those that the core delivers to the subscription.

@@ -38,8 +38,8 @@ pub(super) struct Pass<'a> {
     output: &'a mut Output,
     verifier: Verifier,
     awaited: Vec<Channels>,
-    /// Streams that wait for their predecessor, with their publish time and the last message that was passed over.
-    deferred: HashMap<StreamId, (Position, u64, Sequence)>,
+    /// Streams that wait for their predecessor, with the last message that was passed over.
+    deferred: HashMap<StreamId, (Position, Sequence)>,
 }
 
 impl<'a> Pass<'a> {
@@ -80,11 +80,7 @@ impl<'a> Pass<'a> {
             self.pass_holes(&mut active, missing).await?;
             active.retain(|part| part.read < part.end);
             aside.extend(active.extract_if(.., |part| self.deferred.contains_key(&part.stream)));
-            if self
-                .deferred
-                .values()
-                .any(|(predecessor, at, _)| !self.progress.lacks(predecessor, *at, self.host.now_ms()))
-            {
+            if self.deferred.values().any(|(predecessor, _)| self.progress.has_read(predecessor)) {
                 // All of them, because each run of an outbox waits for the one before.
                 self.deferred.clear();
                 aside.drain(..).rev().for_each(|part| waiting.push_front(part));
@@ -152,14 +148,16 @@ impl<'a> Pass<'a> {
 
     /// The message of an earlier run that has to come before a batch. Only the publisher says that it exists, so it
     /// delays no other stream and never becomes a gap.
-    fn awaited_predecessor(&self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
-        let predecessor = logged.batch.follows().filter(|predecessor| {
-            self.progress.lacks(predecessor, logged.batch.published_ms(), self.host.now_ms())
-        })?;
+    fn awaited_predecessor(&mut self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
+        let predecessor = self.progress.await_predecessor(logged, self.host.now_ms())?;
+        // This pass ends with it read or reported. The epochs rule out a cycle.
+        let is_planned = predecessor.stream.epoch < logged.stream.epoch
+            && self.progress.is_unfinished(&predecessor.stream);
         let waits = match missing {
             Missing::Retry => true,
-            Missing::Gap => self.is_awaited(&logged.stream),
-            Missing::Abandon | Missing::Stop => false,
+            Missing::Gap => is_planned || self.is_awaited(&logged.stream),
+            Missing::Abandon => is_planned,
+            Missing::Stop => false,
         };
         waits.then_some(predecessor)
     }
@@ -208,7 +206,7 @@ impl<'a> Pass<'a> {
             let Some((part, last)) = wanted else {
                 return Err(SessionError::Violation("a batch that was not asked for"));
             };
-            if let Some((.., passed_over)) = self.deferred.get_mut(&part.stream) {
+            if let Some((_, passed_over)) = self.deferred.get_mut(&part.stream) {
                 if std::mem::replace(passed_over, logged.batch.last()) >= logged.batch.first()
                     || began.elapsed() > PATIENCE
                 {
@@ -221,12 +219,10 @@ impl<'a> Pass<'a> {
                 return Ok(true);
             }
             let checked = self.verifier.check(self.host, &logged)?;
-            if let Some(predecessor) =
-                self.awaited_predecessor(&logged, missing).filter(|_| part.read == Sequence::ZERO)
+            if part.read == Sequence::ZERO
+                && let Some(predecessor) = self.awaited_predecessor(&logged, missing)
             {
-                self.progress.await_predecessor(&predecessor.stream);
-                self.deferred
-                    .insert(logged.stream, (predecessor, logged.batch.published_ms(), logged.batch.last()));
+                self.deferred.insert(logged.stream, (predecessor, logged.batch.last()));
                 continue;
             }
             let through = logged.batch.last().min(*last);

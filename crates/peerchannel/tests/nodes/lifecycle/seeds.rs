@@ -73,7 +73,7 @@ impl<F: AsyncFn(u64) -> Verdict> Runs<F> {
     fn spawn(&self, seed: u64) -> Option<Outcome> {
         let mut child = Command::new(std::env::current_exe().unwrap());
         child.args([&format!("lifecycle::{}", self.test), "--exact", "--nocapture"]);
-        child.env(CHILD, seed.to_string()).env("FAKERANDOM_SEED", seed.to_string());
+        child.env(CHILD, seed.to_string()).env("FAKERANDOM_SEED", weyl_constant(seed).to_string());
         let output =
             child.envs(faketime().map(|path| ("LD_PRELOAD", path))).stderr(Stdio::inherit()).output();
         let stdout = String::from_utf8(output.unwrap().stdout).unwrap();
@@ -109,6 +109,12 @@ impl FormatTime for VirtualTime {
     fn format_time(&self, line: &mut Writer<'_>) -> std::fmt::Result {
         write!(line, "{:8.3}", self.0.elapsed().as_secs_f64())
     }
+}
+
+/// libfaketime uses its seed as the increment of a Weyl sequence, and returns only zeros for a small one. It takes
+/// a large odd number of at most 63 bits.
+const fn weyl_constant(seed: u64) -> u64 {
+    (2 * seed + 1).wrapping_mul(0x5851_f42d_4c95_7f2d) & (u64::MAX >> 1)
 }
 
 /// Where Debian and Fedora install the library.

@@ -1,8 +1,9 @@
 //! Plans made from listings, without sources.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{Epoch, SequenceSet, Tier};
+use peerchannel_wire::{Epoch, SequenceSet, Tier, UnsignedBatch};
 
 use super::super::part::prefer_certain;
 use super::super::source::Source;
@@ -186,4 +187,44 @@ fn an_archive_that_turns_up_late_adds_only_the_last_messages() {
         [1, 2, 3].map(|origin| progress.position(&stream(origin))),
         [Some(seq(6)), Some(seq(5)), None]
     );
+}
+
+/// The run of an outbox that began at a time, which is also its publisher's key.
+fn run(epoch_ms: u64) -> StreamId {
+    StreamId { epoch: Epoch::new(epoch_ms).unwrap(), ..stream(u8::try_from(epoch_ms / 1000 % 256).unwrap()) }
+}
+
+/// Whether the only message of a run waits for that of an earlier one, at `now_ms`.
+fn awaits(progress: &mut Progress, (earlier_ms, later_ms): (u64, u64), now_ms: u64) -> bool {
+    let predecessor = Position { stream: run(earlier_ms), contiguous: seq(1) };
+    let batch = UnsignedBatch::new(seq(1), later_ms, vec!["x".into()]).unwrap().following(Some(&predecessor));
+    let logged = LoggedBatch { stream: run(later_ms), batch: Arc::new(batch.sign(None)), stored_ms: 0 };
+    progress.await_predecessor(&logged, now_ms).is_some()
+}
+
+#[test]
+fn a_slow_clock_makes_only_the_runs_since_the_start_recent() {
+    let mut progress = Progress::live(NOW_MS, Cut::new());
+    let runs = [(500_000, 510_000), (490_000, 500_000), (480_000, 490_000)];
+    assert_eq!(runs.map(|runs| awaits(&mut progress, runs, NOW_MS + 25_000)), [true, true, false]);
+}
+
+#[test]
+fn an_awaited_run_from_before_the_start_gets_a_position() {
+    let (earlier, standing) = (run(500_000), Standing::default());
+    let mut progress = Progress::live(NOW_MS, [(earlier.clone(), seq(1))].into());
+    assert!(awaits(&mut progress, (500_000, 510_000), NOW_MS + 25_000));
+    let mut survey = survey(&[]);
+    let listed = Listed { held: SequenceSet::from_bounds(&[1, 1]).unwrap(), ..Listed::new(earlier) };
+    survey.add(0, listed, Some(peerchannel_wire::Growth::default()), |_| true);
+    let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 25_000 };
+    assert!(progress.pursue(progress.missed(&mut survey, &live)).is_empty());
+    assert!(!awaits(&mut progress, (500_000, 510_000), NOW_MS + 25_000));
+}
+
+#[test]
+fn a_history_without_its_archive_waits_for_earlier_runs_in_its_window() {
+    let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(9), NOW_MS, None), Cut::new());
+    progress.adopt(draft(&progress, &[], &cut), &cut);
+    assert!(awaits(&mut progress, (500_000, 900_000), NOW_MS));
 }

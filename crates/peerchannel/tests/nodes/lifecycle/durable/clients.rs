@@ -18,6 +18,7 @@ pub(super) async fn stay(site: &Site, readers: Vec<(Reader, Option<History>)>) {
 }
 
 async fn read(site: &Site, mesh: &Mesh, reader: Reader, history: Option<History>) {
+    tracing::info!(?reader, node = %mesh.node_id().short(), "subscribing");
     let pattern =
         if history == Some(History::Latest) || reader == Reader::ValueLog { "values" } else { "log/#" };
     let mut subscription = mesh.subscribe_matching(pattern).unwrap().lossless();

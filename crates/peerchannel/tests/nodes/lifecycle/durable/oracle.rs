@@ -119,6 +119,11 @@ impl Oracle {
 impl Records {
     /// No report excuses a missing message: every archive returns in the end.
     fn check_log(&self, reader: Reader, verdict: &mut Verdict) {
+        let (first, old) = match (reader, &self.late_start) {
+            (Reader::LatePlain, Some((last, old))) => (last + 1, &old[..]),
+            _ => (0, &[][..]),
+        };
+        let is_due = |payload: &String| payload.parse::<u64>().unwrap() >= first;
         let (mut positions, mut payloads, mut last_queued) = (BTreeMap::new(), BTreeSet::new(), None);
         for message in self.messages(reader) {
             let payload = message.text().split(' ').next().unwrap().to_owned();
@@ -129,6 +134,7 @@ impl Records {
             if payloads.contains(&payload) {
                 verdict.violations.push(format!("{reader:?} read {payload} twice"));
             } else if let Some(place) = self.queued.iter().position(|queued| *queued == payload)
+                && is_due(&payload)
                 && last_queued.replace(place) > Some(place)
             {
                 verdict
@@ -137,16 +143,12 @@ impl Records {
             }
             payloads.insert(payload);
         }
-        let (first, old) = match (reader, &self.late_start) {
-            (Reader::LatePlain, Some((last, old))) => (last + 1, &old[..]),
-            _ => (0, &[][..]),
-        };
         // With wrong clocks, a message that may be new is delivered rather than lost.
         if let Some(old) = old.iter().find(|old| payloads.contains(*old) && !self.writes.clocks_differ) {
             verdict.violations.push(format!("{reader:?} got {old}, which is history"));
         }
         for (kind, due) in [("stored", &self.stored), ("queued", &self.queued)] {
-            let due: Vec<_> = due.iter().filter(|payload| payload.parse::<u64>().unwrap() >= first).collect();
+            let due: Vec<_> = due.iter().filter(|payload| is_due(payload)).collect();
             let missing: Vec<_> = due.iter().filter(|payload| !payloads.contains(**payload)).collect();
             verdict.delivered += due.len() - missing.len();
             if !missing.is_empty() {

@@ -1,0 +1,42 @@
+//! The earlier runs of outboxes that a subscription waits for before it delivers a later one. No I/O.
+//!
+//! The publisher's clock may be behind, so a run is also dated relative to the batch that names it.
+
+use std::collections::HashMap;
+
+use peerchannel_wire::{LoggedBatch, StreamId};
+
+/// Most predecessors that are awaited at once: one lookup.
+const AWAITED_MAX: usize = 1024;
+
+/// Each awaited stream, with the start of the subscription by its publisher's clock, in ms since 1970.
+#[derive(Debug, Default)]
+pub(super) struct Predecessors(HashMap<StreamId, u64>);
+
+impl Predecessors {
+    /// When a subscription of this age began, by the clock of a batch's publisher. A batch is taken to be new,
+    /// unless it was itself awaited: otherwise each run would make the one before it look recent.
+    pub(super) fn start_ms(&self, logged: &LoggedBatch, age_ms: u64) -> u64 {
+        let inherited = self.0.get(&logged.stream).copied().unwrap_or_default();
+        logged.batch.published_ms().saturating_sub(age_ms).max(inherited)
+    }
+
+    pub(super) fn insert(&mut self, stream: StreamId, start_ms: u64) {
+        if self.0.len() >= AWAITED_MAX {
+            self.0.clear();
+        }
+        self.0.insert(stream, start_ms);
+    }
+
+    pub(super) fn retain(&mut self, is_open: impl Fn(&StreamId) -> bool) {
+        self.0.retain(|stream, _| is_open(stream));
+    }
+
+    pub(super) fn contains(&self, stream: &StreamId) -> bool {
+        self.0.contains_key(stream)
+    }
+
+    pub(super) fn streams(&self) -> impl Iterator<Item = &StreamId> {
+        self.0.keys()
+    }
+}
