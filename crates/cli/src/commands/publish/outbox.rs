@@ -71,7 +71,9 @@ pub(super) async fn run(
                 "sent the outbox, but could not record that: {error}\n  it still holds {left}, so repair this \
                  before the next run"
             )),
-            Some(error) => Err(Failure::runtime(format!("{error}\n  the outbox still holds {left}{awaited}"))),
+            Some(error) => {
+                Err(Failure::runtime(format!("{error}\n  the outbox still holds {left}{awaited}")))
+            }
             None => say(&format!(
                 "accepted {published}; the outbox holds {left}, which the next run with this --store sends{awaited}"
             )),

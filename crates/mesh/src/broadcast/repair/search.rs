@@ -250,7 +250,7 @@ impl Broadcast {
         // It is done with here, as what is delivered is.
         self.acknowledge(now, stream);
         // Digests omit an ended stream of which nothing arrived.
-        if !past && self.streams.get(stream).is_some_and(|inbound| inbound.dated && !inbound.proven) {
+        if !past && self.streams.get(stream).is_some_and(|inbound| inbound.is_dated() && !inbound.proven) {
             self.relay_timeline(env, now, stream);
         }
         self.advance(env, now, stream);

@@ -245,10 +245,9 @@ impl Broadcast {
         !env.membership.members().is_complete()
             && stream.epoch <= env.cx.me.epoch
             && !env.membership.members().is_alive(stream.origin)
-            && self
-                .streams
-                .get(stream)
-                .is_some_and(|inbound| !inbound.dated && !inbound.proven && inbound.hearsay > Sequence::ZERO)
+            && self.streams.get(stream).is_some_and(|inbound| {
+                !inbound.is_dated() && !inbound.proven && inbound.hearsay > Sequence::ZERO
+            })
     }
 
     fn await_baseline(&mut self, cx: &mut Context, now: Time) {

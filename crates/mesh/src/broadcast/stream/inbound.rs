@@ -164,8 +164,8 @@ pub(crate) struct Inbound {
     /// What this node does without, or did.
     pub(in crate::broadcast) suppression: Option<Box<Suppression>>,
     pub(crate) timeline: Timeline,
-    /// A neighbor has sent its timeline.
-    pub(in crate::broadcast) dated: bool,
+    /// The furthest position of which a neighbor has sent a timeline.
+    pub(in crate::broadcast) dated_through: Sequence,
     /// It was skipped as history without a timeline, so its own timeline makes it look new.
     pub(in crate::broadcast) presumed_old: bool,
     /// The last message that the application has taken, while it is behind.
@@ -195,7 +195,7 @@ impl Inbound {
             unsubscribed: 0,
             suppression: None,
             timeline: Timeline::default(),
-            dated: false,
+            dated_through: Sequence::ZERO,
             presumed_old: false,
             consumed: None,
         }
@@ -204,6 +204,10 @@ impl Inbound {
     /// Dates the messages received so far.
     pub(in crate::broadcast) fn checkpoint(&mut self, now: Time) {
         self.timeline.record(Moment::at(now), self.stood());
+    }
+
+    pub(in crate::broadcast) fn is_dated(&self) -> bool {
+        self.dated_through > Sequence::ZERO
     }
 
     /// Whether some of its messages may have been published at or after `moment`.

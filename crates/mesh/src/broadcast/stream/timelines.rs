@@ -98,8 +98,9 @@ impl Broadcast {
         stream: &StreamId,
         sources: impl IntoIterator<Item = LinkId>,
     ) {
-        let undated = |inbound: &&mut Inbound| inbound.stood() == Sequence::ZERO && !inbound.dated;
-        let inbound = self.streams.get_mut(stream).filter(undated);
+        let is_undated =
+            self.streams.get(stream).is_some_and(|inbound| self.lacks_timeline(env, stream, inbound));
+        let inbound = self.streams.get_mut(stream).filter(|_| is_undated);
         let Some(repair) = inbound.and_then(|inbound| inbound.repair.as_mut()) else { return };
         for id in sources {
             if env.links.get(id).is_some_and(Link::is_up) && env.links.supports(id, Features::CUSTODY) {
@@ -121,8 +122,7 @@ impl Broadcast {
 
     /// Whether the first pull of a stream waits for its timeline: the stream may be history.
     pub(in crate::broadcast) fn awaits_timeline(&self, env: &Env<'_>, now: Time, stream: &StreamId) -> bool {
-        let unknown =
-            |inbound: &&Inbound| !inbound.dated && !inbound.proven && inbound.stood() == Sequence::ZERO;
+        let unknown = |inbound: &&Inbound| !inbound.proven && self.lacks_timeline(env, stream, inbound);
         let Some(inbound) = self.streams.get(stream).filter(unknown) else { return false };
         let dates = |(id, _)| env.links.get(id).is_some_and(|link| link.status.joined().is_some());
         // Half of the repair limit is reserved for the pull.
@@ -148,7 +148,7 @@ impl Broadcast {
             repair.timeline_requested.is_some() && now.since(repair.since) < env.cx.config.repair_limit / 2
         };
         let is_undated = |inbound: &Inbound| {
-            !inbound.dated
+            !inbound.is_dated()
                 && inbound.stood() == Sequence::ZERO
                 && inbound.repair.as_deref().is_some_and(waits)
         };
@@ -266,7 +266,7 @@ impl Broadcast {
             Err(Unfollowed::Full) => return env.cx.overloaded("streams"),
             Err(Unfollowed::Stale) => return,
         };
-        inbound.dated = true;
+        inbound.dated_through = inbound.dated_through.max(*contiguous);
         if may_skip || inbound.presumed_old {
             inbound.presumed_old &= *contiguous < inbound.stood();
             inbound.timeline.merge(now, &told.checkpoints);
@@ -288,7 +288,9 @@ impl Broadcast {
     fn may_skip_late(&self, env: &Env<'_>, now: Time, position: &Position, timeline: &Timeline) -> bool {
         let stream = &position.stream;
         let begun = self.streams.rests_beyond(stream, Sequence::ZERO)
-            || self.streams.get(stream).is_some_and(|inbound| inbound.stood() > Sequence::ZERO);
+            || self.streams.get(stream).is_some_and(|inbound| {
+                inbound.stood() > Sequence::ZERO && !self.has_ended_unseen(env, stream, inbound)
+            });
         // Timelines are not signed: a neighbor must not hide the new stream of a familiar member.
         let familiar = !self.has_ended(env.cx, env.membership, stream)
             && env
@@ -305,6 +307,20 @@ impl Broadcast {
                 channels.contains(&stream.channel) && timeline.before(*since) < position.contiguous
             });
         !begun && !familiar && !wanted
+    }
+
+    /// Whether a timeline could still mark missing messages of a stream as history.
+    fn lacks_timeline(&self, env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
+        if inbound.stood() == Sequence::ZERO {
+            return !inbound.is_dated();
+        }
+        inbound.known_through() > inbound.dated_through && self.has_ended_unseen(env, stream, inbound)
+    }
+
+    /// Whether a stream has ended and none of it has arrived here. The neighbor that dated its beginning may have
+    /// been cut off before its end.
+    fn has_ended_unseen(&self, env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
+        !inbound.proven && inbound.is_dated() && self.has_ended(env.cx, env.membership, stream)
     }
 
     /// A subscription needs every message of some channels from this time on, also of streams that turn up late.

@@ -104,6 +104,36 @@ fn a_stream_that_may_be_history_is_not_pulled_before_its_source_could_date_it() 
     }
 }
 
+/// The first neighbor may have been cut off before the publisher's last messages.
+#[test]
+fn a_later_timeline_extends_the_history_of_an_ended_stream() {
+    for digest_comes_first in [false, true] {
+        let mut stage = newcomer(&Config::default());
+        let DataFrame::Flood(Flood { stream, .. }) = stage.flood(9, 1) else { unreachable!() };
+        let position = |last| Position { stream: stream.clone(), contiguous: Sequence::new(last).unwrap() };
+        let timeline = |position: Position| {
+            let checkpoints = vec![Checkpoint { through: position.contiguous, age: 600 * SECOND }];
+            let streams = vec![StreamTimeline { position, checkpoints }];
+            Extension::Timelines { streams, ends_baseline: false }.to_frame()
+        };
+        stage.control(stage.link(1), timeline(position(6)));
+        if digest_comes_first {
+            let content = DigestContent::Positions { positions: vec![position(10)], reply: false };
+            stage.control(
+                stage.link(2),
+                ControlFrame::Digest(vec![DigestRange { from: None, until: None, content }]),
+            );
+            stage.run_for(SECOND);
+            let request = Extension::TimelineRequest(stream.clone()).to_frame();
+            assert_eq!(stage.sent(2, |frame| *frame == request).len(), 1);
+        }
+        stage.control(stage.link(2), timeline(position(10)));
+        stage.run_for(60 * SECOND);
+        assert_eq!(stage.sent(2, |frame| matches!(frame, ControlFrame::Pull(_))), []);
+        assert_eq!(stage.node.stats().gaps, 0);
+    }
+}
+
 #[test]
 fn a_source_that_never_sends_the_timeline_is_asked_again_and_pulled_from_before_the_repair_limit() {
     for repair_limit in [2 * SECOND, 30 * SECOND] {
