@@ -250,7 +250,7 @@ impl Follower {
         let survey = inquiry
             .run(&self.host, |listed| progress.matters(listed), |survey| progress.wanted(survey, &[holes]))
             .await;
-        self.progress.review(&survey);
+        self.progress.review(&survey, self.host.now_ms());
         survey
     }
 

@@ -393,7 +393,7 @@ impl Replay {
         let survey = inquiry
             .run(&self.host, |listed| progress.matters(listed), |survey| progress.wanted(survey, known))
             .await;
-        self.progress.review(&survey);
+        self.progress.review(&survey, self.host.now_ms());
         survey
     }
 }

@@ -68,6 +68,19 @@ impl Resumption {
     }
 }
 
+/// Converts the start of a cursor that no archive has seen from this node's clock to an archive's. Both clocks
+/// were read just now.
+pub(super) const fn calibrated(began_ms: u64, now_ms: u64, archive_ms: u64) -> u64 {
+    if began_ms > now_ms.saturating_add(CLOCKS_DIFFER_MS) {
+        // The clock was set back since, so any message may be new.
+        0
+    } else if now_ms > archive_ms.saturating_add(CLOCKS_DIFFER_MS) {
+        began_ms.saturating_sub(now_ms - archive_ms)
+    } else {
+        began_ms
+    }
+}
+
 /// How far the watermarks say that a stream was read, or was not wanted.
 pub(super) fn covered(offers: &[Offer], is_compacted: bool) -> Sequence {
     let covered = growths(offers).map(|growth| growth.before).max().unwrap_or_default();

@@ -50,6 +50,8 @@ pub(super) struct Progress {
     unfilled: Option<Window>,
     /// When the subscription, or the first run with its cursor, began; in ms since 1970.
     began_ms: u64,
+    /// That time was compared with the clock of an archive.
+    is_calibrated: bool,
     /// How many positions that no archive covers call for a purge.
     purge_above: usize,
 }
@@ -84,6 +86,7 @@ impl Progress {
             plain: None,
             predecessors: Predecessors::default(),
             is_widened: false,
+            is_calibrated: false,
             unfilled: None,
             purge_above: CURSOR_STREAMS_MAX,
         }
@@ -225,14 +228,21 @@ impl Progress {
         self.positions.unfinished()
     }
 
-    /// Takes note of a survey, before a plan is drafted from it.
-    pub(super) fn review(&mut self, survey: &Survey) {
+    /// Takes note of a survey, before a plan is drafted from it. `now_ms` is this node's clock.
+    pub(super) fn review(&mut self, survey: &Survey, now_ms: u64) {
+        let is_first = self.has_cursor() && self.ledger.scanned().is_empty() && !self.relies_on_archive();
         self.ledger.review(survey);
         // If this node's clock is ahead of every archive's, new messages would look older than the subscription.
-        if let Some(now_ms) = survey.pages().map(|page| page.now_ms).max().filter(|_| self.is_open()) {
-            self.began_ms = self.began_ms.min(now_ms);
+        let Some(archive_ms) = survey.pages().map(|page| page.now_ms).max() else { return };
+        if self.is_open() {
+            self.began_ms = self.began_ms.min(archive_ms);
             self.positions.cursor_mut().since_ms = self.began_ms;
+        } else if is_first && !self.is_calibrated {
+            self.began_ms = placement::calibrated(self.began_ms, now_ms, archive_ms);
+            let cursor = self.positions.cursor_mut();
+            cursor.since_ms = cursor.since_ms.min(self.began_ms);
         }
+        self.is_calibrated = true;
     }
 
     /// Turns a window that takes several pages into the time at which it begins.

@@ -276,3 +276,22 @@ async fn a_cursor_gets_a_publisher_whose_clock_is_days_behind() {
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
     expect(&mut history(&archive, "c", History::From(cursor)).await, 0..2).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_first_run_with_a_fast_clock_and_no_archive_skips_nothing() {
+    for later_skew in [3 * DAY, Duration::ZERO] {
+        let (mut world, disk) = (World::new(), SimulatedDisk::default());
+        let member = world.join("member").await.unwrap();
+        let fast = beside(&member, world.join("reader").wall_clock(|| SystemTime::now() + 3 * DAY)).await;
+        let cursor = settled(history(&fast, "c", History::Last(0)).await).await;
+        fast.leave().await;
+        member.leave().await;
+        let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+        publish(&archive, "c", 0..2, 1).await;
+        let disk = crash(&world, archive, &disk);
+        let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
+        let reader =
+            beside(&archive, world.join("reader").wall_clock(move || SystemTime::now() + later_skew)).await;
+        expect(&mut history(&reader, "c", History::From(cursor)).await, 0..2).await;
+    }
+}
