@@ -23,10 +23,10 @@ const STEPS: usize = 400;
 
 /// Seed, nodes and hash.
 const PINNED: [(u64, usize, u64); 4] = [
-    (1, 5, 0x73ae04035155bbff),
-    (2, 14, 0xfe2ec1853f88a730),
-    (3, 20, 0x6bacaf0bdd49eaee),
-    (4, 32, 0x8e5b719d6f220b19),
+    (1, 5, 0x364649039d267815),
+    (2, 14, 0x0af59c0964becb19),
+    (3, 20, 0x534a813d36119b8c),
+    (4, 32, 0xf150c303f44cd0bb),
 ];
 
 #[test]

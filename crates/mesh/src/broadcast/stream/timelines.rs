@@ -100,9 +100,12 @@ impl Broadcast {
     ) {
         let is_undated =
             self.streams.get(stream).is_some_and(|inbound| self.lacks_timeline(env, stream, inbound));
-        let inbound = self.streams.get_mut(stream).filter(|_| is_undated);
-        let Some(repair) = inbound.and_then(|inbound| inbound.repair.as_mut()) else { return };
-        for id in sources {
+        let Some(inbound) = self.streams.get_mut(stream).filter(|_| is_undated) else { return };
+        let has_begun = inbound.stood() > Sequence::ZERO;
+        let Some(repair) = inbound.repair.as_mut() else { return };
+        // A source that has nothing undated would answer with the same timeline, and be asked again.
+        let can_extend = |id: &LinkId| !has_begun || inbound.sources.has(*id, inbound.dated_through.next());
+        for id in sources.into_iter().filter(can_extend) {
             if env.links.get(id).is_some_and(Link::is_up) && env.links.supports(id, Features::CUSTODY) {
                 env.links.send_extension(env.cx, id, &Extension::TimelineRequest(stream.clone()));
                 // Only the loss of that source restarts the wait: silent ones must not prolong it.
