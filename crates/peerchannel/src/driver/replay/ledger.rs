@@ -225,9 +225,8 @@ impl Ledger {
             }
             let owed = self.owed.entry(*store).or_insert_with(|| before.clone());
             for (_, copied) in self.copies.iter().filter(|(copier, _)| copier == store) {
-                if let Some((_, other_ms)) =
-                    owed.get(&copied.store).filter(|(other, _)| other.offset <= copied.offset)
-                {
+                let is_copied = |other: &Watermark| other.era == copied.era && other.offset <= copied.offset;
+                if let Some((_, other_ms)) = owed.get(&copied.store).filter(|(other, _)| is_copied(other)) {
                     *blind_ms = (*blind_ms).min(*other_ms);
                 }
             }
