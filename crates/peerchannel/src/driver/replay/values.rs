@@ -172,7 +172,7 @@ impl Latest {
             tracing::debug!(?source, %error, "a source of latest values failed");
             let failures = failures.entry(source).or_default();
             *failures += u32::from(self.query.after == before);
-            if *failures >= 2 {
+            if *failures >= 2 || source.member.is_some_and(|member| !host.is_alive(member)) {
                 sources.retain(|other| *other != source);
                 if is_main(&source) && !sources.iter().any(is_main) {
                     output.report(&self.query.channels, IncompleteReason::HistoryUnanswered).await;
