@@ -40,9 +40,9 @@ pub(super) struct Gate {
     room: usize,
     /// Whether an archive may fill gaps.
     parks: bool,
-    /// Whether the subscription has a past, which a stream's first live item may not connect to. Not in these
-    /// streams, whose past is being replayed.
-    replayed: Option<HashSet<StreamId>>,
+    /// Whether the subscription has a past, which a stream's first live item may not connect to. These
+    /// streams are being replayed: up to the given message, or else up to their first live item.
+    replayed: Option<HashMap<StreamId, Option<Sequence>>>,
     /// Streams from before this time may have been read, although they have no position here.
     horizon_ms: u64,
     /// The streams whose position catch-up has yet to be told.
@@ -82,6 +82,8 @@ pub(crate) struct Standing {
     pub(crate) holes: HashMap<StreamId, Sequence>,
     /// The parked streams without a position, with the message before their first live item.
     pub(crate) unplaced: HashMap<StreamId, Sequence>,
+    /// The parked streams of which no message has passed.
+    pub(crate) undelivered: HashSet<StreamId>,
     /// Streams that have been idle since this time, in ms since 1970, may lack a position.
     pub(crate) forgotten_ms: u64,
 }
@@ -106,7 +108,15 @@ impl Gate {
 
     /// The subscription has a history, which reaches up to the live items of these streams.
     pub(super) fn follow_history(&mut self, replayed: HashSet<StreamId>, horizon_ms: u64) {
-        (self.replayed, self.horizon_ms) = (Some(replayed), horizon_ms);
+        self.replayed = Some(replayed.into_iter().map(|stream| (stream, None)).collect());
+        self.horizon_ms = horizon_ms;
+    }
+
+    /// The history ends at these positions. The core may yet skip what follows, if that predates its join.
+    pub(super) fn end_history_at(&mut self, cut: &HashMap<StreamId, Sequence>) {
+        for (stream, end) in self.replayed.iter_mut().flatten() {
+            *end = cut.get(stream).copied();
+        }
     }
 
     /// Catch-up is about to drop these positions, so only this gate keeps their messages from passing again.
@@ -263,7 +273,11 @@ impl Gate {
             is_news.then(|| (stream.clone(), filtered.unwrap_or(track.passed)))
         };
         let unplaced = |(stream, parked): (&StreamId, &Parked)| Some((stream.clone(), parked.unplaced?));
+        let is_undelivered = |stream: &&StreamId| {
+            self.streams.get(stream).is_some_and(|track| track.delivered == Sequence::ZERO)
+        };
         Standing {
+            undelivered: self.parked.keys().filter(is_undelivered).cloned().collect(),
             read: changed.iter().chain(delivered.keys()).chain(self.parked.keys()).filter_map(read).collect(),
             holes: self.parked.iter().map(|(stream, parked)| (stream.clone(), parked.through)).collect(),
             unplaced: self.parked.iter().filter_map(unplaced).collect(),
@@ -282,13 +296,17 @@ impl Gate {
 
     /// Whether only catch-up can tell if a stream's first live item is the next one to read.
     fn needs_placing(&self, stream: &StreamId, first: Sequence, published_ms: u64) -> bool {
+        if self.streams.contains_key(stream)
+            || self.parked.contains_key(stream)
+            || self.parked.len() >= PARKED_MAX
+        {
+            return false;
+        }
+        if let Some(end) = self.replayed.as_ref().and_then(|replayed| replayed.get(stream)) {
+            return self.parks && end.is_some_and(|end| first > end.next());
+        }
         let may_repeat = self.horizon_ms > 0 && stream.epoch.get().max(published_ms) <= self.horizon_ms;
-        let may_skip = self.parks && self.replayed.is_some() && first.get() > 1;
-        (may_repeat || may_skip)
-            && !self.streams.contains_key(stream)
-            && !self.replayed.as_ref().is_some_and(|replayed| replayed.contains(stream))
-            && !self.parked.contains_key(stream)
-            && self.parked.len() < PARKED_MAX
+        may_repeat || (self.parks && self.replayed.is_some() && first.get() > 1)
     }
 
     /// The position that catch-up has reached, if a stream's first live item does not connect to it.
@@ -428,6 +446,16 @@ mod tests {
         assert!(gate.admit(message(5)).is_none() && gate.admit_run(&stream(2), seq(5), seq(5)));
         assert_eq!(gate.standing(&HashMap::new()).unplaced, [(stream(1), seq(4))].into());
         assert_eq!([3, 4].map(|read| gate.release(|_| Some(seq(read)))), [vec![], vec![message(5)]]);
+    }
+
+    #[test]
+    fn what_the_core_skipped_after_the_end_of_the_history_is_a_hole() {
+        let mut gate = Gate::new(usize::MAX, WallClock::default());
+        gate.set_parks(true);
+        gate.follow_history([stream(1), stream(2)].into(), 0);
+        gate.end_history_at(&[(stream(1), seq(1)), (stream(2), seq(4))].into());
+        assert!(gate.admit(message(5)).is_none() && gate.admit_run(&stream(2), seq(5), seq(5)));
+        assert_eq!(gate.standing(&HashMap::new()).holes, [(stream(1), seq(4))].into());
     }
 
     #[test]

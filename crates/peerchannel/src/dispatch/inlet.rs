@@ -14,7 +14,7 @@ use super::checkpoint::Checkpoint;
 use super::gate::{Gate, Standing};
 use super::items::{ITEM_OVERHEAD, Messages};
 use super::queue::QueueSender;
-use crate::platform::WallClock;
+use crate::platform::{SleepClock, WallClock};
 use crate::types::{Incoming, Incomplete};
 
 /// Catch-up is woken when so many streams have moved, so that it keeps the cursor small.
@@ -28,6 +28,7 @@ pub(crate) struct Inlet {
     channels: Channels,
     began: Instant,
     began_ms: u64,
+    sleep: SleepClock,
     due: Notify,
 }
 
@@ -42,6 +43,7 @@ impl Inlet {
             queue,
             channels,
             began: Instant::now(),
+            sleep: SleepClock::new(),
             due: Notify::new(),
         }
     }
@@ -93,6 +95,11 @@ impl Inlet {
     /// See [`Gate::follow_history`].
     pub(crate) fn follow_history(&self, replayed: HashSet<StreamId>, horizon_ms: u64) {
         self.lock().follow_history(replayed, horizon_ms);
+    }
+
+    /// See [`Gate::end_history_at`].
+    pub(crate) fn end_history_at(&self, cut: &HashMap<StreamId, Sequence>) {
+        self.lock().end_history_at(cut);
     }
 
     /// See [`Gate::take_over`].
@@ -150,8 +157,9 @@ impl Inlet {
         &self.channels
     }
 
+    /// Includes whole seconds of suspend: less is noise.
     pub(crate) fn age(&self) -> Duration {
-        self.began.elapsed()
+        self.began.elapsed() + Duration::from_secs(self.sleep.peek().as_secs())
     }
 
     /// When it was created, in ms since 1970.

@@ -19,6 +19,15 @@ impl SleepClock {
     /// The time slept since the last call.
     pub(crate) fn take(&mut self) -> Duration {
         let before = std::mem::replace(self, Self::new());
+        self.since(&before)
+    }
+
+    /// What [`take`](Self::take) would return.
+    pub(crate) fn peek(&self) -> Duration {
+        Self::new().since(self)
+    }
+
+    fn since(&self, before: &Self) -> Duration {
         let elapsed = self.with_sleep.zip(before.with_sleep).map(|(now, then)| now.saturating_sub(then));
         elapsed.unwrap_or_default().saturating_sub(self.without_sleep - before.without_sleep)
     }

@@ -245,7 +245,9 @@ impl Follower {
     }
 
     async fn survey(&mut self, recall: Recall, holes: &Cut) -> Survey {
-        let (progress, _turn) = (&self.progress, self.output.turn().await);
+        let _turn = self.output.turn().await;
+        self.progress.redate(self.host.now_ms(), millis(self.inlet.age()));
+        let progress = &self.progress;
         let inquiry = progress.inquiry(self.inlet.channels(), recall, millis(self.inlet.age()));
         let survey = inquiry
             .run(&self.host, |listed| progress.matters(listed), |survey| progress.wanted(survey, &[holes]))

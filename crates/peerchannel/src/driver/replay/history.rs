@@ -205,7 +205,10 @@ impl Replay {
             if !self.progress.is_open() && !is_archived {
                 core.want_since(now, self.channels.clone(), self.progress.live_since_ms());
             }
-            cut(core)
+            let cut = cut(core);
+            // Before the core can move on.
+            inlet.end_history_at(&cut);
+            cut
         })
     }
 

@@ -22,6 +22,7 @@ use super::source::{SEARCH_MAX, Source};
 use super::survey::Survey;
 use crate::driver::archives::Archives;
 use crate::driver::host::Host;
+use crate::platform::millis;
 use crate::types::StreamError;
 
 /// How long silent sources are waited for once a good one has answered: a crashed member is not known as
@@ -46,7 +47,9 @@ pub(super) struct Inquiry {
     pub(super) watermarks: Option<BTreeMap<NonZeroU64, Watermark>>,
     /// The stores that need not list unchanged streams. `None` stands for all.
     pub(super) known: Option<BTreeSet<NonZeroU64>>,
-    /// See [`Scan::age_ms`].
+    /// Replaces the query's window in scans of archives.
+    pub(super) scan_window: Window,
+    /// See [`Scan::age_ms`], as of the start of [`run`](Self::run).
     pub(super) age_ms: Option<u64>,
 }
 
@@ -70,7 +73,14 @@ impl Survey {
         matters: impl Fn(&Listed) -> bool,
     ) -> Self {
         let recall = Recall::All(BTreeSet::new());
-        let inquiry = Inquiry { query: query.clone(), recall, watermarks: None, known: None, age_ms: None };
+        let inquiry = Inquiry {
+            query: query.clone(),
+            scan_window: query.window,
+            recall,
+            watermarks: None,
+            known: None,
+            age_ms: None,
+        };
         inquiry.run(host, matters, |_| Vec::new()).await
     }
 }
@@ -84,14 +94,14 @@ impl Inquiry {
         wanted: impl FnOnce(&Survey) -> Vec<StreamId>,
     ) -> Survey {
         let (archives, channels) = (host.archives(), &self.query.channels);
-        let sources = self.sources(host, &archives);
+        let (sources, began) = (self.sources(host, &archives), Instant::now());
         let is_custodian = |source: &Source| {
             let neighbor = source.member.filter(|_| source.tier == Tier::Memory);
             neighbor.is_some_and(|node| host.with(|core, _| core.is_custodian_neighbor(node)) == Ok(true))
         };
         let requests = sources.iter().map(|source| vec![self.request(host, &archives, *source)]).collect();
         let mut survey = Survey::new(sources, is_custodian);
-        self.gather(host, &mut survey, requests, &matters).await;
+        self.gather(host, &mut survey, (requests, began), &matters).await;
 
         if !self.check_pages(&mut survey, |source| store_of(host, &archives, source.member)) {
             sleep(IDLE_PAGE_PAUSE).await;
@@ -100,7 +110,7 @@ impl Inquiry {
         let streams = wanted(&survey);
         let lookups =
             (0..survey.sources.len()).map(|source| self.lookups(&survey, source, &streams)).collect();
-        self.gather(host, &mut survey, lookups, &matters).await;
+        self.gather(host, &mut survey, (lookups, began), &matters).await;
 
         for archive in archives.all(channels) {
             survey.note_archive(Source::of(archive), archive.store(), archive.stated(), channels);
@@ -145,6 +155,7 @@ impl Inquiry {
                 Scan::new(ReplayQuery { window: *window, ..query }, None)
             }
             (Tier::Archive, _, Some(watermarks)) if let Some(store) = store_of(host, archives, member) => {
+                let query = ReplayQuery { window: self.scan_window, ..query };
                 let mut scan = Scan::new(query, watermarks.get(&store).copied());
                 scan.is_exhaustive = self.known.as_ref().is_some_and(|known| !known.contains(&store));
                 scan.age_ms = self.age_ms;
@@ -180,8 +191,7 @@ impl Inquiry {
         let Some(page) = survey.page(source).filter(|page| !page.is_exhaustive) else { return Vec::new() };
         let unlisted: Vec<_> =
             streams.iter().filter(|stream| !survey.has_offer(source, stream)).cloned().collect();
-        let window =
-            if let Window::Last(_) = self.query.window { Window::Last(0) } else { self.query.window };
+        let window = if let Window::Last(_) = self.scan_window { Window::Last(0) } else { self.scan_window };
         let lookup = |streams: &[StreamId]| {
             let mut scan = Scan::new(ReplayQuery { window, ..self.query.clone() }, Some(page.watermark));
             (scan.streams, scan.age_ms) = (streams.to_vec(), self.age_ms);
@@ -195,7 +205,7 @@ impl Inquiry {
         &self,
         host: &Arc<Host>,
         survey: &mut Survey,
-        requests: Vec<Vec<ReplayRequest>>,
+        (requests, began): (Vec<Vec<ReplayRequest>>, Instant),
         matters: impl Fn(&Listed) -> bool,
     ) {
         let (sender, mut frames) = mpsc::channel(FRAMES_MAX);
@@ -206,7 +216,7 @@ impl Inquiry {
             survey.sources[index].1 = None;
             open.insert(index);
             tasks.spawn(async move {
-                if let Err(error) = list(&host, (index, source), requests, &sender).await {
+                if let Err(error) = list(&host, (index, source), (requests, began), &sender).await {
                     tracing::debug!(?source, %error, "a source of history did not answer");
                     let _ = sender.send((index, Err(error))).await;
                 }
@@ -255,16 +265,24 @@ fn store_of(host: &Host, archives: &Archives, member: Option<NodeId>) -> Option<
     }
 }
 
-/// Passes on the frames of some listings, and the end of the last.
+/// Passes on the frames of some listings, and the end of the last. The requests were made at `began`.
 async fn list(
     host: &Arc<Host>,
     (index, source): (usize, Source),
-    requests: Vec<ReplayRequest>,
+    (requests, began): (Vec<ReplayRequest>, Instant),
     frames: &mpsc::Sender<Frame>,
 ) -> Result<(), SessionError> {
     let mut last = None;
-    for request in requests {
-        let mut reading = source.ask(host, |_| request).await?;
+    for mut request in requests {
+        // The archive counts back from when it gets the request. A dial can take seconds.
+        let aged = |round_trip| {
+            if let ReplayRequest::Scan(_, scan) = &mut request {
+                let delay_ms = millis(began.elapsed() + round_trip);
+                scan.age_ms = scan.age_ms.map(|age_ms| age_ms.saturating_add(delay_ms));
+            }
+            request
+        };
+        let mut reading = source.ask_when_open(host, aged).await?;
         last = loop {
             match reading.next().await? {
                 end @ ReplayReply::End(_) => break Some(end),

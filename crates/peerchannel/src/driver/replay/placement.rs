@@ -105,6 +105,9 @@ pub(super) fn may_predate(stream: &StreamId, read: Sequence, offers: &[Offer], t
 
 /// The last message before a subscription without history began, at this time and age, by the archives that have scanned
 /// the stream. `None` if all of them did.
+///
+/// A message is new if an archive got it live since, or if its date says so and is supported: by an archive that
+/// stored it since, or by a last date that is not in the future. So one wrong clock loses nothing.
 pub(super) fn before_start(
     offers: &[Offer],
     survey: &Survey,
@@ -117,13 +120,15 @@ pub(super) fn before_start(
             return Some(growth.before.next());
         }
         // What an archive has fetched may be old. Its date must fit this node's clock, or else the archive's.
-        let floor_ms = survey
-            .page(offer.source)
-            .map(|page| page.now_ms.saturating_sub(age_ms.saturating_add(CLOCKS_DIFFER_MS)));
+        let floor_ms = survey.page(offer.source).map(|page| page.now_ms.saturating_sub(age_ms));
         let fits_archive = floor_ms.is_some_and(|floor_ms| offer.last_ms >= floor_ms);
-        let dated = offer.start.map(|(first, _)| first).or(fits_archive.then_some(Sequence::ZERO));
-        let fetched = growth.stored_since.zip(dated).map(|(stored, dated)| stored.max(dated));
-        fetched.into_iter().chain(growth.live_since).min()
+        let dated = offer.start.filter(|(_, start_ms)| *start_ms >= began_ms).map(|(first, _)| first);
+        let fetched = growth.stored_since.zip(dated.or(fits_archive.then_some(Sequence::ZERO)));
+        let plausible = dated.filter(|_| offer.last_ms <= began_ms.saturating_add(age_ms));
+        [fetched.map(|(stored, dated)| stored.max(dated)), growth.live_since, plausible]
+            .into_iter()
+            .flatten()
+            .min()
     };
     offers.iter().filter_map(first).min().map(Sequence::previous)
 }

@@ -49,6 +49,38 @@ impl Plain {
         Some((if is_whole { Sequence::ZERO } else { start }.max(known.unwrap_or_default()), None))
     }
 
+    /// How far a stream with a hole counts as read, if none of its messages was delivered. The core takes old messages
+    /// for new ones if its neighbors heard of them late.
+    pub(super) fn skip_history(
+        &self,
+        read: Sequence,
+        offers: &[Offer],
+        survey: &Survey,
+        age_ms: u64,
+    ) -> Sequence {
+        let stored = || offers.iter().filter(|offer| survey.is_archive(offer.source));
+        // A scan dates only what follows its watermark.
+        if !stored().all(|offer| offer.growth.is_some_and(|growth| growth.before <= read)) {
+            return read;
+        }
+        let stored_before =
+            |offer: &Offer| offer.growth?.stored_since.map(Sequence::previous).or_else(|| offer.held.last());
+        let old = stored().filter_map(stored_before).max().unwrap_or_default();
+        let start = before_start(offers, survey, (self.floor_ms, self.age_ms(age_ms)));
+        start.map_or(old, |start| start.min(old)).max(read)
+    }
+
+    /// Follows a step of this node's clock, by which the subscription began at this time. Returns the new floor.
+    pub(super) const fn redate(&mut self, began_ms: u64) -> u64 {
+        self.floor_ms = began_ms.saturating_add(self.floor_ms.saturating_sub(self.began_ms));
+        self.began_ms = began_ms;
+        self.floor_ms
+    }
+
+    pub(super) const fn floor_ms(&self) -> u64 {
+        self.floor_ms
+    }
+
     /// How long ago the floor was, for a subscription of this age.
     pub(super) const fn age_ms(&self, age_ms: u64) -> u64 {
         age_ms.saturating_sub(self.floor_ms.saturating_sub(self.began_ms))

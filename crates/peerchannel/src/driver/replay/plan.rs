@@ -50,6 +50,8 @@ pub(super) struct Progress {
     unfilled: Option<Window>,
     /// When the subscription, or the first run with its cursor, began; in ms since 1970.
     began_ms: u64,
+    /// A history expects an archive, and none has answered yet.
+    is_unsurveyed: bool,
     /// That time was compared with the clock of an archive.
     is_calibrated: bool,
     /// How many positions that no archive covers call for a purge.
@@ -86,6 +88,7 @@ impl Progress {
             plain: None,
             predecessors: Predecessors::default(),
             is_widened: false,
+            is_unsurveyed: false,
             is_calibrated: false,
             unfilled: None,
             purge_above: CURSOR_STREAMS_MAX,
@@ -99,10 +102,19 @@ impl Progress {
         Self { window: None, plain, ..Self::new(name, History::Last(0), began_ms, None) }
     }
 
+    /// Dates the start of a subscription without history by this node's clock as it is now.
+    pub(super) fn redate(&mut self, now_ms: u64, age_ms: u64) {
+        if let Some(plain) = &mut self.plain {
+            self.began_ms = now_ms.saturating_sub(age_ms);
+            self.positions.cursor_mut().since_ms = plain.redate(self.began_ms);
+        }
+    }
+
     /// What to ask the sources. `age_ms` is that of the subscription.
     pub(super) fn inquiry(&self, channels: &Channels, recall: Recall, age_ms: u64) -> Inquiry {
         Inquiry {
             query: ReplayQuery { window: self.window(), ..ReplayQuery::new(channels.clone()) },
+            scan_window: self.plain.as_ref().map_or(self.window(), |plain| Window::Since(plain.floor_ms())),
             recall,
             watermarks: Some(self.ledger.scanned().clone()),
             known: self.plain.is_none().then(|| self.ledger.known().clone()),
@@ -195,8 +207,7 @@ impl Progress {
         let stream = &predecessor.stream;
         let start_ms = self.predecessors.start_ms(logged, now_ms.saturating_sub(self.began_ms));
         // Until an archive has answered, any stream in the window may still turn up.
-        let is_unsurveyed = self.has_cursor() && self.ledger.scanned().is_empty();
-        let wanted_ms = if is_unsurveyed { self.unread_since_ms() } else { self.began_ms };
+        let wanted_ms = if self.is_unsurveyed { self.unread_since_ms() } else { self.began_ms };
         let is_new = stream.epoch.get() >= start_ms.min(wanted_ms) && self.can_place(stream);
         if self.has_read(&predecessor) || (self.position(stream).is_none() && !is_new) {
             return None;
@@ -231,6 +242,8 @@ impl Progress {
     /// Takes note of a survey, before a plan is drafted from it. `now_ms` is this node's clock.
     pub(super) fn review(&mut self, survey: &Survey, now_ms: u64) {
         let is_first = self.has_cursor() && self.ledger.scanned().is_empty() && !self.relies_on_archive();
+        let is_expected = !survey.has_archive() && (survey.may_be_archived() || self.relies_on_archive());
+        self.is_unsurveyed = is_expected && self.has_cursor() && self.ledger.scanned().is_empty();
         self.ledger.review(survey);
         // If this node's clock is ahead of every archive's, new messages would look older than the subscription.
         let Some(archive_ms) = survey.pages().map(|page| page.now_ms).max() else { return };
@@ -437,6 +450,9 @@ impl Progress {
                         continue;
                     };
                     (start.max(placement::covered(&offers, self.horizon_ms() > 0)), floor_ms)
+                }
+                (Some(plain), Some(read)) if live.standing.undelivered.contains(&stream) && !is_awaited => {
+                    (plain.skip_history(read, &offers, survey, live.age_ms), None)
                 }
                 (_, Some(read)) => (read, None),
                 (Some(_), None) => {

@@ -54,9 +54,19 @@ pub(crate) async fn connect(
     member: NodeId,
     request: &ReplayRequest,
 ) -> Result<MemberStream, SessionError> {
+    connect_with(host, member, |_| request.encode()).await
+}
+
+/// Like [`connect`], but encodes the request when the session is open, given the time of a round trip.
+pub(super) async fn connect_with<T: AsRef<[u8]>>(
+    host: &Host,
+    member: NodeId,
+    request: impl FnOnce(Duration) -> T,
+) -> Result<MemberStream, SessionError> {
     let channel = ChannelName::new(Builtin::Replay.channel()).map_err(StreamError::from)?;
-    let mut stream = stream::open(approach(&host.commands, member).await?, &channel).await?;
-    write_frames(&mut stream, &request.encode()).await?;
+    let (admitted, began) = (approach(&host.commands, member).await?, Instant::now());
+    let mut stream = stream::open(admitted, &channel).await?;
+    write_frames(&mut stream, request(began.elapsed()).as_ref()).await?;
     Ok(stream)
 }
 

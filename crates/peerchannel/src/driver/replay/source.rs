@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::ledger::ARCHIVES_MAX;
 use super::memory::Memory;
-use super::session::{FrameReader, SessionError, connect};
+use super::session::{FrameReader, SessionError, connect_with};
 use crate::driver::archives::{Archive, Archives, FEW_ARCHIVES};
 use crate::driver::host::Host;
 use crate::net::MemberStream;
@@ -62,15 +62,29 @@ impl Source {
         host: &Arc<Host>,
         request: impl FnOnce(Tier) -> ReplayRequest,
     ) -> Result<Reading, SessionError> {
-        let request = request(self.tier);
-        Ok(Reading(match self.member {
-            None => Inner::Local(Box::new(LocalAnswer::new(host.clone(), request)?), Vec::new().into_iter()),
-            Some(member) => {
-                let stream = timeout(PATIENCE, connect(host, member, &request)).await??;
-                let limit = if matches!(request, ReplayRequest::Read(..)) { PATIENCE } else { SEARCH_MAX };
-                Inner::Remote(Box::new(FrameReader::of_replies(stream)), limit)
+        self.ask_when_open(host, |_| request(self.tier)).await
+    }
+
+    /// Makes a request once the session is open, given the time of a round trip.
+    pub(super) async fn ask_when_open(
+        self,
+        host: &Arc<Host>,
+        request: impl FnOnce(Duration) -> ReplayRequest,
+    ) -> Result<Reading, SessionError> {
+        let Some(member) = self.member else {
+            let answer = LocalAnswer::new(host.clone(), request(Duration::ZERO))?;
+            return Ok(Reading(Inner::Local(Box::new(answer), Vec::new().into_iter())));
+        };
+        let mut limit = SEARCH_MAX;
+        let encode = |round_trip| {
+            let request = request(round_trip);
+            if matches!(request, ReplayRequest::Read(..)) {
+                limit = PATIENCE;
             }
-        }))
+            request.encode()
+        };
+        let stream = timeout(PATIENCE, connect_with(host, member, encode)).await??;
+        Ok(Reading(Inner::Remote(Box::new(FrameReader::of_replies(stream)), limit)))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{Epoch, SequenceSet, Tier, UnsignedBatch};
+use peerchannel_wire::{Epoch, Growth, SequenceSet, Tier, UnsignedBatch};
 
 use super::super::part::prefer_certain;
 use super::super::source::Source;
@@ -216,7 +216,7 @@ fn an_awaited_run_from_before_the_start_gets_a_position() {
     assert!(awaits(&mut progress, (500_000, 510_000), NOW_MS + 25_000));
     let mut survey = survey(&[]);
     let listed = Listed { held: SequenceSet::from_bounds(&[1, 1]).unwrap(), ..Listed::new(earlier) };
-    survey.add(0, listed, Some(peerchannel_wire::Growth::default()), |_| true);
+    survey.add(0, listed, Some(Growth::default()), |_| true);
     let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 25_000 };
     assert!(progress.pursue(progress.missed(&mut survey, &live)).is_empty());
     assert!(!awaits(&mut progress, (500_000, 510_000), NOW_MS + 25_000));
@@ -226,5 +226,45 @@ fn an_awaited_run_from_before_the_start_gets_a_position() {
 fn a_history_without_its_archive_waits_for_earlier_runs_in_its_window() {
     let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(9), NOW_MS, None), Cut::new());
     progress.adopt(draft(&progress, &[], &cut), &cut);
+    let mut survey = survey(&[]);
+    progress.review(&survey, NOW_MS);
+    assert!(!awaits(&mut progress, (500_000, 900_000), NOW_MS), "no archive is expected");
+    survey.note_archive(survey.sources[0].0, None, None, &Channels::All);
+    progress.review(&survey, NOW_MS);
     assert!(awaits(&mut progress, (500_000, 900_000), NOW_MS));
+}
+
+/// Where a subscription without history that began at 5 s goes on in messages 1 to 9, at a time.
+fn plain_start(growth: Growth, start: Option<u64>, standing: &Standing, now_ms: u64) -> Option<u64> {
+    let (mut progress, mut survey) = (Progress::live(5000, Cut::new()), survey(&[]));
+    let (held, start) = (SequenceSet::from_bounds(&[1, 9]).unwrap(), start.map(|at| (seq(at), 1000 * at)));
+    survey.add(0, Listed { held, start, last_ms: 9000, ..Listed::new(stream(1)) }, Some(growth), |_| true);
+    progress.follow(standing);
+    let live = Live { cut: &Cut::new(), standing, silent: None, age_ms: now_ms - 5000 };
+    progress.pursue(progress.missed(&mut survey, &live)).first().map(|part| part.read.get() + 1)
+}
+
+#[test]
+fn dates_make_messages_new_unless_they_are_in_the_future() {
+    let start = |now_ms| plain_start(Growth::default(), Some(5), &Standing::default(), now_ms);
+    assert_eq!([9000, 8000].map(start), [Some(5), None]);
+}
+
+#[test]
+fn old_messages_that_an_archive_has_just_fetched_are_not_new() {
+    let mut growth = Growth::default();
+    growth.stored_since = Some(seq(1));
+    assert_eq!(
+        [None, Some(5)].map(|at| plain_start(growth, at, &Standing::default(), 9000)),
+        [None, Some(5)]
+    );
+}
+
+#[test]
+fn a_hole_before_the_first_delivery_is_read_only_from_the_start_on() {
+    let (read, holes) = ([(stream(1), seq(2))].into(), [(stream(1), seq(9))].into());
+    let mut standing = Standing { read, holes, ..Standing::default() };
+    assert_eq!(plain_start(Growth::default(), Some(5), &standing, 9000), Some(3));
+    standing.undelivered.insert(stream(1));
+    assert_eq!(plain_start(Growth::default(), Some(5), &standing, 9000), Some(5));
 }

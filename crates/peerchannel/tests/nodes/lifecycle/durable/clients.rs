@@ -4,7 +4,7 @@ use peerchannel::{History, Mesh, Role, SimulatedDisk, StoreOptions};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::oracle::Reader;
-use super::{READERS, Site, ms};
+use super::{OUTBOXES, READERS, Site, ms};
 
 /// Starts readers that run to the end, on one node or on one each.
 pub(super) async fn stay(site: &Site, readers: Vec<(Reader, Option<History>)>) {
@@ -129,7 +129,7 @@ pub(super) async fn outbox_runs(site: &Site) -> SimulatedDisk {
 }
 
 pub(super) async fn with_outbox(site: &Site, disk: &SimulatedDisk) -> Mesh {
-    site.join(4).role(Role::Transient).store_with(StoreOptions::on_disk(disk.clone())).await.unwrap()
+    site.join(OUTBOXES).role(Role::Transient).store_with(StoreOptions::on_disk(disk.clone())).await.unwrap()
 }
 
 async fn append(site: &Site, mesh: &Mesh, channel: &str) {

@@ -88,9 +88,9 @@ pub(super) async fn step_clocks(site: &Site, is_enabled: bool) {
     while is_enabled && site.pause(12_000).await {
         let skew = [0, 90, 3600, SKEW_MAX_S][usize::from(site.below(4))];
         let ahead = if site.below(2) == 0 { SKEW_MAX_S + skew } else { SKEW_MAX_S - skew };
-        let machine = usize::from(site.below(MACHINES));
+        let machine = site.below(MACHINES);
         tracing::info!(machine, seconds = ahead.wrapping_sub(SKEW_MAX_S).cast_signed(), "clock step");
-        site.oracle.clock_stepped();
-        site.clocks[machine].store(ahead, Ordering::Relaxed);
+        site.oracle.clock_stepped(machine);
+        site.clocks[usize::from(machine)].store(ahead, Ordering::Relaxed);
     }
 }

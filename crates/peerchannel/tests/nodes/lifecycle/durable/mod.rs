@@ -23,6 +23,7 @@ use super::world::{World, address, ms};
 
 /// Machines 0 to 2 have the archives, 3 and 4 the writers, and 5 the readers.
 const MACHINES: u16 = 6;
+const OUTBOXES: u16 = 4;
 const READERS: u16 = 5;
 
 /// Most processes of one run.
@@ -35,6 +36,9 @@ const FAULTS_FOR: Duration = Duration::from_secs(45);
 
 /// Seconds to wait for the last deliveries: longer than a wiped store is waited for.
 const SETTLE_MAX: u64 = 750;
+
+/// Seconds without a violation that end a run: duplicates and queued values may still be in flight.
+const QUIET_FOR: u64 = 5;
 
 /// What the actors of one run share.
 struct Site {
@@ -93,14 +97,14 @@ pub(crate) async fn run(seed: u64) -> Verdict {
     let readers =
         vec![(Reader::Cursor, Some(resumed)), (Reader::ValueLog, all), (Reader::LateLatest, latest)];
     clients::stay(&site, readers).await;
+    let mut quiet = 0;
     for _ in 0..SETTLE_MAX {
-        if site.oracle.verdict().violations.is_empty() {
+        quiet = if site.oracle.verdict().violations.is_empty() { quiet + 1 } else { 0 };
+        if quiet > QUIET_FOR {
             break;
         }
         sleep(ms(1000)).await;
     }
-    // Duplicates may still be in flight.
-    sleep(ms(5000)).await;
     site.oracle.verdict()
 }
 

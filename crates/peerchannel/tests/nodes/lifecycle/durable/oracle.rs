@@ -6,6 +6,7 @@ use std::sync::Mutex;
 
 use peerchannel::{Incoming, Message};
 
+use super::OUTBOXES;
 use super::values::{Write, Writes};
 use crate::lifecycle::oracle::Verdict;
 
@@ -36,6 +37,8 @@ struct Records {
     queued: Vec<String>,
     /// The last payload before [`Reader::LatePlain`] subscribed, and those that had arrived well before.
     late_start: Option<(u64, Vec<String>)>,
+    /// The clock of the outbox's machine was stepped.
+    outbox_dates_jump: bool,
     writes: Writes,
     items: Vec<(Reader, Incoming)>,
     transcript: DefaultHasher,
@@ -77,8 +80,10 @@ impl Oracle {
         self.0.lock().unwrap().writes.all.push(write);
     }
 
-    pub(super) fn clock_stepped(&self) {
-        self.0.lock().unwrap().writes.clocks_differ = true;
+    pub(super) fn clock_stepped(&self, machine: u16) {
+        let records = &mut *self.0.lock().unwrap();
+        records.writes.clocks_differ = true;
+        records.outbox_dates_jump |= machine == OUTBOXES;
     }
 
     pub(super) fn forget(&self, reader: Reader) {
@@ -124,6 +129,8 @@ impl Records {
             _ => (0, &[][..]),
         };
         let is_due = |payload: &String| payload.parse::<u64>().unwrap() >= first;
+        // Only dates tell a reader that is new to an outbox, while no archive answers, which runs it has to wait for.
+        let orders_runs = reader != Reader::LatePlain || !self.outbox_dates_jump;
         let (mut positions, mut payloads, mut last_queued) = (BTreeMap::new(), BTreeSet::new(), None);
         for message in self.messages(reader) {
             let payload = message.text().split(' ').next().unwrap().to_owned();
@@ -134,6 +141,7 @@ impl Records {
             if payloads.contains(&payload) {
                 verdict.violations.push(format!("{reader:?} read {payload} twice"));
             } else if let Some(place) = self.queued.iter().position(|queued| *queued == payload)
+                && orders_runs
                 && is_due(&payload)
                 && last_queued.replace(place) > Some(place)
             {
