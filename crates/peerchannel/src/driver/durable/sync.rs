@@ -15,7 +15,7 @@ use peerchannel_wire::{
 use tokio::time::{sleep, timeout};
 
 use super::pull::Demands;
-use super::sync_plan::{Filtering, Peer, Share, Step, SyncPlan, lacking};
+use super::sync_plan::{Filtering, Peer, Share, Step, SyncPlan, is_missed, lacking};
 use super::writer::Writer;
 use crate::driver::archives::{Archive, FEW_ARCHIVES};
 use crate::driver::host::Host;
@@ -44,8 +44,14 @@ const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 /// How long one source may take before the next has its turn. What it has sent stays.
 const FETCH_MAX: Duration = Duration::from_secs(120);
 
-/// The end of a listing, with that of its page if it was a scan.
-type ListingEnd = (Option<ScanEnd>, ReplayEnd);
+/// The end of a listing.
+struct ListingEnd {
+    /// Set if it was a scan.
+    page: Option<ScanEnd>,
+    end: ReplayEnd,
+    /// See [`is_missed`].
+    has_missed: bool,
+}
 
 /// Keeps up with the other archives.
 pub(super) async fn from_archives(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
@@ -102,8 +108,11 @@ impl Fetch<'_> {
         loop {
             match step {
                 Step::Messages(scan) => {
-                    let (page, end) =
+                    let ListingEnd { page, end, has_missed } =
                         self.messages(&scan.query.clone(), ReplayRequest::Scan(Tier::Archive, scan)).await?;
+                    if has_missed {
+                        plan.on_missed_stream(share);
+                    }
                     step = plan.on_messages(share, page, end);
                 }
                 Step::Values(query) => return self.values(query).await.map(|()| plan.on_values(share)),
@@ -155,6 +164,7 @@ impl Fetch<'_> {
     ) -> Result<(Vec<StreamRange>, u64, Option<ListingEnd>), SessionError> {
         let mut reading = self.source.ask(self.host, |_| listing).await?;
         let (mut missing, mut newest_ms, mut page, mut end) = (Vec::new(), 0, None, None);
+        let mut has_missed = false;
         while end.is_none() && missing.len() < MISSING_MAX {
             let mut offered = Vec::new();
             while end.is_none() && offered.len() < COMPARED_AT_ONCE {
@@ -177,18 +187,22 @@ impl Fetch<'_> {
             }
             let compare =
                 self.writer.read(move |store| {
-                    let mut ranges = Vec::new();
+                    let (mut ranges, mut has_missed) = (Vec::new(), false);
                     for (listed, filtering) in offered {
-                        let lacking = lacking(&listed, &store.stream(&listed.stream)?, filtering);
+                        let own = store.stream(&listed.stream)?;
+                        has_missed |= is_missed(&listed, &own);
+                        let lacking = lacking(&listed, &own, filtering);
                         ranges.extend(lacking.ranges().filter_map(|(first, last)| {
                             StreamRange::new(listed.stream.clone(), first, last)
                         }));
                     }
-                    Ok(ranges)
+                    Ok((ranges, has_missed))
                 });
-            missing.extend(compare.await?);
+            let (ranges, is_partial) = compare.await?;
+            missing.extend(ranges);
+            has_missed |= is_partial;
         }
-        Ok((missing, newest_ms, end.map(|end| (page, end))))
+        Ok((missing, newest_ms, end.map(|end| ListingEnd { page, end, has_missed })))
     }
 
     async fn copy(&self, mut reading: Reading, query: &ReplayQuery, kind: Kind) -> Result<(), SessionError> {

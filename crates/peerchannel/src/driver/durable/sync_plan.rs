@@ -34,6 +34,8 @@ struct Copied {
     revision: Option<(NonZeroU64, u64)>,
     /// The revision at the last page, until its values are here too.
     pending: Option<(NonZeroU64, u64)>,
+    /// A stream had expired there before it was copied, so this archive cannot tell a cursor whether it was read.
+    is_partial: bool,
 }
 
 /// What to copy next.
@@ -70,9 +72,17 @@ impl SyncPlan {
         self.copied.entry(share.clone()).and_modify(|copied| copied.revision = copied.pending.take());
     }
 
-    /// How far the messages of each share are here.
+    /// A listing had a stream for which [`is_missed`] holds.
+    pub(super) fn on_missed_stream(&mut self, share: &Share) {
+        self.copied.entry(share.clone()).or_default().is_partial = true;
+    }
+
+    /// How far the streams of each share are all here.
     pub(super) fn watermarks(&self) -> impl Iterator<Item = (Channels, Watermark)> {
-        self.copied.iter().filter_map(|((_, channels), copied)| Some((channels.clone(), copied.watermark?)))
+        self.copied
+            .iter()
+            .filter(|(_, copied)| !copied.is_partial)
+            .filter_map(|((_, channels), copied)| Some((channels.clone(), copied.watermark?)))
     }
 
     /// Forgets the archives that are gone. Without a watermark, nothing would tell of a restore in the meantime.
@@ -114,6 +124,11 @@ pub(super) fn lacking(offered: &Listed, own: &Listed, filtering: Filtering) -> S
     lacking
 }
 
+/// Whether a stream has expired in the other archive before its end was copied.
+pub(super) fn is_missed(offered: &Listed, own: &Listed) -> bool {
+    offered.held.last().is_none() && own.end() < offered.expired
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -150,6 +165,16 @@ mod tests {
         plan.retain(&[], &[SHARE.0]);
         assert_eq!(asked(plan.begin(&SHARE)), (Some(9), 4));
         assert_eq!(asked(plan.on_messages(&SHARE, page(12, false, None), end(6))), (None, 0));
+    }
+
+    #[test]
+    fn an_archive_whose_stream_expired_uncopied_is_not_advertised_as_copied() {
+        let mut plan = SyncPlan::default();
+        plan.on_messages(&SHARE, page(7, false, None), end(3));
+        assert_eq!(plan.watermarks().count(), 1);
+        plan.on_missed_stream(&SHARE);
+        assert_eq!(plan.watermarks().count(), 0);
+        assert_eq!(asked(plan.begin(&SHARE)), (Some(7), 0));
     }
 
     #[test]
