@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
-use peerchannel_wire::{Growth, Sequence, StreamId};
+use peerchannel_wire::{Growth, Sequence, StreamId, Window};
 
 use super::survey::{Offer, Survey};
 
@@ -174,6 +174,25 @@ pub(super) fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> O
     }
     let starts = offers.iter().filter(|offer| offer.last_ms >= since_ms).filter_map(|offer| offer.start);
     starts.map(|(first, _)| first.previous()).min()
+}
+
+/// The last message of a stream that cannot be in a window, whatever an archive may yet offer.
+pub(super) fn earliest(
+    window: Window,
+    stream: &StreamId,
+    end: Sequence,
+    offers: &[Offer],
+) -> Option<Sequence> {
+    let earliest = match window {
+        Window::Last(count) => Sequence::new(end.get().saturating_sub(count.into()))?,
+        Window::Since(ms) => (stream.epoch.get() >= ms).then_some(Sequence::ZERO)?,
+    };
+    Some(offers.iter().map(|offer| offer.expired).fold(earliest, Sequence::max))
+}
+
+/// Whether every archive that offers a stream has scanned it.
+pub(super) fn has_scans(offers: &[Offer], survey: &Survey) -> bool {
+    offers.iter().all(|offer| offer.growth.is_some() || !survey.is_archive(offer.source))
 }
 
 fn growths(offers: &[Offer]) -> impl Iterator<Item = Growth> {

@@ -16,7 +16,7 @@ use super::draft::Draft;
 use super::inquiry::{Inquiry, Recall};
 use super::ledger::{Advance, Ledger, NAMED_MAX};
 use super::part::Part;
-use super::placement::{self, Resumption, begin, choose_leader};
+use super::placement::{self, Resumption, begin, choose_leader, has_scans};
 use super::plain::Plain;
 use super::positions::Positions;
 use super::predecessors::Predecessors;
@@ -315,7 +315,8 @@ impl Progress {
                         && survey.keeps(&stream.channel)
                         && !placement::has_settled(&offers, survey);
                     let earliest = self
-                        .earliest(&stream, end, &offers)
+                        .window
+                        .and_then(|window| placement::earliest(window, &stream, end, &offers))
                         .filter(|_| leader.is_none() && (is_awaited || is_arriving));
                     earliest.into_iter().chain(live_after).fold(windowed, Sequence::min)
                 }
@@ -326,15 +327,6 @@ impl Progress {
             draft.push(Part { live_after, ..Part::new(stream, read..end, known, offers, survey) });
         }
         draft.finish(since_ms)
-    }
-
-    /// The last message of a stream that cannot be in the window, whatever an archive may yet offer.
-    fn earliest(&self, stream: &StreamId, end: Sequence, offers: &[Offer]) -> Option<Sequence> {
-        let earliest = match self.window? {
-            Window::Last(count) => Sequence::new(end.get().saturating_sub(count.into()))?,
-            Window::Since(ms) => (stream.epoch.get() >= ms).then_some(Sequence::ZERO)?,
-        };
-        Some(offers.iter().map(|offer| offer.expired).fold(earliest, Sequence::max))
     }
 
     /// Fixes the positions of a draft. Returns what is unread.
@@ -598,11 +590,6 @@ impl Progress {
 #[derive(Debug, Default)]
 pub(super) struct Naming {
     streams: Vec<(StreamId, Sequence, bool)>,
-}
-
-/// Whether every archive that offers a stream has scanned it.
-fn has_scans(offers: &[Offer], survey: &Survey) -> bool {
-    offers.iter().all(|offer| offer.growth.is_some() || !survey.is_archive(offer.source))
 }
 
 /// The last message of a stream before those that the core delivers to the subscription.

@@ -237,7 +237,7 @@ fn a_history_without_its_archive_waits_for_earlier_runs_in_its_window() {
 /// Where a subscription without history that began at 5 s goes on in messages 1 to 9, at a time.
 fn plain_start(growth: Growth, start: Option<u64>, standing: &Standing, now_ms: u64) -> Option<u64> {
     let (mut progress, mut survey) = (Progress::live(5000, Cut::new()), survey(&[]));
-    let (held, start) = (SequenceSet::from_bounds(&[1, 9]).unwrap(), start.map(|at| (seq(at), 1000 * at)));
+    let (held, start) = ([(seq(1), seq(9))].into_iter().collect(), start.map(|at| (seq(at), 1000 * at)));
     survey.add(0, Listed { held, start, last_ms: 9000, ..Listed::new(stream(1)) }, Some(growth), |_| true);
     progress.follow(standing);
     let live = Live { cut: &Cut::new(), standing, silent: None, age_ms: now_ms - 5000 };
