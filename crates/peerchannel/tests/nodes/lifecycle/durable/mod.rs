@@ -66,7 +66,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         rng: Mutex::new(rng),
         processes: AtomicU16::new(0),
         clocks: Arc::new(std::array::from_fn(|_| AtomicU64::new(SKEW_MAX_S))),
-        readers_share_nodes: seed % 3 != 0,
+        readers_share_nodes: !seed.is_multiple_of(3),
         end: Instant::now() + FAULTS_FOR,
     };
     let mut archives = Archives::start(&site, if seed % 32 == 7 { 17 } else { 0 }).await;
