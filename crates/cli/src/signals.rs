@@ -6,7 +6,7 @@ use crate::failure::INTERRUPTED;
 
 /// Hears the wish to stop. The first one is answered by leaving gracefully, a second one ends
 /// the process at once.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Stop {
     receiver: tokio::sync::watch::Receiver<bool>,
 }

@@ -154,7 +154,7 @@ async fn publish_all(
         };
         let published = tokio::select! {
             biased;
-            published = publish(mesh, channel, payload, (lane, key)) => published,
+            published = publish(mesh, channel, payload, (lane, key), patience) => published,
             why = ledger.stalled(mesh, patience) => return Some(why),
         };
         match published {
@@ -221,6 +221,7 @@ async fn publish(
     channel: &Channel,
     payload: Vec<u8>,
     (lane, key): (Lane, &str),
+    patience: Duration,
 ) -> Result<Option<Published>, PublishError> {
     let payload = peerchannel::Bytes::from(payload);
     let key = peerchannel::Bytes::copy_from_slice(key.as_bytes());
@@ -230,6 +231,10 @@ async fn publish(
         Lane::Reliable => loop {
             match channel.publish_keyed(key.clone(), payload.clone()).await {
                 Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => mesh.wait_online().await?,
+                // With a neighbor, the message is sent without the outbox.
+                Err(error @ PublishError::Store(_)) => {
+                    timeout(patience, mesh.wait_online()).await.map_err(|_| error)??
+                }
                 published => return published.map(Some),
             }
         },

@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
-use peerchannel::{Bytes, Channel, Mesh, MeshEvent, Published};
-use tokio::time::timeout;
+use peerchannel::{Channel, Mesh, MeshEvent, Published};
+use tokio::time::{sleep, timeout};
 
-use super::{LARGER, Source, count};
+use super::{LARGER, Lane, Source, count, publish};
 use crate::failure::Failure;
 use crate::input::InputLine;
 use crate::output::say;
 use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
+
+/// After a signal, a message that is being written gets this long: it reaches the outbox anyway, and must be counted.
+const STOP_GRACE: Duration = Duration::from_secs(1);
 
 /// Publishes the input, then sends the outbox for as long as that makes progress.
 pub(super) async fn run(
@@ -24,8 +27,9 @@ pub(super) async fn run(
     let (events, mut later_events) = (mesh.events(), mesh.events());
     let (inherited, mut accepted) = (waiting(mesh).await?, 0);
     let is_keyed = !input.1.is_empty();
+    let mut stop_input = stop.clone();
     let work = async {
-        let last = accept(channel, input, &mut accepted).await?;
+        let last = accept((mesh, channel), input, (patience, &mut stop_input), &mut accepted).await?;
         let is_drained = drain(mesh, patience).await?;
         let Some(value) = last.filter(|_| is_drained && is_keyed) else { return Ok(is_drained) };
         // A value that lost to an earlier one goes through the outbox again.
@@ -38,7 +42,7 @@ pub(super) async fn run(
     };
     let result = tokio::select! {
         result = work => result,
-        () = stop.requested() => Err(Failure::runtime("stopped")),
+        () = async { stop.requested().await; sleep(STOP_GRACE).await } => Err(Failure::runtime("stopped")),
         failure = watch(mesh, events, None) => Err(failure),
     };
     let left = waiting(mesh).await;
@@ -87,20 +91,25 @@ pub(super) async fn run(
 /// Stops at the first message that is refused, so that those before it are exactly the accepted ones. Returns
 /// the last one.
 async fn accept(
-    channel: &Channel,
+    (mesh, channel): (&Mesh, &Channel),
     (mut source, key): (Source, &str),
+    (patience, stop): (Duration, &mut Stop),
     accepted: &mut u64,
 ) -> Result<Option<Published>, Failure> {
-    let (key, mut last) = (Bytes::copy_from_slice(key.as_bytes()), None);
-    while let Some(line) = source.next().await {
+    let mut last = None;
+    while let Some(line) = tokio::select! {
+        biased;
+        () = stop.requested() => return Err(Failure::runtime("stopped")),
+        line = source.next() => line,
+    } {
         let result = match line {
-            InputLine::Bytes(payload) => {
-                channel.publish_keyed(key.clone(), payload).await.map_err(|error| error.to_string())
-            }
+            InputLine::Bytes(payload) => publish(mesh, channel, payload, (Lane::Reliable, key), patience)
+                .await
+                .map_err(|error| error.to_string()),
             InputLine::TooLong => Err(format!("longer than {} bytes: {LARGER}", source.limit())),
             InputLine::Failed(why) => Err(format!("stdin cannot be read: {why}")),
         };
-        last = Some(result.map_err(|why| Failure::runtime(format!("message {}: {why}", *accepted + 1)))?);
+        last = result.map_err(|why| Failure::runtime(format!("message {}: {why}", *accepted + 1)))?;
         *accepted += 1;
     }
     Ok(last)
