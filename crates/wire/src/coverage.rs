@@ -3,11 +3,12 @@
 //! [`Cursor`] is a released struct with public fields, so this is kept among its positions, in entries with the
 //! highest epoch. No stream has that epoch, and releases that do not know the entries carry them along.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use crate::cursor::Cursor;
 use crate::id::{Epoch, NodeId, Sequence};
-use crate::limits::SEQUENCE_MAX;
+use crate::limits::{SEQUENCE_MAX, WIDE_CURSOR_STREAMS_MAX};
 use crate::scan::Watermark;
 
 const RESERVED: Epoch = Epoch::new(SEQUENCE_MAX).expect("the limit itself");
@@ -19,6 +20,8 @@ pub(crate) const ARCHIVE_MARK: (NodeId, Epoch) = key([0; 32]);
 const HISTORY_END: u64 = 1;
 const WATERMARK: u64 = 2;
 const BACKFILL: u64 = 3;
+const VALUE_DATE: u64 = 4;
+const FORGOTTEN_DATE: u64 = 5;
 
 /// How far the archives of a cursor's channels were read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -33,6 +36,16 @@ pub struct Coverage {
     pub history_ms: u64,
 }
 
+/// The publish times, in ms since 1970, of the latest values that a cursor's subscription has yielded.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct ValueDates {
+    /// By a hash of channel and key: the time in ms, and a hash of the value's stream.
+    pub keys: BTreeMap<u64, (u64, u64)>,
+    /// The newest time of a key that is not listed, in ms.
+    pub forgotten_ms: u64,
+}
+
 impl Cursor {
     /// Whether a key of [`positions`](Self::positions) is a stream.
     #[must_use]
@@ -45,8 +58,7 @@ impl Cursor {
     pub fn coverage(&self) -> Coverage {
         let mut coverage = Coverage::default();
         for ((id, _), position) in self.positions.iter().filter(|(key, _)| !Self::is_stream(key)) {
-            let words: [u64; 4] =
-                std::array::from_fn(|index| u64::from_be_bytes(id.as_bytes().as_chunks().0[index]));
+            let words = words(id);
             match (words, NonZeroU64::new(words[1])) {
                 ([0, 0, 0, 0], _) => coverage.horizon_ms = position.previous().get(),
                 ([HISTORY_END, ..], _) => coverage.history_ms = position.get(),
@@ -63,8 +75,6 @@ impl Cursor {
 
     /// Replaces the coverage, and makes [`relies_on_archive`](Self::relies_on_archive) true.
     pub fn set_coverage(&mut self, coverage: &Coverage) {
-        let position = |number: u64| Sequence::new(number.min(SEQUENCE_MAX)).unwrap_or_default();
-        let entry = |words: [u64; 4]| key(std::array::from_fn(|at| words[at / 8].to_be_bytes()[at % 8]));
         self.positions.retain(|key, _| Self::is_stream(key));
         self.positions.insert(ARCHIVE_MARK, position(coverage.horizon_ms.saturating_add(1)));
         if coverage.history_ms > 0 {
@@ -75,6 +85,49 @@ impl Cursor {
             self.positions.insert(entry([kind, store.get(), *era, *blind_ms]), position(*offset));
         }
     }
+
+    /// Removes and returns the dates of values, which are kept apart while a subscription runs.
+    pub fn take_value_dates(&mut self) -> ValueDates {
+        let mut dates = ValueDates::default();
+        self.positions.retain(|key, position| {
+            match words(&key.0) {
+                _ if Self::is_stream(key) => return true,
+                [VALUE_DATE, key, stream, _] => _ = dates.keys.insert(key, (position.get(), stream)),
+                [FORGOTTEN_DATE, ..] => dates.forgotten_ms = position.get(),
+                _ => return true,
+            }
+            false
+        });
+        dates
+    }
+
+    /// Replaces the dates of values. Those that do not fit count as forgotten.
+    pub fn set_value_dates(&mut self, dates: &ValueDates) {
+        self.take_value_dates();
+        let mut forgotten_ms = dates.forgotten_ms;
+        for (key, (published_ms, stream)) in &dates.keys {
+            if self.positions.len() + 1 < WIDE_CURSOR_STREAMS_MAX {
+                self.positions.insert(entry([VALUE_DATE, *key, *stream, 0]), position(*published_ms));
+            } else {
+                forgotten_ms = forgotten_ms.max(*published_ms);
+            }
+        }
+        if forgotten_ms > 0 && self.positions.len() < WIDE_CURSOR_STREAMS_MAX {
+            self.positions.insert(entry([FORGOTTEN_DATE, 0, 0, 0]), position(forgotten_ms));
+        }
+    }
+}
+
+fn position(number: u64) -> Sequence {
+    Sequence::new(number.min(SEQUENCE_MAX)).unwrap_or_default()
+}
+
+fn entry(words: [u64; 4]) -> (NodeId, Epoch) {
+    key(std::array::from_fn(|at| words[at / 8].to_be_bytes()[at % 8]))
+}
+
+fn words(id: &NodeId) -> [u64; 4] {
+    std::array::from_fn(|index| u64::from_be_bytes(id.as_bytes().as_chunks().0[index]))
 }
 
 const fn key(id: [u8; 32]) -> (NodeId, Epoch) {

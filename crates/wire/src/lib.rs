@@ -109,7 +109,7 @@ pub use chunks::{ChunkPull, ChunkSet, ChunksLater};
 pub use control::{
     Connect, ControlFrame, Disconnect, DisconnectReason, LinkPurpose, Refuse, RefuseReason, Welcome,
 };
-pub use coverage::Coverage;
+pub use coverage::{Coverage, ValueDates};
 pub use cursor::{Cursor, ParseCursorError};
 pub use data::{
     DataFrame, DataLane, EncodedFrame, Flood, LaneDecoder, LaneEncoder, LaneHeader, Local, Volatile,

@@ -359,6 +359,7 @@ impl Broadcast {
         if self.goes_beside_tree(env, now, flood) {
             edges.extend(self.beside_tree(env, flood, &mut others));
         }
+        self.omit_later_joiners(env, now, flood, &mut edges);
         for id in edges {
             self.push(env, now, id, flood);
         }

@@ -10,7 +10,7 @@ use futures_core::Stream;
 use peerchannel_mesh::{History, IncompleteReason, Reader};
 use peerchannel_wire::{Channels, Cursor, NameError};
 
-use crate::dispatch::{Next, Prelude, QueueReceiver, Registers};
+use crate::dispatch::{Next, Prelude, QueueReceiver, Registers, Yielded};
 use crate::driver::{Begun, Command, DriverHandle, report};
 use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
 
@@ -303,8 +303,10 @@ impl Subscribed<Incoming> {
             _ => None,
         };
         let latest = history == History::Latest;
+        let now_ms = driver.registry().clock().now_ms();
+        let earlier_runs = || from.clone().map(|mut cursor| Yielded::new(cursor.take_value_dates(), now_ms));
         let registers = (latest || resumes_latest)
-            .then(|| (Registers::new(resumes_latest), Registers::screen as Screen<_>));
+            .then(|| (Registers::new(earlier_runs()), Registers::screen as Screen<_>));
         let begin = |reply| Command::History {
             channels: channels.clone(),
             largest,
@@ -342,7 +344,11 @@ impl Subscribed<Incoming> {
             return None;
         }
         let reader = progress.reader.as_ref().or_else(|| progress.start.get());
-        reader.map(|reader| reader.cursor().clone()).or_else(|| progress.from.clone())
+        let mut cursor = reader.map(|reader| reader.cursor().clone()).or_else(|| progress.from.clone())?;
+        if let Some((registers, _)) = progress.registers.as_ref().filter(|_| cursor.relies_on_archive()) {
+            cursor.set_value_dates(registers.yielded().dates());
+        }
+        Some(cursor)
     }
 }
 

@@ -21,6 +21,7 @@ mod queue;
 mod registers;
 mod registry;
 mod runs;
+mod yielded;
 
 pub(crate) use self::arrivals::Arrivals;
 pub(crate) use self::checkpoint::{Checkpoint, CursorKey, Purge};
@@ -31,3 +32,4 @@ pub(crate) use self::prelude::{Next, Prelude, PreludeSender, Step, prelude};
 pub(crate) use self::queue::{Beginning, QueueLimits, QueueReceiver, Queued};
 pub(crate) use self::registers::Registers;
 pub(crate) use self::registry::Registry;
+pub(crate) use self::yielded::Yielded;

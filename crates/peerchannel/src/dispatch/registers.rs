@@ -7,6 +7,7 @@ use peerchannel_mesh::IncompleteReason;
 use peerchannel_store::{ValueKey, ValueStamp};
 use peerchannel_wire::Sequence;
 
+use super::yielded::Yielded;
 use crate::types::{Baseline, Incoming, Incomplete, Lane, Message};
 
 /// Most keys, about 200 MiB. An archive with default limits keeps about as many small values.
@@ -20,6 +21,7 @@ pub(crate) struct Registers {
     overflowed: bool,
     /// The application has values from earlier runs.
     is_resumed: bool,
+    yielded: Yielded,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -43,8 +45,16 @@ impl Register {
 }
 
 impl Registers {
-    pub(crate) fn new(is_resumed: bool) -> Self {
-        Self { is_resumed, ..Self::default() }
+    pub(crate) fn new(earlier_runs: Option<Yielded>) -> Self {
+        Self {
+            is_resumed: earlier_runs.is_some(),
+            yielded: earlier_runs.unwrap_or_default(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) const fn yielded(&self) -> &Yielded {
+        &self.yielded
     }
 
     /// Whether the application gets an item, and a report that follows it.
@@ -64,7 +74,9 @@ impl Registers {
         // A copy, because the key is a slice of its batch.
         let key = (message.channel.clone(), Bytes::copy_from_slice(&message.key));
         let (known, is_set) = (self.keys.get(&key).copied(), !message.payload.is_empty());
-        if known.is_some_and(|known| !known.admits(&stamp, message)) {
+        if known.is_some_and(|known| !known.admits(&stamp, message))
+            || (message.baseline.is_none() && !self.yielded.admit(message))
+        {
             return false;
         }
         if known.is_some() || self.keys.len() < KEYS_MAX {

@@ -502,9 +502,9 @@ impl Driver {
     /// The same after an input, which shares the core's lock with taking its orders.
     fn drain_after(&mut self, mut input: Option<Input>) {
         loop {
-            self.core.handle(input.take(), |core| {
+            self.core.handle(input.take(), |core, now| {
                 core.take_batched(&mut self.orders);
-                self.durable.archive_retained(core);
+                self.durable.archive_retained(core, now);
             });
             while let Some(order) = self.orders.pop_front() {
                 match order {

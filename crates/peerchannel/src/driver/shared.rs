@@ -73,13 +73,13 @@ impl SharedCore {
     }
 
     /// Gives the core an input, has the outbox seal what is signed, and lets `take` collect the orders.
-    pub(super) fn handle(&self, input: Option<Input>, take: impl FnOnce(&mut Node)) {
+    pub(super) fn handle(&self, input: Option<Input>, take: impl FnOnce(&mut Node, Time)) {
         let state = &mut *self.lock();
         if let Some(input) = input {
             state.core.handle(state.now, input);
         }
         state.seal_signed();
-        take(&mut state.core);
+        take(&mut state.core, state.now);
     }
 
     /// The name a node shows, if it is known.

@@ -162,6 +162,22 @@ impl Broadcast {
             && env.links.get(from).is_some_and(dates)
     }
 
+    /// Keeps a batch that was repaired late from the neighbors to which it is history. Their baseline may have left
+    /// its stream out, and they would take it for new.
+    pub(in crate::broadcast) fn omit_later_joiners(
+        &self,
+        env: &Env<'_>,
+        now: Time,
+        flood: &Flood,
+        links: &mut Vec<LinkId>,
+    ) {
+        let predates = |moment| flood.batch.last() <= self.published_before(&flood.stream, Some(moment));
+        if !links.is_empty() && predates(Moment::at(now).minus(ENDED_STREAM_LIFETIME_CROWDED / 2)) {
+            links
+                .retain(|id| !env.links.get(*id).and_then(|link| link.status.joined()).is_some_and(predates));
+        }
+    }
+
     pub(crate) fn send_timelines(
         &mut self,
         env: &mut Env<'_>,
@@ -330,6 +346,12 @@ impl Broadcast {
     pub(crate) fn want_since(&mut self, channels: Channels, since: Moment) {
         let earliest = self.wanted_since.entry(channels).or_insert(since);
         *earliest = since.min(*earliest);
+    }
+
+    /// The last message that a stream's timeline dates before a moment, or else before this node's join.
+    pub(crate) fn published_before(&self, stream: &StreamId, moment: Option<Moment>) -> Sequence {
+        let moment = moment.unwrap_or_else(|| self.absence.joined());
+        self.streams.get(stream).map_or(Sequence::ZERO, |inbound| inbound.timeline.before(moment))
     }
 
     /// Only a custodian dates messages as they arrive.

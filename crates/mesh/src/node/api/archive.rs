@@ -1,10 +1,13 @@
 //! The public methods for a driver that keeps messages on disk, or replays them from other members.
 
+use std::time::Duration;
+
 use peerchannel_wire::{
     ArchiveScope, Batch, Body, ChannelName, Channels, LoggedBatch, Member, MemberStatus, NodeId, Position,
     Route, Sequence, StreamId,
 };
 
+use crate::context::Moment;
 use crate::node::Node;
 use crate::policy::{FilterView, Origination, Verdict};
 use crate::store::{Retained, Retention};
@@ -73,6 +76,18 @@ impl Node {
         own.chain(others)
             .filter(|(stream, _)| channels.contains(&stream.channel))
             .map(|(stream, contiguous)| Position { stream, contiguous })
+    }
+
+    /// The last message of a stream that is known to predate this node's join, whatever the wall clocks say.
+    #[must_use]
+    pub fn last_before_join(&self, stream: &StreamId) -> Sequence {
+        self.broadcast.published_before(stream, None)
+    }
+
+    /// The last message of a stream that is known to exceed an age, whatever the wall clocks say.
+    #[must_use]
+    pub fn last_older_than(&self, now: Time, stream: &StreamId, age: Duration) -> Sequence {
+        self.broadcast.published_before(stream, Some(Moment::at(now).minus(age)))
     }
 
     /// Whether a node is a neighbor that keeps messages for others.

@@ -24,8 +24,9 @@ mod writer;
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use peerchannel_mesh::Node;
+use peerchannel_mesh::{Node, Time};
 use peerchannel_store::{Store, StoreError, Usage};
 use peerchannel_wire::{Channels, MeshId, Revocation, Sequence, StreamId};
 use tokio::sync::Semaphore;
@@ -35,7 +36,7 @@ use self::outbox::{Settler, pump};
 use self::pull::Demands;
 use self::receipts::Receipts;
 pub(crate) use self::writer::Receipt;
-use self::writer::Writer;
+use self::writer::{Recency, Writer};
 use super::host::Host;
 use super::replay::{FrameReader, SessionError, record_of};
 use super::writes::KeyedWrites;
@@ -45,6 +46,10 @@ use crate::types::{JoinError, StartError, StoreId, StoreOptions};
 
 /// Replays of this node that have sessions open at once. Each has at most two per member.
 const REPLAYS_MAX: usize = 4;
+
+/// An older batch is not stored as live. Readers can date younger ones themselves: the baseline that they get when
+/// they join reaches back two minutes.
+const LIVE_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A task that runs until the mesh is left.
 pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -164,12 +169,14 @@ impl Durable {
     }
 
     /// Queues the batches that the core has retained.
-    pub(super) fn archive_retained(&self, core: &mut Node) {
+    pub(super) fn archive_retained(&self, core: &mut Node, now: Time) {
         let Some((local, store)) = self.local.as_ref().zip(self.host.archive.as_ref()) else { return };
         for logged in core.take_retained() {
             if store.rules().keeps(&logged.stream.channel) {
                 let publisher = record_of(core, logged.stream.origin);
-                local.writer.append_live(logged, publisher, &self.host.registry);
+                let is_late = logged.batch.last() <= core.last_older_than(now, &logged.stream, LIVE_AGE_MAX);
+                let recency = if is_late { Recency::Late } else { Recency::Live };
+                local.writer.append_retained(logged, recency, publisher, &self.host.registry);
             }
         }
     }

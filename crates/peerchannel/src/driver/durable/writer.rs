@@ -59,6 +59,14 @@ impl Receipt {
     }
 }
 
+/// Whether the arrival of a batch shows that it is new.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Recency {
+    Live,
+    /// Repair has brought it long after it was published.
+    Late,
+}
+
 /// The only writer of a store.
 pub(super) struct Writer {
     store: Arc<Store>,
@@ -146,9 +154,10 @@ impl Writer {
     }
 
     /// Adds a batch for which nobody waits.
-    pub(super) fn append_live(
+    pub(super) fn append_retained(
         &self,
         logged: LoggedBatch,
+        recency: Recency,
         publisher: Option<PublisherRecord>,
         registry: &Registry,
     ) {
@@ -164,7 +173,10 @@ impl Writer {
         if state.is_behind() && (!was_behind || state.waiting.positions.len() > streams) {
             registry.request_catch_up();
         }
-        state.changes.append_live(logged);
+        match recency {
+            Recency::Live => state.changes.append_live(logged),
+            Recency::Late => state.changes.append(logged),
+        }
         publisher.into_iter().for_each(|publisher| state.changes.describe(publisher));
         self.wake.notify_one();
     }

@@ -7,7 +7,26 @@ use peerchannel_wire::{NodeId, Sequence, StreamId};
 use super::ledger::{Advance, Ledger, Outlook};
 use super::part::Part;
 use super::placement;
+use super::plan::Cut;
 use super::survey::{Offer, Survey};
+use crate::dispatch::Standing;
+
+/// What a running subscription compares a survey with.
+pub(super) struct Live<'a> {
+    /// Where the core stood before `standing` was taken.
+    pub(super) cut: &'a Cut,
+    pub(super) standing: &'a Standing,
+    /// A publisher whose messages are not wanted.
+    pub(super) silent: Option<NodeId>,
+    /// Of the subscription.
+    pub(super) age_ms: u64,
+}
+
+/// The streams that a plan adds to the cursor, with their position and whether that is only hearsay.
+#[derive(Debug, Default)]
+pub(super) struct Naming {
+    pub(super) streams: Vec<(StreamId, Sequence, bool)>,
+}
 
 /// A plan that is not adopted yet.
 #[derive(Debug)]
@@ -96,8 +115,19 @@ impl Draft {
 
     /// The publishers of wanted messages that no source holds or has let expire. They may be in flight.
     pub(super) fn holes(&self) -> BTreeSet<NodeId> {
+        self.missing_after(|part| {
+            part.offers.iter().map(|offer| offer.expired).fold(part.read, Sequence::max)
+        })
+    }
+
+    /// Like [`holes`](Self::holes), including what archives have evicted: members may still have it in memory.
+    pub(super) fn unavailable(&self) -> BTreeSet<NodeId> {
+        self.missing_after(|part| part.read)
+    }
+
+    fn missing_after(&self, start: impl Fn(&Part) -> Sequence) -> BTreeSet<NodeId> {
         let has_hole = |part: &&Part| {
-            let mut through = part.offers.iter().map(|offer| offer.expired).fold(part.read, Sequence::max);
+            let mut through = start(part);
             while let Some(last) = (0..part.offers.len()).filter_map(|index| part.run(index, through)).max() {
                 through = last;
             }

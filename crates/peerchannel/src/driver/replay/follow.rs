@@ -18,11 +18,11 @@ use peerchannel_wire::{Cursor, MemberStatus, Sequence, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use super::draft::Draft;
-use super::inquiry::Recall;
+use super::draft::{Draft, Live};
+use super::inquiry::{self, Recall};
 use super::ledger::Outlook;
 use super::output::{Output, Target};
-use super::plan::{Cut, Live, Progress};
+use super::plan::{Cut, Progress};
 use super::read::{Missing, Pass};
 use super::schedule::{Round, Schedule};
 use super::source::Source;
@@ -158,12 +158,12 @@ impl Follower {
             return Ok(Round::default());
         }
         let (mut survey, mut draft) = self.plan(Recall::Nothing).await?;
-        if !draft.holes().is_empty() {
-            (survey, draft) = self.plan(Recall::All(draft.holes())).await?;
+        if !draft.unavailable().is_empty() {
+            (survey, draft) = self.plan(Recall::All(draft.unavailable())).await?;
         }
         if !draft.holes().is_empty() {
             sleep(SETTLE).await;
-            (survey, draft) = self.plan(Recall::All(draft.holes())).await?;
+            (survey, draft) = self.plan(Recall::All(draft.unavailable())).await?;
         }
         if draft.doubt().is_some_and(|outlook| self.gives_up(outlook)) {
             self.progress.give_up(&draft);
@@ -239,6 +239,7 @@ impl Follower {
 
     async fn follow_live(&mut self) -> Result<(Cut, Standing), Left> {
         let cut = self.host.delivered(self.inlet.channels()).await?;
+        self.host.with(|core, _| self.progress.note_history(&cut, |stream| core.last_before_join(stream)))?;
         let standing = self.inlet.standing(&cut);
         self.progress.follow(&standing);
         Ok((cut, standing))
@@ -247,13 +248,9 @@ impl Follower {
     async fn survey(&mut self, recall: Recall, holes: &Cut) -> Survey {
         let _turn = self.output.turn().await;
         self.progress.redate(self.host.now_ms(), millis(self.inlet.age()));
-        let progress = &self.progress;
-        let inquiry = progress.inquiry(self.inlet.channels(), recall, millis(self.inlet.age()));
-        let survey = inquiry
-            .run(&self.host, |listed| progress.matters(listed), |survey| progress.wanted(survey, &[holes]))
-            .await;
-        self.progress.review(&survey, self.host.now_ms());
-        survey
+        let (channels, age_ms) = (self.inlet.channels(), millis(self.inlet.age()));
+        let ask = |progress: &Progress| progress.inquiry(channels, recall.clone(), age_ms);
+        inquiry::survey(&self.host, &mut self.progress, ask, &[holes]).await
     }
 
     /// Drops the positions that no archive covers and no source needs, if there are many.

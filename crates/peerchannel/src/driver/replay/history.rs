@@ -18,13 +18,13 @@ use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::draft::Draft;
+use super::draft::{Draft, Naming};
 use super::follow::Follower;
-use super::inquiry::Recall;
+use super::inquiry::{self, Recall};
 use super::ledger::Outlook;
 use super::output::{Output, Target, report};
 use super::part::Part;
-use super::plan::{Cut, Naming, Progress};
+use super::plan::{Cut, Progress};
 use super::read::{Missing, Pass};
 use super::source::Source;
 use super::survey::Survey;
@@ -90,12 +90,12 @@ impl Replay {
         sender: PreludeSender<Incoming>,
         former: Beginning<Incoming>,
     ) -> Self {
-        let Began { channels, name, history, resumes_latest, wall_ms, arrivals } = began;
+        let Began { channels, name, mut history, resumes_latest, wall_ms, arrivals } = began;
         former.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         former.abandon();
         let (silent, sender) = ((!host.config.echo).then_some(host.info.node), Arc::new(sender));
         Self {
-            latest: Latest::of(&channels, &history, resumes_latest),
+            latest: Latest::of(&channels, &mut history, resumes_latest),
             progress: Progress::new(name, history, wall_ms, silent),
             output: Output::new(host.clone(), turns, Target::Prelude(sender.clone())),
             started: false,
@@ -249,9 +249,11 @@ impl Replay {
                 self.give_up(&draft).await;
                 continue;
             }
-            if !is_thorough && missing != Missing::Stop && !draft.holes().is_empty() {
-                recall = Recall::All(draft.holes());
-                sleep(RETRY_PAUSES[0]).await;
+            if !is_thorough && missing != Missing::Stop && !draft.unavailable().is_empty() {
+                recall = Recall::All(draft.unavailable());
+                if !draft.holes().is_empty() {
+                    sleep(RETRY_PAUSES[0]).await;
+                }
                 continue;
             }
             self.is_blocked = !draft.advances();
@@ -321,12 +323,13 @@ impl Replay {
             let is_complete =
                 !survey.has_silent_archive() && draft.advances() && survey.more_since_ms().is_none();
             self.surveyed = is_complete.then_some(disruptions);
-            let holes = draft.holes();
-            match pauses.next().filter(|_| is_unanswered || !holes.is_empty()) {
+            let unavailable = draft.unavailable();
+            match pauses.next().filter(|_| is_unanswered || !draft.holes().is_empty()) {
                 Some(pause) => sleep(pause).await,
+                None if recall.is_none() && !unavailable.is_empty() => {}
                 None => break (survey, is_unanswered, value_sources, draft),
             }
-            recall = Some(Recall::All(holes));
+            recall = Some(Recall::All(unavailable));
         };
         if is_unanswered {
             self.output.report(&self.channels, IncompleteReason::HistoryUnanswered).await;
@@ -391,12 +394,8 @@ impl Replay {
 
     /// `known` has the ends of streams that the sources may not list.
     async fn survey(&mut self, recall: Recall, known: &[&Cut]) -> Survey {
-        let (progress, _turn) = (&self.progress, self.output.turn().await);
-        let inquiry = progress.inquiry(&self.channels, recall, 0);
-        let survey = inquiry
-            .run(&self.host, |listed| progress.matters(listed), |survey| progress.wanted(survey, known))
-            .await;
-        self.progress.review(&survey, self.host.now_ms());
-        survey
+        let _turn = self.output.turn().await;
+        let ask = |progress: &Progress| progress.inquiry(&self.channels, recall.clone(), 0);
+        inquiry::survey(&self.host, &mut self.progress, ask, known).await
     }
 }

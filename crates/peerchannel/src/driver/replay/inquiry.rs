@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::plan::{Cut, Progress};
 use super::session::SessionError;
 use super::source::{SEARCH_MAX, Source};
 use super::survey::Survey;
@@ -82,6 +83,26 @@ impl Survey {
             age_ms: None,
         };
         inquiry.run(host, matters, |_| Vec::new()).await
+    }
+}
+
+/// Surveys the sources of a subscription. `known` has the ends of streams that they may not list.
+pub(super) async fn survey(
+    host: &Arc<Host>,
+    progress: &mut Progress,
+    ask: impl Fn(&Progress) -> Inquiry,
+    known: &[&Cut],
+) -> Survey {
+    loop {
+        let inquiry = ask(progress);
+        let survey = inquiry
+            .run(host, |listed| progress.matters(listed), |survey| progress.wanted(survey, known))
+            .await;
+        progress.review(&survey, host.now_ms());
+        // The first archive's clock may correct the start of a cursor, which happens once.
+        if progress.window() == inquiry.query.window {
+            return survey;
+        }
     }
 }
 
@@ -258,7 +279,7 @@ impl Inquiry {
 }
 
 /// The store that an archive's record names.
-fn store_of(host: &Host, archives: &Archives, member: Option<NodeId>) -> Option<NonZeroU64> {
+pub(super) fn store_of(host: &Host, archives: &Archives, member: Option<NodeId>) -> Option<NonZeroU64> {
     match member {
         Some(node) => archives.live(&Channels::All).find(|archive| archive.node() == node)?.store(),
         None => host.archive.as_ref().map(|store| store.id()),

@@ -216,7 +216,15 @@ impl Ledger {
     }
 
     fn save_watermarks(&mut self) {
-        let before = Arc::new(self.saved.clone());
+        let mut before = self.saved.clone();
+        // Copies are reported in an archive's current era, and offsets of different eras do not compare.
+        for (store, (saved, _)) in &mut before {
+            if let Some(scanned) = self.scanned.get(store).filter(|scanned| scanned.era != saved.era) {
+                *saved = *scanned;
+                self.owed.clear();
+            }
+        }
+        let before = Arc::new(before);
         for (store, watermark) in &self.scanned {
             let (saved, blind_ms) = self.saved.entry(*store).or_insert((*watermark, self.horizon_ms));
             *saved = *watermark;

@@ -3,11 +3,13 @@
 use std::collections::HashSet;
 
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
+use peerchannel_wire::limits::WIDE_CURSOR_STREAMS_MAX;
 use peerchannel_wire::{Sequence, StreamId};
 
+use super::draft::Live;
 use super::part::Part;
 use super::placement::{before_start, begin};
-use super::plan::{Cut, Live};
+use super::plan::Cut;
 use super::survey::{Offer, Survey};
 
 #[derive(Debug)]
@@ -63,11 +65,23 @@ impl Plain {
         if !stored().all(|offer| offer.growth.is_some_and(|growth| growth.before <= read)) {
             return read;
         }
-        let stored_before =
-            |offer: &Offer| offer.growth?.stored_since.map(Sequence::previous).or_else(|| offer.held.last());
+        let stored_before = |offer: &Offer| {
+            let Some(first_new) = offer.growth?.stored_since else { return offer.held.last() };
+            // Only a held message has a storage time. One that the archive lacks may be new.
+            let earlier = offer.held.ranges().take_while(|(first, _)| *first < first_new).last();
+            earlier.map(|(_, last)| last.min(first_new.previous()))
+        };
         let old = stored().filter_map(stored_before).max().unwrap_or_default();
         let start = before_start(offers, survey, (self.floor_ms, self.age_ms(age_ms)));
         start.map_or(old, |start| start.min(old)).max(read)
+    }
+
+    /// The core has dated a stream's beginning before the node's join. That outweighs an archive which got these
+    /// messages only now, as after a pause.
+    pub(super) fn note_history(&mut self, stream: &StreamId, through: Sequence) {
+        if through > self.position_at_start(stream) && self.start.len() < WIDE_CURSOR_STREAMS_MAX {
+            self.start.insert(stream.clone(), through);
+        }
     }
 
     /// Follows a step of this node's clock, by which the subscription began at this time. Returns the new floor.

@@ -12,7 +12,7 @@ use peerchannel_wire::{
     Window,
 };
 
-use super::draft::Draft;
+use super::draft::{Draft, Live, Naming};
 use super::inquiry::{Inquiry, Recall};
 use super::ledger::{Advance, Ledger, NAMED_MAX};
 use super::part::Part;
@@ -58,17 +58,6 @@ pub(super) struct Progress {
     purge_above: usize,
 }
 
-/// What a running subscription compares a survey with.
-pub(super) struct Live<'a> {
-    /// Where the core stood before `standing` was taken.
-    pub(super) cut: &'a Cut,
-    pub(super) standing: &'a Standing,
-    /// A publisher whose messages are not wanted.
-    pub(super) silent: Option<NodeId>,
-    /// Of the subscription.
-    pub(super) age_ms: u64,
-}
-
 impl Progress {
     /// `name` is the channel or the pattern. A cursor skips the messages of `silent`.
     pub(super) fn new(name: ChannelName, history: History, now_ms: u64, silent: Option<NodeId>) -> Self {
@@ -107,6 +96,13 @@ impl Progress {
         if let Some(plain) = &mut self.plain {
             self.began_ms = now_ms.saturating_sub(age_ms);
             self.positions.cursor_mut().since_ms = plain.redate(self.began_ms);
+        }
+    }
+
+    /// Tells a subscription without history where the core's streams stood at the node's join.
+    pub(super) fn note_history(&mut self, cut: &Cut, at_join: impl Fn(&StreamId) -> Sequence) {
+        if let Some(plain) = &mut self.plain {
+            cut.keys().for_each(|stream| plain.note_history(stream, at_join(stream)));
         }
     }
 
@@ -239,7 +235,8 @@ impl Progress {
         self.positions.unfinished()
     }
 
-    /// Takes note of a survey, before a plan is drafted from it. `now_ms` is this node's clock.
+    /// Takes note of a survey, before a plan is drafted from it. `now_ms` is this node's clock. If this changes the
+    /// [`window`](Self::window), the survey has to be repeated.
     pub(super) fn review(&mut self, survey: &Survey, now_ms: u64) {
         let is_first = self.has_cursor() && self.ledger.scanned().is_empty() && !self.relies_on_archive();
         let is_expected = !survey.has_archive() && (survey.may_be_archived() || self.relies_on_archive());
@@ -436,11 +433,13 @@ impl Progress {
                     if hole.is_none() && position.is_none_or(|_| plain.is_approaching(&stream)) =>
                 {
                     // Only archives tell when they got a batch.
-                    offers.retain(|offer| survey.is_archive(offer.source));
+                    let memory: Vec<_> =
+                        offers.extract_if(.., |offer| !survey.is_archive(offer.source)).collect();
                     let Some((start, floor_ms)) = plain.start((&stream, &offers), position, survey, live)
                     else {
                         continue;
                     };
+                    offers.extend(memory.into_iter().filter(|_| floor_ms.is_none()));
                     (start.max(placement::covered(&offers, self.horizon_ms() > 0)), floor_ms)
                 }
                 (Some(plain), Some(read)) if live.standing.undelivered.contains(&stream) && !is_awaited => {
@@ -584,12 +583,6 @@ impl Progress {
             is_compacted: self.horizon_ms() > 0,
         }
     }
-}
-
-/// The streams that a plan adds to the cursor, with their position and whether that is only hearsay.
-#[derive(Debug, Default)]
-pub(super) struct Naming {
-    streams: Vec<(StreamId, Sequence, bool)>,
 }
 
 /// The last message of a stream before those that the core delivers to the subscription.

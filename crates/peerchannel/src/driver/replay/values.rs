@@ -1,6 +1,7 @@
 //! Merges the latest values of several sources, which all send them in the order of channel and key.
 
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,11 +12,13 @@ use peerchannel_wire::{
 };
 use tokio::time::Instant;
 
+use super::inquiry::store_of;
 use super::output::Output;
 use super::session::SessionError;
 use super::source::{Reading, Source};
 use super::survey::Survey;
 use super::verify::{Checked, Verifier};
+use crate::dispatch::Yielded;
 use crate::driver::host::Host;
 use crate::types::{Baseline, Incoming, Left, Message};
 
@@ -41,9 +44,29 @@ struct Resumed {
     has_baseline: bool,
     /// The earliest publish time of the unread values, until they were listed again.
     unread_ms: Option<u64>,
+    yielded: Yielded,
+    /// The archives that earlier runs have read.
+    stores: Vec<NonZeroU64>,
 }
 
 impl Resumed {
+    /// Whether an earlier run may have got a newer value from an archive that is not among the sources.
+    fn may_be_outdated(
+        &self,
+        host: &Host,
+        sources: &[Source],
+        (channel, key): &ValueKey,
+        published_ms: u64,
+    ) -> bool {
+        self.yielded.may_supersede(channel, key, published_ms) && {
+            let archives = host.archives();
+            let listing = sources.iter().filter(|source| source.tier == Tier::Archive);
+            let listing: Vec<_> =
+                listing.filter_map(|source| store_of(host, &archives, source.member)).collect();
+            self.stores.iter().any(|store| !listing.contains(store))
+        }
+    }
+
     fn baseline(&mut self, logged: &LoggedBatch, comes_later: Option<bool>) -> Baseline {
         let published_ms = logged.batch.published_ms();
         // A value may outlive every trace of its stream.
@@ -61,13 +84,16 @@ pub(super) type ComesLater<'a> = &'a (dyn Fn(&StreamId, Sequence) -> Option<bool
 
 impl Latest {
     /// `None` for a subscription to all messages.
-    pub(super) fn of(channels: &Channels, history: &History, resumes_latest: bool) -> Option<Self> {
+    pub(super) fn of(channels: &Channels, history: &mut History, resumes_latest: bool) -> Option<Self> {
         let resumed = match history {
             History::Latest => None,
             History::From(cursor) if resumes_latest => {
                 // The streams that the cursor has dropped were read.
                 let since_ms = cursor.since_ms.max(cursor.coverage().horizon_ms.saturating_add(1));
-                Some(Resumed { since_ms, has_baseline: false, unread_ms: None })
+                let stores =
+                    cursor.coverage().archives.iter().map(|(watermark, _)| watermark.store).collect();
+                let yielded = Yielded::new(cursor.take_value_dates(), u64::MAX);
+                Some(Resumed { since_ms, has_baseline: false, unread_ms: None, yielded, stores })
             }
             _ => return None,
         };
@@ -196,6 +222,11 @@ impl Latest {
             let comes_later = comes_later(&logged.stream, sequence);
             if let Some(resumed) = self.resumed.as_mut().filter(|resumed| !resumed.has_baseline) {
                 let baseline = Some(resumed.baseline(&logged, comes_later));
+                if baseline == Some(Baseline::Unread)
+                    && resumed.may_be_outdated(host, sources, &key, logged.batch.published_ms())
+                {
+                    output.report(&self.query.channels, IncompleteReason::HistoryUnanswered).await;
+                }
                 let mark = |message| Message { payload: Bytes::new(), listed: true, baseline, ..message };
                 let messages = output
                     .items(&logged, &checked, sequence, sequence)

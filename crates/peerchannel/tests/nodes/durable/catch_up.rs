@@ -8,7 +8,7 @@ use peerchannel::{
 use peerchannel_simnet::{Conditions, Network};
 use tokio::time::sleep;
 
-use super::{ALL, beside, crash, expect, expect_nothing, history, kill, on, publish};
+use super::{ALL, Time, beside, crash, expect, expect_nothing, history, kill, on, publish};
 use crate::world::{World, within};
 
 /// Messages of 1 KB that exceed the retention of [`small`].
@@ -188,4 +188,38 @@ async fn an_archive_that_left_is_no_loss_to_a_plain_subscription() {
     expect_nothing(&mut plain).await;
     let _visitor = beside(&reader, world.join("visitor")).await;
     expect_nothing(&mut plain).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_messages_that_a_returning_archive_repairs_are_not_delivered_as_new() {
+    for absence in [10, 200] {
+        let (mut world, time) = (World::new(), Time::new());
+        let first = world
+            .join("first")
+            .wall_clock(time.clock(0))
+            .store_with(on(&SimulatedDisk::default()))
+            .await
+            .unwrap();
+        let second = beside(
+            &first,
+            world.join("second").wall_clock(time.clock(0)).store_with(on(&SimulatedDisk::default())),
+        )
+        .await;
+        sleep(Duration::from_secs(2)).await;
+        world.network.hold(second.local_address());
+        for number in 0..3 {
+            let ann = beside(&first, world.join("ann").wall_clock(time.clock(0))).await;
+            publish(&ann, "c", number..number + 1, 1).await;
+            ann.leave().await;
+        }
+        sleep(Duration::from_secs(absence)).await;
+        let reader =
+            world.join("reader").wall_clock(time.clock(0)).resolver(crate::common::at(&first)).await.unwrap();
+        let mut plain = reader.channel("c").subscribe();
+        sleep(Duration::from_secs(1)).await;
+        world.network.restore(second.local_address());
+        sleep(Duration::from_secs(150)).await;
+        publish(&first, "c", 3..4, 2).await;
+        expect(&mut plain, [3]).await;
+    }
 }

@@ -165,9 +165,13 @@ async fn a_small_cursor_waits_for_its_archive_and_repeats_nothing_from_a_new_one
 
 #[tokio::test(start_paused = true)]
 async fn an_archive_that_has_copied_the_old_one_replaces_it_even_for_late_messages() {
-    let mut world = World::new();
-    let old = unsigned(&mut world, "old").store_with(on(&filled(0..MANY, DAY))).await.unwrap();
+    let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
+    let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();
     let cursor = read_all(&mut world, &old).await;
+    // Its log continues in another era than the cursor has.
+    let disk = crash(&world, old, &disk);
+    let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();
+    publish(&old, "other", 0..1, 1).await;
     let new = beside(&old, unsigned(&mut world, "new").store_with(on(&SimulatedDisk::default()))).await;
     sleep(Duration::from_secs(10)).await;
     let cursor = settled(resume(&mut world, &new, cursor).await).await;
@@ -294,4 +298,19 @@ async fn a_first_run_with_a_fast_clock_and_no_archive_skips_nothing() {
             beside(&archive, world.join("reader").wall_clock(move || SystemTime::now() + later_skew)).await;
         expect(&mut history(&reader, "c", History::From(cursor)).await, 0..2).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_corrected_start_also_applies_to_an_archive_with_many_streams() {
+    let (mut world, fast) = (World::new(), || *NOW + 3 * DAY);
+    let member = unsigned(&mut world, "member").await.unwrap();
+    let reader = beside(&member, unsigned(&mut world, "reader").wall_clock(fast)).await;
+    let cursor = settled(history(&reader, "c", History::Last(0)).await).await;
+    reader.leave().await;
+    member.leave().await;
+    let disk = filled(0..MANY, DAY);
+    fill(&disk, MANY..MANY + 3, Duration::ZERO);
+    let archive = unsigned(&mut world, "archive").wall_clock(|| *NOW).store_with(on(&disk)).await.unwrap();
+    let reader = beside(&archive, unsigned(&mut world, "reader").wall_clock(fast)).await;
+    expect(&mut history(&reader, "c", History::From(cursor)).await, MANY..MANY + 3).await;
 }

@@ -8,15 +8,31 @@ mod patterns;
 mod values;
 
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel::{History, Join, Mesh, SimulatedDisk, StoreOptions, Subscription};
+use tokio::time::Instant;
 
 use crate::common::at;
 use crate::world::{World, next_message, within};
 
 /// Everything there is.
 const ALL: History = History::Last(u32::MAX);
+
+/// The true time of a test, which follows virtual time.
+#[derive(Clone, Copy)]
+struct Time(Instant);
+
+impl Time {
+    fn new() -> Self {
+        Self(Instant::now())
+    }
+
+    /// A wall clock that is so many seconds ahead.
+    fn clock(self, ahead: i64) -> impl Fn() -> SystemTime + use<> {
+        move || UNIX_EPOCH + Duration::from_secs((1_800_000_000 + ahead).unsigned_abs()) + self.0.elapsed()
+    }
+}
 
 fn on(disk: &SimulatedDisk) -> StoreOptions {
     StoreOptions::on_disk(disk.clone())

@@ -3,31 +3,18 @@
 //! Unless it is given one, a node's wall clock starts at the real time and then follows virtual time, so a
 //! node that has run for a while is ahead of a new one.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use peerchannel::{FilterView, History, Incoming, Join, Limits, Mesh, SimulatedDisk, Verdict};
-use tokio::time::{Instant, sleep};
+use peerchannel::{
+    FilterView, History, Incoming, IncompleteReason, Join, Limits, Mesh, SimulatedDisk, Verdict,
+};
+use tokio::time::sleep;
 
-use super::{beside, crash, expect, expect_nothing, history, kill, on};
+use super::{Time, beside, crash, expect, expect_nothing, history, kill, on};
 use crate::common::at;
 use crate::world::{World, next_message, within};
 
 const YEAR: i64 = 365 * 24 * 3600;
-
-/// The true time of a test, which follows virtual time.
-#[derive(Clone, Copy)]
-struct Time(Instant);
-
-impl Time {
-    fn new() -> Self {
-        Self(Instant::now())
-    }
-
-    /// A wall clock that is so many seconds ahead.
-    fn clock(self, ahead: i64) -> impl Fn() -> SystemTime + use<> {
-        move || UNIX_EPOCH + Duration::from_secs((1_800_000_000 + ahead).unsigned_abs()) + self.0.elapsed()
-    }
-}
 
 async fn write(mesh: &Mesh, value: &'static str) {
     within(mesh.channel("v").publish_keyed("key", value).await.unwrap().stored(1)).await.unwrap();
@@ -394,4 +381,35 @@ async fn a_value_is_committed_although_its_only_custodian_has_left() {
     sleep(Duration::from_millis(25)).await;
     kill(&world, bob);
     within(published.committed()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resumed_reader_does_not_go_back_to_the_value_of_an_outdated_archive() {
+    // With 600 newer keys, the cursor no longer has the date of the first one.
+    for other_keys in [0, 600] {
+        let (mut world, time) = (World::new(), Time::new());
+        let mut join = |name| world.join(name).wall_clock(time.clock(0));
+        let outdated = join("outdated").store_with(on(&SimulatedDisk::default())).await.unwrap();
+        let current = join("current").store_with(on(&SimulatedDisk::default())).await.unwrap();
+        let (ann, bob) = (beside(&outdated, join("ann")).await, beside(&current, join("bob")).await);
+        let mut reader = history(&beside(&current, join("reader")).await, "v", History::Latest).await;
+        expect_nothing(&mut reader).await;
+        write(&ann, "1").await;
+        write(&bob, "2").await;
+        for key in 0..other_keys {
+            bob.channel("v").publish_keyed(key.to_string(), "3").await.unwrap();
+        }
+        expect(&mut reader, [2].into_iter().chain(vec![3; other_keys])).await;
+        let later = beside(&outdated, join("reader")).await;
+        let mut reader =
+            later.channel("v").subscribe().resume_latest(reader.cursor().unwrap()).await.unwrap();
+        if other_keys > 0 {
+            let Some(Incoming::Incomplete(report)) = within(reader.next()).await else { panic!("no report") };
+            assert_eq!(report.reason, IncompleteReason::HistoryUnanswered);
+        } else {
+            expect_nothing(&mut reader).await;
+            write(&ann, "4").await;
+            expect(&mut reader, [4]).await;
+        }
+    }
 }

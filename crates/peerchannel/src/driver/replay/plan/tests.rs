@@ -268,3 +268,29 @@ fn a_hole_before_the_first_delivery_is_read_only_from_the_start_on() {
     standing.undelivered.insert(stream(1));
     assert_eq!(plain_start(Growth::default(), Some(5), &standing, 9000), Some(5));
 }
+
+#[test]
+fn a_beginning_that_the_archive_lacks_is_not_taken_for_history() {
+    let (read, holes) = ([(stream(1), seq(0))].into(), [(stream(1), seq(9))].into());
+    let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
+    let (mut progress, mut survey) = (Progress::live(500, Cut::new()), survey(&[]));
+    let (held, mut growth) = ([(seq(6), seq(9))].into_iter().collect(), Growth::default());
+    growth.stored_since = Some(seq(6));
+    let listed = Listed { held, start: Some((seq(6), 6000)), last_ms: 9000, ..Listed::new(stream(1)) };
+    survey.add(0, listed, Some(growth), |_| true);
+    progress.follow(&standing);
+    let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 9000 };
+    assert_eq!(progress.pursue(progress.missed(&mut survey, &live))[0].read, seq(0));
+}
+
+#[test]
+fn a_plain_subscription_reads_from_memory_what_the_archive_has_evicted() {
+    let (progress, mut survey) = (Progress::live(0, Cut::new()), survey(&[(1, 1, &[1, 9], Some(1))]));
+    survey.sources[1].0.tier = Tier::Memory;
+    let (held, start) = ([(seq(6), seq(9))].into_iter().collect(), Some((seq(6), 6000)));
+    let listed = Listed { expired: seq(5), held, start, last_ms: 9000, ..Listed::new(stream(1)) };
+    survey.add(0, listed, Some(Growth::default()), |_| true);
+    let live = Live { cut: &Cut::new(), standing: &Standing::default(), silent: None, age_ms: 9000 };
+    let part = progress.missed(&mut survey, &live).into_parts().0.remove(0);
+    assert_eq!((part.read, part.hole()), (seq(0), None));
+}

@@ -1,0 +1,69 @@
+//! The dates of the newest values that a subscription has yielded, which its cursor carries to the next run.
+//!
+//! That run may reach only archives that lack those values, and would otherwise go back to older ones.
+
+use std::collections::BTreeSet;
+
+use peerchannel_mesh::CLOCKS_DIFFER_MS;
+use peerchannel_wire::{ChannelName, ValueDates};
+
+use crate::types::Message;
+
+/// Most keys, 36 kB of a cursor.
+const KEYS_MAX: usize = 512;
+
+#[derive(Debug, Default)]
+pub(crate) struct Yielded {
+    dates: ValueDates,
+    /// The same keys, each after its date.
+    order: BTreeSet<(u64, u64)>,
+}
+
+impl Yielded {
+    /// Leaves out dates in the future: if such a value is lost, writers cannot know that they have to beat it.
+    pub(crate) fn new(mut dates: ValueDates, now_ms: u64) -> Self {
+        dates.keys.retain(|_, (published_ms, _)| *published_ms <= now_ms.saturating_add(CLOCKS_DIFFER_MS));
+        Self {
+            order: dates.keys.iter().map(|(key, (published_ms, _))| (*published_ms, *key)).collect(),
+            dates,
+        }
+    }
+
+    /// Notes a value, unless a newer one of its key was yielded. Within one stream, the cursor's position decides.
+    pub(super) fn admit(&mut self, message: &Message) -> bool {
+        let (key, published_ms) = (key_hash(&message.channel, &message.key), message.published_ms());
+        let stream = hash(&[message.from.as_bytes(), &message.epoch.get().to_be_bytes()]);
+        if let Some((known_ms, known_stream)) = self.dates.keys.get(&key) {
+            if *known_ms > published_ms && *known_stream != stream {
+                return false;
+            }
+            self.order.remove(&(*known_ms, key));
+        }
+        self.dates.keys.insert(key, (published_ms, stream));
+        self.order.insert((published_ms, key));
+        if self.order.len() > KEYS_MAX
+            && let Some((oldest_ms, oldest)) = self.order.pop_first()
+        {
+            self.dates.keys.remove(&oldest);
+            self.dates.forgotten_ms = self.dates.forgotten_ms.max(oldest_ms);
+        }
+        true
+    }
+
+    /// Whether a newer value of a key may have been yielded, whose date is no longer known.
+    pub(crate) fn may_supersede(&self, channel: &ChannelName, key: &[u8], published_ms: u64) -> bool {
+        published_ms < self.dates.forgotten_ms && !self.dates.keys.contains_key(&key_hash(channel, key))
+    }
+
+    pub(crate) const fn dates(&self) -> &ValueDates {
+        &self.dates
+    }
+}
+
+fn key_hash(channel: &ChannelName, key: &[u8]) -> u64 {
+    hash(&[channel.as_str().as_bytes(), &[0], key])
+}
+
+fn hash(parts: &[&[u8]]) -> u64 {
+    u64::from_be_bytes(blake3::hash(&parts.concat()).as_bytes().as_chunks().0[0])
+}
