@@ -138,6 +138,8 @@ impl Answer {
                     frames.extend(publisher.map(ReplayReply::Publisher));
                     frames.push(ReplayReply::Batch(value));
                 }
+                // Reading may have found a damaged value.
+                end.truncated |= log.describe(&self.channels)?.truncated;
                 *after = page.next;
                 after.is_some()
             }
@@ -304,6 +306,9 @@ impl Merge {
                 }
                 bytes += found.batch.encoded().len();
                 frames.push(ReplayReply::Batch(found));
+            } else if let Some(head) = log.at_or_after(stream, last)?.filter(|head| head.last == last) {
+                // It is still listed, so it has not expired.
+                frames.extend(StreamRange::new(stream.clone(), head.first, last).map(ReplayReply::Damaged));
             }
             heads.extend(self.next_head(log, index, Some(last))?);
             if bytes >= PAGE_BYTES {

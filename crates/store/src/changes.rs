@@ -31,6 +31,7 @@ pub struct Changes {
     pub(crate) marks: BTreeMap<u64, Option<(NodeId, Epoch, Sequence)>>,
     /// Applied after `outbox`. `None` removes the seal.
     pub(crate) seals: BTreeMap<u64, Option<SealRow>>,
+    pub(crate) acknowledges_loss: bool,
 }
 
 impl Changes {
@@ -41,7 +42,7 @@ impl Changes {
     }
 
     /// Like [`append`](Self::append), for a batch that was just published. Readers then count it as new, whatever
-    /// its dates say.
+    /// its dates say. Its `stored_ms` may be the time of its arrival, up to 2 s before the commit.
     pub fn append_live(&mut self, batch: LoggedBatch) {
         self.batches.push((batch, true));
     }
@@ -108,6 +109,11 @@ impl Changes {
         self.seals.remove(&id);
     }
 
+    /// Ends the reports of an [unidentified loss](crate::Health::has_unidentified_loss).
+    pub const fn acknowledge_loss(&mut self) {
+        self.acknowledges_loss = true;
+    }
+
     /// Whether there is nothing to write.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -119,6 +125,7 @@ impl Changes {
             && self.seals.is_empty()
             && self.tails.is_empty()
             && self.archives.is_none()
+            && !self.acknowledges_loss
     }
 
     /// Takes over what nobody would submit again after a failed commit: revocations, seen archives, tails,
@@ -134,6 +141,46 @@ impl Changes {
         }
         self.outbox
             .extend(failed.outbox.iter().filter(|(_, entry)| entry.is_none()).map(|(id, _)| (*id, None)));
+    }
+
+    pub(crate) fn adds_messages(&self) -> bool {
+        self.outbox.values().any(Option::is_some) || !self.batches.is_empty() || !self.values.is_empty()
+    }
+
+    /// The epochs in which its messages were sent.
+    pub(crate) fn outbox_epochs(&self) -> impl Iterator<Item = u64> {
+        let entries = self.outbox.values().flatten().map(|(entry, _)| &entry.sent_as);
+        let sent = entries.chain(self.marks.values()).flatten().map(|(_, epoch, _)| epoch);
+        sent.chain(self.tails.values().map(|tail| &tail.stream.epoch))
+            .map(|epoch| epoch.get())
+            .chain([self.sealed_epoch])
+    }
+
+    /// Whether it seals or removes entries, and adds no message.
+    pub(crate) fn only_drains_outbox(&self) -> bool {
+        !self.adds_messages() && (!self.outbox.is_empty() || !self.seals.is_empty())
+    }
+}
+
+/// The time of a commit by two clocks, whose difference reveals steps of the wall clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClockReading {
+    pub(crate) wall_ms: u64,
+    pub(crate) monotonic_ms: Option<u64>,
+}
+
+impl ClockReading {
+    /// The wall clock in ms since 1970, and a monotonic clock in ms since any moment that is fixed while the store is
+    /// open.
+    #[must_use]
+    pub const fn new(wall_ms: u64, monotonic_ms: u64) -> Self {
+        Self { wall_ms, monotonic_ms: Some(monotonic_ms) }
+    }
+
+    /// Only the wall clock, in ms since 1970. Its steps age messages.
+    #[must_use]
+    pub const fn trusted(wall_ms: u64) -> Self {
+        Self { wall_ms, monotonic_ms: None }
     }
 }
 
@@ -166,4 +213,8 @@ pub struct Committed {
     pub streams: Vec<Listed>,
     /// When another commit is due to enforce the limits, in ms since 1970.
     pub expiry_ms: Option<u64>,
+    /// Whether there was anything to write and sync.
+    pub is_synced: bool,
+    /// Whether a limit is still exceeded, so that the next commit is due at once.
+    pub has_more_to_evict: bool,
 }

@@ -1,4 +1,4 @@
-//! A replacement for the store's file, and one in memory that injects faults.
+//! A replacement for the store's folder, and one in memory that injects faults.
 
 use std::fmt::Debug;
 use std::io;
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// What a disk writes atomically.
 const SECTOR: usize = 512;
 
-/// A resizable array of bytes that a [`Store`](crate::Store) uses instead of a file.
+/// A resizable array of bytes that a [`Store`](crate::Store) uses instead of a folder.
 ///
 /// Every method fails with the error that a file would give.
 #[expect(clippy::missing_errors_doc, reason = "the same for all methods")]
@@ -31,32 +31,6 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// deterministic.
     fn may_block(&self) -> bool {
         true
-    }
-}
-
-#[derive(Debug)]
-pub(crate) struct Backend(pub(crate) Arc<dyn Disk>);
-
-#[cfg(not(peerchannel_omit = "store"))]
-impl redb::StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
-        self.0.size()
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read(offset, out)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.resize(len)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync()
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write(offset, data)
     }
 }
 

@@ -18,7 +18,7 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// A later release wrote it.
-    #[error("the message store {path} has format {found}, and this release reads format 1: upgrade")]
+    #[error("the message store {path} has format {found}, and this release reads formats 1 and 2: upgrade")]
     NewerFormat {
         /// The folder.
         path: PathBuf,
@@ -48,6 +48,21 @@ pub enum StoreError {
         /// The folder.
         path: PathBuf,
     },
+    /// A store of an earlier format needs room for a copy. Nothing was changed.
+    #[error(
+        "migrating the message store {path} to a new format needs {} MB of free space, and there are {} MB: free some \
+         space, or move the folder to a larger disk; it is unchanged",
+        needed.div_ceil(1_000_000), free / 1_000_000
+    )]
+    #[non_exhaustive]
+    NoRoomToMigrate {
+        /// The folder.
+        path: PathBuf,
+        /// The bytes that the migration may need.
+        needed: u64,
+        /// The bytes that are free.
+        free: u64,
+    },
     /// The operating system refused or failed.
     #[error("cannot use the message store {path}: {detail}")]
     Io {
@@ -65,6 +80,12 @@ pub(crate) enum Fault {
     NewerFormat(u32),
     OtherMesh,
     Corrupt(String),
+    /// The index is damaged, which a rebuild repairs.
+    Index(String),
+    NoRoomToMigrate {
+        needed: u64,
+        free: u64,
+    },
     Io(io::Error),
 }
 
@@ -73,16 +94,31 @@ impl Fault {
         Self::Corrupt(format!("invalid {what}"))
     }
 
+    pub(crate) fn other(detail: &str) -> Self {
+        Self::Io(io::Error::other(detail))
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+        matches!(self, Self::Io(error) if matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge))
+    }
+
+    /// For work that can wait until there is space.
+    pub(crate) fn unless_full(result: Result<(), Self>) -> Result<(), Self> {
+        result.or_else(|fault| if fault.is_full() { Ok(()) } else { Err(fault) })
+    }
+
     pub(crate) fn at(self, path: &Path) -> StoreError {
-        use io::ErrorKind::{FileTooLarge, InvalidData, QuotaExceeded, StorageFull, UnexpectedEof};
+        use io::ErrorKind::{InvalidData, UnexpectedEof};
         let path = path.to_owned();
         match self {
             Self::InUse => StoreError::InUse { path },
             Self::NewerFormat(found) => StoreError::NewerFormat { path, found },
             Self::OtherMesh => StoreError::OtherMesh { path },
-            Self::Corrupt(detail) => StoreError::Corrupt { path, detail },
+            Self::NoRoomToMigrate { needed, free } => StoreError::NoRoomToMigrate { path, needed, free },
+            _ if self.is_full() => StoreError::Full { path },
+            Self::Corrupt(detail) | Self::Index(detail) => StoreError::Corrupt { path, detail },
             Self::Io(error) => match error.kind() {
-                StorageFull | QuotaExceeded | FileTooLarge => StoreError::Full { path },
                 InvalidData | UnexpectedEof => StoreError::Corrupt { path, detail: error.to_string() },
                 _ => StoreError::Io { path, detail: error.to_string() },
             },
@@ -90,17 +126,8 @@ impl Fault {
     }
 }
 
-#[cfg(not(peerchannel_omit = "store"))]
-impl<E: Into<redb::Error>> From<E> for Fault {
-    fn from(error: E) -> Self {
-        match error.into() {
-            redb::Error::DatabaseAlreadyOpen => Self::InUse,
-            redb::Error::Io(error) => Self::Io(error),
-            error @ (redb::Error::PreviousIo | redb::Error::DatabaseClosed) => {
-                Self::Io(io::Error::other(error.to_string()))
-            }
-            redb::Error::Corrupted(detail) => Self::Corrupt(detail),
-            other => Self::Corrupt(other.to_string()),
-        }
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
     }
 }

@@ -1,10 +1,12 @@
 //! The message store: signed batches, latest values, ticket revocations and an outbox on disk.
 //!
-//! A [`Store`] is one redb file in a locked folder. [`Changes`] are committed together, and are on disk when
-//! [`Store::commit`] returns. [`Rules`] limit bytes and age per channel pattern. An [`Answer`] serves a replay
-//! request page by page from any [`Log`], of which the store is one.
+//! A [`Store`] is an append-only log of checksummed segments in a locked folder, with an index that can be rebuilt.
+//! [`Changes`] are committed together, and are on disk when [`Store::commit`] returns.
+//! [`Rules`] limit bytes and age per channel pattern. An [`Answer`] serves a replay
+//! request page by page from any [`Log`], of which the store is one. [`StoreFolder`] inspects, verifies, exports,
+//! purges and backs up a store, also while another process has it open.
 //!
-//! The crate is synchronous and takes the time as an argument. It checks no signatures: batches are kept
+//! A store is synchronous and takes the time as an argument. It checks no signatures: batches are kept
 //! verbatim, so whoever reads them can.
 //!
 //! ```
@@ -32,38 +34,26 @@ mod error;
 mod rules;
 
 mod changes;
+mod health;
 mod seal;
-#[cfg_attr(peerchannel_omit = "store", path = "omitted.rs")]
-mod store;
 mod usage;
 
 mod answer;
 mod log;
 
-#[cfg(not(peerchannel_omit = "store"))]
-mod arrivals;
 mod disk;
-#[cfg(not(peerchannel_omit = "store"))]
-mod folder;
-#[cfg(not(peerchannel_omit = "store"))]
-mod outbox;
-#[cfg(not(peerchannel_omit = "store"))]
-mod read;
-#[cfg(not(peerchannel_omit = "store"))]
-mod reserve;
-#[cfg(not(peerchannel_omit = "store"))]
-mod scan;
-#[cfg(not(peerchannel_omit = "store"))]
-mod schema;
-#[cfg(not(peerchannel_omit = "store"))]
-mod write;
+#[cfg_attr(peerchannel_omit = "store", path = "omitted.rs")]
+mod engine;
 
 pub use answer::Answer;
-pub use changes::{Changes, Committed, OutboxEntry};
+pub use changes::{Changes, ClockReading, Committed, OutboxEntry};
 pub use disk::{Disk, SimulatedDisk};
+pub use engine::Store;
+#[cfg(not(peerchannel_omit = "store"))]
+pub use engine::{ChannelUsage, Contents, Progress, StoreFolder, StoredMessage, Tally, Verification};
 pub use error::StoreError;
+pub use health::{Damage, Health, Loss, RuleUsage};
 pub use log::{Head, Log, Page, ValueKey, ValueStamp};
 pub use rules::{Limits, Rules};
 pub use seal::SealedBatch;
-pub use store::Store;
 pub use usage::Usage;

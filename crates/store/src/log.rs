@@ -36,7 +36,7 @@ pub trait Log {
     /// The batch that holds a message, or else the previous one.
     fn at_or_before(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError>;
 
-    /// The content of the batch that holds a message.
+    /// The content of the batch that holds a message. A damaged batch has a [`Head`], but no content.
     fn batch(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<LoggedBatch>, StoreError>;
 
     /// The record of a stream's publisher.

@@ -2,16 +2,18 @@
 
 use std::convert::Infallible;
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use peerchannel_wire::{
-    ArchiveScope, Channels, Listed, LoggedBatch, MeshId, Position, PublisherRecord, ReplayEnd, ReplayQuery,
-    Revocation, Sequence, StreamId,
+    ArchiveScope, ChannelName, Channels, Listed, LoggedBatch, MeshId, Position, PublisherRecord, ReplayEnd,
+    ReplayQuery, Revocation, Sequence, SequenceSet, StreamId,
 };
 
 use crate::{
-    Changes, Committed, Disk, Head, Log, OutboxEntry, Page, Rules, SealedBatch, StoreError, Usage, ValueKey,
+    Changes, ClockReading, Committed, Damage, Disk, Head, Health, Log, OutboxEntry, Page, Rules, SealedBatch,
+    StoreError, Usage, ValueKey,
 };
 
 /// The message store, which this build omits.
@@ -31,6 +33,36 @@ impl Store {
 
     /// Takes the time in ms since 1970.
     pub fn commit(&self, _: &Changes, _: u64) -> Result<Committed, StoreError> {
+        match self.0 {}
+    }
+
+    pub fn commit_at(&self, _: &Changes, _: ClockReading) -> Result<Committed, StoreError> {
+        match self.0 {}
+    }
+
+    pub fn maintain(&self, _: ClockReading) -> Result<Vec<Damage>, StoreError> {
+        match self.0 {}
+    }
+
+    /// Returns the bytes that it has checked.
+    pub fn scrub(&self) -> Result<Option<u64>, StoreError> {
+        match self.0 {}
+    }
+
+    pub fn health(&self) -> Health {
+        match self.0 {}
+    }
+
+    pub fn damaged(&self, _: &StreamId) -> Result<SequenceSet, StoreError> {
+        match self.0 {}
+    }
+
+    pub fn is_purged(&self, _: &LoggedBatch) -> Result<bool, StoreError> {
+        match self.0 {}
+    }
+
+    /// Returns the id, channel and bytes of the entries with these ids.
+    pub fn outbox_index(&self, _: Range<u64>) -> Result<Vec<(u64, ChannelName, u64)>, StoreError> {
         match self.0 {}
     }
 

@@ -13,11 +13,18 @@ const VALUE_BYTES_MIN: u64 = 8 << 20;
 /// Bytes for the positions of streams that have expired entirely: some 100,000 of them.
 const EXPIRED_BYTES: u64 = 32 << 20;
 
+/// On disk, those positions take at most this share of all limits, beyond room for some 3,000 of them.
+const EXPIRED_SHARE: u64 = 50;
+const EXPIRED_BYTES_MIN: u64 = 2 << 20;
+
+/// Frames and index entries may exceed the limits by this much, so that a tiny limit still holds messages.
+const OVERHEAD_BYTES: u64 = 512 << 10;
+
 /// How much is kept of all channels of one rule together. The oldest batches go first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    bytes: u64,
-    age: Option<Duration>,
+    pub(crate) bytes: u64,
+    pub(crate) age: Option<Duration>,
 }
 
 impl Default for Limits {
@@ -27,7 +34,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The most bytes of messages. Latest values may take an eighth more, and at least 8 MiB.
+    /// The most bytes of messages, with their framing and index. Latest values may take an eighth more, and at least 8 MiB.
     /// Default: 10 GiB.
     #[must_use]
     pub const fn bytes(mut self, bytes: u64) -> Self {
@@ -42,6 +49,10 @@ impl Limits {
         self.age = Some(age);
         self
     }
+
+    pub(crate) fn age_ms(self) -> Option<u64> {
+        self.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
+    }
 }
 
 /// The channels that a store keeps. The first rule that matches a channel applies.
@@ -49,7 +60,7 @@ impl Limits {
 /// The default keeps none, which suits an outbox. Messages that an earlier run stored, and that no rule
 /// matches, stay.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Rules(Vec<(Channels, Limits)>);
+pub struct Rules(pub(crate) Vec<(Channels, Limits)>);
 
 /// Entries that share a byte budget and expire in one order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +70,15 @@ pub(crate) enum Pool {
     /// By the index of their rule, if one matches.
     Messages(Option<usize>),
     Values(Option<usize>),
+}
+
+/// The limits of a pool.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    pub(crate) pool: Pool,
+    pub(crate) nominal_bytes: u64,
+    pub(crate) disk_bytes: u64,
+    pub(crate) age_ms: Option<u64>,
 }
 
 impl Rules {
@@ -97,16 +117,29 @@ impl Rules {
         self.0.iter().position(|(channels, _)| channels.contains(channel))
     }
 
-    /// Every pool that has limits.
-    pub(crate) fn pools(&self) -> impl Iterator<Item = (Pool, u64, Option<Duration>)> {
+    /// Every pool that has limits. Without rules there is none, and what an earlier run stored stays.
+    pub(crate) fn budgets(&self) -> impl Iterator<Item = Budget> {
         let of_rule = |(index, (_, limits)): (usize, &(Channels, Limits))| {
-            let values = VALUE_BYTES_MIN.max(limits.bytes / VALUES_SHARE);
+            let budget = |pool, nominal_bytes: u64, age_ms| Budget {
+                pool,
+                nominal_bytes,
+                disk_bytes: nominal_bytes.saturating_add(self.overhead_bytes()),
+                age_ms,
+            };
             [
-                (Pool::Messages(Some(index)), limits.bytes, limits.age),
-                (Pool::Values(Some(index)), values, None),
+                budget(Pool::Messages(Some(index)), limits.bytes, limits.age_ms()),
+                budget(Pool::Values(Some(index)), VALUE_BYTES_MIN.max(limits.bytes / VALUES_SHARE), None),
             ]
         };
-        self.0.iter().enumerate().flat_map(of_rule).chain([(Pool::Expired, EXPIRED_BYTES, None)])
+        let total = self.0.iter().map(|(_, limits)| limits.bytes).fold(0, u64::saturating_add);
+        let disk_bytes = total / EXPIRED_SHARE + EXPIRED_BYTES_MIN;
+        let expired = Budget { pool: Pool::Expired, nominal_bytes: EXPIRED_BYTES, disk_bytes, age_ms: None };
+        self.0.iter().enumerate().flat_map(of_rule).chain((!self.is_empty()).then_some(expired))
+    }
+
+    /// What a pool may take on disk beyond its limit.
+    pub(crate) fn overhead_bytes(&self) -> u64 {
+        OVERHEAD_BYTES / self.0.len().max(1) as u64
     }
 
     /// Changes when a channel may fall under another rule.
@@ -137,14 +170,5 @@ impl Pool {
     /// Whether a numbered pool has batches.
     pub(crate) const fn holds_messages(number: u64) -> bool {
         number % 2 == 1
-    }
-
-    /// The pool of the same kind as a numbered one, under another rule.
-    pub(crate) const fn like(number: u64, rule: Option<usize>) -> Self {
-        match number {
-            0 => Self::Expired,
-            _ if Self::holds_messages(number) => Self::Messages(rule),
-            _ => Self::Values(rule),
-        }
     }
 }

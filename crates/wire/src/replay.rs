@@ -114,6 +114,8 @@ pub enum ReplayReply {
     ScanEnd(ScanEnd),
     /// Precedes the page of a scan: the archive holds what another store had in these channels at this watermark.
     Copied(Watermark),
+    /// In place of a batch: the archive's copy of these messages is damaged.
+    Damaged(StreamRange),
 }
 
 /// What a member holds of one stream.
@@ -324,6 +326,7 @@ impl ReplayReply {
             Self::Scanned(scanned) => Kind::Scanned(scanned.to_proto()),
             Self::ScanEnd(end) => Kind::ScanEnd(end.to_proto()),
             Self::Copied(watermark) => Kind::Copied(watermark.to_proto()),
+            Self::Damaged(range) => Kind::Damaged(range.to_proto()),
         };
         let message = proto::ReplayReply { kind: Some(kind) };
         prost::encoding::encode_varint(message.encoded_len() as u64, buffer);
@@ -359,6 +362,7 @@ impl ReplayReply {
             Kind::Scanned(scanned) => Self::Scanned(Scanned::from_proto(scanned)?),
             Kind::ScanEnd(end) => Self::ScanEnd(ScanEnd::from_proto(end)?),
             Kind::Copied(watermark) => Self::Copied(Watermark::from_proto(watermark)?),
+            Kind::Damaged(range) => Self::Damaged(StreamRange::from_proto(&range)?),
         }))
     }
 }
@@ -494,6 +498,9 @@ mod tests {
             ReplayReply::Scanned(Scanned::new(Listed::new(stream("a")), growth)),
             ReplayReply::ScanEnd(end),
             ReplayReply::Copied(watermark),
+            ReplayReply::Damaged(
+                StreamRange::new(stream("a"), Sequence::ZERO.next(), Sequence::ZERO.plus(3)).unwrap(),
+            ),
         ] {
             assert_eq!(ReplayReply::decode(body(&encoded(&reply), REPLAY_REPLY_MAX)), Ok(Some(reply)));
         }

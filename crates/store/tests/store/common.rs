@@ -1,14 +1,19 @@
 //! Stores, batches and readers for the tests.
 #![allow(clippy::unwrap_used)]
 
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use peerchannel_store::{Answer, Changes, Limits, Rules, SimulatedDisk, Store};
+use peerchannel_store::{
+    Answer, Changes, ClockReading, Damage, Limits, OutboxEntry, Rules, SimulatedDisk, Store,
+};
 use peerchannel_wire::{
     ChannelName, Channels, Epoch, Listed, LoggedBatch, MeshId, NodeId, ReplayQuery, ReplayReply, Sequence,
     StreamId, StreamRange, UnsignedBatch,
 };
+use tempfile::TempDir;
 
 pub(crate) const MESH: MeshId = MeshId::from_bytes([1; 32]);
 
@@ -76,4 +81,73 @@ pub(crate) fn history(store: &Store) -> Vec<String> {
 
 pub(crate) fn values(store: &Store) -> Vec<String> {
     texts(store, Answer::values(ReplayQuery::new(Channels::All)))
+}
+
+pub(crate) fn keep(pattern: &str, limits: Limits) -> Rules {
+    Rules::default().keep(pattern.parse().unwrap(), limits)
+}
+
+pub(crate) fn open(folder: impl AsRef<Path>, rules: Rules) -> Store {
+    Store::open(folder, MESH, rules).unwrap()
+}
+
+pub(crate) fn entry(payload: &str) -> OutboxEntry {
+    OutboxEntry {
+        channel: stream(1, "a").channel,
+        key: Bytes::new(),
+        payload: payload.to_owned().into(),
+        sent_as: None,
+    }
+}
+
+/// Verifies and maintains the whole store.
+pub(crate) fn scrub(store: &Store, now_ms: u64) -> Vec<Damage> {
+    while store.scrub().unwrap().is_some() {}
+    store.maintain(ClockReading::trusted(now_ms)).unwrap()
+}
+
+/// All files below a folder, sorted.
+pub(crate) fn files(folder: impl AsRef<Path>) -> Vec<PathBuf> {
+    let paths = folder.as_ref().read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let mut files: Vec<_> =
+        paths.flat_map(|path| if path.is_dir() { files(path) } else { vec![path] }).collect();
+    files.sort();
+    files
+}
+
+/// Windows cannot read a locked file, which then counts as empty.
+pub(crate) fn contents(folder: impl AsRef<Path>) -> Vec<(Vec<u8>, PathBuf)> {
+    files(folder).into_iter().map(|file| (fs::read(&file).unwrap_or_default(), file)).collect()
+}
+
+/// The folder as a kill would leave it.
+pub(crate) fn copy_of(folder: impl AsRef<Path>) -> TempDir {
+    let copy = tempfile::tempdir().unwrap();
+    for (content, file) in contents(&folder) {
+        let target = copy.path().join(file.strip_prefix(&folder).unwrap());
+        fs::create_dir_all(target.parent().unwrap()).unwrap();
+        fs::write(target, content).unwrap();
+    }
+    copy
+}
+
+pub(crate) fn disk_bytes(folder: impl AsRef<Path>) -> u64 {
+    files(folder).iter().map(|file| file.metadata().unwrap().len()).sum()
+}
+
+/// The file and the offset of a text.
+pub(crate) fn find(folder: impl AsRef<Path>, text: &str) -> Option<(PathBuf, usize)> {
+    contents(folder)
+        .into_iter()
+        .find_map(|(content, file)| Some((file, memchr::memmem::find(&content, text.as_bytes())?)))
+}
+
+pub(crate) fn holds(folder: impl AsRef<Path>, text: &str) -> bool {
+    find(folder, text).is_some()
+}
+
+pub(crate) fn flip((file, offset): (PathBuf, usize)) {
+    let mut content = fs::read(&file).unwrap();
+    content[offset] ^= 0x40;
+    fs::write(file, content).unwrap();
 }

@@ -1,13 +1,17 @@
-//! Power failures, full disks, damaged files and misused folders.
+//! Power failures, kills, full disks and misused folders.
 
 use std::fs;
+use std::time::Duration;
 
-use peerchannel_store::{SimulatedDisk, Store, StoreError};
-use peerchannel_wire::MeshId;
+use peerchannel_store::{ClockReading, Disk as _, Limits, Log as _, SimulatedDisk, Store, StoreError};
+use peerchannel_wire::{Channels, MeshId, ReplayQuery, Scan};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-use crate::common::{MESH, batch, changes, everything, history, on, stream, values};
+use crate::common::{
+    MESH, batch, changes, contents, copy_of, entry, everything, files, history, keep, on, open, scrub,
+    stream, values,
+};
 
 #[test]
 fn power_failures_lose_nothing_that_was_committed() {
@@ -66,35 +70,80 @@ fn a_full_disk_is_named_and_the_store_recovers() {
 }
 
 #[test]
-fn a_damaged_file_is_an_error_or_harmless_and_never_other_content() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("messages.redb");
-    let open = || Store::open(folder.path(), MESH, everything());
-    let texts: Vec<String> = (1..=20).map(|n| n.to_string().repeat(700)).collect();
-    let store = open().unwrap();
-    for (first, text) in (1..).zip(&texts) {
-        store.commit(&changes([batch(&stream(1, "a"), first, first, &[text])]), first).unwrap();
-    }
-    let crashed = fs::read(&file).unwrap();
-    drop(store);
-    for intact in [fs::read(&file).unwrap(), crashed] {
-        let used = (0..intact.len()).step_by(4096).filter(|page| intact[*page] != 0);
-        let flipped = used.flat_map(|page| [page, page + 13]).chain((1..320).step_by(7)).map(|at| {
-            let mut damaged = intact.clone();
-            damaged[at] ^= 0x10;
-            damaged
-        });
-        let truncated = [0, 100, 4096, intact.len() / 2].map(|length| intact[..length].to_vec());
-        let mut errors = 0;
-        for (case, damaged) in flipped.chain(truncated).enumerate() {
-            fs::write(&file, damaged).unwrap();
-            match open() {
-                Ok(store) => assert!(history(&store) == texts, "case {case}"),
-                Err(StoreError::Corrupt { .. }) => errors += 1,
-                Err(other) => panic!("case {case}: {other}"),
+fn power_failures_during_eviction_and_compaction_lose_and_revive_nothing() {
+    let (mut rng, mut disk) = (ChaCha8Rng::seed_from_u64(7), SimulatedDisk::default());
+    let rules = keep("bulk", Limits::default().bytes(300_000)).keep_all(Limits::default());
+    let (kept, bulk, filler) = (stream(1, "kept"), stream(1, "bulk"), "x".repeat(100_000));
+    let mut acknowledged = 0;
+    for round in 0..30 {
+        let store = on(&disk, rules.clone());
+        let last = store.stream(&kept).unwrap().end().get();
+        let (fillers, numbers): (Vec<_>, Vec<_>) =
+            history(&store).into_iter().partition(|text| *text == filler);
+        assert!(
+            last >= acknowledged && numbers.into_iter().eq((1..=last).map(|n| n.to_string())),
+            "round {round}"
+        );
+        assert_eq!(fillers.len() as u64, last.min(2), "round {round}");
+        assert!(
+            store.outbox(0).unwrap().iter().map(|(id, _)| *id).eq((last > 0).then_some(last)),
+            "round {round}"
+        );
+        assert_eq!(
+            (scrub(&store, 6000 * last), store.health().has_unidentified_loss),
+            (vec![], false),
+            "round {round}"
+        );
+
+        disk.fail_after(rng.random_range(0..200));
+        for next in last + 1.. {
+            let mut changes = changes([
+                batch(&kept, next, next, &[&format!("k={next}")]),
+                batch(&bulk, next, next, &[&filler]),
+            ]);
+            changes.remove_outbox(next - 1);
+            changes.put_outbox(next, entry("unsent"));
+            if store.commit(&changes, 6000 * next).is_err() {
+                break;
             }
+            acknowledged = next;
+            let _ = store.maintain(ClockReading::trusted(6000 * next));
         }
-        assert!(errors > 20, "{errors} errors");
+        disk = disk.crash(|| round % 2 == 1 && rng.random());
+    }
+    assert!(acknowledged > 60 && disk.size().unwrap() < 4 << 20, "{acknowledged} commits");
+}
+
+#[test]
+fn a_killed_store_resumes_from_its_checkpoint_and_equals_a_rebuilt_one() {
+    let (mut rng, mut folder) = (ChaCha8Rng::seed_from_u64(3), tempfile::tempdir().unwrap());
+    let rules =
+        keep("0", Limits::default().bytes(400_000)).keep_all(Limits::default().age(Duration::from_secs(60)));
+    let state = |store: &Store| {
+        let scan = store.scan(&Scan::new(ReplayQuery::new(Channels::All), None), 0).unwrap();
+        (history(store), values(store), store.outbox(0).unwrap(), store.usage().unwrap(), scan)
+    };
+    for round in 0..8 {
+        let store = open(&folder, rules.clone());
+        for now in 40 * round..40 * (round + 1) {
+            let stream = stream(rng.random_range(0..9), ["0", "1"][rng.random_range(0..2)]);
+            let text = format!("{}={}", rng.random_range(0..5), "x".repeat(rng.random_range(0..40_000)));
+            let mut changes =
+                changes([batch(&stream, store.stream(&stream).unwrap().end().get() + 1, now, &[&text])]);
+            changes.put_outbox(now, entry("unsent"));
+            changes.remove_outbox(now.saturating_sub(rng.random_range(1..4)));
+            store.commit(&changes, 1000 * now).unwrap();
+            assert_eq!(store.maintain(ClockReading::trusted(1000 * now)).unwrap(), []);
+        }
+        let [resumed, rebuilt, next] = [(); 3].map(|()| copy_of(&folder));
+        let _ = fs::remove_dir_all(rebuilt.path().join("index"));
+        for copy in [resumed, rebuilt] {
+            let copy = open(&copy, rules.clone());
+            assert!(state(&copy) == state(&store), "round {round}");
+            assert_eq!((scrub(&copy, 0), copy.health().has_unidentified_loss), (vec![], false));
+        }
+        drop(store);
+        folder = next;
     }
 }
 
@@ -108,13 +157,13 @@ fn a_folder_that_cannot_be_used_says_why() {
     first.close();
     assert_eq!(error(MeshId::from_bytes([2; 32])), StoreError::OtherMesh { path: path.clone() });
 
-    let before = fs::read(path.join("messages.redb")).unwrap();
-    fs::write(path.join("format"), "peerchannel message store 2\n").unwrap();
-    assert_eq!(error(MESH), StoreError::NewerFormat { path: path.clone(), found: 2 });
-    assert!(fs::read(path.join("messages.redb")).unwrap() == before, "a newer store is not touched");
+    fs::write(path.join("format"), "peerchannel message store 3\n").unwrap();
+    let before = contents(&path);
+    assert_eq!(error(MESH), StoreError::NewerFormat { path: path.clone(), found: 3 });
+    assert!(contents(&path) == before, "a newer store is not touched");
 
+    files(&path).iter().for_each(|file| fs::remove_file(file).unwrap());
     fs::write(path.join("format"), "peerchannel message store 1\r\n").unwrap();
-    fs::remove_file(path.join("messages.redb")).unwrap();
     assert!(error(MESH).to_string().contains("messages.redb is missing"));
     let file = Store::open(path.join("format"), MESH, everything()).unwrap_err();
     assert!(file.to_string().ends_with("it must be a folder"), "{file}");
@@ -125,5 +174,6 @@ fn a_crash_while_the_store_is_created_is_harmless() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("format"), "").unwrap();
     fs::write(folder.path().join("messages.redb.new"), "half of a header").unwrap();
+    fs::write(folder.path().join("head-1"), "").unwrap();
     assert_eq!(history(&Store::open(folder.path(), MESH, everything()).unwrap()), [""; 0]);
 }

@@ -1,15 +1,22 @@
-//! Every release opens the store in `golden/format-1` with all that is in it.
+//! Every release opens the stores in `golden` with all that is in them.
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_store::{Changes, Limits, Log as _, OutboxEntry, Rules, Store};
+use peerchannel_store::{
+    Changes, Disk as _, Limits, Log as _, OutboxEntry, Rules, SimulatedDisk, Store, StoreError,
+};
 use peerchannel_wire::{
     Channels, GrantId, MemberFacts, MemberName, PublisherRecord, ReplayQuery, Revocation, Scan, Signature,
 };
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
 
-use crate::common::{MESH, batch, changes, history, seq, stream, values};
+use crate::common::{
+    MESH, batch, changes, contents, copy_of, find, flip, history, on, open, seq, stream, values,
+};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/format-1");
 const REVOKED: Revocation = Revocation { grant: GrantId::from_bytes([4; 16]), expires_ms: 9000 };
@@ -45,10 +52,9 @@ fn fill(store: &Store) {
     store.commit(&changes([batch(&stream(2, "brief/new"), 1, 40, &["recent"])]), 2000).expect("a commit");
 }
 
-fn check(folder: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    let store = Store::open(folder, MESH, rules())?;
-    assert_eq!(history(&store), ["one", "two", &"x".repeat(9000), "recent"]);
-    assert_eq!(values(&store), ["two", ""]);
+fn check(store: &Store) -> Result<(), Box<dyn std::error::Error>> {
+    assert_eq!(history(store), ["one", "two", &"x".repeat(9000), "recent"]);
+    assert_eq!(values(store), ["two", ""]);
     assert_eq!(store.stream(&stream(1, "a"))?.held.to_bounds(), [1, 2, 5, 5]);
     assert_eq!(store.stream(&stream(2, "brief/old"))?.expired, seq(1));
     assert_eq!(store.publisher(&stream(1, "a"))?, Some(publisher()));
@@ -56,7 +62,7 @@ fn check(folder: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let usage = store.usage()?;
     assert_eq!((usage.outbox_next, usage.outbox_bytes), (3, 2 * outbox()[0].1.cost()));
     store.commit(&Changes::default(), 3000)?;
-    assert_eq!(history(&store).len(), 3, "the order of eviction is intact");
+    assert_eq!(history(store).len(), 3, "the order of eviction is intact");
     let scan = Scan::new(ReplayQuery::new(Channels::All), None);
     let (streams, end) = store.scan(&scan, 3000)?.ok_or("no arrival log")?;
     assert_eq!(
@@ -71,16 +77,70 @@ fn check(folder: &Path) -> Result<(), Box<dyn std::error::Error>> {
 
 #[test]
 fn a_store_of_format_1_opens_whole() {
-    let folder = tempfile::tempdir().unwrap();
-    for file in ["format", "messages.redb"] {
-        fs::write(folder.path().join(file), fs::read(Path::new(GOLDEN).join(file)).unwrap()).unwrap();
-    }
-    check(folder.path()).unwrap();
+    let folder = copy_of(GOLDEN);
+    drop(open(&folder, rules()));
+    assert!(!folder.path().join("messages.redb").exists());
+    check(&open(&folder, rules())).unwrap();
+}
+
+#[test]
+fn a_store_of_format_2_opens_whole() {
+    check(&open(&copy_of(Path::new(GOLDEN).with_file_name("format-2")), rules())).unwrap();
 }
 
 #[test]
 fn a_new_store_with_the_same_content_reads_the_same() {
     let folder = tempfile::tempdir().unwrap();
-    fill(&Store::open(folder.path(), MESH, rules()).unwrap());
-    check(folder.path()).unwrap();
+    fill(&open(&folder, rules()));
+    check(&open(&folder, rules())).unwrap();
+}
+
+#[test]
+fn a_migration_of_a_folder_continues_from_each_state_that_a_kill_can_leave() {
+    let migrated = copy_of(GOLDEN);
+    drop(open(&migrated, rules()));
+    for restored in [&["format", "messages.redb"][..], &["messages.redb"], &[]] {
+        let folder = copy_of(&migrated);
+        fs::write(folder.path().join("incomplete"), "").unwrap();
+        if restored.contains(&"format") {
+            fs::write(find(&folder, "recent").unwrap().0, "half of a segment").unwrap();
+        }
+        for file in restored {
+            fs::copy(Path::new(GOLDEN).join(file), folder.path().join(file)).unwrap();
+        }
+        check(&open(&folder, rules())).unwrap();
+        assert!(["incomplete", "messages.redb"].iter().all(|file| !folder.path().join(file).exists()));
+    }
+}
+
+#[test]
+fn a_migration_survives_a_power_failure_at_every_write() {
+    let (database, mut rng) =
+        (fs::read(Path::new(GOLDEN).join("messages.redb")).unwrap(), ChaCha8Rng::seed_from_u64(1));
+    for operations in 0.. {
+        let disk = SimulatedDisk::default();
+        disk.resize(database.len() as u64)
+            .and_then(|()| disk.write(0, &database))
+            .and_then(|()| disk.sync())
+            .unwrap();
+        disk.fail_after(operations);
+        let is_done = Store::on_disk(Arc::new(disk.clone()), MESH, rules()).is_ok();
+        check(&on(&disk.crash(|| rng.random()), rules())).unwrap();
+        if is_done {
+            return assert!(operations > 20);
+        }
+    }
+}
+
+#[test]
+fn a_migration_that_is_refused_changes_nothing() {
+    let folder = copy_of(GOLDEN);
+    let error = |mesh| {
+        let (before, error) = (contents(&folder), Store::open(&folder, mesh, rules()).unwrap_err());
+        assert!(contents(&folder) == before);
+        error
+    };
+    assert!(matches!(error(peerchannel_wire::MeshId::from_bytes([9; 32])), StoreError::OtherMesh { .. }));
+    flip(find(&folder, "recent").unwrap());
+    assert!(matches!(error(MESH), StoreError::Corrupt { .. }));
 }

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use peerchannel_store::{Changes, Disk as _, Limits, Log as _, Rules, SimulatedDisk};
+use peerchannel_store::{Changes, ClockReading, Disk as _, Limits, Log as _, Rules, SimulatedDisk, Store};
 use peerchannel_wire::{Channels, LoggedBatch};
 
-use crate::common::{batch, changes, everything, history, on, seq, stream, values};
-
-fn keep(pattern: &str, limits: Limits) -> Rules {
-    Rules::default().keep(pattern.parse().expect("a pattern"), limits)
-}
+use crate::common::{
+    batch, changes, disk_bytes, everything, history, holds, keep, on, open, scrub, seq, stream, values,
+};
 
 #[test]
 fn each_pattern_has_its_own_budget_and_the_file_stops_growing() {
@@ -80,4 +78,91 @@ fn evicted_values_are_reported_for_their_channel() {
     assert_eq!(store.usage().unwrap().values, 7);
     let truncated = |channel| store.describe(&Channels::One(stream(1, channel).channel)).unwrap().truncated;
     assert!(truncated("a") && !truncated("b"));
+}
+
+#[test]
+fn the_folder_shrinks_with_its_limit_and_expired_text_is_erased() {
+    let (folder, ann, filler) = (tempfile::tempdir().unwrap(), stream(1, "a"), "x".repeat(500_000));
+    let store = open(&folder, everything());
+    for n in 1..=40 {
+        store
+            .commit(
+                &changes([
+                    batch(&ann, 2 * n - 1, n, &[&filler]),
+                    batch(&ann, 2 * n, n, &[&format!("<{n}>")]),
+                ]),
+                10_000 * n,
+            )
+            .unwrap();
+    }
+    drop(store);
+    let store = open(&folder, keep("#", Limits::default().bytes(2 << 20).age(Duration::from_secs(100))));
+    for (now_ms, oldest) in [(400_000, 36), (490_000, 40)] {
+        store.commit(&Changes::default(), now_ms).unwrap();
+        assert_eq!(scrub(&store, now_ms), []);
+        assert!(disk_bytes(&folder) < 5 << 20, "{} bytes", disk_bytes(&folder));
+        assert!(holds(&folder, &format!("<{oldest}>")) && !holds(&folder, &format!("<{}>", oldest - 1)));
+    }
+}
+
+/// Writes more than the limit in small messages, spread over some channels. Returns the folder's peak size.
+fn peak_bytes(limit: u64, channels: u64) -> u64 {
+    let (folder, mut peak) = (tempfile::tempdir().expect("a folder"), 0);
+    let store = open(&folder, keep("#", Limits::default().bytes(limit)));
+    for n in 1..=limit / 400 / channels {
+        let one = |channel| batch(&stream(1, &format!("sensors/{channel}")), n, n, &[&format!("t={n:160}")]);
+        store.commit(&changes((0..channels).map(one)), 1000 * n).expect("a commit");
+        peak = peak.max(disk_bytes(&folder));
+    }
+    assert!(store.usage().expect("usage").archive_bytes > limit / 2);
+    peak
+}
+
+#[test]
+fn small_messages_count_with_their_framing_and_index() {
+    let peak = peak_bytes(1 << 20, 200);
+    assert!(peak < 5 << 20, "{peak} bytes");
+}
+
+mod full {
+    #[test]
+    fn two_thousand_channels_stay_within_the_bound_of_the_folder() {
+        let peak = super::peak_bytes(20_000_000, 2000);
+        assert!(peak <= 22_000_000 + (8 << 20), "{peak} bytes");
+    }
+}
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+
+fn monthly(disk: &SimulatedDisk) -> Store {
+    on(disk, keep("#", Limits::default().age(Duration::from_millis(30 * DAY_MS))))
+}
+
+/// Commits a message of a new publisher, after some uptime since a day of the wall clock. Returns how many are left.
+fn left_after(store: &Store, day: u64, uptime_ms: u64) -> usize {
+    let origin = store.usage().expect("usage").streams as u8;
+    let now = ClockReading::new(day * DAY_MS + uptime_ms, uptime_ms);
+    store.commit_at(&changes([batch(&stream(origin, "a"), 1, 1, &["x"])]), now).expect("a commit");
+    history(store).len()
+}
+
+#[test]
+fn a_clock_step_in_either_direction_deletes_nothing_and_messages_still_age() {
+    for wrong_day in [140, 0] {
+        let store = monthly(&SimulatedDisk::default());
+        let steps = [(100, 0), (wrong_day, 1000), (100, 4000), (100, 29 * DAY_MS), (100, 31 * DAY_MS)];
+        assert_eq!(steps.map(|(day, uptime_ms)| left_after(&store, day, uptime_ms)), [1, 2, 3, 4, 2]);
+    }
+}
+
+#[test]
+fn downtime_counts_only_once_the_clock_has_kept_to_it() {
+    for (boot_day, later_day, left) in [(140, 140, 3), (140, 100, 4), (0, 100, 4)] {
+        let disk = SimulatedDisk::default();
+        left_after(&monthly(&disk), 100, 0);
+        assert_eq!(left_after(&monthly(&disk), boot_day, 0), 2);
+        let store = monthly(&disk);
+        assert_eq!(left_after(&store, boot_day, 1000), 3);
+        assert_eq!(left_after(&store, later_day, 3_600_000), left);
+    }
 }

@@ -1,8 +1,10 @@
 //! The message store through its public API.
 
 mod common;
+mod damage;
 mod faults;
 mod format;
 mod history;
 mod limits;
 mod scans;
+mod tools;

@@ -1948,7 +1948,7 @@ pub struct ReplayRanges {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayReply {
-    #[prost(oneof = "replay_reply::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "replay_reply::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub kind: ::core::option::Option<replay_reply::Kind>,
 }
 /// Nested message and enum types in `ReplayReply`.
@@ -1977,6 +1977,9 @@ pub mod replay_reply {
         /// Precedes a page: the archive holds what another store had in these channels at this watermark.
         #[prost(message, tag = "9")]
         Copied(super::Watermark),
+        /// In place of a `batch` in the answer to `read`: the archive's copy of these messages is damaged.
+        #[prost(message, tag = "10")]
+        Damaged(super::StreamRange),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

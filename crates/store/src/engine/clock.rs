@@ -1,0 +1,137 @@
+//! The steady clock, by which messages age: the wall clock without its steps. No I/O.
+//!
+//! While the store is open, a monotonic clock reveals every step. Across a restart, a step looks like downtime, so a
+//! long gap counts only after the wall clock has stayed there for [`PROBATION_MS`]. Every error keeps messages longer.
+
+use prost::Message;
+
+use crate::changes::ClockReading;
+
+/// Smaller differences between the two clocks are drift, or scheduling delay.
+const STEP_MIN_MS: i64 = 1000;
+
+/// Long enough for NTP to correct a clock after a boot (a guess). Shorter gaps count at once.
+const PROBATION_MS: u64 = 10 * 60 * 1000;
+
+/// How stale the stored time may be, which adds to the gap after a restart.
+const STALE_MAX_MS: u64 = 60 * 1000;
+
+/// The part that is stored.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct ClockState {
+    /// How far the wall clock is ahead of the steady one.
+    #[prost(sint64, tag = "1")]
+    skew_ms: i64,
+    /// The last steady time; zero in a new store.
+    #[prost(uint64, tag = "2")]
+    steady_ms: u64,
+    /// A gap that is part of the steady time, but expires nothing before `probation_end_ms`.
+    #[prost(uint64, tag = "3")]
+    unconfirmed_ms: u64,
+    #[prost(uint64, tag = "4")]
+    probation_end_ms: u64,
+}
+
+impl ClockState {
+    pub(crate) fn at(steady_ms: u64) -> Self {
+        Self { steady_ms, ..Self::default() }
+    }
+
+    /// Whether it should be written in place of `stored`, even if nothing else is.
+    pub(crate) const fn has_stepped(&self, stored: &Self) -> bool {
+        self.skew_ms != stored.skew_ms || self.unconfirmed_ms != stored.unconfirmed_ms
+    }
+
+    pub(crate) const fn outdates(&self, stored: &Self) -> bool {
+        self.steady_ms.abs_diff(stored.steady_ms) > STALE_MAX_MS
+    }
+}
+
+/// The times of one commit, in ms since 1970.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Now {
+    pub(crate) wall_ms: u64,
+    pub(crate) steady_ms: u64,
+    /// The steady time without an unconfirmed gap.
+    pub(crate) expiry_ms: u64,
+    /// The wall time without a recent step forward.
+    cautious_ms: u64,
+}
+
+impl Now {
+    /// The steady time of an earlier wall time.
+    pub(crate) const fn steady_at(self, wall_ms: u64) -> u64 {
+        self.steady_ms.saturating_sub(self.cautious_ms.saturating_sub(wall_ms))
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SteadyClock {
+    state: ClockState,
+    /// The wall clock minus the monotonic one, at the last reading.
+    offset_ms: Option<i64>,
+    /// The sum of the recent steps, and the steady time at which it is trusted.
+    stepped: (i64, u64),
+}
+
+impl SteadyClock {
+    pub(crate) fn new(state: ClockState) -> Self {
+        Self { state, ..Self::default() }
+    }
+
+    pub(crate) fn read(&mut self, ClockReading { wall_ms, monotonic_ms }: ClockReading) -> Now {
+        if let Some(monotonic_ms) = monotonic_ms {
+            let offset_ms = difference(wall_ms, monotonic_ms);
+            match self.offset_ms.replace(offset_ms).map(|before| offset_ms.saturating_sub(before)) {
+                None => self.on_restart(wall_ms),
+                Some(step_ms) if step_ms.saturating_abs() >= STEP_MIN_MS => self.on_step(step_ms),
+                Some(_) => {}
+            }
+        }
+        let steady_ms = wall_ms.saturating_sub_signed(self.state.skew_ms);
+        self.state.steady_ms = steady_ms;
+        if steady_ms >= self.state.probation_end_ms {
+            self.state.unconfirmed_ms = 0;
+        }
+        if steady_ms >= self.stepped.1 {
+            self.stepped.0 = 0;
+        }
+        Now {
+            wall_ms,
+            steady_ms,
+            expiry_ms: steady_ms.saturating_sub(self.state.unconfirmed_ms),
+            cautious_ms: wall_ms.saturating_sub_signed(self.stepped.0.max(0)),
+        }
+    }
+
+    fn on_restart(&mut self, wall_ms: u64) {
+        let gap_ms = difference(wall_ms, self.state.steady_ms).saturating_sub(self.state.skew_ms);
+        match u64::try_from(gap_ms) {
+            Err(_) => self.on_step(gap_ms),
+            Ok(gap_ms) if gap_ms > PROBATION_MS && self.state.steady_ms > 0 => {
+                self.state.unconfirmed_ms = gap_ms;
+                self.state.probation_end_ms = self.state.steady_ms.saturating_add(gap_ms + PROBATION_MS);
+            }
+            Ok(_) => {}
+        }
+    }
+
+    fn on_step(&mut self, step_ms: i64) {
+        // A step back first takes away the gap that it has shown to be false.
+        let refuted_ms = step_ms.min(0).unsigned_abs().min(self.state.unconfirmed_ms);
+        self.state.unconfirmed_ms -= refuted_ms;
+        self.state.probation_end_ms = self.state.probation_end_ms.saturating_sub(refuted_ms);
+        let step_ms = step_ms.saturating_add_unsigned(refuted_ms);
+        self.state.skew_ms = self.state.skew_ms.saturating_add(step_ms);
+        self.stepped =
+            (self.stepped.0.saturating_add(step_ms), self.state.steady_ms.saturating_add(PROBATION_MS));
+    }
+
+    pub(crate) const fn state(&self) -> ClockState {
+        self.state
+    }
+}
+
+const fn difference(a: u64, b: u64) -> i64 {
+    a.wrapping_sub(b).cast_signed()
+}

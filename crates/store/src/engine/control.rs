@@ -1,0 +1,140 @@
+//! The mailbox by which a tool asks a running store to change something.
+//!
+//! It is a file of two slots, for a request and its reply. So it needs only access to the folder: it works across
+//! containers, on every platform, and on a full disk. Tools take turns by locking another file.
+
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::path::Path;
+
+use prost::Message;
+
+use super::lock;
+use super::log::slot;
+use super::record::PurgeEntry;
+use super::write::{Purge, Writer};
+use crate::changes::{Changes, ClockReading};
+use crate::error::Fault;
+
+const FILE: &str = "control";
+pub(super) const LOCK_FILE: &str = "control.lock";
+const SLOT_BYTES: usize = 2048;
+
+/// What fits a slot beside the other fields.
+pub(super) const SUSPECTS_MAX: usize = 128;
+const ERROR_BYTES_MAX: usize = 1024;
+
+#[derive(Clone, Message)]
+pub(super) struct Request {
+    /// Zero in an empty slot.
+    #[prost(fixed64, tag = "1")]
+    pub(super) id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub(super) purge: Option<PurgeEntry>,
+    /// Segments in which a tool has found damage.
+    #[prost(uint64, repeated, tag = "3")]
+    pub(super) suspects: Vec<u64>,
+    #[prost(bool, tag = "4")]
+    pub(super) acknowledges_loss: bool,
+    /// The store should verify its index, and rebuild it if that fails.
+    #[prost(bool, tag = "5")]
+    pub(super) suspects_index: bool,
+}
+
+/// Written when a request is taken, and after each step.
+#[derive(Clone, Message)]
+pub(super) struct Reply {
+    #[prost(fixed64, tag = "1")]
+    pub(super) id: u64,
+    #[prost(bool, tag = "2")]
+    pub(super) is_done: bool,
+    /// With `values`, how much was purged.
+    #[prost(uint64, tag = "3")]
+    pub(super) messages: u64,
+    #[prost(uint64, tag = "4")]
+    pub(super) values: u64,
+    #[prost(string, optional, tag = "5")]
+    pub(super) error: Option<String>,
+}
+
+impl Request {
+    /// Carries it out, in the store's process or in a tool that holds the store's lock.
+    pub(super) fn execute(
+        &self,
+        writer: &mut Writer,
+        reading: ClockReading,
+        report: &mut dyn FnMut(&Reply),
+    ) -> Result<Reply, Fault> {
+        let mut reply = Reply { id: self.id, ..Reply::default() };
+        report(&reply);
+        if self.suspects_index {
+            writer.storage().index.verify()?;
+        }
+        // Salvage comes first, or the next start would find an acknowledged loss again.
+        lock(&writer.storage().suspects).extend(&self.suspects);
+        Fault::unless_full(writer.maintain(reading))?;
+        if self.acknowledges_loss {
+            writer.commit(&Changes { acknowledges_loss: true, ..Changes::default() }, reading)?;
+        }
+        if let Some(mut purge) = self.purge.clone().map(Purge::new).transpose()? {
+            while !purge.is_done() {
+                purge = writer.purge(&purge, reading)?;
+                (reply.messages, reply.values) = purge.removed();
+                report(&reply);
+            }
+        }
+        Ok(Reply { is_done: true, ..reply })
+    }
+
+    pub(super) fn failed(&self, error: &str) -> Reply {
+        let error = Some(error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned());
+        Reply { id: self.id, is_done: true, error, ..Reply::default() }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Mailbox(File);
+
+impl Mailbox {
+    /// Opens it for the store, and drops a request from before: its tool may be long gone.
+    pub(super) fn create(folder: &Path) -> io::Result<Self> {
+        let create = |name| {
+            File::options().read(true).write(true).create(true).truncate(false).open(folder.join(name))
+        };
+        create(LOCK_FILE)?;
+        let mut file = create(FILE)?;
+        file.write_all(&[0; 2 * SLOT_BYTES]).map(|()| Self(file))
+    }
+
+    /// Opens it for a tool.
+    pub(super) fn open(folder: &Path) -> io::Result<Self> {
+        File::options().read(true).write(true).open(folder.join(FILE)).map(Self)
+    }
+
+    pub(super) fn unanswered(&mut self) -> Option<Request> {
+        self.read::<Request>(0).filter(|request| request.id != 0 && self.reply_to(request).is_none())
+    }
+
+    pub(super) fn reply_to(&mut self, request: &Request) -> Option<Reply> {
+        self.read::<Reply>(1).filter(|reply| reply.id == request.id)
+    }
+
+    pub(super) fn send(&mut self, request: &Request) -> io::Result<()> {
+        self.write(0, request)
+    }
+
+    pub(super) fn answer(&mut self, reply: &Reply) -> io::Result<()> {
+        self.write(1, reply)
+    }
+
+    fn read<T: Message + Default>(&mut self, index: u64) -> Option<T> {
+        let mut buffer = [0; SLOT_BYTES];
+        self.0.seek(SeekFrom::Start(index * SLOT_BYTES as u64)).ok()?;
+        self.0.read_exact(&mut buffer).ok().and_then(|()| slot::decode(&buffer))
+    }
+
+    fn write(&mut self, index: u64, message: &impl Message) -> io::Result<()> {
+        self.0.seek(SeekFrom::Start(index * SLOT_BYTES as u64))?;
+        self.0.write_all(&slot::encode(message, SLOT_BYTES))
+    }
+}

@@ -1,0 +1,183 @@
+//! The index: what the log's records amount to. It can always be rebuilt from them.
+//!
+//! ```text
+//!  Update ── merge, after the log's sync ──► memory ── checkpoint ──► tree
+//! ```
+//!
+//! A commit writes nothing here. A start replays the log from the last checkpoint.
+
+mod layers;
+pub(super) mod removed;
+pub(super) mod schema;
+mod tree;
+mod update;
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use prost::Message as _;
+
+use self::layers::Layer;
+pub(super) use self::layers::{Table, View, after, key, numbers};
+use self::schema::{META, Meta, VERSION};
+pub(super) use self::tree::Tree;
+pub(super) use self::update::{Delta, Update};
+use super::log::{Location, LogPosition, unless_missing};
+use crate::error::Fault;
+use crate::rules::Rules;
+
+/// Changed entries that call for a checkpoint: about 8 MiB of memory, and a replay of well under a second.
+const CHANGED_MAX: usize = 1 << 16;
+
+/// What the tree may take beyond its budget before it is rewritten.
+const SLACK_BYTES: u64 = 512 << 10;
+
+/// Any thread may read it, but only one at a time may change it.
+pub(crate) struct Index {
+    /// Without one, the index stays in memory.
+    folder: Option<PathBuf>,
+    state: RwLock<State>,
+}
+
+#[derive(Default)]
+struct State {
+    meta: Meta,
+    tree: Option<Tree>,
+    changed: Layer,
+    /// From where a start would replay the log.
+    checkpoint: LogPosition,
+    /// By how much the tree exceeded its budget after it was last rewritten.
+    excess_bytes: u64,
+}
+
+impl Index {
+    /// An empty index, in place of any that the folder holds.
+    pub(crate) fn create(folder: Option<PathBuf>) -> Result<Self, Fault> {
+        folder.iter().try_for_each(|folder| unless_missing(fs::remove_dir_all(folder)))?;
+        Ok(Self { folder, state: RwLock::default() })
+    }
+
+    /// `None` if the folder has no checkpoint of this version.
+    pub(crate) fn open(folder: PathBuf) -> Result<Option<Self>, Fault> {
+        let state = State { tree: Tree::open(&folder)?, ..State::default() };
+        let meta = state.view().get(META, &[])?.filter(|meta| meta.version == VERSION);
+        Ok(meta.map(|meta| Self {
+            folder: Some(folder),
+            state: RwLock::new(State { checkpoint: meta.end, meta, ..state }),
+        }))
+    }
+
+    /// No change is merged during the call, so the frames that it finds are not reclaimed either.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(View<'_>) -> T) -> T {
+        read(self.state().view())
+    }
+
+    /// Makes a change that needs no new records. Returns the frames that are no longer live.
+    pub(crate) fn update(
+        &self,
+        rules: &Rules,
+        change: impl FnOnce(&mut Update<'_>) -> Result<(), Fault>,
+    ) -> Result<Vec<Location>, Fault> {
+        let (delta, dead) = self.read(|view| {
+            let mut update = Update::new(view, rules);
+            change(&mut update).map(|()| update.finish())
+        })?;
+        self.merge(delta);
+        Ok(dead)
+    }
+
+    pub(crate) fn merge(&self, Delta { meta, layer }: Delta) {
+        let state = &mut *self.state_mut();
+        state.meta = meta;
+        for (key, row) in layer {
+            if row.is_none() && state.tree.is_none() {
+                state.changed.remove(&key);
+            } else {
+                state.changed.insert(key, row);
+            }
+        }
+    }
+
+    /// Makes the index durable. `salt` is that of the log's last segment.
+    pub(crate) fn checkpoint(&self, salt: u64) -> Result<(), Fault> {
+        let meta = Meta { version: VERSION, salt, ..self.state().meta.clone() };
+        self.state_mut().changed.insert(META.key(&[]), Some(meta.encode_to_vec().into()));
+        self.spill(meta.end)
+    }
+
+    /// Frees memory during a rebuild. The tree is not usable after a crash.
+    pub(crate) fn spill_unfinished(&self) -> Result<(), Fault> {
+        self.spill(LogPosition::default())
+    }
+
+    fn spill(&self, checkpoint: LogPosition) -> Result<(), Fault> {
+        let Some(folder) = &self.folder else { return Ok(()) };
+        let tree = self.state().tree.clone().map_or_else(|| Tree::create(folder), Ok)?;
+        self.state_mut().tree = Some(tree.clone());
+        let ingested = tree.ingest(&self.state().changed);
+        let result = ingested.and_then(|()| {
+            let mut state = self.state_mut();
+            (state.changed, state.checkpoint) = (Layer::new(), checkpoint);
+            drop(state);
+            self.compact(&tree)
+        });
+        if result.is_err() {
+            // Opening deletes half-written tables, which may have taken the last free space.
+            let mut state = self.state_mut();
+            state.tree = Some(Tree::open(folder)?.ok_or_else(|| Fault::Index("it is missing".to_owned()))?);
+        }
+        result
+    }
+
+    fn compact(&self, tree: &Tree) -> Result<(), Fault> {
+        if !self.is_oversized() {
+            return tree.compact();
+        }
+        tree.shrink()?;
+        let state = &mut *self.state_mut();
+        state.excess_bytes = tree.bytes().saturating_sub(state.meta.index_budget);
+        Ok(())
+    }
+
+    pub(crate) fn wants_checkpoint(&self) -> bool {
+        let changed = self.state().changed.len();
+        self.folder.is_some() && (changed > CHANGED_MAX || self.is_oversized())
+    }
+
+    fn is_oversized(&self) -> bool {
+        let (bytes, state) = (self.bytes(), self.state());
+        let budget = state.meta.index_budget;
+        bytes > budget + budget.min(2 * state.excess_bytes) + SLACK_BYTES
+    }
+
+    /// `None` if the index stays in memory.
+    pub(crate) fn last_checkpoint(&self) -> Option<LogPosition> {
+        self.folder.as_ref().map(|_| self.state().checkpoint)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.state().tree.as_ref().map_or(0, Tree::bytes)
+    }
+
+    /// Reads the whole tree, which verifies its checksums.
+    pub(crate) fn verify(&self) -> Result<(), Fault> {
+        let tree = self.state().tree.clone();
+        let mut entries = tree.iter().flat_map(|tree| tree.range(vec![0].into()..vec![u8::MAX].into()));
+        entries.try_for_each(|entry| entry.map(drop))
+    }
+
+    fn state(&self) -> RwLockReadGuard<'_, State> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    const fn view(&self) -> View<'_> {
+        View { meta: &self.meta, tree: self.tree.as_ref(), committed: &self.changed, uncommitted: None }
+    }
+}

@@ -1,0 +1,393 @@
+//! The tables of the index, and the lookups that several of its users share.
+//!
+//! None of this is a stable format: a release that changes it raises [`VERSION`], and the index is rebuilt.
+
+use std::collections::BTreeMap;
+
+use peerchannel_wire::{Listed, PublisherRecord, SequenceSet, StreamId};
+use prost::Message;
+
+use super::layers::{Rows, Table, View, key, numbers};
+use crate::engine::log::{Location, LogPosition};
+use crate::engine::record::{
+    self, Arrival, OutboxRecord, Property, PublisherEntry, Record, Summary, Times, ValueRecord,
+};
+use crate::error::Fault;
+use crate::usage::Usage;
+
+pub(super) const VERSION: u32 = 1;
+
+/// One row, which each checkpoint writes.
+pub(super) const META: &Table<Meta> = &Table::new(0);
+/// By segment number.
+pub(crate) const SEGMENTS: &Table<SegmentRow> = &Table::new(1);
+/// By [`record::stream_key`].
+pub(crate) const STREAMS: &Table<StreamRow> = &Table::new(2);
+/// Stream number to stream key.
+pub(crate) const STREAM_KEYS: &Table<Vec<u8>> = &Table::new(3);
+/// By stream number and last sequence.
+pub(crate) const BATCHES: &Table<BatchRow> = &Table::new(4);
+/// Pool, steady time, number and last sequence, to the key of a value. The order of eviction.
+pub(crate) const EVICTION: &Table<Vec<u8>> = &Table::new(5);
+/// Storage time, stream number and last sequence, to a message count. An emptied stream has sequence zero.
+pub(crate) const BY_TIME: &Table<u64> = &Table::new(6);
+/// Offset in the arrival log to stream number.
+pub(crate) const ARRIVALS: &Table<u64> = &Table::new(7);
+/// By stream number and offset.
+pub(crate) const STREAM_ARRIVALS: &Table<Arrival> = &Table::new(8);
+/// By [`record::value_key`].
+pub(crate) const VALUES: &Table<ValueRow> = &Table::new(9);
+/// The keys of the values that were lost to damage.
+pub(crate) const DAMAGED_VALUES: &Table<()> = &Table::new(10);
+/// By id.
+pub(crate) const OUTBOX: &Table<OutboxRow> = &Table::new(11);
+/// By [`Property::key`].
+pub(crate) const PROPERTIES: &Table<PropertyRow> = &Table::new(12);
+/// [`record::run_key`] to how many streams and values need the publisher's record.
+pub(crate) const PUBLISHER_USES: &Table<u64> = &Table::new(13);
+
+/// Totals, and how far the log was applied.
+#[derive(Clone, Message)]
+pub(crate) struct Meta {
+    #[prost(uint32, tag = "1")]
+    pub(super) version: u32,
+    #[prost(message, required, tag = "2")]
+    pub(crate) summary: Summary,
+    #[prost(message, required, tag = "3")]
+    pub(crate) end: LogPosition,
+    /// The salt of the last segment, which ties a checkpoint to its log.
+    #[prost(fixed64, tag = "4")]
+    pub(crate) salt: u64,
+    /// Of the rules by which all entries are assigned to pools; empty if there are no such rules.
+    #[prost(bytes = "vec", tag = "5")]
+    pub(crate) fingerprint: Vec<u8>,
+    #[prost(btree_map = "uint64, message", tag = "6")]
+    pub(crate) pools: BTreeMap<u64, PoolRow>,
+    /// The sum of all segments.
+    #[prost(message, required, tag = "7")]
+    pub(crate) log: SegmentRow,
+    /// The space that the pools have set aside for the index.
+    #[prost(uint64, tag = "8")]
+    pub(crate) index_budget: u64,
+    #[prost(uint64, tag = "9")]
+    pub(crate) streams: u64,
+    #[prost(uint64, tag = "10")]
+    pub(crate) messages: u64,
+    #[prost(uint64, tag = "11")]
+    pub(crate) damaged_messages: u64,
+    #[prost(uint64, tag = "12")]
+    pub(crate) values: u64,
+    #[prost(uint64, tag = "13")]
+    pub(crate) damaged_values: u64,
+    #[prost(uint64, tag = "14")]
+    pub(crate) outbox_messages: u64,
+    #[prost(uint64, tag = "15")]
+    pub(crate) outbox_bytes: u64,
+    #[prost(uint64, tag = "16")]
+    pub(crate) tails: u64,
+}
+
+impl Meta {
+    /// Without [`Usage::outbox_next`], which takes a search.
+    pub(crate) fn usage(&self) -> Usage {
+        Usage {
+            archive_bytes: self.pools.values().map(|pool| pool.cost.nominal).sum(),
+            streams: self.streams,
+            values: self.values,
+            outbox_messages: self.outbox_messages,
+            outbox_bytes: self.outbox_bytes,
+            outbox_epoch: self.summary.outbox_epoch,
+            outbox_next: 0,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct PoolRow {
+    #[prost(message, required, tag = "1")]
+    pub(crate) cost: Cost,
+    /// No key in [`EVICTION`] is lower. Searches begin here, past the tombstones of evicted entries.
+    #[prost(bytes = "vec", tag = "2")]
+    pub(crate) floor: Vec<u8>,
+}
+
+/// What counts against a limit.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Cost {
+    /// Encoded batches, plus a fixed amount for each.
+    #[prost(uint64, tag = "1")]
+    pub(crate) nominal: u64,
+    /// Frames and index entries.
+    #[prost(uint64, tag = "2")]
+    pub(crate) disk: u64,
+}
+
+impl Cost {
+    const ENTRY_OVERHEAD: u64 = 256;
+
+    pub(crate) const fn of(location: Location, extra_bytes: u64) -> Self {
+        Self {
+            nominal: location.body_bytes + Self::ENTRY_OVERHEAD,
+            disk: location.bytes() + index_bytes(location) + extra_bytes,
+        }
+    }
+
+    /// The rows of a stream, and its expiry record.
+    pub(crate) fn of_stream(key: &[u8], row: &StreamRow) -> Self {
+        let expiry = row.expiry.map_or(0, |location| Self::of(location, 0).disk);
+        Self {
+            nominal: if row.is_emptied() { Self::ENTRY_OVERHEAD } else { 0 },
+            disk: stream_index_bytes(key) + expiry,
+        }
+    }
+
+    pub(crate) const fn subtract(&mut self, other: Self) {
+        self.nominal = self.nominal.saturating_sub(other.nominal);
+        self.disk = self.disk.saturating_sub(other.disk);
+    }
+}
+
+/// An estimate of a record's index entries, with room for the tree's obsolete versions.
+pub(super) const fn index_bytes(location: Location) -> u64 {
+    2 * location.header_bytes + 32
+}
+
+pub(super) const fn stream_index_bytes(key: &[u8]) -> u64 {
+    3 * key.len() as u64 + 128
+}
+
+#[derive(Clone, Copy, Message)]
+pub(crate) struct SegmentRow {
+    #[prost(uint64, tag = "1")]
+    pub(crate) bytes: u64,
+    /// Of the frames that the index refers to.
+    #[prost(uint64, tag = "2")]
+    pub(crate) live_bytes: u64,
+}
+
+impl SegmentRow {
+    pub(crate) const fn garbage(self) -> u64 {
+        self.bytes.saturating_sub(self.live_bytes)
+    }
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct StreamRow {
+    #[prost(uint64, tag = "1")]
+    pub(crate) number: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) revision: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) expired: u64,
+    #[prost(uint64, repeated, tag = "4")]
+    pub(super) held: Vec<u64>,
+    #[prost(uint64, repeated, tag = "5")]
+    pub(super) doubtful: Vec<u64>,
+    /// Those of its last batch, or of its expiry if it is emptied.
+    #[prost(message, required, tag = "6")]
+    pub(crate) times: Times,
+    /// When a batch last expired.
+    #[prost(uint64, tag = "7")]
+    pub(crate) expired_ms: u64,
+    #[prost(message, optional, tag = "8")]
+    pub(crate) expiry: Option<Location>,
+    /// It has no arrival with a lower offset.
+    #[prost(uint64, tag = "9")]
+    pub(crate) offset_floor: u64,
+    #[prost(uint64, tag = "10")]
+    pub(super) pool: u64,
+    /// Including the damaged ones.
+    #[prost(uint64, tag = "11")]
+    pub(crate) messages: u64,
+    #[prost(uint64, tag = "12")]
+    pub(crate) damaged_messages: u64,
+    /// The nominal cost of its batches.
+    #[prost(uint64, tag = "13")]
+    pub(crate) bytes: u64,
+}
+
+impl StreamRow {
+    pub(crate) fn new(number: u64) -> Self {
+        Self { number, offset_floor: u64::MAX, ..Self::default() }
+    }
+
+    pub(crate) fn listed(&self, stream: StreamId) -> Result<Listed, Fault> {
+        let ((held, doubtful), expired) = (self.ranges()?, record::sequence(self.expired)?);
+        Ok(Listed { stream, expired, held, doubtful, last_ms: self.times.published_ms, start: None })
+    }
+
+    /// The held and the doubtful messages.
+    pub(super) fn ranges(&self) -> Result<(SequenceSet, SequenceSet), Fault> {
+        let set = |bounds| SequenceSet::from_bounds(bounds).ok_or_else(|| Fault::invalid("ranges"));
+        Ok((set(&self.held)?, set(&self.doubtful)?))
+    }
+
+    pub(crate) fn end(&self) -> u64 {
+        self.held.last().copied().unwrap_or(self.expired)
+    }
+
+    pub(crate) const fn is_emptied(&self) -> bool {
+        self.held.is_empty()
+    }
+}
+
+#[derive(Clone, Copy, Message)]
+pub(crate) struct BatchRow {
+    #[prost(message, required, tag = "1")]
+    pub(crate) location: Location,
+    #[prost(uint64, tag = "2")]
+    pub(crate) first: u64,
+    #[prost(message, required, tag = "3")]
+    pub(crate) times: Times,
+    #[prost(uint64, tag = "4")]
+    pub(super) pool: u64,
+    /// Of its first arrival.
+    #[prost(uint64, tag = "5")]
+    pub(crate) offset: u64,
+    #[prost(uint64, tag = "6")]
+    pub(crate) publisher_bytes: u64,
+    #[prost(bool, tag = "7")]
+    pub(crate) is_damaged: bool,
+    /// It has withheld bodies.
+    #[prost(bool, tag = "8")]
+    pub(crate) is_partial: bool,
+}
+
+impl BatchRow {
+    pub(crate) const fn cost(&self) -> Cost {
+        Cost::of(self.location, self.publisher_bytes)
+    }
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct ValueRow {
+    #[prost(message, required, tag = "1")]
+    pub(crate) location: Location,
+    #[prost(message, required, tag = "2")]
+    pub(crate) record: ValueRecord,
+    #[prost(uint64, tag = "3")]
+    pub(super) pool: u64,
+}
+
+impl ValueRow {
+    pub(crate) const fn cost(&self) -> Cost {
+        Cost::of(self.location, self.record.publisher_bytes)
+    }
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct OutboxRow {
+    #[prost(message, required, tag = "1")]
+    pub(crate) location: Location,
+    #[prost(message, required, tag = "2")]
+    pub(crate) record: OutboxRecord,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct PropertyRow {
+    #[prost(message, required, tag = "1")]
+    pub(crate) location: Location,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(crate) value: Vec<u8>,
+}
+
+impl<'a> View<'a> {
+    /// The key and the row of a numbered stream.
+    pub(crate) fn stream(self, number: u64) -> Result<(Vec<u8>, StreamRow), Fault> {
+        let name = self.require(STREAM_KEYS, &key([number]))?;
+        self.require(STREAMS, &name).map(|row| (name, row))
+    }
+
+    /// The batches that end at or after a message.
+    pub(crate) fn batches_from(self, stream: &StreamRow, sequence: u64) -> Rows<'a, BatchRow> {
+        self.range(
+            BATCHES,
+            key([stream.number, sequence.max(stream.expired + 1)])..=key([stream.number, stream.end()]),
+        )
+    }
+
+    /// The first of these, with its last message.
+    pub(crate) fn batch_from(
+        self,
+        stream: &StreamRow,
+        sequence: u64,
+    ) -> Result<Option<(u64, BatchRow)>, Fault> {
+        // A point lookup is much cheaper than a seek, and finds every batch of one message.
+        match self.get(BATCHES, &key([stream.number, sequence]))? {
+            Some(row) => Ok(Some((sequence, row))),
+            None => Ok(self.batches_from(stream, sequence).first()?.map(with_last)),
+        }
+    }
+
+    /// The last batch that ends before a message.
+    pub(crate) fn batch_before(
+        self,
+        stream: &StreamRow,
+        sequence: u64,
+    ) -> Result<Option<(u64, BatchRow)>, Fault> {
+        let keys = key([stream.number, stream.expired + 1])..key([stream.number, sequence]);
+        Ok(self.range_back(BATCHES, keys).first()?.map(with_last))
+    }
+
+    pub(crate) fn arrivals_from(self, stream: &StreamRow, offset: u64) -> Rows<'a, Arrival> {
+        self.range(
+            STREAM_ARRIVALS,
+            key([stream.number, offset.max(stream.offset_floor)])..key([stream.number + 1]),
+        )
+    }
+
+    /// The arrivals up to an offset, the last one first.
+    pub(crate) fn arrivals_back(self, stream: &StreamRow, offset: u64) -> Rows<'a, Arrival> {
+        self.range_back(
+            STREAM_ARRIVALS,
+            key([stream.number, stream.offset_floor])..=key([stream.number, offset]),
+        )
+    }
+
+    pub(crate) fn property<V: Message + Default>(
+        self,
+        kind: Property,
+        name: impl AsRef<[u8]>,
+    ) -> Result<Option<V>, Fault> {
+        self.get(PROPERTIES, &kind.key(name))?.map(|row| record::decode(&row.value)).transpose()
+    }
+
+    /// The names and values of one kind.
+    pub(crate) fn properties<V: Message + Default>(
+        self,
+        kind: Property,
+    ) -> impl Iterator<Item = Result<(Vec<u8>, V), Fault>> {
+        let rows = self.range(PROPERTIES, vec![kind as u8]..vec![kind as u8 + 1]);
+        rows.map(|row| row.and_then(|(key, row)| Ok((key[1..].to_vec(), record::decode(&row.value)?))))
+    }
+
+    pub(crate) fn publisher(self, stream: &StreamId) -> Result<Option<PublisherRecord>, Fault> {
+        let entry = self.property::<PublisherEntry>(Property::Publisher, record::run_key(stream))?;
+        entry.map(|entry| entry.parse()).transpose()
+    }
+
+    pub(crate) fn segments(self) -> Result<BTreeMap<u64, SegmentRow>, Fault> {
+        self.range(SEGMENTS, ..).map(|row| row.map(|(key, row)| (numbers::<1>(&key)[0], row))).collect()
+    }
+
+    /// Whether the index refers to this copy of a record.
+    pub(crate) fn is_live(self, record: &Record, location: Location) -> Result<bool, Fault> {
+        let current = match record {
+            Record::Batch(batch) => match self.get(STREAMS, &batch.stream)? {
+                Some(stream) => self.get(BATCHES, &key([stream.number, batch.last]))?.map(|row| row.location),
+                None => None,
+            },
+            Record::Expiry(expiry) => self.get(STREAMS, &expiry.stream)?.and_then(|row| row.expiry),
+            Record::Value(value) => self.get(VALUES, &value.key)?.map(|row| row.location),
+            Record::Outbox(entry) => self.get(OUTBOX, &key([entry.id]))?.map(|row| row.location),
+            Record::Property(property) => self.get(PROPERTIES, &property.key)?.map(|row| row.location),
+            _ => None,
+        };
+        Ok(current == Some(location))
+    }
+}
+
+/// Replaces the key of a batch by its last sequence.
+pub(crate) fn with_last((key, row): (Vec<u8>, BatchRow)) -> (u64, BatchRow) {
+    (numbers::<2>(&key)[1], row)
+}

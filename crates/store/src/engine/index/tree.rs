@@ -1,0 +1,162 @@
+//! The index on disk: an LSM tree that gets one sorted table per checkpoint, and has no journal or threads.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use lsm_tree::compaction::Leveled;
+use lsm_tree::{
+    AbstractTree as _, AnyTree, Cache, Config, DescriptorTable, Guard as _, SeqNo, SequenceNumberCounter,
+    Slice,
+};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::layers::Layer;
+use crate::engine::log::{is_damage, unless_missing};
+use crate::error::Fault;
+
+const CACHE_BYTES: u64 = 16 << 20;
+const OPEN_TABLES_MAX: usize = 64;
+
+/// Small tables keep each compaction short, and the write amplification of slow ingestion low.
+const TABLE_BYTES: u64 = 4 << 20;
+
+/// Compaction steps per checkpoint: about one for each level.
+const COMPACTIONS_MAX: usize = 6;
+
+/// Clones share the tree.
+#[derive(Clone)]
+pub(crate) struct Tree(AnyTree);
+
+impl Tree {
+    /// `None` if there is no tree.
+    pub(super) fn open(folder: &Path) -> Result<Option<Self>, Fault> {
+        if !folder.join("current").try_exists()? {
+            return Ok(None);
+        }
+        check_metadata(folder).map_err(lsm_tree::Error::Io)?;
+        Self::load(folder).map(Some)
+    }
+
+    pub(super) fn create(folder: &Path) -> Result<Self, Fault> {
+        unless_missing(fs::remove_dir_all(folder))?;
+        Self::load(folder)
+    }
+
+    fn load(folder: &Path) -> Result<Self, Fault> {
+        let counter = SequenceNumberCounter::default();
+        let tree = Config::new(folder, counter.clone(), SequenceNumberCounter::default())
+            .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
+            .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_TABLES_MAX))))
+            .open()?;
+        counter.set(tree.get_highest_persisted_seqno().unwrap_or(0) + 1);
+        Ok(Self(tree))
+    }
+
+    /// Makes a private view of a tree that another process may be writing. Tables are immutable.
+    pub(crate) fn mirror(from: &Path, to: &Path) -> io::Result<()> {
+        let from = from.canonicalize()?;
+        unless_missing(fs::remove_dir_all(to))?;
+        fs::create_dir_all(to.join("tables"))?;
+        let current = fs::read(from.join("current"))?;
+        let manifest = manifest_name(&current)?;
+        fs::copy(from.join(&manifest), to.join(&manifest))?;
+        for entry in fs::read_dir(from.join("tables"))? {
+            let entry = entry?;
+            let link = to.join("tables").join(entry.file_name());
+            #[cfg(unix)]
+            std::os::unix::fs::symlink(entry.path(), link)?;
+            #[cfg(not(unix))]
+            fs::copy(entry.path(), link)?;
+        }
+        fs::write(to.join("current"), current)
+    }
+
+    /// Adds a layer atomically and durably.
+    pub(super) fn ingest(&self, layer: &Layer) -> Result<(), Fault> {
+        let mut ingestion = self.0.ingestion()?;
+        for (key, value) in layer {
+            match value {
+                Some(value) => ingestion.write(key.clone(), value.clone())?,
+                None => ingestion.write_tombstone(key.clone())?,
+            }
+        }
+        Ok(ingestion.finish()?)
+    }
+
+    pub(super) fn compact(&self) -> Result<(), Fault> {
+        let strategy = Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES));
+        Ok((0..COMPACTIONS_MAX).try_for_each(|_| self.0.compact(strategy.clone(), SeqNo::MAX))?)
+    }
+
+    /// Rewrites the whole tree without its deleted entries.
+    pub(super) fn shrink(&self) -> Result<(), Fault> {
+        Ok(self.0.major_compact(TABLE_BYTES, SeqNo::MAX)?)
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Slice>, Fault> {
+        Ok(self.0.get(key, SeqNo::MAX)?)
+    }
+
+    pub(super) fn range(
+        &self,
+        keys: Range<Slice>,
+    ) -> impl DoubleEndedIterator<Item = Result<(Slice, Slice), Fault>> {
+        self.0.range(keys, SeqNo::MAX, None).map(|entry| Ok(entry.into_inner()?))
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.disk_space()
+    }
+}
+
+impl From<lsm_tree::Error> for Fault {
+    fn from(error: lsm_tree::Error) -> Self {
+        match error {
+            lsm_tree::Error::Io(error) if error.raw_os_error().is_some() && !is_damage(&error) => {
+                Self::Io(error)
+            }
+            other => Self::Index(other.to_string()),
+        }
+    }
+}
+
+/// lsm-tree 3.1 verifies its blocks, but not its manifest, and it allocates by a length in each table's directory
+/// before it verifies that. A flipped bit could reorder tables or abort the process, so both are checked first.
+fn check_metadata(folder: &Path) -> io::Result<()> {
+    let current = fs::read(folder.join("current"))?;
+    let manifest = fs::read(folder.join(manifest_name(&current)?))?;
+    if current.get(8..24) != Some(&xxh3_128(&manifest).to_le_bytes()) {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    for entry in fs::read_dir(folder.join("tables"))? {
+        let path = entry?.path();
+        if !unless_missing(has_intact_directory(&path))? {
+            // A crash may have left it half written. If the manifest names it, opening fails.
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+fn manifest_name(current: &[u8]) -> io::Result<String> {
+    Ok(format!("v{}", u64::from_le_bytes(*current.first_chunk().ok_or(io::ErrorKind::InvalidData)?)))
+}
+
+/// A table ends with its directory's checksum, offset and length.
+fn has_intact_directory(table: &Path) -> io::Result<bool> {
+    let (mut file, mut tail) = (File::open(table)?, Vec::new());
+    let start = file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(4096)))?;
+    file.read_to_end(&mut tail)?;
+    let check = || {
+        let (rest, length) = tail.split_last_chunk()?;
+        let (rest, offset) = rest.split_last_chunk()?;
+        let (rest, checksum) = rest.split_last_chunk()?;
+        let offset = usize::try_from(u64::from_le_bytes(*offset).checked_sub(start)?).ok()?;
+        let directory = rest.get(offset..)?.get(..usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
+        Some(xxh3_128(directory) == u128::from_le_bytes(*checksum))
+    };
+    Ok(check() == Some(true))
+}

@@ -1,0 +1,439 @@
+//! Applies records to the index. Commits, the replay after a crash and a rebuild all go through here.
+//!
+//! # Invariants
+//! - Live records may come in any order, because compaction moves them.
+//! - A segment's `live_bytes` are those of the frames that rows refer to. Every other frame gets erased.
+//! - Every batch, value and emptied stream has one entry in `EVICTION`, and its pool includes its cost.
+
+use peerchannel_wire::Sequence;
+use peerchannel_wire::limits::REPLAY_SPANS_MAX;
+use prost::Message;
+
+use super::layers::{Layer, Table, View, key, numbers};
+use super::removed;
+use super::schema::{
+    self, ARRIVALS, BATCHES, BY_TIME, BatchRow, Cost, DAMAGED_VALUES, EVICTION, Meta, OUTBOX, OutboxRow,
+    PROPERTIES, PUBLISHER_USES, PropertyRow, SEGMENTS, STREAM_ARRIVALS, STREAM_KEYS, STREAMS, SegmentRow,
+    StreamRow, VALUES, ValueRow,
+};
+use crate::engine::log::Location;
+use crate::engine::record::{
+    self, Arrival, BatchRecord, Catalog, ExpiryRecord, OutboxRecord, Property, PropertyRecord, Record,
+    ValueRecord, ValueState, sequence,
+};
+use crate::error::Fault;
+use crate::rules::{Pool, Rules};
+
+/// Changes that no reader sees yet.
+pub(crate) struct Update<'a> {
+    base: View<'a>,
+    rules: &'a Rules,
+    delta: Delta,
+    dead: Vec<Location>,
+    unused_publishers: Vec<Vec<u8>>,
+}
+
+/// A finished [`Update`].
+pub(crate) struct Delta {
+    pub(super) meta: Meta,
+    pub(super) layer: Layer,
+}
+
+/// Whether a row enters or leaves the index. One function does both for each kind, so the two cannot disagree.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Insert,
+    Remove,
+}
+
+impl Change {
+    const fn count(self, total: &mut u64, amount: u64) {
+        *total = match self {
+            Self::Insert => total.saturating_add(amount),
+            Self::Remove => total.saturating_sub(amount),
+        };
+    }
+}
+
+impl<'a> Update<'a> {
+    pub(crate) fn new(base: View<'a>, rules: &'a Rules) -> Self {
+        let delta = Delta { meta: base.meta.clone(), layer: Layer::new() };
+        Self { base, rules, delta, dead: Vec::new(), unused_publishers: Vec::new() }
+    }
+
+    pub(crate) fn apply(&mut self, record: Record, location: Location) -> Result<(), Fault> {
+        self.skip(&record, location)?;
+        match record {
+            Record::Batch(batch) => self.apply_batch(&batch, location),
+            Record::Expiry(expiry) => self.apply_expiry(&expiry, location),
+            Record::Value(value) => self.apply_value(value, location),
+            Record::Outbox(record) => {
+                self.remove_outbox(record.id)?;
+                self.outbox(Change::Insert, &OutboxRow { location, record })
+            }
+            Record::Property(PropertyRecord { key, value }) => {
+                self.remove_property(&key)?;
+                self.property(Change::Insert, &key, &PropertyRow { location, value })
+            }
+            Record::RemoveStream(name) => self.remove_stream(&name),
+            Record::RemoveValue(name) => self.remove_value(&name),
+            Record::RemoveOutbox(id) => self.remove_outbox(id),
+            Record::RemoveProperty(name) => self.remove_property(&name),
+            Record::Summary(summary) => {
+                self.delta.meta.summary = summary;
+                Ok(())
+            }
+            Record::Catalog(catalog) => self.apply_catalog(&catalog, location.segment),
+        }
+    }
+
+    /// Accounts for an erased record: its space, and its numbers, which must not be given out again.
+    pub(crate) fn skip(&mut self, record: &Record, location: Location) -> Result<(), Fault> {
+        let (number, revision, arrivals) = match record {
+            Record::Batch(batch) => (batch.number, batch.revision, &batch.arrivals[..]),
+            Record::Expiry(expiry) => (expiry.number, expiry.revision, expiry.arrival.as_slice()),
+            Record::Value(value) => (value.number, value.revision, &[][..]),
+            _ => (0, 0, &[][..]),
+        };
+        let summary = &mut self.delta.meta.summary;
+        (summary.number, summary.revision) = (summary.number.max(number), summary.revision.max(revision));
+        summary.offset = arrivals.iter().map(|arrival| arrival.offset).fold(summary.offset, u64::max);
+        self.extend_segment(location.segment, location.end())
+    }
+
+    /// A segment has, or had, at least this length.
+    pub(crate) fn extend_segment(&mut self, number: u64, bytes: u64) -> Result<(), Fault> {
+        let row = self.view().get(SEGMENTS, &key([number]))?.unwrap_or_default();
+        if bytes > row.bytes {
+            self.delta.meta.log.bytes += bytes - row.bytes;
+            self.set(Change::Insert, SEGMENTS, &key([number]), &SegmentRow { bytes, ..row });
+        }
+        Ok(())
+    }
+
+    /// Moves a stream to the pool that the rules give it. Its batches are moved one by one.
+    pub(crate) fn reassign_stream(&mut self, name: &[u8], row: StreamRow) -> Result<(), Fault> {
+        if !row.is_emptied() && row.pool != self.pool_of(Pool::Messages, name)? {
+            self.replace_stream(name, Some(&row.clone()), row)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn reassign_batch(&mut self, place: &[u8], row: BatchRow) -> Result<(), Fault> {
+        let [number, last] = numbers(place);
+        let (_, mut stream) = self.view().stream(number)?;
+        if row.pool != stream.pool {
+            let moved = BatchRow { pool: stream.pool, ..row };
+            self.batch(Change::Remove, &mut stream, (last, row))?;
+            self.batch(Change::Insert, &mut stream, (last, moved))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn reassign_value(&mut self, name: &[u8], row: ValueRow) -> Result<(), Fault> {
+        if row.pool != self.pool_of(Pool::Values, name)? {
+            self.apply_value(row.record, row.location)?;
+        }
+        Ok(())
+    }
+
+    /// The runs whose publisher's record may no longer be needed.
+    pub(crate) fn take_unused_publishers(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.unused_publishers)
+    }
+
+    /// Also returns the frames that are no longer live.
+    pub(crate) fn finish(self) -> (Delta, Vec<Location>) {
+        (self.delta, self.dead)
+    }
+
+    pub(crate) const fn view(&self) -> View<'_> {
+        View { meta: &self.delta.meta, uncommitted: Some(&self.delta.layer), ..self.base }
+    }
+
+    pub(crate) const fn meta_mut(&mut self) -> &mut Meta {
+        &mut self.delta.meta
+    }
+
+    fn apply_batch(&mut self, record: &BatchRecord, location: Location) -> Result<(), Fault> {
+        let old = self.view().get(STREAMS, &record.stream)?;
+        let mut stream = old.clone().unwrap_or_else(|| StreamRow::new(record.number));
+        if record.first <= stream.expired {
+            self.dead.push(location);
+            return Ok(());
+        }
+        if record.last <= stream.end()
+            && let Some(replaced) = self.view().get(BATCHES, &key([stream.number, record.last]))?
+        {
+            self.batch(Change::Remove, &mut stream, (record.last, replaced))?;
+        }
+        let row = BatchRow {
+            location,
+            first: record.first,
+            times: record.times,
+            pool: self.pool_of(Pool::Messages, &record.stream)?,
+            offset: record.arrivals.first().map_or(0, |arrival| arrival.offset),
+            publisher_bytes: record.publisher_bytes,
+            is_damaged: record.is_damaged,
+            is_partial: !record.withheld.is_empty(),
+        };
+        self.batch(Change::Insert, &mut stream, (record.last, row))?;
+        record.arrivals.iter().try_for_each(|arrival| self.add_arrival(&mut stream, *arrival))?;
+        if record.last >= stream.end() {
+            stream.times = record.times;
+        }
+        stream.revision = stream.revision.max(record.revision);
+        add_ranges(&mut stream, record)?;
+        self.replace_stream(&record.stream, old.as_ref(), stream)
+    }
+
+    fn apply_expiry(&mut self, record: &ExpiryRecord, location: Location) -> Result<(), Fault> {
+        let old = self.view().get(STREAMS, &record.stream)?;
+        let mut stream = old.clone().unwrap_or_else(|| StreamRow::new(record.number));
+        self.remove_batches(&mut stream, record.through)?;
+        if let Some(arrival) = record.arrival {
+            self.remove_arrivals(&stream, arrival.offset.saturating_sub(1))?;
+            stream.offset_floor = arrival.offset;
+            self.add_arrival(&mut stream, arrival)?;
+        }
+        let ((mut held, mut doubtful), through) = (stream.ranges()?, sequence(record.through)?);
+        held.remove(Sequence::ZERO, through);
+        doubtful.remove(Sequence::ZERO, through);
+        (stream.held, stream.doubtful) = (held.to_bounds(), doubtful.to_bounds());
+        (stream.expired, stream.expired_ms) = (record.through, record.times.stored_ms);
+        stream.revision = stream.revision.max(record.revision);
+        if stream.is_emptied() {
+            stream.times = record.times;
+        }
+        stream.expiry.replace(location).into_iter().try_for_each(|old| self.frame(Change::Remove, old))?;
+        self.frame(Change::Insert, location)?;
+        self.replace_stream(&record.stream, old.as_ref(), stream)
+    }
+
+    fn apply_value(&mut self, record: ValueRecord, location: Location) -> Result<(), Fault> {
+        self.remove_value(&record.key)?;
+        let pool = self.pool_of(Pool::Values, &record.key)?;
+        self.value(Change::Insert, &ValueRow { location, record, pool })
+    }
+
+    fn apply_catalog(&mut self, catalog: &Catalog, current: u64) -> Result<(), Fault> {
+        let known = self.view().segments()?;
+        for (number, row) in
+            known.range(..current).filter(|(number, _)| !catalog.lengths.contains_key(number))
+        {
+            Change::Remove.count(&mut self.delta.meta.log.bytes, row.bytes);
+            Change::Remove.count(&mut self.delta.meta.log.live_bytes, row.live_bytes);
+            self.set(Change::Remove, SEGMENTS, &key([*number]), row);
+        }
+        let is_longer =
+            |(number, bytes): &(&u64, &u64)| known.get(number).is_none_or(|row| row.bytes < **bytes);
+        catalog
+            .lengths
+            .iter()
+            .filter(is_longer)
+            .try_for_each(|(number, bytes)| self.extend_segment(*number, *bytes))
+    }
+
+    fn remove_stream(&mut self, name: &[u8]) -> Result<(), Fault> {
+        let Some(mut stream) = self.view().get(STREAMS, name)? else { return Ok(()) };
+        // A replay skips the erased expiry that has emptied it.
+        self.remove_batches(&mut stream, u64::MAX)?;
+        let offset = self.remove_arrivals(&stream, u64::MAX)?;
+        removed::note(&mut self.delta.meta.summary, &record::split_key(name)?.0, offset);
+        stream.expiry.into_iter().try_for_each(|expiry| self.frame(Change::Remove, expiry))?;
+        self.set(Change::Remove, STREAM_KEYS, &key([stream.number]), &Vec::new());
+        if !stream.is_emptied() {
+            self.publisher_use(Change::Remove, record::split_key(name)?.1)?;
+        }
+        self.stream(Change::Remove, name, &stream);
+        Ok(())
+    }
+
+    fn remove_batches(&mut self, stream: &mut StreamRow, through: u64) -> Result<(), Fault> {
+        let keys = key([stream.number, stream.expired + 1])..=key([stream.number, through]);
+        let batches = self.view().range(BATCHES, keys).into_vec()?;
+        batches.into_iter().try_for_each(|batch| self.batch(Change::Remove, stream, schema::with_last(batch)))
+    }
+
+    fn remove_value(&mut self, name: &[u8]) -> Result<(), Fault> {
+        self.view().get(VALUES, name)?.map_or(Ok(()), |row| self.value(Change::Remove, &row))
+    }
+
+    fn remove_outbox(&mut self, id: u64) -> Result<(), Fault> {
+        self.view().get(OUTBOX, &key([id]))?.map_or(Ok(()), |row| self.outbox(Change::Remove, &row))
+    }
+
+    fn remove_property(&mut self, name: &[u8]) -> Result<(), Fault> {
+        self.view().get(PROPERTIES, name)?.map_or(Ok(()), |row| self.property(Change::Remove, name, &row))
+    }
+
+    /// The batches of one commit share an arrival, and the last of them has its final state.
+    fn add_arrival(&mut self, stream: &mut StreamRow, arrival: Arrival) -> Result<(), Fault> {
+        let (place, rank) =
+            (key([stream.number, arrival.offset]), |arrival: Arrival| (arrival.end, arrival.live));
+        stream.offset_floor = stream.offset_floor.min(arrival.offset);
+        if self.view().get(STREAM_ARRIVALS, &place)?.is_none_or(|known| rank(known) < rank(arrival)) {
+            self.set(Change::Insert, STREAM_ARRIVALS, &place, &arrival);
+            self.set(Change::Insert, ARRIVALS, &key([arrival.offset]), &stream.number);
+        }
+        Ok(())
+    }
+
+    /// Removes the arrivals up to an offset, and returns that of the last one.
+    fn remove_arrivals(&mut self, stream: &StreamRow, through: u64) -> Result<u64, Fault> {
+        let arrivals = self.view().arrivals_back(stream, through).into_vec()?;
+        for (place, arrival) in &arrivals {
+            self.set(Change::Remove, STREAM_ARRIVALS, place, arrival);
+            self.set(Change::Remove, ARRIVALS, &key([arrival.offset]), &0);
+        }
+        Ok(arrivals.first().map_or(0, |(_, arrival)| arrival.offset))
+    }
+
+    fn replace_stream(
+        &mut self,
+        name: &[u8],
+        old: Option<&StreamRow>,
+        mut new: StreamRow,
+    ) -> Result<(), Fault> {
+        match old {
+            Some(old) => self.stream(Change::Remove, name, old),
+            None => self.set(Change::Insert, STREAM_KEYS, &key([new.number]), &name.to_vec()),
+        }
+        if old.is_none_or(StreamRow::is_emptied) != new.is_emptied() {
+            let change = if new.is_emptied() { Change::Remove } else { Change::Insert };
+            self.publisher_use(change, record::split_key(name)?.1)?;
+        }
+        new.pool =
+            if new.is_emptied() { Pool::Expired.number() } else { self.pool_of(Pool::Messages, name)? };
+        self.stream(Change::Insert, name, &new);
+        Ok(())
+    }
+
+    fn stream(&mut self, change: Change, name: &[u8], row: &StreamRow) {
+        self.set(change, STREAMS, name, row);
+        if row.is_emptied() {
+            self.queue_for_eviction(change, [row.pool, row.times.steady_ms, row.number, 0], &[]);
+            self.set(change, BY_TIME, &key([row.times.stored_ms, row.number, 0]), &0);
+        }
+        self.charge(change, row.pool, Cost::of_stream(name, row));
+        change.count(&mut self.delta.meta.streams, 1);
+        change.count(&mut self.delta.meta.index_budget, schema::stream_index_bytes(name));
+    }
+
+    fn batch(
+        &mut self,
+        change: Change,
+        stream: &mut StreamRow,
+        (last, row): (u64, BatchRow),
+    ) -> Result<(), Fault> {
+        let count = last.saturating_sub(row.first) + 1;
+        self.set(change, BATCHES, &key([stream.number, last]), &row);
+        self.set(change, BY_TIME, &key([row.times.stored_ms, stream.number, last]), &count);
+        self.queue_for_eviction(change, [row.pool, row.times.steady_ms, stream.number, last], &[]);
+        self.charge(change, row.pool, row.cost());
+        change.count(&mut stream.bytes, row.cost().nominal);
+        change.count(&mut stream.messages, count);
+        change.count(&mut self.delta.meta.messages, count);
+        if row.is_damaged {
+            change.count(&mut stream.damaged_messages, count);
+            change.count(&mut self.delta.meta.damaged_messages, count);
+        }
+        self.frame(change, row.location)
+    }
+
+    fn value(&mut self, change: Change, row: &ValueRow) -> Result<(), Fault> {
+        let ValueRecord { key, times, number, .. } = &row.record;
+        self.set(change, VALUES, key, row);
+        self.queue_for_eviction(change, [row.pool, times.steady_ms, *number, 0], key);
+        self.charge(change, row.pool, row.cost());
+        if row.record.has_body() {
+            change.count(&mut self.delta.meta.values, 1);
+            self.publisher_use(change, &record::run_key(&row.record.stream()?))?;
+        } else if row.record.state() == ValueState::Damaged {
+            change.count(&mut self.delta.meta.damaged_values, 1);
+            self.set(change, DAMAGED_VALUES, key, &());
+        }
+        self.frame(change, row.location)
+    }
+
+    fn outbox(&mut self, change: Change, row: &OutboxRow) -> Result<(), Fault> {
+        let OutboxRecord { id, cost, .. } = row.record;
+        self.set(change, OUTBOX, &key([id]), row);
+        change.count(&mut self.delta.meta.outbox_messages, 1);
+        change.count(&mut self.delta.meta.outbox_bytes, cost);
+        self.frame(change, row.location)
+    }
+
+    fn property(&mut self, change: Change, name: &[u8], row: &PropertyRow) -> Result<(), Fault> {
+        self.set(change, PROPERTIES, name, row);
+        change.count(&mut self.delta.meta.tails, Property::Tail.owns(name).into());
+        self.frame(change, row.location)
+    }
+
+    fn frame(&mut self, change: Change, location: Location) -> Result<(), Fault> {
+        change.count(&mut self.delta.meta.index_budget, schema::index_bytes(location));
+        let place = key([location.segment]);
+        let Some(mut segment) = self.view().get(SEGMENTS, &place)? else { return Ok(()) };
+        change.count(&mut segment.live_bytes, location.bytes());
+        change.count(&mut self.delta.meta.log.live_bytes, location.bytes());
+        self.set(Change::Insert, SEGMENTS, &place, &segment);
+        match change {
+            Change::Remove => self.dead.push(location),
+            // A row that changes its pool is removed and inserted again, with the same frame.
+            Change::Insert => _ = self.dead.pop_if(|dead| *dead == location),
+        }
+        Ok(())
+    }
+
+    fn publisher_use(&mut self, change: Change, run: &[u8]) -> Result<(), Fault> {
+        let mut uses = self.view().get(PUBLISHER_USES, run)?.unwrap_or(0);
+        change.count(&mut uses, 1);
+        self.set(if uses == 0 { Change::Remove } else { Change::Insert }, PUBLISHER_USES, run, &uses);
+        self.unused_publishers.extend((uses == 0).then(|| run.to_vec()));
+        Ok(())
+    }
+
+    /// Call it before [`charge`](Self::charge), which ends the emptiness of a pool.
+    fn queue_for_eviction(&mut self, change: Change, place: [u64; 4], value_key: &[u8]) {
+        let (pool, place) = (self.delta.meta.pools.entry(place[0]).or_default(), key(place));
+        if pool.cost.nominal == 0 || place < pool.floor {
+            pool.floor.clone_from(&place);
+        }
+        self.set(change, EVICTION, &place, &value_key.to_vec());
+    }
+
+    fn charge(&mut self, change: Change, pool: u64, cost: Cost) {
+        let total = &mut self.delta.meta.pools.entry(pool).or_default().cost;
+        change.count(&mut total.nominal, cost.nominal);
+        change.count(&mut total.disk, cost.disk);
+    }
+
+    fn set<V: Message>(&mut self, change: Change, table: &Table<V>, key: &[u8], row: &V) {
+        self.delta
+            .layer
+            .insert(table.key(key), (change == Change::Insert).then(|| row.encode_to_vec().into()));
+    }
+
+    fn pool_of(&self, kind: fn(Option<usize>) -> Pool, key: &[u8]) -> Result<u64, Fault> {
+        Ok(kind(self.rules.index_of(&record::split_key(key)?.0)).number())
+    }
+}
+
+/// A damaged batch stays listed, as doubtful: readers prefer another source, and it is fetched again.
+fn add_ranges(stream: &mut StreamRow, record: &BatchRecord) -> Result<(), Fault> {
+    let ((mut held, mut doubtful), first, last) =
+        (stream.ranges()?, sequence(record.first)?, sequence(record.last)?);
+    held.insert(first, last);
+    if record.is_damaged {
+        doubtful.insert(first, last);
+    } else {
+        doubtful.remove(first, last);
+    }
+    for withheld in &record.withheld {
+        doubtful.insert(sequence(*withheld)?, sequence(*withheld)?);
+    }
+    held.coarsen(REPLAY_SPANS_MAX).ranges().for_each(|(first, last)| doubtful.insert(first, last));
+    doubtful.coarsen(REPLAY_SPANS_MAX);
+    (stream.held, stream.doubtful) = (held.to_bounds(), doubtful.to_bounds());
+    Ok(())
+}

@@ -1,0 +1,20 @@
+//! A checksummed message in a fixed number of bytes, which is overwritten in place and so needs no free space.
+
+use prost::Message;
+
+const CHECKSUM_BYTES: usize = 8;
+
+/// The caller ensures that the message fits: otherwise it does not decode.
+pub(crate) fn encode(message: &impl Message, size: usize) -> Vec<u8> {
+    let mut content = message.encode_length_delimited_to_vec();
+    content.resize(size - CHECKSUM_BYTES, 0);
+    [&blake3::hash(&content).as_bytes()[..CHECKSUM_BYTES], &content].concat()
+}
+
+pub(crate) fn decode<T: Message + Default>(slot: &[u8]) -> Option<T> {
+    let (checksum, content) = slot.split_at_checked(CHECKSUM_BYTES)?;
+    blake3::hash(content)
+        .as_bytes()
+        .starts_with(checksum)
+        .then(|| T::decode_length_delimited(content).ok())?
+}

@@ -1,0 +1,145 @@
+//! The tables and rows of format 1, which was one redb database. `tests/golden` holds a store of this format.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+use redb::TableDefinition;
+
+use crate::engine::record::{MessageId, PublisherEntry};
+
+/// One [`Meta`].
+pub(crate) const META: TableDefinition<'_, (), &[u8]> = TableDefinition::new("meta");
+/// Stream key to [`StreamRow`].
+pub(crate) const STREAMS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("streams");
+/// Stream number to [`PublisherEntry`].
+pub(crate) const PUBLISHERS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("publishers");
+/// Stream number and last sequence to [`HeadRow`].
+pub(crate) const HEADS: TableDefinition<'_, (u64, u64), HeadRow> = TableDefinition::new("heads");
+/// Stream number, last sequence and offset to one of the pieces of an encoded batch.
+pub(crate) const BODIES: TableDefinition<'_, (u64, u64, u64), &[u8]> = TableDefinition::new("bodies");
+/// Value key to [`ValueRow`].
+pub(crate) const VALUES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("values");
+/// The order of eviction, to the entry's cost and its key in `streams` or `values`.
+pub(crate) const EXPIRY: TableDefinition<'_, ExpiryKey, (u64, &[u8])> = TableDefinition::new("expiry");
+/// Grant id to the end of the ticket, in ms since 1970.
+pub(crate) const REVOCATIONS: TableDefinition<'_, [u8; 16], u64> = TableDefinition::new("revocations");
+/// Id to [`OutboxRow`].
+pub(crate) const OUTBOX: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox");
+/// Channel to the [`MessageId`] of the last message that left the outbox. Release 0.2.0 lacks this and the next three.
+pub(crate) const TAILS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("outbox tails");
+/// The lowest id of a batch's entries to its seal.
+pub(crate) const SEALS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox seals");
+/// Stream number and offset to the end of the stream, its first live message, and the time of the commit.
+pub(crate) const ENDS: TableDefinition<'_, (u64, u64), (u64, u64, u64)> = TableDefinition::new("ends");
+/// Each earlier era to its last offset.
+pub(crate) const ERAS: TableDefinition<'_, u64, u64> = TableDefinition::new("eras");
+
+/// First sequence, publish time and storage time.
+pub(crate) type HeadRow = (u64, u64, u64);
+
+/// Pool, storage time, the number of the stream or value, and the last sequence of a batch.
+pub(crate) type ExpiryKey = (u64, u64, u64, u64);
+
+#[derive(Clone, Message)]
+pub(crate) struct Meta {
+    #[prost(uint32, tag = "1")]
+    pub(crate) format: u32,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) id: u64,
+    #[prost(bytes = "vec", tag = "3")]
+    pub(crate) mesh: Vec<u8>,
+    /// Counts commits.
+    #[prost(uint64, tag = "4")]
+    pub(crate) revision: u64,
+    /// The last number that a stream or a value was given.
+    #[prost(uint64, tag = "5")]
+    pub(crate) number: u64,
+    /// Of the rules by which entries are assigned to pools.
+    #[prost(bytes = "vec", tag = "6")]
+    pub(crate) fingerprint: Vec<u8>,
+    /// Bytes by pool.
+    #[prost(btree_map = "uint64, uint64", tag = "7")]
+    pub(crate) pools: BTreeMap<u64, u64>,
+    /// Channels that lost values. An empty name stands for all.
+    #[prost(string, repeated, tag = "8")]
+    pub(crate) lost_values: Vec<String>,
+    #[prost(uint64, tag = "9")]
+    pub(crate) outbox_bytes: u64,
+    /// The encoded scopes of the archives that the outbox has seen.
+    #[prost(bytes = "vec", repeated, tag = "10")]
+    pub(crate) archives: Vec<Vec<u8>>,
+    /// The highest epoch in which the outbox has sent a message.
+    #[prost(uint64, tag = "11")]
+    pub(crate) outbox_epoch: u64,
+    /// The era of the arrival log. Releases without one drop this field, and the log is built again.
+    #[prost(fixed64, tag = "20")]
+    pub(crate) era: u64,
+    /// The last offset of the arrival log.
+    #[prost(uint64, tag = "21")]
+    pub(crate) offset: u64,
+    /// By a hash of its channel, the last offset of a stream that was removed whole.
+    #[prost(btree_map = "uint32, uint64", tag = "22")]
+    pub(crate) removed_offsets: BTreeMap<u32, u64>,
+    /// At least as many messages as are stored.
+    #[prost(uint64, tag = "23")]
+    pub(crate) messages: u64,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct StreamRow {
+    #[prost(uint64, tag = "1")]
+    pub(crate) number: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) revision: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) expired: u64,
+    #[prost(uint64, repeated, tag = "4")]
+    pub(crate) held: Vec<u64>,
+    #[prost(uint64, repeated, tag = "5")]
+    pub(crate) doubtful: Vec<u64>,
+    #[prost(uint64, tag = "6")]
+    pub(crate) last_ms: u64,
+    /// When its last batch expired, if none is left.
+    #[prost(uint64, optional, tag = "7")]
+    pub(crate) emptied_ms: Option<u64>,
+    /// When a batch last expired.
+    #[prost(uint64, tag = "8")]
+    pub(crate) expired_ms: u64,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct ValueRow {
+    #[prost(uint64, tag = "1")]
+    pub(crate) number: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) revision: u64,
+    #[prost(message, required, tag = "3")]
+    pub(crate) message: MessageId,
+    #[prost(uint64, tag = "4")]
+    pub(crate) published_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub(crate) stored_ms: u64,
+    /// The batch with the hashes of its other bodies.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub(crate) batch: Bytes,
+    #[prost(message, optional, tag = "7")]
+    pub(crate) publisher: Option<PublisherEntry>,
+    #[prost(bool, tag = "8")]
+    pub(crate) deleted: bool,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct OutboxRow {
+    #[prost(string, tag = "1")]
+    pub(crate) channel: String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) key: Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) payload: Bytes,
+    #[prost(message, optional, tag = "4")]
+    pub(crate) sent_as: Option<MessageId>,
+    /// The publish time of a value.
+    #[prost(uint64, optional, tag = "5")]
+    pub(crate) stamp_ms: Option<u64>,
+}

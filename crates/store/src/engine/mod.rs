@@ -1,0 +1,112 @@
+//! The storage engine: an append-only log, and an index that can be rebuilt from it.
+//!
+//! ```text
+//!  Changes ─► write: decide ─► records ─► log: append, sync ─► index ◄─ read, scan
+//!                ▲                          │                    ▲
+//!                └─ compaction, salvage ◄───┴───── recovery ─────┘
+//! ```
+//!
+//! # Invariants
+//! * Readers see only what the log has synced.
+//! * A frame is erased, or its segment deleted, after the record that replaces it is synced. Only eviction on a full
+//!   disk goes the other way round.
+//! * A segment is deleted only after all dead frames in the others are erased, so its tombstones are not needed.
+
+mod clock;
+mod log;
+mod record;
+
+mod index;
+
+mod damage;
+mod recovery;
+mod write;
+
+mod outbox;
+mod read;
+mod scan;
+
+mod control;
+mod folder;
+mod medium;
+mod migrate;
+mod reserve;
+mod store;
+mod tools;
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use peerchannel_wire::Channels;
+
+use self::index::{Index, View};
+use self::log::{Location, Segments};
+use self::reserve::Reserve;
+pub use self::store::Store;
+pub use self::tools::{ChannelUsage, Contents, Progress, StoreFolder, StoredMessage, Tally, Verification};
+use crate::error::Fault;
+use crate::health::{Health, RuleUsage};
+use crate::rules::{Limits, Pool, Rules};
+
+/// What readers and the writer share.
+struct Storage {
+    segments: Segments,
+    index: Index,
+    rules: Rules,
+    /// Segments that looked damaged, for the writer to check.
+    suspects: Mutex<BTreeSet<u64>>,
+}
+
+impl Storage {
+    /// The body of a live frame; `None` if it is damaged.
+    fn body(&self, location: Location) -> Result<Option<Bytes>, Fault> {
+        let frame = self.segments.read(location)?;
+        if frame.is_none() {
+            lock(&self.suspects).insert(location.segment);
+        }
+        Ok(frame.map(|(_, body)| body))
+    }
+
+    fn health(&self, reserve: &Reserve) -> Health {
+        let (other_bytes, free_bytes) = (self.index.bytes() + reserve.bytes(), reserve.free_bytes());
+        self.index.read(|View { meta, .. }| {
+            let rule = |(index, (channels, limits)): (usize, &(Channels, Limits))| {
+                let cost = meta
+                    .pools
+                    .get(&Pool::Messages(Some(index)).number())
+                    .map(|pool| pool.cost)
+                    .unwrap_or_default();
+                let bytes = cost.nominal.max(cost.disk.saturating_sub(self.rules.overhead_bytes()));
+                RuleUsage { channels: channels.clone(), bytes, bytes_max: limits.bytes, age_max: limits.age }
+            };
+            Health {
+                rules: self.rules.0.iter().enumerate().map(rule).collect(),
+                disk_bytes: meta.log.bytes + other_bytes,
+                free_bytes,
+                messages: meta.messages - meta.damaged_messages,
+                values: meta.values,
+                outbox_messages: meta.outbox_messages,
+                outbox_bytes: meta.outbox_bytes,
+                damage_count: meta.summary.damage_count,
+                damaged_messages: meta.damaged_messages,
+                damaged_values: meta.damaged_values,
+                has_unidentified_loss: meta.summary.unidentified_loss.is_some(),
+            }
+        })
+    }
+}
+
+/// Databases can panic on a damaged file, which must not end the node.
+fn guard<T>(call: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+    catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err(Fault::Index("a page is invalid".to_owned())))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn random_id() -> u64 {
+    rand::random::<u64>().max(1)
+}

@@ -1,0 +1,500 @@
+//! The record headers of format 2, which are all that the index is built from. Payloads are in the frames' bodies.
+//!
+//! A record replaces an earlier one with the same key, so compaction can move it by appending it again. Headers are
+//! protobuf messages, to which a later release can add fields. Times are in ms since 1970.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use peerchannel_wire::{
+    Batch, ChannelName, ChannelPattern, Channels, Epoch, MemberRecord, NodeId, PublisherRecord, Sequence,
+    StreamId,
+};
+use prost::{Enumeration, Message, Oneof};
+
+use super::clock::ClockState;
+use crate::error::Fault;
+use crate::log::ValueStamp;
+use crate::rules::{Limits, Rules};
+
+#[derive(Clone, Oneof)]
+pub(crate) enum Record {
+    #[prost(message, tag = "1")]
+    Batch(BatchRecord),
+    #[prost(message, tag = "2")]
+    Expiry(ExpiryRecord),
+    #[prost(message, tag = "3")]
+    Value(ValueRecord),
+    #[prost(message, tag = "4")]
+    Outbox(OutboxRecord),
+    #[prost(message, tag = "5")]
+    Property(PropertyRecord),
+
+    // The others are never live: they are neither moved nor erased.
+    #[prost(bytes = "vec", tag = "6")]
+    RemoveStream(Vec<u8>),
+    #[prost(bytes = "vec", tag = "7")]
+    RemoveValue(Vec<u8>),
+    #[prost(uint64, tag = "8")]
+    RemoveOutbox(u64),
+    #[prost(bytes = "vec", tag = "9")]
+    RemoveProperty(Vec<u8>),
+    #[prost(message, tag = "10")]
+    Summary(Summary),
+    #[prost(message, tag = "11")]
+    Catalog(Catalog),
+}
+
+#[derive(Message)]
+struct Header {
+    #[prost(oneof = "Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    record: Option<Record>,
+}
+
+impl Record {
+    pub(crate) fn parse(header: &[u8]) -> Result<Self, Fault> {
+        decode::<Header>(header)?.record.ok_or_else(|| Fault::invalid("record"))
+    }
+}
+
+/// The body is the encoded batch.
+#[derive(Clone, Message)]
+pub(crate) struct BatchRecord {
+    /// A [`stream_key`].
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) stream: Vec<u8>,
+    /// The stream's short name in the index.
+    #[prost(uint64, tag = "2")]
+    pub(crate) number: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) revision: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) first: u64,
+    #[prost(uint64, tag = "5")]
+    pub(crate) last: u64,
+    #[prost(message, required, tag = "6")]
+    pub(crate) times: Times,
+    /// The messages whose bodies a filter has withheld.
+    #[prost(uint64, repeated, tag = "7")]
+    pub(crate) withheld: Vec<u64>,
+    #[prost(message, repeated, tag = "8")]
+    pub(crate) arrivals: Vec<Arrival>,
+    /// The space of the publisher's record, if this batch brought it.
+    #[prost(uint64, tag = "9")]
+    pub(crate) publisher_bytes: u64,
+    /// It stands in for a damaged batch, and has no body.
+    #[prost(bool, tag = "10")]
+    pub(crate) is_damaged: bool,
+}
+
+#[derive(Clone, Copy, Message)]
+pub(crate) struct Times {
+    #[prost(uint64, tag = "1")]
+    pub(crate) published_ms: u64,
+    /// When an archive first stored it, by the wall clock.
+    #[prost(uint64, tag = "2")]
+    pub(crate) stored_ms: u64,
+    /// The same by the [steady clock](super::clock), which decides on eviction.
+    #[prost(uint64, tag = "3")]
+    pub(crate) steady_ms: u64,
+}
+
+/// An entry of the arrival log: one stream grew in one commit (docs/protocol.md section 9.6).
+#[derive(Clone, Copy, Message)]
+pub(crate) struct Arrival {
+    #[prost(uint64, tag = "1")]
+    pub(crate) offset: u64,
+    /// The end of the stream after the commit.
+    #[prost(uint64, tag = "2")]
+    pub(crate) end: u64,
+    /// The first message that arrived live, or zero.
+    #[prost(uint64, tag = "3")]
+    pub(crate) live: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) arrived_ms: u64,
+}
+
+/// Removes the beginning of a stream. It stays, so that a cursor learns what it missed and no copy is accepted.
+#[derive(Clone, Message)]
+pub(crate) struct ExpiryRecord {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) stream: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub(crate) number: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) revision: u64,
+    #[prost(uint64, tag = "4")]
+    pub(crate) through: u64,
+    /// The stream's last publish time, and the time of the expiry.
+    #[prost(message, required, tag = "5")]
+    pub(crate) times: Times,
+    /// The last arrival that has expired. Earlier ones are removed.
+    #[prost(message, optional, tag = "6")]
+    pub(crate) arrival: Option<Arrival>,
+}
+
+/// The body is the value's batch, with the hashes of its other payloads.
+#[derive(Clone, Message)]
+pub(crate) struct ValueRecord {
+    /// A [`value_key`].
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) key: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub(crate) number: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) revision: u64,
+    #[prost(message, required, tag = "4")]
+    pub(crate) message: MessageId,
+    #[prost(message, required, tag = "5")]
+    pub(crate) times: Times,
+    #[prost(enumeration = "ValueState", tag = "6")]
+    pub(crate) state: i32,
+    #[prost(uint64, tag = "7")]
+    pub(crate) publisher_bytes: u64,
+}
+
+/// The last two have no body, but their stamp still keeps older values out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Enumeration)]
+pub(crate) enum ValueState {
+    Set = 0,
+    Deleted = 1,
+    Damaged = 2,
+    Purged = 3,
+}
+
+impl ValueRecord {
+    pub(crate) fn stamp(&self) -> Result<ValueStamp, Fault> {
+        let (origin, epoch, sequence) = self.message.parse()?;
+        Ok(ValueStamp { origin, epoch, sequence, published_ms: self.times.published_ms })
+    }
+
+    pub(crate) fn stream(&self) -> Result<StreamId, Fault> {
+        let (origin, epoch, _) = self.message.parse()?;
+        Ok(StreamId { origin, epoch, channel: split_key(&self.key)?.0 })
+    }
+
+    pub(crate) fn has_body(&self) -> bool {
+        matches!(self.state(), ValueState::Set | ValueState::Deleted)
+    }
+}
+
+/// The body is the payload.
+#[derive(Clone, Message)]
+pub(crate) struct OutboxRecord {
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    /// A [`value_key`], whose key may be empty.
+    #[prost(bytes = "vec", tag = "2")]
+    pub(crate) key: Vec<u8>,
+    /// A [`Property::Mark`] overrides it.
+    #[prost(message, optional, tag = "3")]
+    pub(crate) sent_as: Option<MessageId>,
+    /// The publish time of a value.
+    #[prost(uint64, optional, tag = "4")]
+    pub(crate) stamp_ms: Option<u64>,
+    #[prost(uint64, tag = "5")]
+    pub(crate) cost: u64,
+    #[prost(bool, tag = "6")]
+    pub(crate) is_damaged: bool,
+}
+
+/// A small entry that the index holds whole.
+#[derive(Clone, Message)]
+pub(crate) struct PropertyRecord {
+    /// A [`Property::key`].
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(crate) value: Vec<u8>,
+}
+
+/// The kinds of properties. Numbers in their names are big-endian.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Property {
+    /// [`run_key`] to [`PublisherEntry`].
+    Publisher = 1,
+    /// An earlier era of the arrival log to its last offset.
+    Era = 2,
+    /// Grant id to the end of the ticket.
+    Revocation = 3,
+    /// One [`RuleList`], for tools.
+    Rules = 4,
+    /// An encoded [`Selector`] to [`PurgeEntry`].
+    Purge = 5,
+    /// A slot to [`DamageEntry`](super::damage::DamageEntry).
+    Damage = 6,
+    /// Outbox id to [`Mark`].
+    Mark = 7,
+    /// The lowest outbox id of a batch to its [`SealRow`](crate::seal::SealRow).
+    Seal = 8,
+    /// Channel to the [`MessageId`] of the last message that left the outbox.
+    Tail = 9,
+    /// One [`ScopeList`].
+    SeenArchives = 10,
+}
+
+impl Property {
+    pub(crate) fn key(self, name: impl AsRef<[u8]>) -> Vec<u8> {
+        [&[self as u8], name.as_ref()].concat()
+    }
+
+    pub(crate) fn record(self, name: impl AsRef<[u8]>, value: &impl Message) -> Record {
+        Record::Property(PropertyRecord { key: self.key(name), value: value.encode_to_vec() })
+    }
+
+    pub(crate) fn owns(self, key: &[u8]) -> bool {
+        key.first() == Some(&(self as u8))
+    }
+}
+
+/// The state that live records do not imply. Every segment begins with it.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Summary {
+    /// Zero in a backup, which draws its own id when it is first opened.
+    #[prost(fixed64, tag = "1")]
+    pub(crate) id: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(crate) mesh: Vec<u8>,
+    /// Counts the commits that changed a stream or a value.
+    #[prost(uint64, tag = "3")]
+    pub(crate) revision: u64,
+    /// The last number that a stream or a value was given.
+    #[prost(uint64, tag = "4")]
+    pub(crate) number: u64,
+    /// Each run writes in an era of its own, so that offsets are unambiguous after a restore.
+    #[prost(fixed64, tag = "5")]
+    pub(crate) era: u64,
+    /// The last offset of the arrival log.
+    #[prost(uint64, tag = "6")]
+    pub(crate) offset: u64,
+    /// By a hash of its channel, the last offset of a stream that was removed whole.
+    #[prost(btree_map = "uint32, uint64", tag = "7")]
+    pub(crate) removed_offsets: BTreeMap<u32, u64>,
+    /// Channels whose values were evicted. An empty name stands for all.
+    #[prost(string, repeated, tag = "8")]
+    pub(crate) lost_values: Vec<String>,
+    /// The highest epoch in which the outbox has sent a message.
+    #[prost(uint64, tag = "9")]
+    pub(crate) outbox_epoch: u64,
+    #[prost(message, required, tag = "10")]
+    pub(crate) clock: ClockState,
+    /// How often damage was found.
+    #[prost(uint64, tag = "11")]
+    pub(crate) damage_count: u64,
+    /// Records that cannot be identified were lost before this offset and time.
+    #[prost(message, optional, tag = "12")]
+    pub(crate) unidentified_loss: Option<LossBound>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct LossBound {
+    #[prost(uint64, tag = "1")]
+    pub(crate) offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) time_ms: u64,
+}
+
+/// The earlier segments with their lengths, which tell a missing or truncated file from a deleted one.
+#[derive(Clone, Message)]
+pub(crate) struct Catalog {
+    #[prost(btree_map = "uint64, uint64", tag = "1")]
+    pub(crate) lengths: BTreeMap<u64, u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct MessageId {
+    #[prost(bytes = "vec", tag = "1")]
+    origin: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    epoch: u64,
+    #[prost(uint64, tag = "3")]
+    sequence: u64,
+}
+
+impl MessageId {
+    pub(crate) fn new((origin, epoch, sequence): (NodeId, Epoch, Sequence)) -> Self {
+        Self { origin: origin.as_bytes().into(), epoch: epoch.get(), sequence: sequence.get() }
+    }
+
+    pub(crate) fn parse(&self) -> Result<(NodeId, Epoch, Sequence), Fault> {
+        let origin = self.origin[..].try_into().ok().map(NodeId::from_bytes);
+        let (origin, epoch) =
+            origin.zip(Epoch::new(self.epoch)).ok_or_else(|| Fault::invalid("message id"))?;
+        Ok((origin, epoch, sequence(self.sequence)?))
+    }
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct Mark {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) sent_as: Option<MessageId>,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct PublisherEntry {
+    #[prost(bytes = "vec", tag = "1")]
+    record: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    seen_ms: u64,
+}
+
+impl PublisherEntry {
+    pub(crate) fn new(publisher: &PublisherRecord) -> Self {
+        Self { record: publisher.record.to_bytes(), seen_ms: publisher.seen_ms }
+    }
+
+    pub(crate) fn parse(&self) -> Result<PublisherRecord, Fault> {
+        let record = MemberRecord::from_bytes(&self.record).map_err(|_| Fault::invalid("member record"))?;
+        Ok(PublisherRecord { record, seen_ms: self.seen_ms })
+    }
+
+    /// A later record may carry a renewed certificate.
+    pub(crate) fn supersedes(&self, other: &Self) -> bool {
+        self.record != other.record && self.seen_ms > other.seen_ms
+    }
+}
+
+/// Encoded `ArchiveScope`s.
+#[derive(Clone, Message)]
+pub(crate) struct ScopeList {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub(crate) scopes: Vec<Vec<u8>>,
+}
+
+/// Some channels, and the storage time before which they are purged.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct PurgeEntry {
+    #[prost(message, required, tag = "1")]
+    pub(crate) channels: Selector,
+    #[prost(uint64, tag = "2")]
+    pub(crate) before_ms: u64,
+}
+
+/// [`Channels`]. An empty name stands for all.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Selector {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(bool, tag = "2")]
+    is_pattern: bool,
+}
+
+impl Selector {
+    pub(crate) fn new(channels: &Channels) -> Self {
+        match channels {
+            Channels::All => Self::default(),
+            Channels::Matching(pattern) => Self { name: pattern.as_str().to_owned(), is_pattern: true },
+            Channels::One(name) => Self { name: name.as_str().to_owned(), is_pattern: false },
+        }
+    }
+
+    pub(crate) fn parse(&self) -> Result<Channels, Fault> {
+        let literal = || ChannelName::new(&self.name).ok();
+        let channels = match self.name.as_str() {
+            "" => Some(Channels::All),
+            name if self.is_pattern => ChannelPattern::new(name)
+                .ok()
+                .map(Channels::Matching)
+                .or_else(|| literal().map(Channels::named)),
+            _ => literal().map(Channels::One),
+        };
+        channels.ok_or_else(|| Fault::invalid("channel"))
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct RuleList {
+    #[prost(message, repeated, tag = "1")]
+    rules: Vec<RuleEntry>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct RuleEntry {
+    #[prost(message, required, tag = "1")]
+    channels: Selector,
+    #[prost(uint64, tag = "2")]
+    bytes: u64,
+    #[prost(uint64, optional, tag = "3")]
+    age_ms: Option<u64>,
+}
+
+impl RuleList {
+    pub(crate) fn new(rules: &Rules) -> Self {
+        let entry = |(channels, limits): &(Channels, Limits)| RuleEntry {
+            channels: Selector::new(channels),
+            bytes: limits.bytes,
+            age_ms: limits.age_ms(),
+        };
+        Self { rules: rules.0.iter().map(entry).collect() }
+    }
+
+    pub(crate) fn parse(&self) -> Result<Rules, Fault> {
+        let rule = |entry: &RuleEntry| {
+            let age = entry.age_ms.map(std::time::Duration::from_millis);
+            Ok((entry.channels.parse()?, Limits { bytes: entry.bytes, age }))
+        };
+        self.rules.iter().map(rule).collect::<Result<_, _>>().map(Rules)
+    }
+}
+
+pub(crate) fn decode<T: Message + Default>(bytes: &[u8]) -> Result<T, Fault> {
+    T::decode(bytes).map_err(|error| Fault::Corrupt(error.to_string()))
+}
+
+pub(crate) fn parse_batch(body: Bytes) -> Result<Arc<Batch>, Fault> {
+    Batch::from_bytes(body).map(Arc::new).map_err(|_| Fault::invalid("batch"))
+}
+
+pub(crate) fn withheld(batch: &Batch) -> Vec<u64> {
+    let messages = batch.messages().take_while(|_| !batch.is_complete()).map(|(at, _)| at);
+    messages.filter(|at| batch.payload_of(*at).is_none()).map(Sequence::get).collect()
+}
+
+pub(crate) fn sequence(number: u64) -> Result<Sequence, Fault> {
+    Sequence::new(number).ok_or_else(|| Fault::invalid("sequence"))
+}
+
+/// Origin and epoch: one run of a publisher.
+pub(crate) fn run_key(stream: &StreamId) -> Vec<u8> {
+    [&stream.origin.as_bytes()[..], &stream.epoch.get().to_be_bytes()].concat()
+}
+
+/// Channel, a zero byte, and the key. Names hold no zero byte, so keys sort by channel first.
+pub(crate) fn value_key(channel: &ChannelName, key: &[u8]) -> Vec<u8> {
+    [channel.as_str().as_bytes(), &[0], key].concat()
+}
+
+/// Channel, a zero byte, origin and epoch.
+pub(crate) fn stream_key(stream: &StreamId) -> Vec<u8> {
+    value_key(&stream.channel, &run_key(stream))
+}
+
+/// A range that includes the keys of some channels.
+pub(crate) fn key_range(channels: &Channels) -> Range<Vec<u8>> {
+    match channels {
+        Channels::One(channel) => value_key(channel, &[])..[channel.as_str().as_bytes(), &[1]].concat(),
+        // Names are UTF-8, which has no such byte.
+        _ => channels.prefix().into()..[channels.prefix().as_bytes(), &[u8::MAX]].concat(),
+    }
+}
+
+/// The channel of either kind of key, and the rest.
+pub(crate) fn split_key(key: &[u8]) -> Result<(ChannelName, &[u8]), Fault> {
+    let split = || {
+        let at = key.iter().position(|byte| *byte == 0)?;
+        Some((ChannelName::new(str::from_utf8(&key[..at]).ok()?).ok()?, &key[at + 1..]))
+    };
+    split().ok_or_else(|| Fault::invalid("key"))
+}
+
+pub(crate) fn stream_of(key: &[u8]) -> Result<StreamId, Fault> {
+    let (channel, rest) = split_key(key)?;
+    let parse = || {
+        let (origin, epoch) = rest.split_first_chunk()?;
+        let epoch = Epoch::new(u64::from_be_bytes(epoch.try_into().ok()?))?;
+        Some(StreamId { origin: NodeId::from_bytes(*origin), epoch, channel })
+    };
+    parse().ok_or_else(|| Fault::invalid("stream"))
+}

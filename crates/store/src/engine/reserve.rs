@@ -1,0 +1,90 @@
+//! A file that keeps some disk space, so that a store can still evict, compact and drain its outbox after the disk
+//! has filled. Each of these has to write before it frees anything.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+const FILE: &str = "reserve";
+
+/// The reserve changes in steps of this size, and has at least one.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// The free space with which a full disk counts as usable again.
+const ROOM_BYTES: u64 = 1 << 20;
+
+/// The default, for a custom disk, keeps nothing.
+#[derive(Debug, Default)]
+pub(super) struct Reserve {
+    path: Option<PathBuf>,
+    bytes: u64,
+}
+
+impl Reserve {
+    pub(super) fn new(folder: &Path) -> Self {
+        let path = folder.join(FILE);
+        Self { bytes: length(&path), path: Some(path) }
+    }
+
+    /// Takes room for a segment, or as much of it as there is.
+    pub(super) fn fill(&mut self, segment_bytes: u64) {
+        let missing = size_for(segment_bytes).saturating_sub(self.bytes);
+        let Some(path) = self.path.as_ref().filter(|_| missing > 0) else { return };
+        // A file system may compress anything else.
+        let mut noise = vec![0; usize::try_from(missing).unwrap_or(0)];
+        blake3::Hasher::new().update(&self.bytes.to_le_bytes()).finalize_xof().fill(&mut noise);
+        let _ =
+            File::options().append(true).create(true).open(path).and_then(|mut file| file.write_all(&noise));
+        self.bytes = length(path);
+    }
+
+    /// Follows a store that has become smaller.
+    pub(super) fn shrink(&mut self, segment_bytes: u64) {
+        let wanted = size_for(segment_bytes);
+        if let Some(path) = self.path.as_ref().filter(|_| self.bytes > wanted + STEP_BYTES) {
+            let _ = File::options().write(true).open(path).and_then(|file| file.set_len(wanted));
+            self.bytes = length(path);
+        }
+    }
+
+    /// Gives the space back. Returns whether there was a reserve.
+    pub(super) fn spend(&mut self) -> bool {
+        self.bytes = 0;
+        self.path.as_ref().is_some_and(|path| fs::remove_file(path).is_ok())
+    }
+
+    /// Whether the disk has space beyond the reserve's, as far as that is known.
+    pub(super) fn has_room(&self) -> bool {
+        self.free_bytes().is_none_or(|free| free + self.bytes.min(STEP_BYTES) >= STEP_BYTES + ROOM_BYTES)
+    }
+
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        fs4::available_space(self.path.as_ref()?.parent()?).ok()
+    }
+
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+}
+
+const fn size_for(segment_bytes: u64) -> u64 {
+    segment_bytes.next_multiple_of(STEP_BYTES)
+}
+
+fn length(path: &Path) -> u64 {
+    path.metadata().map_or(0, |metadata| metadata.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reserve_outlives_its_run_and_is_spent_once() {
+        let folder = tempfile::tempdir().unwrap();
+        (0..2).for_each(|_| Reserve::new(folder.path()).fill(1));
+        assert_eq!(length(&folder.path().join(FILE)), STEP_BYTES);
+        let mut reserve = Reserve::new(folder.path());
+        assert!(reserve.spend() && !reserve.spend());
+    }
+}

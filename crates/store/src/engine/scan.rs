@@ -1,0 +1,266 @@
+//! Selects the streams of one page of a scan, at a cost that does not grow with the number of old streams.
+//!
+//! | Request | Source |
+//! |---|---|
+//! | a lookup, or few selected streams | their rows |
+//! | a watermark | the arrival log after it |
+//! | a window with few streams | the batches by storage time, backwards |
+//! | a larger window | the arrival log from its beginning |
+
+use std::collections::{BTreeSet, HashMap};
+use std::num::NonZeroU64;
+
+use peerchannel_wire::limits::SCAN_STREAMS_MAX;
+use peerchannel_wire::{Growth, Scan, ScanEnd, Scanned, Sequence, Watermark, Window};
+
+use super::index::schema::{ARRIVALS, BY_TIME, STREAM_KEYS, STREAMS, StreamRow};
+use super::index::{View, key, numbers, removed};
+use super::record::{self, LossBound, Property, sequence};
+use crate::error::Fault;
+
+/// Most index entries that one page reads: about a second's worth.
+const STEPS_MAX: usize = 1 << 20;
+
+/// Most streams of a window that are listed at once, about 8 MiB.
+const WINDOW_STREAMS_MAX: usize = 1 << 16;
+
+/// Most log entries of one stream that are searched for its first live message.
+const LIVE_SEARCH_MAX: usize = 4096;
+
+/// The keys of streams.
+type Keys = BTreeSet<Vec<u8>>;
+
+/// The streams that have batches in a window.
+enum Recent {
+    Few(Keys),
+    /// With the storage time at which the window begins.
+    Many(u64),
+    /// Too many batches of other channels are in the way.
+    Unknown,
+}
+
+pub(super) struct Scanner<'a> {
+    view: View<'a>,
+    scan: &'a Scan,
+    /// The watermark of the request, if it is valid.
+    after: Option<Watermark>,
+    end: ScanEnd,
+    /// By stream number, its key if the request selects it.
+    selected: HashMap<u64, Option<Vec<u8>>>,
+}
+
+impl<'a> Scanner<'a> {
+    pub(super) fn new(view: View<'a>, store: NonZeroU64, scan: &'a Scan, now_ms: u64) -> Result<Self, Fault> {
+        let summary = &view.meta.summary;
+        let last = match scan.after.filter(|after| after.store == store) {
+            Some(after) if after.era == summary.era => Some(summary.offset),
+            Some(after) => view.property(Property::Era, after.era.to_be_bytes())?,
+            None => None,
+        };
+        let after = scan.after.filter(|after| last >= Some(after.offset));
+        let end = ScanEnd::new(Watermark::new(store, summary.era, summary.offset), now_ms);
+        let mut scanner = Self { view, scan, after, end, selected: HashMap::new() };
+        scanner.end.is_resumed = after.is_some();
+        scanner.end.is_truncated = summary.unidentified_loss.is_some_and(|loss| scanner.may_include(loss))
+            || after.is_some_and(|after| {
+                !after.is_backfill && removed::any_after(summary, &scan.query.channels, after.offset)
+            });
+        Ok(scanner)
+    }
+
+    /// `None` if only a listing of all streams can answer the request.
+    pub(super) fn page(mut self) -> Result<Option<(Vec<Scanned>, ScanEnd)>, Fault> {
+        let Some(keys) = self.select()? else { return Ok(None) };
+        let streams = keys.iter().filter_map(|key| self.describe(key).transpose());
+        Ok(Some((streams.collect::<Result<_, _>>()?, self.end)))
+    }
+
+    fn select(&mut self) -> Result<Option<Keys>, Fault> {
+        if !self.scan.streams.is_empty() {
+            self.end.watermark = self.after.unwrap_or(self.end.watermark);
+            return Ok(Some(self.scan.streams.iter().map(record::stream_key).collect()));
+        }
+        let is_near = |after: Watermark| {
+            self.view.meta.summary.offset.saturating_sub(after.offset) <= SCAN_STREAMS_MAX as u64
+        };
+        if (self.scan.is_exhaustive || !self.after.is_some_and(is_near))
+            && let Some(keys) = self.all_if_few()?
+        {
+            self.end.is_exhaustive = self.scan.is_exhaustive;
+            return Ok(Some(keys));
+        }
+        let since_ms = match (self.after, self.scan.query.window) {
+            (Some(_), Window::Since(ms)) => ms,
+            (Some(_), Window::Last(_)) => 0,
+            (None, window) => match (self.recent()?, window) {
+                (Recent::Few(keys), _) => return Ok(Some(keys)),
+                (_, Window::Since(ms)) | (Recent::Many(ms), _) => ms,
+                (Recent::Unknown, Window::Last(_)) => return Ok(None),
+            },
+        };
+        self.read_log(since_ms).map(Some)
+    }
+
+    fn all_if_few(&self) -> Result<Option<Keys>, Fault> {
+        let mut keys = Keys::new();
+        for (step, entry) in
+            self.view.range(STREAMS, record::key_range(&self.scan.query.channels)).enumerate()
+        {
+            let (name, _) = entry?;
+            keys.extend(self.is_selected(&name)?.then_some(name));
+            if keys.len() > SCAN_STREAMS_MAX || step > 4 * SCAN_STREAMS_MAX {
+                return Ok(None);
+            }
+        }
+        Ok(Some(keys))
+    }
+
+    /// Walks the batches from the newest to the oldest, until the window is full.
+    fn recent(&mut self) -> Result<Recent, Fault> {
+        let (mut wanted, floor_ms) = match self.scan.query.window {
+            Window::Last(count @ 1..) if u64::from(count) >= self.view.meta.messages => {
+                return Ok(Recent::Many(0));
+            }
+            Window::Last(count) => (u64::from(count), 0),
+            Window::Since(0) => return Ok(Recent::Many(0)),
+            Window::Since(ms) => (u64::MAX, ms.min(self.stored_floor_ms())),
+        };
+        let (mut batches, mut keys, mut oldest_ms) =
+            (self.view.range_back(BY_TIME, key([floor_ms])..), Keys::new(), u64::MAX);
+        for _ in 0..STEPS_MAX {
+            let Some((place, count)) = batches.next().transpose()?.filter(|_| wanted > 0) else {
+                let since_ms = if wanted > 0 { 0 } else { oldest_ms };
+                return Ok(if keys.len() > WINDOW_STREAMS_MAX {
+                    Recent::Many(since_ms)
+                } else {
+                    Recent::Few(keys)
+                });
+            };
+            let [stored_ms, number] = numbers(&place);
+            // An emptied stream matters only to a cursor, which must report it.
+            let Some(name) = self.key_if_selected(number)?.filter(|_| count > 0 || floor_ms > 0) else {
+                continue;
+            };
+            if keys.len() <= WINDOW_STREAMS_MAX {
+                keys.insert(name);
+            } else if floor_ms > 0 {
+                return Ok(Recent::Many(floor_ms));
+            }
+            (wanted, oldest_ms) = (wanted.saturating_sub(count), stored_ms);
+        }
+        Ok(Recent::Unknown)
+    }
+
+    /// Reads up to a page of streams, and moves the watermark of the answer to where it ends.
+    fn read_log(&mut self, since_ms: u64) -> Result<Keys, Fault> {
+        let (mut keys, mut offset) = (Keys::new(), self.after.map_or(0, |after| after.offset));
+        for (step, entry) in self.view.range(ARRIVALS, key([offset + 1])..).enumerate() {
+            if keys.len() == SCAN_STREAMS_MAX || step == STEPS_MAX {
+                self.end.watermark.offset = offset;
+                self.end.watermark.is_backfill = self.after.is_none_or(|after| after.is_backfill);
+                self.end.more_since_ms = Some(since_ms);
+                break;
+            }
+            let (place, number) = entry?;
+            keys.extend(self.key_if_selected(number)?);
+            [offset] = numbers(&place);
+        }
+        Ok(keys)
+    }
+
+    /// `None` if the stream is unknown, or the request does not need it.
+    fn describe(&self, name: &[u8]) -> Result<Option<Scanned>, Fault> {
+        let Some(row) = self.view.get(STREAMS, name)? else { return Ok(None) };
+        let (from, to) = (self.after.map_or(0, |after| after.offset), self.end.watermark.offset);
+        let is_wanted = self.end.is_exhaustive || !self.scan.streams.is_empty();
+        if !is_wanted && self.view.arrivals_from(&row, from + 1).first()?.is_none() {
+            return Ok(None);
+        }
+        let mut growth = Growth::default();
+        (growth.before, growth.through) = (self.end_at(&row, from)?, self.end_at(&row, to)?);
+        let first = self.view.batch_from(&row, growth.before.get() + 1)?;
+        growth.first_ms = first.map_or(0, |(_, batch)| batch.times.published_ms);
+        growth.through_ms = match self.view.batch_from(&row, growth.through.get())? {
+            Some((_, batch)) => batch.times.published_ms.max(batch.times.stored_ms),
+            None => row.times.published_ms,
+        };
+        growth.expired_ms = row.expired_ms;
+        growth.stored_since = self.stored_since(&row, growth.before.get() + 1)?;
+        growth.live_since = self.live_since(&row, growth.before)?;
+        Ok(Some(Scanned::new(row.listed(record::stream_of(name)?)?, growth)))
+    }
+
+    fn end_at(&self, stream: &StreamRow, offset: u64) -> Result<Sequence, Fault> {
+        sequence(self.view.arrivals_back(stream, offset).first()?.map_or(0, |(_, arrival)| arrival.end))
+    }
+
+    /// A binary search, as storage times rise within a stream.
+    fn stored_since(&self, stream: &StreamRow, lowest: u64) -> Result<Option<Sequence>, Fault> {
+        let (floor_ms, mut low, mut high, mut probe, mut found) =
+            (self.stored_floor_ms(), lowest, stream.end(), lowest, None);
+        while low <= high {
+            match self.view.batch_from(stream, probe)? {
+                Some((last, batch)) if batch.times.stored_ms < floor_ms => low = last + 1,
+                Some((_, batch)) => {
+                    (found, high) = (Some(batch.first.max(lowest)), probe.min(batch.first).saturating_sub(1));
+                }
+                None => high = probe - 1,
+            }
+            probe = low + high.saturating_sub(low) / 2;
+        }
+        found.map(sequence).transpose()
+    }
+
+    fn live_since(&self, stream: &StreamRow, before: Sequence) -> Result<Option<Sequence>, Fault> {
+        let (mut found, is_new) = (None, |live: &u64| *live > before.get());
+        if let Some(after) = self.after.filter(|after| !after.is_backfill) {
+            for entry in self.view.arrivals_from(stream, after.offset + 1).take(LIVE_SEARCH_MAX) {
+                if let Some(live) = Some(entry?.1.live).filter(is_new) {
+                    return sequence(live).map(Some);
+                }
+            }
+        } else if self.scan.age_ms.is_some() {
+            for entry in self.view.arrivals_back(stream, u64::MAX).take(LIVE_SEARCH_MAX) {
+                let (_, arrival) = entry?;
+                if arrival.arrived_ms < self.stored_floor_ms() {
+                    break;
+                }
+                found = Some(arrival.live).filter(is_new).or(found);
+            }
+        }
+        found.map(sequence).transpose()
+    }
+
+    /// Whether the request reaches back to before records were lost.
+    fn may_include(&self, loss: LossBound) -> bool {
+        match (self.after, self.scan.query.window) {
+            (Some(after), _) => after.offset < loss.offset,
+            (None, Window::Last(count)) => count > 0,
+            (None, Window::Since(ms)) => ms <= loss.time_ms,
+        }
+    }
+
+    fn key_if_selected(&mut self, number: u64) -> Result<Option<Vec<u8>>, Fault> {
+        if let Some(known) = self.selected.get(&number) {
+            return Ok(known.clone());
+        }
+        let name = self.view.require(STREAM_KEYS, &key([number]))?;
+        let name = self.is_selected(&name)?.then_some(name);
+        if self.selected.len() < WINDOW_STREAMS_MAX {
+            self.selected.insert(number, name.clone());
+        }
+        Ok(name)
+    }
+
+    fn stored_floor_ms(&self) -> u64 {
+        match (self.scan.age_ms, self.scan.query.window) {
+            (Some(age_ms), _) => self.end.now_ms.saturating_sub(age_ms),
+            (None, Window::Since(ms)) => ms,
+            (None, Window::Last(_)) => u64::MAX,
+        }
+    }
+
+    fn is_selected(&self, key: &[u8]) -> Result<bool, Fault> {
+        Ok(self.scan.query.contains(&record::stream_of(key)?))
+    }
+}

@@ -1,0 +1,158 @@
+//! A private, read-only view of a store that another process may be writing.
+//!
+//! It takes no lock, so the store may move or erase a record at any time. A read that fails is therefore repeated in a
+//! newer view, and counts as damage only if it keeps failing.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use tempfile::TempDir;
+
+use crate::engine::folder::INDEX_FOLDER;
+use crate::engine::index::schema::{BATCHES, VALUES};
+use crate::engine::index::{Table, Tree, View, after, key};
+use crate::engine::log::{Access, Files, Location, Segments, Volume};
+use crate::engine::record::{Property, Record, RuleList};
+use crate::engine::recovery::{IndexState, NEW_LOSS, recover};
+use crate::engine::{Storage, damage, guard};
+use crate::error::Fault;
+use crate::rules::Rules;
+
+/// Views in which something must fail before that is not put down to a race.
+pub(super) const ATTEMPTS: usize = 3;
+
+const PAGE_ROWS: usize = 1024;
+
+pub(super) struct Snapshot {
+    folder: PathBuf,
+    storage: Storage,
+    index_state: IndexState,
+    _scratch: TempDir,
+}
+
+/// Walks a table page by page, also across reloads.
+pub(super) struct Walk<V: 'static> {
+    table: &'static Table<V>,
+    keys: Range<Vec<u8>>,
+    page: std::vec::IntoIter<(Vec<u8>, V)>,
+}
+
+impl Snapshot {
+    pub(super) fn open(folder: &Path) -> Result<Self, Fault> {
+        Self::load(folder, &Rules::default(), IndexState::Trusted)
+    }
+
+    /// Has the view count bytes by the rules that the store last ran with.
+    pub(super) fn adopt_rules(&mut self) -> Result<(), Fault> {
+        self.storage.rules = self.rules()?;
+        self.reload()
+    }
+
+    pub(super) fn reload(&mut self) -> Result<(), Fault> {
+        *self = Self::load(&self.folder, &self.storage.rules, self.index_state)?;
+        Ok(())
+    }
+
+    /// Makes a call, again in a newer view if the index fails, and at last with an index of its own.
+    pub(super) fn with<T>(&mut self, mut call: impl FnMut(&Storage) -> Result<T, Fault>) -> Result<T, Fault> {
+        for attempt in 1..=ATTEMPTS {
+            match guard(|| call(&self.storage)) {
+                Err(Fault::Index(_)) if attempt == ATTEMPTS => self.index_state = IndexState::Damaged,
+                Err(Fault::Index(_)) => {}
+                result => return result,
+            }
+            self.reload()?;
+        }
+        call(&self.storage)
+    }
+
+    pub(super) fn read<T>(&mut self, mut read: impl FnMut(View<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
+        self.with(|storage| storage.index.read(&mut read))
+    }
+
+    /// The record of a batch by stream number and last sequence, or a stand-in. `None` if it has expired.
+    pub(super) fn batch(&mut self, place: [u64; 2]) -> Result<Option<(Record, Bytes)>, Fault> {
+        self.record(
+            BATCHES,
+            &key(place),
+            |row| row.location,
+            |view, row| damage::damaged_batch(view, place, *row),
+        )
+    }
+
+    /// The same for a value.
+    pub(super) fn value(&mut self, key: &[u8]) -> Result<Option<(Record, Bytes)>, Fault> {
+        self.record(VALUES, key, |row| row.location, |_, row| Ok(damage::damaged_value(row.record.clone())))
+    }
+
+    pub(super) fn rules(&mut self) -> Result<Rules, Fault> {
+        self.read(|view| view.property::<RuleList>(Property::Rules, [])?.unwrap_or_default().parse())
+    }
+
+    /// Whether the store has committed anything since the view was made.
+    pub(super) fn is_stale(&self) -> bool {
+        let head = Segments::head(&Files::new(&self.folder, Access::ReadOnly));
+        head.is_some_and(|head| head.end > self.storage.index.read(|view| view.meta.end))
+    }
+
+    pub(super) const fn index_state(&self) -> IndexState {
+        self.index_state
+    }
+
+    fn record<V: Message + Default>(
+        &mut self,
+        table: &Table<V>,
+        key: &[u8],
+        locate: fn(&V) -> Location,
+        stand_in: impl Fn(View<'_>, &V) -> Result<Record, Fault>,
+    ) -> Result<Option<(Record, Bytes)>, Fault> {
+        let mut failed = None;
+        loop {
+            let Some(row) = self.read(|view| view.get(table, key))? else { return Ok(None) };
+            if let Some((header, body)) = self.storage.segments.read(locate(&row))? {
+                return Ok(Some((Record::parse(&header)?, body)));
+            }
+            if failed.replace(locate(&row)) == Some(locate(&row)) || !self.is_stale() {
+                return Ok(Some((self.read(|view| stand_in(view, &row))?, Bytes::new())));
+            }
+            self.reload()?;
+        }
+    }
+
+    fn load(folder: &Path, rules: &Rules, index_state: IndexState) -> Result<Self, Fault> {
+        let load = || {
+            let volume: Arc<dyn Volume> = Arc::new(Files::new(folder, Access::ReadOnly));
+            let scratch = tempfile::tempdir()?;
+            let index_folder = scratch.path().join(INDEX_FOLDER);
+            // Without a mirror, the index is rebuilt there.
+            let _ = (0..ATTEMPTS).find(|_| Tree::mirror(&folder.join(INDEX_FOLDER), &index_folder).is_ok());
+            let recovered = guard(|| recover(&volume, (Some(index_folder), index_state), rules))?;
+            let (storage, index_state) = (recovered.storage, recovered.index_state);
+            Ok(Self { folder: folder.to_owned(), storage, index_state, _scratch: scratch })
+        };
+        let is_settled = |snapshot: &Self| {
+            let loss = snapshot.storage.index.read(|view| view.meta.summary.unidentified_loss);
+            (snapshot.index_state == index_state && loss != Some(NEW_LOSS)) || !snapshot.is_stale()
+        };
+        (1..ATTEMPTS).find_map(|_| load().ok().filter(is_settled)).map_or_else(load, Ok)
+    }
+}
+
+impl<V: Message + Default> Walk<V> {
+    /// Covers the table up to its present last row, so that it ends although the store grows.
+    pub(super) fn new(snapshot: &mut Snapshot, table: &'static Table<V>) -> Result<Self, Fault> {
+        let end = snapshot.read(|view| view.range_back(table, ..).first())?.map(|(last, _)| after(&last));
+        Ok(Self { table, keys: Vec::new()..end.unwrap_or_default(), page: Vec::new().into_iter() })
+    }
+
+    pub(super) fn next(&mut self, snapshot: &mut Snapshot) -> Result<Option<(Vec<u8>, V)>, Fault> {
+        if self.page.len() == 0 {
+            self.page =
+                snapshot.read(|view| view.range(self.table, self.keys.clone()).page(PAGE_ROWS))?.into_iter();
+        }
+        Ok(self.page.next().inspect(|(key, _)| self.keys.start = after(key)))
+    }
+}

@@ -1,0 +1,209 @@
+//! Makes transactions durable, and erases and deletes what they have replaced, in an order that survives a crash.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::transaction::Transaction;
+use crate::engine::Storage;
+use crate::engine::index::{Update, View};
+use crate::engine::log::{Location, LogHead, LogPosition};
+use crate::error::Fault;
+
+/// A segment takes this share of the log, so that a half-dead one, and the reserve for compacting it, waste little.
+const SEGMENT_SHARE: u64 = 128;
+const SEGMENT_BYTES_MIN: u64 = 512 << 10;
+
+/// A segment is read whole to be checked or compacted.
+const SEGMENT_BYTES_MAX: u64 = 32 << 20;
+
+/// The most that a start after a crash replays, whatever the size of the store.
+const REPLAY_BYTES_MAX: u64 = 16 << 20;
+
+pub(crate) struct Appender {
+    storage: Arc<Storage>,
+    /// By segment, the frames that are to be erased.
+    dead: BTreeMap<u64, Vec<Location>>,
+    /// A failed or torn commit may have left bytes after the end of the log.
+    needs_truncation: bool,
+    /// No more is appended to this segment.
+    sealed: u64,
+    replay_bytes: u64,
+    syncs: u64,
+}
+
+impl Appender {
+    /// Takes over a recovered log. It needs no free space.
+    pub(crate) fn new(storage: Arc<Storage>, dead: Vec<Location>) -> Result<Self, Fault> {
+        let (end, known) = storage.index.read(|view| view.segments().map(|known| (view.meta.end, known)))?;
+        let from = storage.index.last_checkpoint().unwrap_or(end);
+        let replay_bytes =
+            known.range(from.segment..).map(|(_, row)| row.bytes).sum::<u64>().saturating_sub(from.offset);
+        let is_truncated = storage.segments.length(end.segment)? < end.offset;
+        let sealed = if is_truncated { end.segment } else { 0 };
+        let mut appender =
+            Self { storage, dead: BTreeMap::new(), needs_truncation: true, sealed, replay_bytes, syncs: 0 };
+        appender.note_dead(dead);
+        // This also syncs the last commit, which a killed process may only have written.
+        let result =
+            appender.repair().and_then(|()| appender.sync_head()).and_then(|()| appender.delete_unlisted());
+        Fault::unless_full(result).map(|()| appender)
+    }
+
+    /// Commits the records that `build` adds, if any. After an error, readers see none of them.
+    pub(crate) fn transact<T>(
+        &mut self,
+        build: impl FnOnce(&mut Transaction<'_>) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        self.repair()?;
+        let (at, Storage { index, segments, rules, .. }) = (self.next_position(), &*self.storage);
+        let (result, (delta, dead), records) = index.read(|view| {
+            let mut transaction = Transaction::new(Update::new(view, rules), at);
+            let result = build(&mut transaction)?;
+            transaction.finish().map(|(update, records)| (result, update.finish(), records))
+        })?;
+        if records.is_empty() {
+            index.merge(delta);
+            return Ok(result);
+        }
+        if let Err(error) = segments.append(at, &records).and_then(|()| segments.sync(at.segment)) {
+            self.needs_truncation = true;
+            // If this fails too, the next commit repeats it.
+            let _ = self.repair();
+            return Err(error.into());
+        }
+        index.merge(delta);
+        let head = index.read(head_of);
+        // The commit is durable without it.
+        let _ = segments.write_head(&head);
+        self.replay_bytes += head.end.offset - at.offset;
+        self.syncs += 1;
+        self.note_dead(dead);
+        Ok(result)
+    }
+
+    /// Frees the space that a transaction would free, without committing it. If it is never committed, the messages
+    /// are reported as damaged instead of expired.
+    pub(super) fn free_in_advance(
+        &mut self,
+        build: impl FnOnce(&mut Transaction<'_>) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let (at, Storage { index, rules, .. }) = (self.next_position(), &*self.storage);
+        let (mut rows, end, dead) = index.read(|view| {
+            let mut transaction = Transaction::new(Update::new(view, rules), at);
+            build(&mut transaction)?;
+            let (update, _) = transaction.finish()?;
+            update.view().segments().map(|rows| (rows, view.meta.end, update.finish().1))
+        })?;
+        rows.retain(|number, row| row.live_bytes == 0 && *number < end.segment);
+        let empty: Vec<_> = rows.into_keys().collect();
+        self.note_dead(dead.into_iter().filter(|frame| frame.body_bytes > 0));
+        Fault::unless_full(self.erase_except(&empty))?;
+        Ok(self.storage.segments.remove(empty)?)
+    }
+
+    /// Removes what a failed commit has left.
+    pub(crate) fn repair(&mut self) -> Result<(), Fault> {
+        if self.needs_truncation {
+            self.storage.segments.truncate(self.end())?;
+            self.needs_truncation = false;
+        }
+        Ok(())
+    }
+
+    /// Sends later commits past a segment.
+    pub(super) fn seal(&mut self, segment: u64) {
+        self.sealed = self.sealed.max(segment);
+    }
+
+    /// Deletes segments that have no live frames.
+    pub(super) fn delete(&mut self, segments: &[u64]) -> Result<(), Fault> {
+        let Some(last) = segments.iter().copied().max() else { return Ok(()) };
+        self.seal(last);
+        self.erase_except(segments)?;
+        self.transact(|transaction| transaction.add_catalog(segments))?;
+        self.dead.retain(|segment, _| !segments.contains(segment));
+        // Without this checkpoint, a start after a crash has to rebuild the index. The space is freed either way.
+        let is_replayed = self.storage.index.last_checkpoint().is_some_and(|from| from.segment <= last);
+        let checkpoint = if is_replayed { self.checkpoint() } else { Ok(()) };
+        self.delete_unlisted()?;
+        checkpoint.or_else(|_| self.checkpoint())
+    }
+
+    pub(super) fn erase(&mut self) -> Result<(), Fault> {
+        self.erase_except(&[])
+    }
+
+    /// Makes the index durable. Dead frames are erased first, because only a replay would find them again.
+    pub(crate) fn checkpoint(&mut self) -> Result<(), Fault> {
+        self.erase()?;
+        let salt = self.storage.segments.name(self.end().segment).map_or(0, |name| name.salt);
+        self.storage.index.checkpoint(salt)?;
+        self.replay_bytes = 0;
+        Ok(())
+    }
+
+    pub(crate) fn wants_checkpoint(&self) -> bool {
+        self.replay_bytes > REPLAY_BYTES_MAX || self.storage.index.wants_checkpoint()
+    }
+
+    pub(crate) fn sync_head(&self) -> Result<(), Fault> {
+        self.storage.segments.write_head(&self.storage.index.read(head_of))?;
+        Ok(self.storage.segments.sync_head()?)
+    }
+
+    pub(super) fn has_dead_frames(&self) -> bool {
+        !self.dead.is_empty()
+    }
+
+    pub(super) fn segment_bytes(&self) -> u64 {
+        let live_bytes = self.storage.index.read(|view| view.meta.log.live_bytes);
+        (live_bytes / SEGMENT_SHARE).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
+    }
+
+    pub(super) const fn replay_bytes(&self) -> u64 {
+        self.replay_bytes
+    }
+
+    /// How many commits it has synced.
+    pub(super) const fn syncs(&self) -> u64 {
+        self.syncs
+    }
+
+    pub(super) fn end(&self) -> LogPosition {
+        self.storage.index.read(|view| view.meta.end)
+    }
+
+    fn erase_except(&mut self, spared: &[u64]) -> Result<(), Fault> {
+        let segments: Vec<_> =
+            self.dead.keys().copied().filter(|segment| !spared.contains(segment)).collect();
+        if segments.contains(&self.end().segment) {
+            // After the head, an erased frame would look like a torn one.
+            self.sync_head()?;
+        }
+        for segment in segments {
+            self.storage.segments.erase(segment, &self.dead[&segment])?;
+            self.dead.remove(&segment);
+        }
+        Ok(())
+    }
+
+    fn delete_unlisted(&self) -> Result<(), Fault> {
+        let (known, segments) = (self.storage.index.read(|view| view.segments())?, &self.storage.segments);
+        Ok(segments.remove(segments.numbers().into_iter().filter(|number| !known.contains_key(number)))?)
+    }
+
+    fn note_dead(&mut self, frames: impl IntoIterator<Item = Location>) {
+        frames.into_iter().for_each(|frame| self.dead.entry(frame.segment).or_default().push(frame));
+    }
+
+    fn next_position(&self) -> LogPosition {
+        match self.end() {
+            end if end.offset < self.segment_bytes() && end.segment > self.sealed => end,
+            end => LogPosition { segment: end.segment + 1, offset: 0 },
+        }
+    }
+}
+
+fn head_of(View { meta, .. }: View<'_>) -> LogHead {
+    LogHead { end: meta.end, id: meta.summary.id, mesh: meta.summary.mesh.clone() }
+}

@@ -1,0 +1,67 @@
+//! Chooses the segments to compact, greedily as in a log-structured file system. No I/O.
+//!
+//! Under one rule, segments die in order and are deleted without copying. Copying is for what outlives its neighbors:
+//! latest values, and the messages of a rule with a longer retention.
+
+use std::collections::BTreeMap;
+
+use crate::engine::index::schema::SegmentRow;
+
+/// Garbage may take this share of the live bytes, which leaves room for the reserve within a tenth of the limits.
+const GARBAGE_SHARE: u64 = 25;
+const GARBAGE_BYTES_MIN: u64 = 1 << 20;
+
+pub(super) const fn is_due(log: SegmentRow) -> bool {
+    log.garbage() > garbage_max(log)
+}
+
+/// The segments to delete: the empty ones before `active`, and if that is too little, the emptiest others. These have
+/// at most `copy_max` live bytes, unless one alone has more.
+pub(super) fn choose(
+    log: SegmentRow,
+    segments: BTreeMap<u64, SegmentRow>,
+    active: u64,
+    copy_max: u64,
+) -> Vec<(u64, SegmentRow)> {
+    let (mut chosen, mut others): (Vec<_>, Vec<_>) =
+        segments.into_iter().partition(|(number, row)| row.live_bytes == 0 && *number < active);
+    let (mut garbage, mut copied) = (others.iter().map(|(_, row)| row.garbage()).sum::<u64>(), 0);
+    if garbage > garbage_max(log) {
+        others.sort_by_key(|(_, row)| (row.live_bytes << 16) / row.bytes.max(1));
+        for (number, row) in others {
+            if garbage <= garbage_max(log) / 2 || (copied > 0 && copied + row.live_bytes > copy_max) {
+                break;
+            }
+            (garbage, copied) = (garbage - row.garbage(), copied + row.live_bytes);
+            chosen.push((number, row));
+        }
+    }
+    chosen
+}
+
+const fn garbage_max(log: SegmentRow) -> u64 {
+    log.live_bytes / GARBAGE_SHARE + GARBAGE_BYTES_MIN
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Segments of 1 MiB with so many KiB live. The last one is active.
+    fn chosen(live: &[u64]) -> Vec<u64> {
+        let segments = (1..)
+            .zip(live)
+            .map(|(number, live)| (number, SegmentRow { bytes: 1 << 20, live_bytes: live << 10 }));
+        let log = SegmentRow { bytes: (live.len() as u64) << 20, live_bytes: live.iter().sum::<u64>() << 10 };
+        choose(log, segments.collect(), live.len() as u64, 1 << 20)
+            .into_iter()
+            .map(|(number, _)| number)
+            .collect()
+    }
+
+    #[test]
+    fn segments_are_copied_only_if_deleting_the_empty_ones_is_too_little() {
+        assert_eq!(chosen(&[0, 0, 500, 1024]), [1, 2]);
+        assert_eq!(chosen(&[0, 900, 300, 10, 1024]), [1, 4, 3]);
+    }
+}

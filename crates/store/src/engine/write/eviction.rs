@@ -1,0 +1,151 @@
+//! Decides what the limits of bytes and age remove. A stream loses batches only from its beginning.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use super::transaction::Transaction;
+use crate::engine::clock::Now;
+use crate::engine::index::schema::{BATCHES, Cost, EVICTION, Meta, PoolRow, StreamRow, VALUES, ValueRow};
+use crate::engine::index::{View, key, numbers};
+use crate::engine::record::{self, ExpiryRecord, Record, Times, ValueState};
+use crate::error::Fault;
+use crate::rules::{Budget, Pool, Rules};
+
+/// Most channels that are remembered one by one as having lost values (a guess).
+const LOST_VALUES_MAX: usize = 16;
+
+/// The oldest entries of one pool.
+#[derive(Default)]
+struct Victims {
+    /// By number: key, row, and the last message to evict.
+    streams: BTreeMap<u64, (Vec<u8>, StreamRow, u64)>,
+    values: Vec<ValueRow>,
+    /// The key of the oldest entry that stays.
+    floor: Option<Vec<u8>>,
+}
+
+/// Evicts at most `count` entries of each pool. Returns the keys of the streams that lost batches.
+pub(super) fn enforce(
+    transaction: &mut Transaction<'_>,
+    rules: &Rules,
+    now: Now,
+    count: usize,
+) -> Result<Vec<Vec<u8>>, Fault> {
+    let mut changed = Vec::new();
+    for budget in rules.budgets() {
+        let pool = transaction.view().meta.pools.get(&budget.pool.number());
+        let Some(pool) = pool.filter(|pool| wait_ms(&budget, pool.cost, &pool.floor, now) == Some(0)) else {
+            continue;
+        };
+        let Victims { streams, values, floor } = choose(transaction.view(), (&budget, pool), now, count)?;
+        for (name, row, through) in streams.into_values() {
+            if budget.pool == Pool::Expired {
+                transaction.add(Record::RemoveStream(name))?;
+            } else {
+                changed.push(name.clone());
+                expire(transaction, (name, &row), through, now)?;
+            }
+        }
+        values.into_iter().try_for_each(|row| evict_value(transaction, row))?;
+        if let Some(floor) = floor {
+            transaction.meta_mut().pools.entry(budget.pool.number()).or_default().floor = floor;
+        }
+    }
+    Ok(changed)
+}
+
+/// How long until there is something to evict, in ms.
+pub(super) fn due_in_ms(meta: &Meta, rules: &Rules, now: Now) -> Option<u64> {
+    let wait = |budget: Budget| {
+        meta.pools.get(&budget.pool.number()).and_then(|pool| wait_ms(&budget, pool.cost, &pool.floor, now))
+    };
+    rules.budgets().filter_map(wait).min()
+}
+
+/// Removes the beginning of a stream.
+pub(super) fn expire(
+    transaction: &mut Transaction<'_>,
+    (name, row): (Vec<u8>, &StreamRow),
+    through: u64,
+    now: Now,
+) -> Result<(), Fault> {
+    let mut arrival = None;
+    for entry in transaction.view().arrivals_from(row, 0) {
+        match entry?.1 {
+            expired if expired.end <= through => arrival = Some(expired),
+            _ => break,
+        }
+    }
+    let times = Times { stored_ms: now.wall_ms, steady_ms: now.steady_ms, ..row.times };
+    let revision = transaction.revision();
+    transaction.add(Record::Expiry(ExpiryRecord {
+        stream: name,
+        number: row.number,
+        revision,
+        through,
+        times,
+        arrival,
+    }))
+}
+
+/// How long the `oldest` entry of a pool with this cost may stay.
+fn wait_ms(budget: &Budget, cost: Cost, oldest: &[u8], now: Now) -> Option<u64> {
+    if cost.nominal == 0 {
+        return None;
+    }
+    if cost.nominal > budget.nominal_bytes || cost.disk > budget.disk_bytes {
+        return Some(0);
+    }
+    let [_, steady_ms] = numbers(oldest);
+    budget.age_ms.map(|age_ms| steady_ms.saturating_add(age_ms).saturating_sub(now.expiry_ms))
+}
+
+fn choose(
+    view: View<'_>,
+    (budget, pool): (&Budget, &PoolRow),
+    now: Now,
+    count: usize,
+) -> Result<Victims, Fault> {
+    let (mut victims, mut cost) = (Victims::default(), pool.cost);
+    for (chosen, entry) in
+        view.range(EVICTION, pool.floor.clone()..key([budget.pool.number() + 1])).enumerate()
+    {
+        let (place, value_key) = entry?;
+        if chosen == count || wait_ms(budget, cost, &place, now) != Some(0) {
+            victims.floor = Some(place);
+            break;
+        }
+        if let Pool::Values(_) = budget.pool {
+            let row = view.require(VALUES, &value_key)?;
+            cost.subtract(row.cost());
+            victims.values.push(row);
+            continue;
+        }
+        let [_, _, number, last] = numbers(&place);
+        let (name, row, through) = match victims.streams.entry(number) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(view.stream(number).map(|(name, row)| (name, row, 0))?),
+        };
+        *through = last.max(*through);
+        if last > 0 {
+            cost.subtract(view.require(BATCHES, &key([number, last]))?.cost());
+        }
+        if last == 0 || last == row.end() {
+            cost.subtract(Cost::of_stream(name, row));
+        }
+    }
+    Ok(victims)
+}
+
+fn evict_value(transaction: &mut Transaction<'_>, ValueRow { record, .. }: ValueRow) -> Result<(), Fault> {
+    let lost = &transaction.view().meta.summary.lost_values;
+    let channel = if lost.len() < LOST_VALUES_MAX {
+        record::split_key(&record.key)?.0.to_string()
+    } else {
+        String::new()
+    };
+    if matches!(record.state(), ValueState::Set | ValueState::Damaged) && !lost.contains(&channel) {
+        transaction.summary_mut().lost_values.push(channel);
+    }
+    transaction.add(Record::RemoveValue(record.key))
+}

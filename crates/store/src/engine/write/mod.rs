@@ -1,0 +1,401 @@
+//! The writer: commits, and the upkeep between them, including what it does when the disk is full.
+//!
+//! `ingest`, `eviction`, `outbox` and `purge` decide which records a [`Transaction`] gets, and `compaction` which
+//! segments go. The [`Appender`] does the I/O.
+
+mod appender;
+mod transaction;
+
+mod compaction;
+mod eviction;
+mod ingest;
+mod outbox;
+mod purge;
+
+mod import;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use peerchannel_wire::{Listed, MeshId};
+use prost::Message;
+
+use self::appender::Appender;
+pub(super) use self::import::Import;
+use self::ingest::Ingest;
+pub(super) use self::outbox::entry_record;
+pub(super) use self::purge::Purge;
+use self::transaction::Transaction;
+use super::clock::{ClockState, Now, SteadyClock};
+use super::damage::{DamageEntry, Inspection};
+use super::folder::INDEX_FOLDER;
+use super::index::schema::{BATCHES, STREAMS, VALUES};
+use super::index::{Table, Update, after};
+use super::record::{self, LossBound, Property, RuleList};
+use super::recovery::{IndexState, NEW_LOSS, Recovered};
+use super::reserve::Reserve;
+use super::{Storage, lock, random_id};
+use crate::changes::{Changes, ClockReading, Committed};
+use crate::error::Fault;
+use crate::health::Damage;
+use crate::rules::Rules;
+
+/// Evictions per pool and commit beyond what the commit adds: a lowered limit must not stall writers.
+const EVICTIONS_MAX: usize = 4096;
+
+/// Evictions when not even their records fit on the disk: enough to empty a segment of the smallest messages.
+const FORCED_EVICTIONS_MAX: usize = 1 << 18;
+
+/// Dead frames are erased together at this interval, by when many of their segments can be deleted instead.
+const ERASE_INTERVAL_MS: u64 = 5000;
+
+/// Rounds of compaction after one commit. Each copies about one segment.
+const COMPACTION_ROUNDS_MAX: usize = 16;
+
+/// An outbox closes without a checkpoint while so little is to replay, which keeps one-shot commands fast.
+const SHORT_REPLAY_BYTES: u64 = 256 << 10;
+
+pub(super) struct Writer {
+    storage: Arc<Storage>,
+    appender: Appender,
+    reserve: Reserve,
+    clock: SteadyClock,
+    now: Now,
+    era: u64,
+    /// The steady time of the last erasure.
+    erased_ms: u64,
+    /// The last commit found the disk full.
+    is_full: bool,
+    /// Compaction has failed, and is tried again only at the next erasure.
+    is_reclaim_paused: bool,
+    index_state: IndexState,
+    /// What was found and recorded since [`take_damage`](Self::take_damage).
+    damage: Vec<Damage>,
+}
+
+impl Writer {
+    /// `mesh` is `None` for a tool, which neither checks nor creates the store's identity.
+    pub(super) fn start(recovered: Recovered, reserve: Reserve, mesh: Option<MeshId>) -> Result<Self, Fault> {
+        let storage = Arc::new(recovered.storage);
+        let summary = storage.index.read(|view| view.meta.summary.clone());
+        if mesh.is_some_and(|mesh| !summary.mesh.is_empty() && summary.mesh != mesh.as_bytes()) {
+            return Err(Fault::OtherMesh);
+        }
+        let mut writer = Self {
+            appender: Appender::new(storage.clone(), recovered.dead)?,
+            storage,
+            reserve,
+            clock: SteadyClock::new(summary.clock),
+            now: Now::default(),
+            era: random_id(),
+            erased_ms: 0,
+            is_full: false,
+            is_reclaim_paused: false,
+            index_state: recovered.index_state,
+            damage: Vec::new(),
+        };
+        if let Some(mesh) = mesh.filter(|_| summary.id == 0 || summary.era == 0) {
+            writer.appender.transact(|transaction| {
+                let summary = transaction.summary_mut();
+                (summary.mesh, summary.era) = (mesh.as_bytes().into(), writer.era);
+                summary.id = if summary.id == 0 { random_id() } else { summary.id };
+                Ok(())
+            })?;
+        }
+        writer.apply_rules()?;
+        Ok(writer)
+    }
+
+    pub(super) fn commit(&mut self, changes: &Changes, reading: ClockReading) -> Result<Committed, Fault> {
+        self.now = self.clock.read(reading);
+        let syncs = self.appender.syncs();
+        let result = match self.write(changes) {
+            Err(fault) if fault.is_full() => self.make_room(changes).and_then(|()| self.write(changes)),
+            result => result,
+        };
+        let streams = result.inspect_err(|fault| self.is_full = fault.is_full())?;
+        let is_synced = self.appender.syncs() > syncs;
+        if !self.is_reclaim_paused {
+            // The commit is durable. `maintain` tries this again, and reports the error.
+            self.is_reclaim_paused = self.reclaim_if_due().is_err();
+        }
+        let wait_ms = self.eviction_due_in_ms();
+        // Writing nothing does not show that there is space again.
+        self.is_full = self.is_full && changes.is_empty() && !self.reserve.has_room();
+        if self.is_full && wait_ms != Some(0) {
+            return Err(Fault::Io(io::ErrorKind::StorageFull.into()));
+        }
+        Ok(Committed {
+            streams,
+            expiry_ms: wait_ms.map(|wait_ms| self.now.wall_ms.saturating_add(wait_ms)),
+            is_synced,
+            has_more_to_evict: wait_ms == Some(0),
+        })
+    }
+
+    /// Erases what is dead, and salvages damaged segments.
+    pub(super) fn maintain(&mut self, reading: ClockReading) -> Result<(), Fault> {
+        self.now = self.clock.read(reading);
+        if self.index_state == IndexState::Damaged {
+            let entry = DamageEntry::new(INDEX_FOLDER, self.now.wall_ms);
+            self.appender.transact(|transaction| transaction.add_damage(&entry))?;
+            self.damage.push(entry.into_damage());
+            self.index_state = IndexState::Trusted;
+        }
+        let is_due = self.now.steady_ms.abs_diff(self.erased_ms) >= ERASE_INTERVAL_MS;
+        if is_due && (self.appender.has_dead_frames() || self.is_reclaim_paused) {
+            (self.erased_ms, self.is_reclaim_paused) = (self.now.steady_ms, true);
+            self.erase()?;
+            self.is_reclaim_paused = false;
+        }
+        self.salvage()
+    }
+
+    /// Checks the segments that looked damaged, and replaces those that are.
+    pub(super) fn salvage(&mut self) -> Result<(), Fault> {
+        let suspects = lock(&self.storage.suspects).clone();
+        for segment in suspects {
+            // After an error, the next read or scrub of it tries again.
+            lock(&self.storage.suspects).remove(&segment);
+            if !Inspection::read(&self.storage, segment)?.is_intact(&self.storage)? {
+                self.with_reserve(|writer| writer.evacuate(segment))?;
+                self.with_reserve(|writer| writer.appender.delete(&[segment]))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits the next part of a purge. After the last one, the purged bytes are gone.
+    pub(super) fn purge(&mut self, purge: &Purge, reading: ClockReading) -> Result<Purge, Fault> {
+        let now = self.clock.read(reading);
+        let rest = self.with_reserve(|writer| {
+            writer.appender.transact(|transaction| purge.clone().step(transaction, now))
+        })?;
+        if rest.is_done() { self.erase() } else { self.reclaim_if_due() }.map(|()| rest)
+    }
+
+    pub(super) fn repair(&mut self) -> Result<(), Fault> {
+        self.appender.repair()
+    }
+
+    /// Leaves no dead payload, and little to replay.
+    pub(super) fn close(&mut self) -> Result<(), Fault> {
+        self.erase()?;
+        let tolerated = if self.storage.rules.is_empty() { SHORT_REPLAY_BYTES } else { 0 };
+        if self.appender.replay_bytes() > tolerated { self.appender.checkpoint() } else { Ok(()) }
+    }
+
+    pub(super) fn take_damage(&mut self) -> Vec<Damage> {
+        std::mem::take(&mut self.damage)
+    }
+
+    pub(super) const fn storage(&self) -> &Arc<Storage> {
+        &self.storage
+    }
+
+    pub(super) const fn reserve(&self) -> &Reserve {
+        &self.reserve
+    }
+
+    /// Returns the streams that changed.
+    fn write(&mut self, changes: &Changes) -> Result<Vec<Listed>, Fault> {
+        if changes.adds_messages() {
+            self.reserve.fill(self.appender.segment_bytes());
+        }
+        let (rules, era, now) = (&self.storage.rules, self.era, self.now);
+        self.appender.transact(|transaction| {
+            write_loss(transaction, changes, (era, now))?;
+            let mut changed = BTreeSet::from_iter(Ingest::new(transaction, changes, era, now).run(rules)?);
+            changed.extend(eviction::enforce(
+                transaction,
+                rules,
+                now,
+                EVICTIONS_MAX + transaction.record_count(),
+            )?);
+            outbox::write(transaction, changes)?;
+            write_revocations(transaction, changes, now)?;
+            write_retention(transaction, rules, self.clock.state())?;
+            let listed = |name: &Vec<u8>| {
+                transaction
+                    .view()
+                    .get(STREAMS, name)?
+                    .map(|row| row.listed(record::stream_of(name)?))
+                    .transpose()
+            };
+            changed.iter().filter_map(|name| listed(name).transpose()).collect()
+        })
+    }
+
+    /// Frees what the limits allow. Only that, and draining the outbox, may use the reserve.
+    fn make_room(&mut self, changes: &Changes) -> Result<(), Fault> {
+        if changes.only_drains_outbox() {
+            self.reserve.spend();
+        }
+        if self.eviction_due_in_ms() == Some(0) {
+            let (storage, now) = (self.storage.clone(), self.now);
+            let evict = |count| {
+                let rules = &storage.rules;
+                move |transaction: &mut Transaction<'_>| {
+                    eviction::enforce(transaction, rules, now, count).map(drop)
+                }
+            };
+            if self.with_reserve(|writer| writer.appender.transact(evict(EVICTIONS_MAX))).is_err() {
+                self.appender.free_in_advance(evict(FORCED_EVICTIONS_MAX))?;
+                self.appender.transact(evict(FORCED_EVICTIONS_MAX))?;
+            }
+            Fault::unless_full(self.erase())?;
+        }
+        Ok(())
+    }
+
+    fn erase(&mut self) -> Result<(), Fault> {
+        let compacted = self.compact();
+        self.with_reserve(|writer| writer.appender.erase()).and(compacted)?;
+        self.reclaim_if_due()
+    }
+
+    fn reclaim_if_due(&mut self) -> Result<(), Fault> {
+        for _ in 0..COMPACTION_ROUNDS_MAX {
+            if !self.storage.index.read(|view| compaction::is_due(view.meta.log)) {
+                break;
+            }
+            self.compact()?;
+        }
+        if self.appender.wants_checkpoint() { self.appender.checkpoint() } else { Ok(()) }
+    }
+
+    fn compact(&mut self) -> Result<(), Fault> {
+        let (log, segments) =
+            self.storage.index.read(|view| view.segments().map(|segments| (view.meta.log, segments)))?;
+        let chosen =
+            compaction::choose(log, segments, self.appender.end().segment, self.appender.segment_bytes());
+        chosen.iter().for_each(|(segment, _)| self.appender.seal(*segment));
+        // Those before a failure are still deleted, which may make room for the others.
+        let mut emptied = Vec::new();
+        let result = chosen.into_iter().try_for_each(|(segment, row)| {
+            if row.live_bytes > 0 {
+                self.with_reserve(|writer| writer.evacuate(segment))?;
+            }
+            emptied.push(segment);
+            Ok(())
+        });
+        self.with_reserve(|writer| writer.appender.delete(&emptied))?;
+        self.reserve.shrink(self.appender.segment_bytes());
+        result
+    }
+
+    /// Moves a segment's live records to the end of the log, and records any damage.
+    fn evacuate(&mut self, segment: u64) -> Result<(), Fault> {
+        self.appender.seal(segment);
+        let inspection = Inspection::read(&self.storage, segment)?;
+        let damage = self.appender.transact(|transaction| {
+            let salvage = inspection.salvage(transaction.view())?;
+            let damage = salvage.damage(&self.storage.segments, segment, self.now.wall_ms);
+            salvage
+                .records
+                .into_iter()
+                .try_for_each(|(record, body)| transaction.add_with_body(record, body))?;
+            damage.iter().try_for_each(|damage| transaction.add_damage(damage)).map(|()| damage)
+        })?;
+        self.damage.extend(damage.map(DamageEntry::into_damage));
+        Ok(())
+    }
+
+    /// Repeats a call with the reserve's space if the disk is full.
+    fn with_reserve<T>(&mut self, call: impl Fn(&mut Self) -> Result<T, Fault>) -> Result<T, Fault> {
+        match call(self) {
+            Err(fault) if fault.is_full() && self.reserve.spend() => call(self),
+            result => result,
+        }
+    }
+
+    fn eviction_due_in_ms(&self) -> Option<u64> {
+        self.storage.index.read(|view| eviction::due_in_ms(view.meta, &self.storage.rules, self.now))
+    }
+
+    /// After a change of patterns, moves every entry to the pool of the rule that now matches its channel.
+    fn apply_rules(&mut self) -> Result<(), Fault> {
+        let fingerprint = self.storage.rules.fingerprint();
+        if self.storage.rules.is_empty()
+            || self.storage.index.read(|view| view.meta.fingerprint == fingerprint)
+        {
+            return Ok(());
+        }
+        self.update_rows(STREAMS, |update, name, row| update.reassign_stream(name, row))?;
+        self.update_rows(BATCHES, |update, place, row| update.reassign_batch(place, row))?;
+        self.update_rows(VALUES, |update, name, row| update.reassign_value(name, row))?;
+        self.storage.index.update(&self.storage.rules, |update| {
+            update.meta_mut().fingerprint = fingerprint;
+            Ok(())
+        })?;
+        Fault::unless_full(self.appender.checkpoint())
+    }
+
+    fn update_rows<V: Message + Default>(
+        &mut self,
+        table: &Table<V>,
+        change: fn(&mut Update<'_>, &[u8], V) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let (mut start, Storage { index, rules, .. }) = (Vec::new(), &*self.storage);
+        loop {
+            let rows = index.read(|view| view.range(table, start..).page(EVICTIONS_MAX))?;
+            let Some((last, _)) = rows.last() else { return Ok(()) };
+            start = after(last);
+            index.update(rules, |update| {
+                rows.into_iter().try_for_each(|(key, row)| change(update, &key, row))
+            })?;
+            if !self.is_reclaim_paused && self.appender.wants_checkpoint() {
+                self.is_reclaim_paused = self.appender.checkpoint().is_err();
+            }
+        }
+    }
+}
+
+/// Dates a new loss with an offset of its own, which tells the readers who were told of it from the others.
+fn write_loss(
+    transaction: &mut Transaction<'_>,
+    changes: &Changes,
+    (era, now): (u64, Now),
+) -> Result<(), Fault> {
+    match transaction.view().meta.summary.unidentified_loss {
+        Some(_) if changes.acknowledges_loss => transaction.summary_mut().unidentified_loss = None,
+        Some(NEW_LOSS) => {
+            transaction.enter_era(era)?;
+            let summary = transaction.summary_mut();
+            summary.offset += 1;
+            summary.unidentified_loss = Some(LossBound { offset: summary.offset, time_ms: now.wall_ms });
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn write_revocations(transaction: &mut Transaction<'_>, changes: &Changes, now: Now) -> Result<(), Fault> {
+    if changes.revocations.is_empty() {
+        return Ok(());
+    }
+    for revocation in &changes.revocations {
+        transaction.add(Property::Revocation.record(revocation.grant.as_bytes(), &revocation.expires_ms))?;
+    }
+    let stored: Vec<_> =
+        transaction.view().properties::<u64>(Property::Revocation).collect::<Result<_, _>>()?;
+    let mut ended =
+        stored.into_iter().filter(|(_, expires_ms)| *expires_ms <= now.wall_ms.min(now.expiry_ms));
+    ended.try_for_each(|(grant, _)| transaction.remove(Property::Revocation, grant))
+}
+
+/// Stores an archive's rules and clock if they have changed. An idle store writes nothing.
+fn write_retention(transaction: &mut Transaction<'_>, rules: &Rules, clock: ClockState) -> Result<(), Fault> {
+    if rules.is_empty() {
+        return Ok(());
+    }
+    let (list, stored) = (RuleList::new(rules), transaction.view().meta.summary.clock);
+    if transaction.view().property(Property::Rules, [])?.as_ref() != Some(&list) {
+        transaction.add(Property::Rules.record([], &list))?;
+    }
+    if clock.has_stepped(&stored) || (transaction.record_count() > 0 && clock.outdates(&stored)) {
+        transaction.summary_mut().clock = clock;
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! Decides what a purge removes, one commit's worth at a time.
+//!
+//! Purged streams keep their position and purged values their stamp, so no copy of either is accepted again.
+
+use std::ops::Range;
+
+use peerchannel_wire::Channels;
+use prost::Message as _;
+
+use super::eviction;
+use super::transaction::Transaction;
+use crate::engine::clock::Now;
+use crate::engine::index::after;
+use crate::engine::index::schema::{STREAMS, VALUES, with_last};
+use crate::engine::record::{self, Property, PurgeEntry, Record, ValueState};
+use crate::error::Fault;
+
+/// Rows per commit, whose records fit the reserve of a full disk.
+const ROWS_MAX: usize = 1024;
+const BATCHES_MAX: usize = 16_384;
+
+#[derive(Clone)]
+pub(crate) struct Purge {
+    request: PurgeEntry,
+    channels: Channels,
+    /// The keys at which the two searches continue; `None` at their ends.
+    next_stream: Option<Vec<u8>>,
+    next_value: Option<Vec<u8>>,
+    messages: u64,
+    values: u64,
+}
+
+impl Purge {
+    pub(crate) fn new(request: PurgeEntry) -> Result<Self, Fault> {
+        let channels = request.channels.parse()?;
+        let start = Some(record::key_range(&channels).start);
+        Ok(Self { request, channels, next_stream: start.clone(), next_value: start, messages: 0, values: 0 })
+    }
+
+    /// Returns the state to continue with if the transaction commits.
+    pub(super) fn step(mut self, transaction: &mut Transaction<'_>, now: Now) -> Result<Self, Fault> {
+        let end = record::key_range(&self.channels).end;
+        if let Some(start) = self.next_stream.take() {
+            self.purge_streams(transaction, start..end, now)?;
+        } else if let Some(start) = self.next_value.take() {
+            self.purge_values(transaction, start..end)?;
+        }
+        if self.is_done() && self.removed() != (0, 0) {
+            let name = self.request.channels.encode_to_vec();
+            let earlier: PurgeEntry =
+                transaction.view().property(Property::Purge, &name)?.unwrap_or_default();
+            let before_ms = self.request.before_ms.min(now.wall_ms).max(earlier.before_ms);
+            transaction
+                .add(Property::Purge.record(name, &PurgeEntry { before_ms, ..self.request.clone() }))?;
+        }
+        Ok(self)
+    }
+
+    pub(crate) const fn is_done(&self) -> bool {
+        self.next_stream.is_none() && self.next_value.is_none()
+    }
+
+    /// Messages and values.
+    pub(crate) const fn removed(&self) -> (u64, u64) {
+        (self.messages, self.values)
+    }
+
+    fn purge_streams(
+        &mut self,
+        transaction: &mut Transaction<'_>,
+        keys: Range<Vec<u8>>,
+        now: Now,
+    ) -> Result<(), Fault> {
+        let mut room = BATCHES_MAX;
+        for (name, row) in transaction.view().range(STREAMS, keys).page(ROWS_MAX)? {
+            self.next_stream = Some(after(&name));
+            if !self.channels.contains(&record::split_key(&name)?.0) {
+                continue;
+            }
+            let batches = transaction.view().batches_from(&row, 0).page(room)?.into_iter().map(with_last);
+            let mut through = None;
+            for (last, batch) in
+                batches.take_while(|(_, batch)| batch.times.stored_ms < self.request.before_ms)
+            {
+                (through, room) = (Some(last), room - 1);
+                self.messages += last - batch.first + 1;
+            }
+            through
+                .into_iter()
+                .try_for_each(|through| eviction::expire(transaction, (name.clone(), &row), through, now))?;
+            if room == 0 {
+                self.next_stream = Some(name);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn purge_values(&mut self, transaction: &mut Transaction<'_>, keys: Range<Vec<u8>>) -> Result<(), Fault> {
+        for (name, mut row) in transaction.view().range(VALUES, keys).page(ROWS_MAX)? {
+            self.next_value = Some(after(&name));
+            // A deletion stays: it has no payload, and hides older values elsewhere.
+            if matches!(row.record.state(), ValueState::Set | ValueState::Damaged)
+                && row.record.times.stored_ms < self.request.before_ms
+                && self.channels.contains(&record::split_key(&name)?.0)
+            {
+                row.record.set_state(ValueState::Purged);
+                transaction.add(Record::Value(row.record))?;
+                self.values += 1;
+            }
+        }
+        Ok(())
+    }
+}

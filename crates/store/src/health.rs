@@ -1,0 +1,100 @@
+//! How full a store is, and what damage it has found.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_wire::{ChannelName, Channels, StreamRange};
+
+/// The state of a store, for monitoring.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Health {
+    /// Its rules, in order. An outbox has none.
+    pub rules: Vec<RuleUsage>,
+    /// The bytes of its segments, its index and its reserve.
+    pub disk_bytes: u64,
+    /// The bytes that are free on its file system; `None` on a custom disk.
+    pub free_bytes: Option<u64>,
+    /// Archived messages.
+    pub messages: u64,
+    /// Latest values, including deletions.
+    pub values: u64,
+    /// Messages in the outbox.
+    pub outbox_messages: u64,
+    /// Their bytes.
+    pub outbox_bytes: u64,
+    /// How many times it has found [`Damage`] since it was created.
+    pub damage_count: u64,
+    /// Messages that were lost to damage, and have neither been fetched again nor expired.
+    pub damaged_messages: u64,
+    /// Latest values that were lost to damage, and have neither been fetched again nor replaced.
+    pub damaged_values: u64,
+    /// Damage has destroyed records that the index did not know either, so nothing tells what they held.
+    pub has_unidentified_loss: bool,
+}
+
+/// One rule, and how much of its limit is used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RuleUsage {
+    /// The channels that it keeps.
+    pub channels: Channels,
+    /// The bytes that count against the limit.
+    pub bytes: u64,
+    /// The limit in bytes.
+    pub bytes_max: u64,
+    /// The limit of age.
+    pub age_max: Option<Duration>,
+}
+
+/// Damage in one file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Damage {
+    /// The segment's file name, or `index`. A damaged index is rebuilt, and loses nothing.
+    pub file: String,
+    /// When it was found, in ms since 1970.
+    pub found_ms: u64,
+    /// The bytes of the records that could not be read.
+    pub bytes: u64,
+    /// Archived messages that were lost.
+    pub messages: u64,
+    /// Latest values that were lost.
+    pub values: u64,
+    /// Messages of the outbox that were lost.
+    pub outbox_messages: u64,
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "damage in {}", self.file)?;
+        let counts = [
+            (self.bytes, "unreadable byte"),
+            (self.messages, "lost message"),
+            (self.values, "lost value"),
+            (self.outbox_messages, "lost outbox message"),
+        ];
+        for (index, (count, name)) in counts.into_iter().filter(|(count, _)| *count > 0).enumerate() {
+            write!(
+                f,
+                "{} {count} {name}{}",
+                if index == 0 { ":" } else { "," },
+                if count == 1 { "" } else { "s" }
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// Something that damage has destroyed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Loss {
+    /// The messages of one batch.
+    Messages(StreamRange),
+    /// The latest value of a key in a channel.
+    Value(ChannelName, Bytes),
+    /// A message in the outbox, for this channel.
+    OutboxMessage(ChannelName),
+}

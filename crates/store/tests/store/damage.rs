@@ -1,0 +1,184 @@
+//! Flipped bytes, and truncated or missing files.
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use peerchannel_store::{Answer, Changes, Log as _, Loss, Store, StoreFolder};
+use peerchannel_wire::{Channels, LoggedBatch, ReplayQuery, ReplayReply, Scan, StreamRange};
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+use tempfile::TempDir;
+
+use crate::common::{
+    batch, changes, copy_of, entry, everything, files, find, flip, frames, history, holds, open, scrub, seq,
+    stream, values,
+};
+
+const COUNT: u64 = 60;
+
+/// Most are small, so that damage often hits a header. The large ones make for two segments.
+fn text(number: u64) -> String {
+    format!("<{number}>{}</{number}>", "x".repeat(if number.is_multiple_of(20) { 280_000 } else { 40 }))
+}
+
+fn message(number: u64) -> LoggedBatch {
+    batch(&stream(1, "a"), number, number, &[&text(number)])
+}
+
+/// One that was closed, and one that was killed halfway after its last checkpoint.
+fn stores() -> [TempDir; 2] {
+    let folder = tempfile::tempdir().unwrap();
+    let fill = |numbers: std::ops::RangeInclusive<u64>| {
+        let store = open(&folder, everything());
+        numbers.for_each(|number| _ = store.commit(&changes([message(number)]), number).unwrap());
+        copy_of(&folder)
+    };
+    let [_, killed] = [1..=COUNT / 2, COUNT / 2 + 1..=COUNT].map(fill);
+    [folder, killed]
+}
+
+fn is_truncated(store: &Store) -> bool {
+    store.scan(&Scan::new(ReplayQuery::new(Channels::All), None), 0).unwrap().unwrap().1.is_truncated
+}
+
+#[test]
+fn after_random_damage_the_store_opens_serves_what_is_intact_and_names_the_rest() {
+    check_random_damage(0..60);
+}
+
+mod full {
+    #[test]
+    fn more_random_damage_is_survived() {
+        super::check_random_damage(60..400);
+    }
+}
+
+/// Damages a random file. Returns the messages whose frames this may have hit.
+fn damage(folder: &TempDir, places: &[(std::path::PathBuf, usize)], rng: &mut ChaCha8Rng) -> Vec<u64> {
+    let (mut files, wants_segment) = (files(folder), rng.random_bool(0.5));
+    files.retain(|file| file.metadata().unwrap().len() > 0);
+    let segments = files.iter().filter(|file| file.extension().is_some()).count();
+    let file =
+        files.swap_remove(rng.random_range(0..if wants_segment { segments.max(1) } else { files.len() }));
+    let length = file.metadata().unwrap().len() as usize;
+    let at = rng.random_range(0..length.min(5000));
+    let at = if rng.random_bool(0.7) { at } else { length - 1 - at / 20 };
+    let hit = match rng.random_range(0..8) {
+        0 => fs::remove_file(&file).map(|()| 0..length).unwrap(),
+        1 | 2 => fs::File::options()
+            .write(true)
+            .open(&file)
+            .unwrap()
+            .set_len(at as u64)
+            .map(|()| at..length)
+            .unwrap(),
+        _ => {
+            flip((file.clone(), at));
+            at..at + 1
+        }
+    };
+    let is_hit = |number: &u64| {
+        let (holder, start) = &places[*number as usize - 1];
+        holder.file_name() == file.file_name()
+            && hit.start < start + text(*number).len()
+            && start - 150 < hit.end
+    };
+    (1..=COUNT).filter(is_hit).collect()
+}
+
+fn check_random_damage(seeds: std::ops::Range<u64>) {
+    let (originals, mut named) = (stores(), 0);
+    let places: Vec<_> =
+        (1..=COUNT).map(|number| find(&originals[0], &format!("<{number}>")).unwrap()).collect();
+    for seed in seeds {
+        println!("seed {seed}");
+        let (mut rng, folder) = (ChaCha8Rng::seed_from_u64(seed), copy_of(&originals[seed as usize % 2]));
+        let hit: BTreeSet<_> =
+            (0..rng.random_range(1..=2)).flat_map(|_| damage(&folder, &places, &mut rng)).collect();
+        let was_intact = StoreFolder::open(&folder).unwrap().verify(|_| ()).unwrap().is_intact();
+
+        let store = open(&folder, everything());
+        let served = history(&store);
+        let (present, missing): (Vec<_>, Vec<_>) =
+            (1..=COUNT).partition(|number| served.contains(&text(*number)));
+        assert!(served.into_iter().eq(present.into_iter().map(text)), "nothing else is served");
+        assert!(
+            missing.iter().all(|number| hit.contains(number)),
+            "{missing:?} are missing, {hit:?} were hit"
+        );
+
+        let (reports, damaged) = (scrub(&store, 100), store.damaged(&stream(1, "a")).unwrap());
+        assert!(missing.is_empty() || (!reports.is_empty() && !was_intact), "{missing:?} were not reported");
+        assert!(missing.iter().all(|number| damaged.contains(seq(*number))) || is_truncated(&store));
+        named += usize::from(damaged.first().is_some());
+
+        let mut repair = changes(missing.into_iter().map(message));
+        repair.acknowledge_loss();
+        store.commit(&repair, 100).unwrap();
+        assert!(history(&store).into_iter().eq((1..=COUNT).map(text)));
+        drop(store);
+        let verification = StoreFolder::open(&folder).unwrap().verify(|_| ()).unwrap();
+        assert!(verification.is_intact(), "{verification:?}");
+    }
+    assert!(named > 10, "{named}");
+}
+
+#[test]
+fn a_start_reads_no_checkpointed_segment_and_a_reader_is_told_what_is_damaged() {
+    let [folder, _] = stores();
+    flip(find(&folder, "<7>").unwrap());
+    let store = open(&folder, everything());
+    let maintain = || store.maintain(peerchannel_store::ClockReading::trusted(100)).unwrap();
+    assert_eq!(maintain(), []);
+    let range = |first, last| StreamRange::new(stream(1, "a"), seq(first), seq(last)).unwrap();
+    let answer = frames(&store, Answer::read(vec![range(6, 8)]));
+    assert_eq!((answer.len(), &answer[1]), (4, &ReplayReply::Damaged(range(7, 7))));
+    assert_eq!((maintain()[0].messages, store.health().damaged_messages), (1, 1));
+    assert_eq!(
+        StoreFolder::open(&folder).unwrap().verify(|_| ()).unwrap().losses,
+        [Loss::Messages(range(7, 7))]
+    );
+}
+
+#[test]
+fn a_damaged_header_in_the_last_commit_before_a_kill_is_not_taken_for_a_torn_write() {
+    let [_, folder] = stores();
+    flip(find(&folder, "<60>").map(|(file, at)| (file, at - 60)).unwrap());
+    let store = open(&folder, everything());
+    store.commit(&Changes::default(), 100).unwrap();
+    assert_eq!((scrub(&store, 100).len(), history(&store).len()), (1, 59));
+    drop(store);
+    assert!(is_truncated(&open(&folder, everything())));
+    StoreFolder::open(&folder).unwrap().acknowledge_loss().unwrap();
+    assert!(!is_truncated(&open(&folder, everything())));
+}
+
+#[test]
+fn a_damaged_value_is_reported_and_only_the_same_or_a_newer_one_replaces_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder, everything());
+    let set = |number, text| {
+        let mut changes = Changes::default();
+        changes.append_values(batch(&stream(1, "a"), number, number, &[text]));
+        store.commit(&changes, 1).unwrap();
+        (values(&store), store.describe(&Channels::All).unwrap().truncated)
+    };
+    set(2, "k=current");
+    flip(find(&folder, "current").unwrap());
+    assert_eq!(set(1, "k=older"), (vec![], true));
+    assert_eq!(set(1, "k=older"), (vec![], true));
+    assert_eq!(set(2, "k=current"), (vec!["current".to_owned()], false));
+}
+
+#[test]
+fn a_damaged_outbox_entry_is_reported_and_the_others_are_read() {
+    let (folder, mut changes) = (tempfile::tempdir().unwrap(), Changes::default());
+    let store = open(&folder, everything());
+    (0..3).for_each(|id| changes.put_outbox(id, entry(&format!("<{id}>"))));
+    store.commit(&changes, 1).unwrap();
+    flip(find(&folder, "<1>").unwrap());
+    assert_eq!(store.outbox(0).unwrap(), [(0, entry("<0>")), (2, entry("<2>"))]);
+    assert_eq!((scrub(&store, 1)[0].outbox_messages, store.outbox_index(0..3).unwrap().len()), (1, 3));
+    assert!(holds(&folder, "<2>"));
+}
