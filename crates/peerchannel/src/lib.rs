@@ -134,6 +134,18 @@ pub use peerchannel_wire::{
 };
 pub use prost;
 
+/// Monitoring of a node's [store](Join::store), and an operator's tools for its folder.
+pub mod store {
+    #[cfg(not(peerchannel_omit = "store"))]
+    pub use peerchannel_store::{
+        ChannelUsage, Contents, Progress, StoreFolder, StoredMessage, Tally, Verification,
+    };
+    pub use peerchannel_store::{Damage, Health, Loss, RuleUsage};
+    pub use peerchannel_wire::{StreamId, StreamRange};
+
+    pub use crate::types::StoreStatus;
+}
+
 /// Resolvers, which find the first addresses of a mesh, and the trait for writing a custom one.
 pub mod resolver {
     pub use peerchannel_resolver::{

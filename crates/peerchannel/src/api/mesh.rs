@@ -149,6 +149,12 @@ impl Mesh {
         self.driver.durable().usage().await
     }
 
+    /// How full and how healthy this node's [store](Join::store) is; `None` if it has none.
+    #[must_use]
+    pub fn store_status(&self) -> Option<crate::types::StoreStatus> {
+        self.driver.durable().status()
+    }
+
     /// Subscribes to the mesh's events. The first subscription starts at the join, later ones at the call.
     pub fn events(&self) -> Events {
         Events::new(self.driver.registry().events(), self.driver.clone(), Ok(Channels::All))

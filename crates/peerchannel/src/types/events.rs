@@ -245,6 +245,13 @@ pub enum MeshEvent {
     },
     /// The message store is writable again, and fetches what it missed.
     StoreRecovered,
+    /// The message store has found a damaged file, and has kept what was intact. An archive fetches the rest from
+    /// other members.
+    #[non_exhaustive]
+    StoreDamaged {
+        /// The file, and what was lost.
+        damage: peerchannel_store::Damage,
+    },
 }
 
 impl MeshEvent {
@@ -308,6 +315,7 @@ impl fmt::Display for MeshEvent {
         match self {
             Self::Online => f.write_str("online"),
             Self::StoreFailed { error } => Printable(error).fmt(f),
+            Self::StoreDamaged { damage } => write!(f, "the message store has {damage}"),
             Self::StoreRecovered => f.write_str("the message store works again"),
             Self::Offline => f.write_str("offline: no neighbor, trying to find one"),
             Self::NeighborUp { node, address } => write!(f, "neighbor {} at {address}", node.short()),

@@ -46,6 +46,7 @@ impl MeshEvent {
             Self::CertificatesUnusable { .. } => "certificates_unusable",
             Self::ForeignRevocations { .. } => "foreign_revocations",
             Self::StoreFailed { .. } => "store_failed",
+            Self::StoreDamaged { .. } => "store_damaged",
             Self::StoreRecovered => "store_recovered",
             Self::FilterPanicked => "filter_panicked",
             Self::Overloaded(_) => "overloaded",

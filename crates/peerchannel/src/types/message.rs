@@ -154,6 +154,8 @@ pub struct Gap {
     /// This node does not accept the certificate of their publisher, and `reason` is `Filtered`. See
     /// [`CertificateFiles::trust_history`](crate::CertificateFiles::trust_history).
     pub untrusted: bool,
+    /// An archive had them, but its copy is damaged, and no other source has one. `reason` is `Gone`.
+    pub damaged: bool,
     // Only a neighbor's list says that they exist: no cursor moves for them.
     pub(crate) hearsay: bool,
 }
@@ -177,6 +179,7 @@ impl Gap {
             reason,
             history: false,
             untrusted: false,
+            damaged: false,
             hearsay: false,
         }
     }
@@ -194,6 +197,7 @@ impl Gap {
             reason,
             history,
             untrusted: false,
+            damaged: false,
             hearsay: false,
         }
     }
@@ -209,6 +213,7 @@ impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let author = Author { name: &self.name, node: self.from };
         let why = match self.reason {
+            GapReason::Gone if self.damaged => "damaged in the archive",
             GapReason::Gone => "no longer retained",
             GapReason::Filtered if self.untrusted => {
                 "its certificate is revoked, missing or from an untrusted CA: see trust-history"

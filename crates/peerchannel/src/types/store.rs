@@ -5,8 +5,9 @@ use std::num::{NonZeroU64, ParseIntError};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use peerchannel_store::{Disk, Limits, Rules, Store, StoreError};
+use peerchannel_store::{Disk, Health, Limits, Rules, Store, StoreError};
 use peerchannel_wire::{ChannelPattern, MeshId};
 use thiserror::Error;
 
@@ -106,6 +107,26 @@ impl StoreOptions {
             Place::Disk(disk) => Store::on_disk(disk, mesh, rules),
         }
     }
+}
+
+/// The state of a node's store. Counters run from the join.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoreStatus {
+    /// Its id.
+    pub id: StoreId,
+    /// Its rules, sizes and damage, at most about a second old.
+    pub health: Health,
+    /// Why it cannot be written now.
+    pub failure: Option<StoreError>,
+    /// How many times it began to fail.
+    pub failures: u64,
+    /// Commits that were written and synced.
+    pub syncs: u64,
+    /// The time that they took together.
+    pub sync_time: Duration,
+    /// How long it has been trying to catch up with the other live archives; zero if it has all that they listed.
+    pub lag: Duration,
 }
 
 /// Identifies an archive by its store, across restarts and identities. Its text form is 16 hexadecimal digits.

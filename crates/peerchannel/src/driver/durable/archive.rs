@@ -1,6 +1,5 @@
 //! An archive's end of a session for receipts: it reports what it has synced of a publisher's streams.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use peerchannel_wire::{ReplayEnd, ReplayReply, ReplayRequest, StreamId};
@@ -19,7 +18,7 @@ pub(super) async fn serve_receipts(
 ) -> Result<(), SessionError> {
     // Before anything is read, so that no commit falls between the two.
     let mut commits = writer.commits();
-    let (member, mut watched) = (frames.stream().member(), HashSet::new());
+    let (member, mut watched) = (frames.stream().member(), writer.watchlist());
     // The other origins that were named since the last pull.
     let mut offered = Vec::new();
     // `archived` announces that streams of other origins may be watched.
@@ -31,7 +30,9 @@ pub(super) async fn serve_receipts(
         write_frames(frames.stream(), &encoded).await?;
         replies = tokio::select! {
             request = frames.request(Duration::MAX) => match request? {
-                ReplayRequest::Watch(stream) if watched.len() >= WATCHED_MAX && !watched.contains(&stream) => {
+                ReplayRequest::Watch(stream)
+                    if watched.streams().len() >= WATCHED_MAX && !watched.streams().contains(&stream) =>
+                {
                     return Err(SessionError::Violation("too many streams"));
                 }
                 ReplayRequest::Watch(stream) if !writer.store().rules().keeps(&stream.channel) => {
@@ -41,7 +42,7 @@ pub(super) async fn serve_receipts(
                     if stream.origin != member && offered.len() < OFFERED_MAX && !offered.contains(&stream.origin) {
                         offered.push(stream.origin);
                     }
-                    watched.insert(stream.clone());
+                    watched.insert(&stream);
                     look_up(writer, vec![stream]).await?
                 }
                 ReplayRequest::Pull => {
@@ -53,10 +54,10 @@ pub(super) async fn serve_receipts(
             commit = commits.recv() => match commit {
                 Ok(commit) => {
                     let changed = commit?;
-                    let changed = changed.iter().filter(|listed| watched.contains(&listed.stream));
+                    let changed = changed.iter().filter(|listed| watched.streams().contains(&listed.stream));
                     changed.cloned().map(ReplayReply::Listed).collect()
                 }
-                Err(RecvError::Lagged(_)) => look_up(writer, watched.iter().cloned().collect()).await?,
+                Err(RecvError::Lagged(_)) => look_up(writer, watched.streams().iter().cloned().collect()).await?,
                 Err(RecvError::Closed) => return Ok(()),
             },
         };

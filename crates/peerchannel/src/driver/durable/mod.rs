@@ -13,6 +13,8 @@
 //! * Locks are taken in the order settlement, core, outbox, then receipts or writer, and none across an await.
 
 mod archive;
+mod committer;
+mod monitor;
 mod outbox;
 mod pull;
 mod pull_plan;
@@ -31,6 +33,8 @@ use peerchannel_store::{Store, StoreError, Usage};
 use peerchannel_wire::{Channels, MeshId, Revocation, Sequence, StreamId};
 use tokio::sync::Semaphore;
 
+use self::committer::Committer;
+use self::monitor::Monitor;
 pub(crate) use self::outbox::Outbox;
 use self::outbox::{Settler, pump};
 use self::pull::Demands;
@@ -42,7 +46,7 @@ use super::replay::{FrameReader, SessionError, record_of};
 use super::writes::KeyedWrites;
 use crate::net::MemberStream;
 use crate::platform::blocking_if;
-use crate::types::{JoinError, StartError, StoreId, StoreOptions};
+use crate::types::{JoinError, StartError, StoreId, StoreOptions, StoreStatus};
 
 /// Replays of this node that have sessions open at once. Each has at most two per member.
 const REPLAYS_MAX: usize = 4;
@@ -59,6 +63,7 @@ pub(super) struct Local {
     writer: Arc<Writer>,
     outbox: Arc<Outbox>,
     demands: Arc<Demands>,
+    monitor: Arc<Monitor>,
     last_epoch: u64,
 }
 
@@ -78,7 +83,10 @@ impl Local {
         let demands = Arc::new(Demands::default());
         let writer = Arc::new(Writer::new(store, demands.clone()));
         let outbox = Arc::new(Outbox::load(writer.clone(), usage, limit, &forgotten).await?);
-        Ok((Self { writer, outbox, demands, last_epoch: usage.outbox_epoch }, revocations))
+        Ok((
+            Self { writer, outbox, demands, monitor: Arc::default(), last_epoch: usage.outbox_epoch },
+            revocations,
+        ))
     }
 
     /// The runs of an outbox are ordered by their epochs, whatever their identities and clocks.
@@ -130,7 +138,7 @@ impl Durable {
             self.local.as_ref().filter(|_| self.host.archive.is_some()).map(|local| local.writer.clone());
         let mut tasks: Vec<Task> = vec![Box::pin(receipts().collect(host(), own))];
         tasks.push(Box::pin(self.writes.clone().run()));
-        if let Some((Local { writer, outbox, demands, .. }, settler)) =
+        if let Some((Local { writer, outbox, demands, monitor, .. }, settler)) =
             self.local.as_ref().zip(self.settler.clone())
         {
             let (mesh, outbox) = (host(), outbox.clone());
@@ -143,8 +151,14 @@ impl Durable {
                     settler.run(),
                 );
             }));
+            tasks.push(Box::pin(committer::scrub(writer.clone())));
             if self.host.archive.is_some() {
-                tasks.push(Box::pin(sync::from_archives(host(), writer.clone(), demands.clone())));
+                tasks.push(Box::pin(sync::from_archives(
+                    host(),
+                    writer.clone(),
+                    demands.clone(),
+                    monitor.clone(),
+                )));
                 tasks.push(Box::pin(pull::from_memory(host(), writer.clone(), demands.clone())));
             }
         }
@@ -153,8 +167,11 @@ impl Durable {
 
     /// The task that writes the store. It ends after [`close`](Self::close), with the folder unlocked.
     pub(super) fn writer_task(&self) -> Option<Task> {
-        let local = self.local.as_ref()?;
-        Some(Box::pin(local.writer.clone().run(self.host.registry.clone())))
+        let Local { writer, demands, monitor, .. } = self.local.as_ref()?;
+        Some(Box::pin(
+            Committer::new(writer.clone(), demands.clone(), monitor.clone(), self.host.registry.clone())
+                .run(),
+        ))
     }
 
     /// Has what is left written, and fails whoever still waits.
@@ -223,6 +240,17 @@ impl Durable {
     pub(crate) async fn usage(&self) -> Result<Option<Usage>, StoreError> {
         let Some(local) = &self.local else { return Ok(None) };
         local.writer.read(Store::usage).await.map(Some)
+    }
+
+    pub(crate) fn status(&self) -> Option<StoreStatus> {
+        self.local.as_ref().map(|local| local.monitor.status(local.writer.store()))
+    }
+
+    /// Commits what the archive has received, so that a listing includes it. Cancel safe.
+    pub(super) async fn flush(&self) {
+        if let Some(local) = &self.local {
+            local.writer.flush().await;
+        }
     }
 
     pub(crate) fn awaited_archives(&self) -> Vec<StoreId> {

@@ -313,10 +313,11 @@ impl Receipts {
     /// Does for this node's own archive what a session does for another one.
     async fn follow_own(self: Arc<Self>, node: NodeId, writer: Arc<Writer>) {
         let (mut commits, mut wanted, mut named) = (writer.commits(), self.wanted.subscribe(), 0);
-        let store = writer.store().id();
+        let (store, mut watched) = (writer.store().id(), writer.watchlist());
         loop {
             let new: Vec<StreamId> = self.lock().order.iter().skip(named).cloned().collect();
             if !new.is_empty() {
+                new.iter().for_each(|stream| watched.insert(stream));
                 let look_up = writer.read(move |store| {
                     new.iter().map(|stream| store.stream(stream)).collect::<Result<Vec<_>, _>>()
                 });

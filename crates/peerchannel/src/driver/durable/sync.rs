@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
+use peerchannel_store::Changes;
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
 use peerchannel_wire::{
     Channels, LoggedBatch, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, ScanEnd, Scanned, Sequence,
@@ -14,6 +15,7 @@ use peerchannel_wire::{
 };
 use tokio::time::{sleep, timeout};
 
+use super::monitor::Monitor;
 use super::pull::Demands;
 use super::sync_plan::{Filtering, Peer, Share, Step, SyncPlan, is_missed, lacking};
 use super::writer::Writer;
@@ -54,12 +56,20 @@ struct ListingEnd {
 }
 
 /// Keeps up with the other archives.
-pub(super) async fn from_archives(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
+pub(super) async fn from_archives(
+    host: Arc<Host>,
+    writer: Arc<Writer>,
+    demands: Arc<Demands>,
+    monitor: Arc<Monitor>,
+) {
     let (mut peers, mut missed) = (host.peers.clone(), demands.missed());
     let peer = |archive: &Archive| archive.store().map_or(Peer::Node(archive.node()), Peer::Store);
     let mut plan = SyncPlan::default();
     while host.settled().await.is_ok() {
         let (archives, mut failed) = (host.archives(), false);
+        let health = writer.store().health();
+        plan.on_damage_count(health.damage_count);
+        monitor.note_copying();
         let live: Vec<_> = archives.live(&Channels::All).map(peer).collect();
         plan.retain(&live, &archives.absent(&Channels::All).map(peer).collect::<Vec<_>>());
         for (index, archive) in archives.live(&Channels::All).enumerate() {
@@ -73,6 +83,14 @@ pub(super) async fn from_archives(host: Arc<Host>, writer: Arc<Writer>, demands:
                     break;
                 }
             }
+        }
+        if !failed {
+            monitor.note_caught_up();
+        }
+        if health.has_unidentified_loss
+            && writer.store().rules().channels().all(|channels| plan.has_restored(channels))
+        {
+            writer.submit(Changes::acknowledge_loss);
         }
         host.copied.send_replace(plan.watermarks().collect());
         sleep(PAUSE).await;
@@ -189,8 +207,11 @@ impl Fetch<'_> {
                 self.writer.read(move |store| {
                     let (mut ranges, mut has_missed) = (Vec::new(), false);
                     for (listed, filtering) in offered {
-                        let own = store.stream(&listed.stream)?;
+                        let mut own = store.stream(&listed.stream)?;
                         has_missed |= is_missed(&listed, &own);
+                        if filtering == Filtering::MayWithhold {
+                            own.held = own.held.without(&store.damaged(&listed.stream)?);
+                        }
                         let lacking = lacking(&listed, &own, filtering);
                         ranges.extend(lacking.ranges().filter_map(|(first, last)| {
                             StreamRange::new(listed.stream.clone(), first, last)
@@ -230,7 +251,7 @@ impl Fetch<'_> {
                         })
                     }));
                 }
-                ReplayReply::End(_) => {}
+                ReplayReply::Damaged(_) | ReplayReply::End(_) => {}
                 _ => return Err(SessionError::Violation("a frame that was not asked for")),
             }
             if is_last || unsynced >= UNSYNCED_BYTES_MAX {

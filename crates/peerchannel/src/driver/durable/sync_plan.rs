@@ -24,6 +24,8 @@ pub(super) type Share = (Peer, Channels);
 #[derive(Debug, Default)]
 pub(super) struct SyncPlan {
     copied: HashMap<Share, Copied>,
+    /// How often the own store had found damage when these copies began.
+    damage_count: u64,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -36,6 +38,8 @@ struct Copied {
     pending: Option<(NonZeroU64, u64)>,
     /// A stream had expired there before it was copied, so this archive cannot tell a cursor whether it was read.
     is_partial: bool,
+    /// The archive does not keep all of the channels, or has lost some of their messages itself.
+    is_deficient: bool,
 }
 
 /// What to copy next.
@@ -46,6 +50,20 @@ pub(super) enum Step {
 }
 
 impl SyncPlan {
+    /// After new damage, everything is compared again.
+    pub(super) fn on_damage_count(&mut self, count: u64) {
+        if std::mem::replace(&mut self.damage_count, count) != count {
+            self.copied.clear();
+        }
+    }
+
+    /// Whether some channels were copied whole, since the last damage, from an archive that reports no loss.
+    pub(super) fn has_restored(&self, channels: &Channels) -> bool {
+        self.copied
+            .iter()
+            .any(|((_, kept), copied)| kept == channels && copied.revision.is_some() && !copied.is_deficient)
+    }
+
     /// The first step of a round.
     pub(super) fn begin(&self, share: &Share) -> Step {
         let copied = self.copied.get(share).copied().unwrap_or_default();
@@ -55,6 +73,7 @@ impl SyncPlan {
     /// All messages of a page are on disk. `page` is `None` if the archive has answered with a plain listing.
     pub(super) fn on_messages(&mut self, share: &Share, page: Option<ScanEnd>, end: ReplayEnd) -> Step {
         let copied = self.copied.entry(share.clone()).or_default();
+        copied.is_deficient |= !end.archived || page.is_some_and(|page| page.is_truncated);
         // Another store, or one restored from a backup, counts its revisions anew.
         let is_same = |(store, revision): &(NonZeroU64, u64)| {
             end.store == Some(*store) && end.revision >= *revision && page.is_none_or(|page| page.is_resumed)

@@ -1,18 +1,22 @@
 //! Group commit: everything that was submitted during one sync of the store shares the next.
+//!
+//! Batches that nobody waits for are collected until the [`Committer`](super::committer::Committer)'s next tick, which
+//! spares flash storage most of its writes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use peerchannel_store::{Changes, Store, StoreError};
 use peerchannel_wire::{Listed, LoggedBatch, PublisherRecord, Sequence, StreamId};
 use tokio::sync::{Notify, broadcast, watch};
-use tokio::time::{Instant, timeout};
 
 use super::pull::Demands;
 use crate::dispatch::Registry;
 use crate::platform::blocking_if;
-use crate::types::{Left, MeshEvent, PublishError};
+use crate::types::{Left, PublishError};
+
+/// With more bytes waiting, a sync costs little beside the write, so they are committed at once.
+const GROUP_BYTES_MAX: usize = 256 << 10;
 
 /// With more bytes unwritten, publishers are paced as for a slow subscriber (a guess: some syncs' worth).
 const BEHIND_BYTES: usize = 8 << 20;
@@ -20,18 +24,8 @@ const BEHIND_BYTES: usize = 8 << 20;
 /// With more, batches are dropped and fetched again later. Retention holds the same bytes by default.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// The pause after a failure, which doubles: each attempt verifies the whole file.
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(60);
-
 /// Commits that a session for receipts may be behind before it reads the store instead.
 const COMMITS_MAX: usize = 64;
-
-/// The clock may be set while an expiry is awaited.
-const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// Expiry alone commits at most so often.
-const EXPIRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The outcome of one commit, once it is known.
 #[derive(Debug, Clone)]
@@ -67,7 +61,7 @@ pub(super) enum Recency {
     Late,
 }
 
-/// The only writer of a store.
+/// The queue of everything that is written to a store.
 pub(super) struct Writer {
     store: Arc<Store>,
     state: Mutex<State>,
@@ -88,6 +82,8 @@ struct State {
     /// Live batches in `changes`, and in the commit that is under way.
     waiting: Load,
     writing: Load,
+    /// How many [`Watchlist`]s have each stream.
+    watchers: HashMap<StreamId, usize>,
     closed: bool,
 }
 
@@ -104,23 +100,43 @@ impl State {
     }
 }
 
-/// A store that has failed, and when it is tried again.
-struct Outage {
-    error: StoreError,
-    until: Instant,
-    is_open: bool,
+/// The changes of one commit, and those who wait for it.
+pub(super) struct Group {
+    pub(super) changes: Arc<Changes>,
+    pub(super) is_last: bool,
+    promises: Vec<Promise>,
 }
 
-/// The last pause and its end. It outlasts a recovery: on a full disk a small commit can succeed.
-#[derive(Default)]
-struct Backoff(Option<(Duration, Instant)>);
+/// Streams whose receipts somebody waits for. Their batches are committed at once, until this is dropped.
+pub(super) struct Watchlist<'a> {
+    writer: &'a Writer,
+    streams: HashSet<StreamId>,
+}
 
-impl Backoff {
-    /// When to try again after a failure.
-    fn next(&mut self) -> Instant {
-        let recent = self.0.filter(|(_, ended)| ended.elapsed() < 2 * RETRY_MAX);
-        let pause = recent.map_or(RETRY_MIN, |(pause, _)| RETRY_MAX.min(2 * pause));
-        self.0.insert((pause, Instant::now() + pause)).1
+impl Watchlist<'_> {
+    pub(super) fn insert(&mut self, stream: &StreamId) {
+        if self.streams.insert(stream.clone()) {
+            let mut state = self.writer.lock();
+            *state.watchers.entry(stream.clone()).or_default() += 1;
+            if state.waiting.positions.contains_key(stream) {
+                self.writer.wake.notify_one();
+            }
+        }
+    }
+
+    pub(super) const fn streams(&self) -> &HashSet<StreamId> {
+        &self.streams
+    }
+}
+
+impl Drop for Watchlist<'_> {
+    fn drop(&mut self) {
+        let watchers = &mut self.writer.lock().watchers;
+        for stream in self.streams.drain() {
+            if let Some(count @ 2..) = watchers.remove(&stream) {
+                watchers.insert(stream, count - 1);
+            }
+        }
     }
 }
 
@@ -153,7 +169,7 @@ impl Writer {
         Receipt(state.outcome.subscribe())
     }
 
-    /// Adds a batch for which nobody waits.
+    /// Adds a batch that the core has received or published.
     pub(super) fn append_retained(
         &self,
         logged: LoggedBatch,
@@ -173,12 +189,16 @@ impl Writer {
         if state.is_behind() && (!was_behind || state.waiting.positions.len() > streams) {
             registry.request_catch_up();
         }
+        if state.waiting.bytes > GROUP_BYTES_MAX || state.watchers.contains_key(&logged.stream) {
+            self.wake.notify_one();
+        }
         match recency {
-            Recency::Live => state.changes.append_live(logged),
+            Recency::Live => {
+                state.changes.append_live(LoggedBatch { stored_ms: registry.clock().now_ms(), ..logged })
+            }
             Recency::Late => state.changes.append(logged),
         }
         publisher.into_iter().for_each(|publisher| state.changes.describe(publisher));
-        self.wake.notify_one();
     }
 
     pub(super) fn behind(&self) -> HashMap<StreamId, Sequence> {
@@ -218,103 +238,48 @@ impl Writer {
         self.wake.notify_one();
     }
 
-    pub(super) async fn run(self: Arc<Self>, registry: Arc<Registry>) {
-        // The limits may be lower than in the last run.
-        let mut expiry_ms: Option<u64> = (!self.store.rules().is_empty()).then_some(0);
-        let (mut outage, mut backoff) = (None::<Outage>, Backoff::default());
-        loop {
-            let wait = match (&outage, expiry_ms) {
-                (Some(outage), _) => outage.until.saturating_duration_since(Instant::now()).max(RETRY_MIN),
-                (None, Some(due)) => {
-                    Duration::from_millis(due.saturating_sub(registry.clock().now_ms())).min(EXPIRY_WAIT_MAX)
-                }
-                (None, None) => Duration::MAX,
-            };
-            let wait = if wait.is_zero() { wait } else { wait.max(EXPIRY_PAUSE) };
-            let _ = timeout(wait, self.wake.notified()).await;
-            let (changes, outcome, promises, closed) = {
-                let mut state = self.lock();
-                state.writing = std::mem::take(&mut state.waiting);
-                (
-                    Arc::new(std::mem::take(&mut state.changes)),
-                    std::mem::take(&mut state.outcome),
-                    std::mem::take(&mut state.promises),
-                    state.closed,
-                )
-            };
-            let is_due = expiry_ms.is_some_and(|due| due <= registry.clock().now_ms());
-            let result = match &outage {
-                Some(outage) if Instant::now() < outage.until && !closed => Err(outage.error.clone()),
-                None if changes.is_empty() && !is_due => Ok(()),
-                _ => self
-                    .commit(&changes, &mut outage, &mut backoff, &registry)
-                    .await
-                    .map(|due| expiry_ms = due),
-            };
-            if self.finish(result.is_err().then_some(&*changes)) {
-                registry.request_catch_up();
-            }
-            if let Err(error) = &result {
-                let _ = self.commits.send(Err(error.clone()));
-            }
-            promises.into_iter().for_each(|promise| _ = promise.0.send_replace(Some(result.clone())));
-            outcome.send_replace(Some(result));
-            if closed {
-                let store = self.store.clone();
-                // A runtime that shuts down drops the store instead.
-                let _ = blocking_if(store.may_block(), move || store.close()).await;
-                return;
-            }
+    pub(super) fn watchlist(&self) -> Watchlist<'_> {
+        Watchlist { writer: self, streams: HashSet::new() }
+    }
+
+    /// Commits the batches that wait for the next tick. Cancel safe.
+    pub(super) async fn flush(&self) {
+        if self.lock().waiting.bytes > 0 {
+            // A failure is an event, and the batches are fetched again.
+            let _ = self.submit(|_| {}).synced().await;
         }
     }
 
-    /// Returns when the next expiry is due.
-    async fn commit(
-        &self,
-        changes: &Arc<Changes>,
-        outage: &mut Option<Outage>,
-        backoff: &mut Backoff,
-        registry: &Registry,
-    ) -> Result<Option<u64>, StoreError> {
-        let (changes, is_open) = (changes.clone(), outage.as_ref().is_none_or(|outage| outage.is_open));
-        let clock = registry.clock().clone();
-        let committed = self.read(move |store| {
-            if !is_open {
-                store.reopen()?;
-            }
-            store.commit(&changes, clock.now_ms())
-        });
-        match committed.await {
-            Ok(committed) => {
-                if outage.take().is_some() {
-                    self.failing.send_replace(false);
-                    registry.event(MeshEvent::StoreRecovered);
-                    self.demands.note_missed();
-                }
-                let _ = self.commits.send(Ok(committed.streams.into()));
-                Ok(committed.expiry_ms)
-            }
-            Err(error) => {
-                if outage.is_none() {
-                    self.failing.send_replace(true);
-                    tracing::error!(%error, "the message store failed");
-                    registry.event(MeshEvent::StoreFailed { error: error.to_string() });
-                }
-                // What is stored can be served meanwhile.
-                let is_open = self.read(Store::reopen).await.is_ok();
-                *outage = Some(Outage { error: error.clone(), until: backoff.next(), is_open });
-                Err(error)
-            }
-        }
+    /// Waits until somebody wants a commit. Cancel safe.
+    pub(super) async fn requested(&self) {
+        self.wake.notified().await;
     }
 
-    /// Ends a commit. Returns whether publishers were paced for it.
-    fn finish(&self, failed: Option<&Changes>) -> bool {
+    pub(super) fn begin_commit(&self) -> Group {
+        let mut state = self.lock();
+        state.writing = std::mem::take(&mut state.waiting);
+        let mut promises = std::mem::take(&mut state.promises);
+        promises.push(Promise(std::mem::take(&mut state.outcome)));
+        Group { changes: Arc::new(std::mem::take(&mut state.changes)), is_last: state.closed, promises }
+    }
+
+    pub(super) fn end_commit(&self, group: Group, commit: Commit, registry: &Registry) {
         let mut state = self.lock();
         let was_behind = state.is_behind();
         state.writing = Load::default();
-        failed.into_iter().for_each(|failed| state.changes.carry_over(failed));
-        was_behind
+        if commit.is_err() {
+            state.changes.carry_over(&group.changes);
+        }
+        drop(state);
+        if was_behind {
+            registry.request_catch_up();
+        }
+        let outcome = commit.clone().map(drop);
+        self.failing.send_if_modified(|failing| std::mem::replace(failing, outcome.is_err()) != *failing);
+        if !commit.as_ref().is_ok_and(|streams| streams.is_empty()) {
+            let _ = self.commits.send(commit);
+        }
+        group.promises.into_iter().for_each(|promise| _ = promise.0.send_replace(Some(outcome.clone())));
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -33,6 +33,7 @@ mod serve;
 mod session;
 mod source;
 mod survey;
+mod unexpired;
 mod values;
 mod verify;
 

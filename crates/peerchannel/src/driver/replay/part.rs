@@ -21,6 +21,8 @@ pub(super) struct Part {
     pub(super) live_after: Option<Sequence>,
     /// Live delivery will not bring the next message.
     pub(super) is_blocked: bool,
+    /// The last message that an archive has reported as damaged.
+    pub(super) damaged: Sequence,
 }
 
 impl Part {
@@ -44,6 +46,7 @@ impl Part {
             floor_ms: None,
             live_after: None,
             is_blocked: false,
+            damaged: Sequence::ZERO,
         }
     }
 

@@ -190,6 +190,12 @@ pub(super) fn earliest(
     Some(offers.iter().map(|offer| offer.expired).fold(earliest, Sequence::max))
 }
 
+/// The last message that every archive has let expire. A new history begins after it, whatever members still retain.
+pub(super) fn expired(offers: &[Offer], survey: &Survey) -> Sequence {
+    let stored = offers.iter().filter(|offer| survey.is_archive(offer.source));
+    stored.map(|offer| offer.expired).min().filter(|_| !survey.has_silent_archive()).unwrap_or_default()
+}
+
 /// Whether every archive that offers a stream has scanned it.
 pub(super) fn has_scans(offers: &[Offer], survey: &Survey) -> bool {
     offers.iter().all(|offer| offer.growth.is_some() || !survey.is_archive(offer.source))

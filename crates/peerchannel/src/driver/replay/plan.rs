@@ -307,6 +307,7 @@ impl Progress {
                 // What was delivered since, or follows the cut, was published after the subscription began.
                 None => {
                     let windowed = begin(&offers, leader, since_ms).unwrap_or(end);
+                    let windowed = windowed.max(placement::expired(&offers, survey));
                     let is_awaited = survey.unanswered().iter().any(|kept| kept.contains(&stream.channel));
                     let is_arriving = known.is_some()
                         && survey.keeps(&stream.channel)

@@ -136,7 +136,8 @@ impl<'a> Pass<'a> {
             let name = self.host.core()?.name_of(part.stream.origin).unwrap_or_default();
             let reason = if is_awaited { GapReason::TimedOut } else { GapReason::Gone };
             let gap = Gap::new(part.stream.clone(), name, part.read.next(), last, reason);
-            gaps.push(Incoming::Gap(Gap { history: true, hearsay: last > part.proven, ..gap }));
+            let damaged = !is_awaited && part.damaged > part.read;
+            gaps.push(Incoming::Gap(Gap { history: true, damaged, hearsay: last > part.proven, ..gap }));
             part.read = last;
             self.progress.advance(&part.stream, last);
         }
@@ -197,6 +198,19 @@ impl<'a> Pass<'a> {
             }
             let logged = match frame {
                 ReplayReply::Batch(logged) => logged,
+                ReplayReply::Damaged(range)
+                    if source.tier == Tier::Archive
+                        && let Some((part, _)) = asked.get_mut(range.stream()) =>
+                {
+                    if range.first() <= part.read.max(part.damaged).next() {
+                        part.damaged = part.damaged.max(range.last());
+                        part.withdraw(index, range.last());
+                    }
+                    if began.elapsed() > PATIENCE {
+                        return Err(SessionError::Failed("it reports only damage".to_owned()));
+                    }
+                    continue;
+                }
                 ReplayReply::End(_) => break,
                 _ => return Err(SessionError::Violation("a frame that was not asked for")),
             };
@@ -216,7 +230,8 @@ impl<'a> Pass<'a> {
             }
             if logged.batch.first() > part.read.next() {
                 part.withdraw(index, logged.batch.first().previous());
-                return Ok(true);
+                // Another survey would list damaged messages again.
+                return Ok(logged.batch.first() > part.damaged.next());
             }
             let checked = self.verifier.check(self.host, &logged)?;
             if part.read == Sequence::ZERO
@@ -250,7 +265,7 @@ impl<'a> Pass<'a> {
         asked.retain(|stream, _| !self.deferred.contains_key(stream));
         for (part, last) in asked.into_values().filter(|(part, last)| part.read < *last) {
             part.withdraw(index, last);
-            was_short = true;
+            was_short |= part.damaged < last;
         }
         Ok(was_short)
     }

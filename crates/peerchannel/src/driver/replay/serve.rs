@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use peerchannel_store::StoreError;
-use peerchannel_wire::{NodeId, ReplayReply, ReplayRequest};
+use peerchannel_wire::{NodeId, ReplayReply, ReplayRequest, Tier};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -28,6 +29,9 @@ const ANSWERS_MAX: usize = 64;
 /// 64 MiB.
 const PAGES_MAX: usize = 4;
 const SMALL_PAGE: usize = 2 << 20;
+
+/// How long a listing waits for the sync of recent batches. Readers give a silent archive 3 s.
+const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
 struct Server {
     durable: Arc<Durable>,
@@ -74,6 +78,12 @@ impl Server {
     }
 
     async fn answer(&self, stream: &mut MemberStream, request: ReplayRequest) -> Result<(), SessionError> {
+        if let ReplayRequest::List(Tier::Archive, _)
+        | ReplayRequest::Scan(Tier::Archive, _)
+        | ReplayRequest::Values(Tier::Archive, _) = request
+        {
+            let _ = timeout(FLUSH_WAIT, self.durable.flush()).await;
+        }
         let mut answer = LocalAnswer::new(self.durable.host().clone(), request)?;
         // The semaphores are never closed.
         let _turn = timeout(PATIENCE, self.answers.acquire()).await?;

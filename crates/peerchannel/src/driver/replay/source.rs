@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use super::ledger::ARCHIVES_MAX;
 use super::memory::Memory;
 use super::session::{FrameReader, SessionError, connect_with};
+use super::unexpired::Unexpired;
 use crate::driver::archives::{Archive, Archives, FEW_ARCHIVES};
 use crate::driver::host::Host;
 use crate::net::MemberStream;
@@ -157,7 +158,16 @@ impl LocalAnswer {
                 })
                 .await?
             }
-            (Tier::Memory, _) => {
+            (Tier::Memory, Some(store)) => {
+                tokio::task::yield_now().await;
+                let (core, host) = (self.host.core()?, self.host.clone());
+                blocking_if(store.may_block(), move || {
+                    let page = answer.page(&Unexpired { memory: Memory(&core, &host), store: &store });
+                    (answer, page)
+                })
+                .await?
+            }
+            (Tier::Memory, None) => {
                 tokio::task::yield_now().await;
                 let page = answer.page(&Memory(&*self.host.core()?, &self.host));
                 (answer, page)

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use peerchannel_mesh::{History, IncompleteReason};
 use peerchannel_store::{ValueKey, ValueStamp};
 use peerchannel_wire::{
-    Channels, LoggedBatch, ReplayQuery, ReplayReply, ReplayRequest, Sequence, StreamId, Tier, Window,
+    Channels, LoggedBatch, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, Sequence, StreamId, Tier,
+    Window,
 };
 use tokio::time::Instant;
 
@@ -252,6 +253,11 @@ impl Latest {
                 return Ok(false);
             }
         }
+        // An archive may have found damage only now.
+        values.ends.retain(|end| end.archived);
+        if !self.is_resumed() && !values.ends.is_empty() && values.ends.iter().all(|end| end.truncated) {
+            output.report(&self.query.channels, IncompleteReason::HistoryTruncated).await;
+        }
         Ok(true)
     }
 }
@@ -267,7 +273,7 @@ pub(crate) async fn learn(
     let mut reading = source.ask(host, |tier| ReplayRequest::Values(tier, query.clone())).await?;
     let mut verifier = Verifier::default();
     while through.is_none() || query.after < through {
-        let Some(value) = read(host, &query, &mut verifier, &mut reading).await? else { break };
+        let Next::Value(value) = read(host, &query, &mut verifier, &mut reading).await? else { break };
         if select(&value) {
             keep(host, &value, &verifier.check(host, &value.logged)?)?;
         }
@@ -313,6 +319,12 @@ struct Values {
     verifier: Verifier,
     // With its next value, if that is here. Those that ended are removed.
     open: Vec<(Source, Reading, Option<Value>)>,
+    ends: Vec<ReplayEnd>,
+}
+
+enum Next {
+    Value(Value),
+    End(ReplayEnd),
 }
 
 impl Values {
@@ -327,14 +339,23 @@ impl Values {
             let reading = source.ask(host, |tier| ReplayRequest::Values(tier, query.clone())).await;
             open.push((source, reading.map_err(|error| (source, error))?, None));
         }
-        Ok(Self { host: host.clone(), verifier: Verifier::for_history(host, &query.channels), query, open })
+        Ok(Self {
+            host: host.clone(),
+            verifier: Verifier::for_history(host, &query.channels),
+            query,
+            open,
+            ends: Vec::new(),
+        })
     }
 
     /// The newest value of the next key, which the core retains too.
     async fn next(&mut self) -> Result<Option<(Value, Checked)>, (Source, SessionError)> {
         for (source, reading, next) in self.open.iter_mut().filter(|(.., next)| next.is_none()) {
             let read = read(&self.host, &self.query, &mut self.verifier, reading).await;
-            *next = read.map_err(|error| (*source, error))?;
+            match read.map_err(|error| (*source, error))? {
+                Next::Value(value) => *next = Some(value),
+                Next::End(end) => self.ends.push(end),
+            }
         }
         self.open.retain(|(.., next)| next.is_some());
         let keys = self.open.iter().filter_map(|(.., next)| next.as_ref().map(|value| &value.key));
@@ -352,25 +373,25 @@ impl Values {
     }
 }
 
-/// The next value of one source; `None` at its end.
+/// The next value of one source.
 async fn read(
     host: &Host,
     query: &ReplayQuery,
     verifier: &mut Verifier,
     reading: &mut Reading,
-) -> Result<Option<Value>, SessionError> {
+) -> Result<Next, SessionError> {
     let mut frame = reading.next().await?;
     if let ReplayReply::Publisher(publisher) = frame {
         verifier.learn(host, publisher)?;
         frame = reading.next().await?;
     }
     match frame {
-        ReplayReply::End(_) => Ok(None),
+        ReplayReply::End(end) => Ok(Next::End(end)),
         ReplayReply::Batch(logged) if query.contains(&logged.stream) => {
             let in_order = key_of(&logged).filter(|(key, _)| Some(key) > query.after.as_ref());
             let (key, sequence) = in_order.ok_or(SessionError::Violation("a value out of order"))?;
             let stamp = ValueStamp::new(&logged.stream, &logged.batch, sequence);
-            Ok(Some(Value { key, sequence, stamp, logged }))
+            Ok(Next::Value(Value { key, sequence, stamp, logged }))
         }
         _ => Err(SessionError::Violation("a frame that was not asked for")),
     }

@@ -295,6 +295,14 @@ impl Outbox {
         }
     }
 
+    /// Removes entries whose payloads the store has lost.
+    fn discard_damaged(&self, entries: &[Kept]) {
+        if !entries.is_empty() {
+            tracing::error!(count = entries.len(), "damaged messages in the outbox cannot be sent");
+            self.finish(entries, Fate::Removed);
+        }
+    }
+
     /// This run is done with some entries.
     fn finish(&self, entries: &[Kept], fate: Fate) {
         self.finish_locked(&mut self.lock(), entries, fate);

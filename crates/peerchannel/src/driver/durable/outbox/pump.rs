@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use peerchannel_mesh::PublishError as Rejection;
 use peerchannel_store::{OutboxEntry, SealedBatch, Store, StoreError};
-use peerchannel_wire::{StreamId, StreamRange};
+use peerchannel_wire::{ChannelName, StreamId, StreamRange};
 use tokio::time::{sleep, timeout};
 
 use super::Outbox;
@@ -23,6 +23,13 @@ pub(super) const RETRY: Duration = Duration::from_millis(250);
 
 /// How long sending waits for the member table, so that the outbox knows of the archives that get its messages.
 const MEMBERS_WAIT: Duration = Duration::from_millis(250);
+
+/// The entries below `next`. Damaged ones come before the others, so that all are taken in the order of their ids.
+struct Page {
+    damaged: Vec<(Kept, ChannelName)>,
+    rows: Vec<Row>,
+    next: u64,
+}
 
 struct Row {
     id: u64,
@@ -41,16 +48,21 @@ pub(in crate::driver::durable) async fn run(host: &Arc<Host>, outbox: &Outbox) -
         host.readiness.clone().wait_for(|readiness| readiness.online).await.map_err(|_| Left)?;
         let _ = timeout(MEMBERS_WAIT, host.settled()).await;
         let (ids, inherited) = (outbox.begin_page().await, outbox.inherited);
-        let end = ids.end;
-        let Ok(page) = outbox.writer.read(move |store| read_page(store, ids, inherited)).await else {
+        let Ok(Page { rows, damaged, next }) =
+            outbox.writer.read(move |store| read_page(store, ids, inherited)).await
+        else {
             sleep(RETRY).await;
             continue;
         };
-        let next = page.last().map_or(end, |row| row.id + 1);
-        if page.iter().any(|row| row.stamp_ms.is_some() && row.sent.is_none()) {
+        if rows.iter().any(|row| row.stamp_ms.is_some() && row.sent.is_none()) {
             learn_own_values(host).await;
         }
-        for Row { id, entry, stamp_ms, sent } in page {
+        for (kept, channel) in damaged {
+            if outbox.lock().backlog.take(kept.id, &channel, Kind::Sent) {
+                outbox.discard_damaged(&[kept]);
+            }
+        }
+        for Row { id, entry, stamp_ms, sent } in rows {
             let kind = if sent.is_some() { Kind::Sent } else { Kind::Unsent };
             if !outbox.lock().backlog.take(id, &entry.channel, kind) {
                 continue;
@@ -92,17 +104,27 @@ pub(super) async fn send(
 }
 
 /// Ids below `inherited` are from earlier runs.
-fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Vec<Row>, StoreError> {
-    let page = store.outbox_stamped(ids.start)?.into_iter().take_while(|(id, ..)| *id < ids.end);
-    page.map(|(id, entry, stamp_ms)| {
+fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Page, StoreError> {
+    let mut intact = store.outbox_stamped(ids.start)?;
+    intact.retain(|(id, ..)| *id < ids.end);
+    let mut next = intact.last().map_or(ids.end, |(id, ..)| id + 1);
+    let mut damaged = Vec::new();
+    for (id, channel, cost) in store.outbox_index(ids.start..next)? {
+        match intact.binary_search_by_key(&id, |(id, ..)| *id) {
+            Ok(_) => {}
+            Err(0) => damaged.push((Kept { id, cost }, channel)),
+            Err(_) => next = next.min(id),
+        }
+    }
+    let rows = intact.into_iter().take_while(|(id, ..)| *id < next).map(|(id, entry, stamp_ms)| {
         let sent = if id < inherited {
             store.outbox_batch(id)?.and_then(sealed).or_else(|| marked(id, &entry))
         } else {
             None
         };
         Ok(Row { id, entry, stamp_ms, sent })
-    })
-    .collect()
+    });
+    Ok(Page { damaged, rows: rows.collect::<Result<_, StoreError>>()?, next })
 }
 
 fn sealed(SealedBatch { ids, logged, .. }: SealedBatch) -> Option<Sent> {

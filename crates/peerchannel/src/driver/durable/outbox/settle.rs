@@ -160,6 +160,9 @@ impl Settler {
         };
         self.withdraw(sent);
         self.outbox.unseal(&sent.entries);
+        let mut damaged = sent.entries.clone();
+        damaged.retain(|kept| entries.iter().all(|(id, ..)| *id != kept.id));
+        self.outbox.discard_damaged(&damaged);
         for (id, entry, stamp_ms) in entries {
             pump::send(&self.host, &self.outbox, id, &entry, stamp_ms).await?;
         }

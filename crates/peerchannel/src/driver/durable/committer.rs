@@ -1,0 +1,158 @@
+//! The tasks that call the store: one commits and maintains it, and one verifies it in the background.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel_store::{ClockReading, Store, StoreError};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::monitor::Monitor;
+use super::pull::Demands;
+use super::writer::{Commit, Group, Writer};
+use crate::dispatch::Registry;
+use crate::platform::{SleepClock, millis};
+use crate::types::MeshEvent;
+
+/// The longest that a batch waits for its sync, the interval of upkeep, and the pause after a failure.
+const TICK: Duration = Duration::from_secs(1);
+
+/// A scrub reads this much per second: a fifth of what an SD card delivers.
+const SCRUB_BYTES_PER_SECOND: u64 = 4 << 20;
+
+/// Between two passes. ZFS and Btrfs are commonly scrubbed once a week or month.
+const SCRUB_INTERVAL: Duration = Duration::from_hours(7 * 24);
+
+pub(super) struct Committer {
+    writer: Arc<Writer>,
+    demands: Arc<Demands>,
+    monitor: Arc<Monitor>,
+    registry: Arc<Registry>,
+    /// The start of the monotonic clock, which has to count the time of a suspend.
+    began: (std::time::Instant, SleepClock),
+    /// Why the last attempt failed. Commits fail with it until the next tick.
+    failure: Option<StoreError>,
+    /// Upkeep has failed, and that was logged.
+    is_unmaintained: bool,
+    has_more_to_evict: bool,
+}
+
+impl Committer {
+    pub(super) fn new(
+        writer: Arc<Writer>,
+        demands: Arc<Demands>,
+        monitor: Arc<Monitor>,
+        registry: Arc<Registry>,
+    ) -> Self {
+        let began = (registry.clock().monotonic(), SleepClock::new());
+        Self {
+            writer,
+            demands,
+            monitor,
+            registry,
+            began,
+            failure: None,
+            is_unmaintained: false,
+            has_more_to_evict: false,
+        }
+    }
+
+    /// Ends after the writer is closed, with the folder unlocked.
+    pub(super) async fn run(mut self) {
+        let mut tick = Instant::now();
+        loop {
+            if !std::mem::take(&mut self.has_more_to_evict) {
+                let _ = timeout_at(tick, self.writer.requested()).await;
+            }
+            let (group, now) = (self.writer.begin_commit(), Instant::now());
+            let (is_last, is_tick) = (group.is_last, now >= tick || group.is_last);
+            let commit = match &self.failure {
+                Some(error) if !is_tick => Err(error.clone()),
+                _ => self.commit(&group).await,
+            };
+            self.writer.end_commit(group, commit, &self.registry);
+            if is_tick {
+                tick = now + TICK;
+                self.maintain().await;
+            }
+            if is_last {
+                let close = |store: &Store| {
+                    store.close();
+                    Ok(())
+                };
+                // A runtime that shuts down drops the store instead.
+                let _ = self.writer.read(close).await;
+                return;
+            }
+        }
+    }
+
+    async fn commit(&mut self, group: &Group) -> Commit {
+        let (changes, has_failed, now, began) =
+            (group.changes.clone(), self.failure.is_some(), self.now(), Instant::now());
+        let commit = move |store: &Store| {
+            if has_failed {
+                store.reopen()?;
+            }
+            store.commit_at(&changes, now)
+        };
+        let committed = self.writer.read(commit).await;
+        self.note_outcome(committed.as_ref().err());
+        let committed = committed?;
+        if committed.is_synced {
+            self.monitor.note_sync(began.elapsed());
+        }
+        self.has_more_to_evict = committed.has_more_to_evict;
+        Ok(committed.streams.into())
+    }
+
+    async fn maintain(&mut self) {
+        let now = self.now();
+        let result = self.writer.read(move |store| store.maintain(now)).await;
+        let was_unmaintained = std::mem::replace(&mut self.is_unmaintained, result.is_err());
+        if let Some(error) = result.as_ref().err().filter(|_| !was_unmaintained && self.failure.is_none()) {
+            tracing::error!(%error, "the message store cannot erase, compact or repair its files");
+            self.monitor.note_failed_upkeep();
+        }
+        for damage in result.unwrap_or_default() {
+            tracing::error!(%damage, "the message store is damaged");
+            self.registry.event(MeshEvent::StoreDamaged { damage });
+            self.demands.note_missed();
+        }
+    }
+
+    fn note_outcome(&mut self, error: Option<&StoreError>) {
+        self.monitor.set_failure(error.cloned());
+        match (std::mem::replace(&mut self.failure, error.cloned()), error) {
+            (None, Some(error)) => {
+                tracing::error!(%error, "the message store failed");
+                self.registry.event(MeshEvent::StoreFailed { error: error.to_string() });
+            }
+            (Some(_), None) => {
+                self.registry.event(MeshEvent::StoreRecovered);
+                self.demands.note_missed();
+            }
+            _ => {}
+        }
+    }
+
+    fn now(&self) -> ClockReading {
+        let clock = self.registry.clock();
+        ClockReading::new(clock.now_ms(), millis(clock.monotonic() - self.began.0 + self.began.1.peek()))
+    }
+}
+
+/// Verifies the whole store after its start, and then periodically.
+pub(super) async fn scrub(writer: Arc<Writer>) {
+    let mut pause = TICK;
+    loop {
+        sleep(pause).await;
+        pause = match writer.read(Store::scrub).await {
+            Ok(Some(bytes)) => Duration::from_millis(1000 * bytes / SCRUB_BYTES_PER_SECOND),
+            Ok(None) => SCRUB_INTERVAL,
+            Err(error) => {
+                tracing::warn!(%error, "a part of the message store cannot be verified");
+                60 * TICK
+            }
+        };
+    }
+}

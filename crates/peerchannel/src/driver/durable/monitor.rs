@@ -1,0 +1,65 @@
+//! Collects what the store's tasks observe, for [`StoreStatus`].
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use peerchannel_store::{Store, StoreError};
+use tokio::time::Instant;
+
+use crate::types::{StoreId, StoreStatus};
+
+#[derive(Default)]
+pub(super) struct Monitor(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    failure: Option<StoreError>,
+    failures: u64,
+    syncs: u64,
+    sync_time: Duration,
+    /// When the archive began to copy from the others, unless it has finished since.
+    behind_since: Option<Instant>,
+}
+
+impl Monitor {
+    pub(super) fn set_failure(&self, failure: Option<StoreError>) {
+        let mut state = self.lock();
+        state.failures += u64::from(failure.is_some() && state.failure.is_none());
+        state.failure = failure;
+    }
+
+    pub(super) fn note_failed_upkeep(&self) {
+        self.lock().failures += 1;
+    }
+
+    pub(super) fn note_sync(&self, time: Duration) {
+        let mut state = self.lock();
+        state.syncs += 1;
+        state.sync_time += time;
+    }
+
+    pub(super) fn note_copying(&self) {
+        self.lock().behind_since.get_or_insert_with(Instant::now);
+    }
+
+    pub(super) fn note_caught_up(&self) {
+        self.lock().behind_since = None;
+    }
+
+    pub(super) fn status(&self, store: &Store) -> StoreStatus {
+        let state = self.lock();
+        StoreStatus {
+            id: StoreId(store.id()),
+            health: store.health(),
+            failure: state.failure.clone(),
+            failures: state.failures,
+            syncs: state.syncs,
+            sync_time: state.sync_time,
+            lag: state.behind_since.map_or(Duration::ZERO, |since| since.elapsed()),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
