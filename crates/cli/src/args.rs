@@ -16,6 +16,7 @@ mod operands;
 mod paths;
 mod requests;
 mod store;
+mod store_tools;
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -35,6 +36,7 @@ pub(crate) use messages::{PublishArgs, SubscribeArgs};
 pub(crate) use operands::{Operands, Payload};
 pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use store::ArchiveArgs;
+pub(crate) use store_tools::{ChannelFilter, StoreCommand, StoreTarget};
 
 /// Most nodes of a demo: each has its own port, keys and 64 MiB for a moment while it joins.
 pub(crate) const DEMO_NODES_MAX: u16 = 32;
@@ -90,6 +92,9 @@ pub(crate) enum Command {
     Reply(ReplyArgs),
     /// Store messages on disk and serve history to all members
     Archive(ArchiveArgs),
+    /// Inspect, verify, export, purge or back up a message store
+    #[command(subcommand)]
+    Store(StoreCommand),
     /// Send files to all members, or to one
     SendFile(SendFileArgs),
     /// Receive the files that members send

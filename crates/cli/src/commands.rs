@@ -1,6 +1,7 @@
 //! The commands, one file each.
 
 mod archive;
+mod bars;
 mod cert;
 mod chat;
 mod config;
@@ -17,6 +18,7 @@ mod publish;
 mod reply;
 mod request;
 mod resolver;
+mod store;
 mod subscribe;
 mod topology;
 
@@ -49,6 +51,7 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::Request(args) => request::run(args, settings, stop).await,
         Command::Reply(args) => reply::run(args, settings, stop).await,
         Command::Archive(args) => archive::run(args, settings, stop).await,
+        Command::Store(command) => store::run(command, stop).await,
         Command::SendFile(args) => files::send(args, settings, stop).await,
         Command::ReceiveFiles(args) => files::receive(args, settings, stop).await,
         Command::Node(args) => node::run(args, settings, stop).await,
@@ -76,6 +79,7 @@ const fn has_metrics(command: &Command) -> bool {
         Command::Demo(_)
             | Command::Key(_)
             | Command::Cert(_)
+            | Command::Store(_)
             | Command::Config(_)
             | Command::Completions { .. }
             | Command::Man { .. }

@@ -162,6 +162,8 @@ pub(crate) enum Line {
         reason: &'static str,
         #[serde(skip_serializing_if = "is_false")]
         untrusted: bool,
+        #[serde(skip_serializing_if = "is_false")]
+        damaged: bool,
     },
     /// Own messages that no neighbor acknowledged before the mesh was left: they may be lost.
     Uncommitted { channel: String, epoch: u64, first: u64, last: u64 },
@@ -263,7 +265,7 @@ pub(crate) enum Body {
 }
 
 impl Body {
-    fn new(bytes: &[u8]) -> Self {
+    pub(crate) fn new(bytes: &[u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) => Self::Text(text.to_owned()),
             Err(_) => Self::Base64(BASE64.encode(bytes)),
@@ -459,6 +461,7 @@ impl Line {
                 Self::Certificates { reloaded: true, detail: Some(event.to_string()) }
             }
             MeshEvent::StoreFailed { error } => Self::Store { working: false, detail: Some(error) },
+            MeshEvent::StoreDamaged { .. } => Self::Store { working: true, detail: Some(event.to_string()) },
             MeshEvent::StoreRecovered => Self::Store { working: true, detail: None },
             MeshEvent::Left => Self::Left { reference: None },
             MeshEvent::Lagged(missed) => Self::Lagged { missed, what: "events" },
@@ -495,6 +498,7 @@ impl Line {
             last: gap.last.get(),
             reason: gap_word(gap.reason),
             untrusted: gap.untrusted,
+            damaged: gap.damaged,
         }
     }
 

@@ -126,6 +126,7 @@ impl Notes {
             | MeshEvent::CertificatesUnusable { .. }
             | MeshEvent::StoreFailed { .. }
             | MeshEvent::StoreRecovered
+            | MeshEvent::StoreDamaged { .. }
             | MeshEvent::ForeignRevocations { .. }
             | MeshEvent::PasswordChanged { .. }
             | MeshEvent::FormerPasswordEnded

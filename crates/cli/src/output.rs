@@ -112,7 +112,7 @@ impl Written {
     }
 }
 
-fn unwritable(error: &io::Error) -> Failure {
+pub(crate) fn unwritable(error: &io::Error) -> Failure {
     Failure::runtime(format!("cannot write to stdout: {error}"))
 }
 

@@ -91,7 +91,7 @@ impl Serialize for Keep {
 }
 
 /// A time that may be longer than other options allow.
-fn parse_age(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_age(text: &str) -> Result<Duration, String> {
     let hours = |(unit, hours): (char, u64)| {
         text.trim().strip_suffix(unit)?.trim().parse::<u32>().ok().map(|count| u64::from(count) * hours)
     };

@@ -1,6 +1,5 @@
 //! `send-file` and `receive-files`.
 
-mod bars;
 mod deliveries;
 mod receive;
 mod send;

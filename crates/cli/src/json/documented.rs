@@ -141,6 +141,7 @@ fn lines() -> Vec<Line> {
             last: 1,
             reason: "x",
             untrusted: true,
+            damaged: true,
         },
         Line::Uncommitted { channel: text(), epoch: 1, first: 1, last: 1 },
         Line::Lagged { missed: 1, what: "x" },

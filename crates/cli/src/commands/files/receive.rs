@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use peerchannel::Mesh;
 use peerchannel_content::{ContentEvent, ContentOptions, Contents, Info};
 
-use super::bars::Bars;
 use super::{after, bytes, label, name};
 use crate::args::{ReceiveFilesArgs, Settings, duration_text};
+use crate::commands::bars::Bars;
 use crate::failure::Failure;
 use crate::output::{Closed, Lines};
 use crate::printable::printable;

@@ -9,10 +9,10 @@ use peerchannel_content::{ContentEvent, ContentOptions, Contents, Kind, Source};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::bars::Bars;
 use super::deliveries::Deliveries;
 use super::{after, bytes, label, name};
 use crate::args::{SendFileArgs, Settings, duration_text};
+use crate::commands::bars::Bars;
 use crate::failure::Failure;
 use crate::printable::{printable, shell_word};
 use crate::signals::Stop;

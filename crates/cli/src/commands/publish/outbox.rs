@@ -48,7 +48,9 @@ pub(super) async fn run(
     let left = waiting(mesh).await;
     let awaited = awaited(mesh);
     session::leave(mesh).await;
-    let failure = std::iter::from_fn(|| later_events.try_next()).find_map(|event| match event {
+    let later_events: Vec<_> = std::iter::from_fn(|| later_events.try_next()).collect();
+    let result = result.and_then(|is_drained| check_intact(&later_events).map(|()| is_drained));
+    let failure = later_events.into_iter().find_map(|event| match event {
         MeshEvent::StoreFailed { error } => Some(error),
         MeshEvent::Overloaded("outbox") => {
             Some("the outbox was full, so messages were sent without it".to_owned())
@@ -113,6 +115,16 @@ async fn accept(
         *accepted += 1;
     }
     Ok(last)
+}
+
+/// Fails if damage may have destroyed messages that an earlier run had accepted.
+fn check_intact(events: &[MeshEvent]) -> Result<(), Failure> {
+    let is_damage =
+        |event: &&MeshEvent| matches!(event, MeshEvent::StoreDamaged { damage, .. } if damage.bytes > 0);
+    events
+        .iter()
+        .find(is_damage)
+        .map_or(Ok(()), |event| Err(Failure::runtime(format!("{event}; earlier messages may be lost"))))
 }
 
 /// Returns whether the outbox ran empty.

@@ -9,6 +9,8 @@ use crate::output;
 const BAR: &str =
     "{spinner} {wide_msg} [{bar:20}] {decimal_bytes}/{decimal_total_bytes} {decimal_bytes_per_sec} {eta}";
 
+const COUNT_BAR: &str = "{spinner} {wide_msg} [{bar:20}] {human_pos}/{human_len} {eta}";
+
 /// Until there is a size.
 const SPINNER: &str = "{spinner} {wide_msg}";
 
@@ -20,11 +22,20 @@ pub(super) struct Bars(MultiProgress);
 
 impl Bars {
     pub(super) fn add(&self, label: String, size: u64) -> Bar {
-        let bar = self.0.add(ProgressBar::new(size)).with_style(style(size)).with_message(label);
+        self.add_styled(label, size, BAR)
+    }
+
+    /// A bar that counts items instead of bytes.
+    pub(super) fn add_counter(&self, label: String) -> Bar {
+        self.add_styled(label, 0, COUNT_BAR)
+    }
+
+    fn add_styled(&self, label: String, size: u64, template: &'static str) -> Bar {
+        let bar = self.0.add(ProgressBar::new(size)).with_style(style(size, template)).with_message(label);
         if !self.0.is_hidden() {
             bar.enable_steady_tick(TICK);
         }
-        Bar(bar)
+        Bar(bar, template)
     }
 
     /// A line of stderr above the bars.
@@ -35,7 +46,7 @@ impl Bars {
 
 /// Disappears when it is dropped.
 #[derive(Debug)]
-pub(super) struct Bar(ProgressBar);
+pub(super) struct Bar(ProgressBar, &'static str);
 
 impl Bar {
     pub(super) fn set_label(&self, label: String) {
@@ -44,7 +55,7 @@ impl Bar {
 
     pub(super) fn set_progress(&self, done: u64, size: u64) {
         if self.0.length() == Some(0) && size > 0 {
-            self.0.set_style(style(size));
+            self.0.set_style(style(size, self.1));
             self.0.reset_eta();
         }
         let is_finished = done == size && self.0.position() != done;
@@ -62,7 +73,7 @@ impl Drop for Bar {
     }
 }
 
-fn style(size: u64) -> ProgressStyle {
-    let template = if size == 0 { SPINNER } else { BAR };
+fn style(size: u64, template: &str) -> ProgressStyle {
+    let template = if size == 0 { SPINNER } else { template };
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }
