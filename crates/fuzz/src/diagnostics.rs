@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use peerchannel_wire::limits::DIAGNOSTICS_REPLY_MAX;
-use peerchannel_wire::{Diagnostics, DiagnosticsReply, FrameDecoder, LinkDiagnostics, NodeId, PathKind};
+use peerchannel_wire::{
+    Diagnostics, DiagnosticsReply, FrameDecoder, LinkDiagnostics, NodeId, PathKind, RuleDiagnostics,
+};
 
 pub(crate) fn run(input: &[u8]) {
     if let Some(reply) = decode(input) {
@@ -20,6 +22,7 @@ fn decode(framed: &[u8]) -> Option<DiagnosticsReply> {
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut report = Diagnostics::default();
     report.version = "0.1.0".to_owned();
+    report.archive.get_or_insert_default().rules.push(RuleDiagnostics::default());
     report.links =
         vec![LinkDiagnostics::new(NodeId::from_bytes([2; 32]), Duration::from_millis(3), PathKind::Relayed)];
     [DiagnosticsReply::Report(report), DiagnosticsReply::Busy]

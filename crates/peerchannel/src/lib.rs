@@ -141,9 +141,9 @@ pub mod store {
         ChannelUsage, Contents, Progress, StoreFolder, StoredMessage, Tally, Verification,
     };
     pub use peerchannel_store::{Damage, Health, Loss, RuleUsage};
-    pub use peerchannel_wire::{StreamId, StreamRange};
+    pub use peerchannel_wire::{ArchiveDiagnostics, ArchiveFailure, RuleDiagnostics, StreamId, StreamRange};
 
-    pub use crate::types::StoreStatus;
+    pub use crate::types::{StoreStats, StoreStatus};
 }
 
 /// Resolvers, which find the first addresses of a mesh, and the trait for writing a custom one.

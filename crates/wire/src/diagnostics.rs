@@ -1,10 +1,13 @@
 //! What a member reports about itself to another one (docs/protocol.md section 5.12).
 
+mod archive;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
 
+pub use self::archive::{ArchiveDiagnostics, ArchiveFailure, RuleDiagnostics};
 use crate::error::{DecodeError, limit};
 use crate::frame::encode_framed;
 use crate::generated as proto;
@@ -53,6 +56,8 @@ pub struct Diagnostics {
     pub bytes_out: u64,
     /// Its links to neighbors.
     pub links: Vec<LinkDiagnostics>,
+    /// The state of its store, if it is an archive of a release that reports it.
+    pub archive: Option<Box<ArchiveDiagnostics>>,
 }
 
 /// One link as the reporting member sees it. Counters run from the opening of the link.
@@ -87,7 +92,7 @@ pub enum PathKind {
 }
 
 impl DiagnosticsReply {
-    /// The frame with its length prefix. A version and a list of links that exceed their limits are cut.
+    /// The frame with its length prefix. A version and lists that exceed their limits are cut.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let kind = match self {
@@ -126,6 +131,7 @@ impl Diagnostics {
             bytes_in: self.bytes_in,
             bytes_out: self.bytes_out,
             links: self.links.iter().take(DIAGNOSTICS_LINKS_MAX).map(LinkDiagnostics::to_proto).collect(),
+            archive: self.archive.as_deref().map(ArchiveDiagnostics::to_proto),
         }
     }
 
@@ -134,6 +140,7 @@ impl Diagnostics {
         limit("links", message.links.len(), DIAGNOSTICS_LINKS_MAX)?;
         Ok(Self {
             links: message.links.iter().map(LinkDiagnostics::from_proto).collect::<Result<_, _>>()?,
+            archive: message.archive.as_ref().map(ArchiveDiagnostics::from_proto).transpose()?.map(Box::new),
             version: message.version,
             uptime: Duration::from_millis(message.uptime_ms),
             published: message.published,
@@ -228,6 +235,20 @@ mod tests {
         }
     }
 
+    fn largest_archive(rules: usize, omitted_rules: u64) -> Box<ArchiveDiagnostics> {
+        let rule = RuleDiagnostics {
+            pattern: Some("p".repeat(127).parse().unwrap()),
+            bytes: u64::MAX,
+            bytes_max: u64::MAX,
+            age_max: Some(Duration::from_millis(u64::MAX)),
+        };
+        Box::new(ArchiveDiagnostics {
+            rules: vec![rule; rules],
+            omitted_rules,
+            ..ArchiveDiagnostics::default()
+        })
+    }
+
     #[test]
     fn every_reply_survives_encoding_and_keeps_its_bytes() {
         let report = Diagnostics {
@@ -243,6 +264,7 @@ mod tests {
             bytes_in: 8,
             bytes_out: 9,
             links: vec![link(20)],
+            archive: None,
         };
         let counters = b"\x4d\x0a\x4b\x0a\x051.2.3\x10\x01\x18\x02\x20\x03\x28\x04\x30\x05\x38\x06\x40\x01\x48\x07\x50\x08\x58\x09";
         let link = [&b"\x62\x2e\x0a\x20"[..], &[7; 32], b"\x10\x14\x18\x02\x20\x14\x28\x13\x30\x12\x38\x01"]
@@ -262,11 +284,13 @@ mod tests {
         let report = Diagnostics {
             version: "€".repeat(100),
             links: vec![link(u64::MAX); 200],
+            archive: Some(largest_archive(40, 0)),
             ..Diagnostics::default()
         };
         let cut = Diagnostics {
             version: "€".repeat(21),
             links: vec![link(u64::MAX); DIAGNOSTICS_LINKS_MAX],
+            archive: Some(largest_archive(32, 8)),
             ..Diagnostics::default()
         };
         assert_eq!(round_trip(&DiagnosticsReply::Report(report)), DiagnosticsReply::Report(cut));

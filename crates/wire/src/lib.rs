@@ -116,7 +116,10 @@ pub use data::{
     decode_volatile, encode_datagram, split_datagram,
 };
 pub use dht::{DhtEntry, DhtSlot};
-pub use diagnostics::{Diagnostics, DiagnosticsReply, LinkDiagnostics, PathKind};
+pub use diagnostics::{
+    ArchiveDiagnostics, ArchiveFailure, Diagnostics, DiagnosticsReply, LinkDiagnostics, PathKind,
+    RuleDiagnostics,
+};
 pub use digest::{DigestContent, DigestRange, Fingerprint};
 pub use epoch_notice::{EpochNotice, JoinState};
 pub use error::DecodeError;

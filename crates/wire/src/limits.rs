@@ -210,6 +210,9 @@ pub const REPLAY_FAILURE_MAX: usize = 1024;
 /// Most links in a diagnostics report: twice the highest neighbor limit.
 pub const DIAGNOSTICS_LINKS_MAX: usize = 128;
 
+/// Most retention rules in a diagnostics report: with the longest patterns, they take a sixth of a reply.
+pub const DIAGNOSTICS_RULES_MAX: usize = 32;
+
 /// Longest diagnostics reply, in bytes: the longest report fits twice, which leaves room for new fields.
 pub const DIAGNOSTICS_REPLY_MAX: usize = 32 * 1024;
 

@@ -55,6 +55,16 @@ fn names(object: &Value, skip: &str) -> BTreeSet<String> {
     names
 }
 
+/// Stats with every optional field.
+fn full_stats() -> peerchannel::MeshStats {
+    let mut stats = peerchannel::MeshStats::default();
+    stats.certificate_expiry = Some(std::time::UNIX_EPOCH);
+    let store = stats.store.get_or_insert_default();
+    (store.archived_bytes, store.archived_bytes_max, store.free_bytes) = (Some(1), Some(1), Some(1));
+    store.lag = Some(std::time::Duration::ZERO);
+    stats
+}
+
 /// One line of every kind with everything in it; two where fields exclude each other.
 fn lines() -> Vec<Line> {
     let reference = || Some(Value::from(1));
@@ -169,7 +179,7 @@ fn lines() -> Vec<Line> {
         Line::Suspended { reference: reference() },
         Line::Resumed { reference: reference() },
         Line::MetadataSet { reference: reference() },
-        Line::stats(reference(), &peerchannel::MeshStats::default()),
+        Line::stats(reference(), &full_stats()),
         Line::Left { reference: reference() },
     ]
 }

@@ -1,6 +1,9 @@
 //! The `stats` event.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use peerchannel::MeshStats;
+use peerchannel::store::StoreStats;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -34,6 +37,36 @@ pub(crate) struct StatsLine {
     queue_full: u64,
     datagrams_dropped: u64,
     filter_panics: u64,
+    admissions_refused: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    certificate_expiry_ms: Option<u64>,
+    #[serde(flatten)]
+    store: Option<StoreFields>,
+}
+
+/// The fields that only a node with a store has.
+#[derive(Debug, Serialize)]
+struct StoreFields {
+    store_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store_archived_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store_limit_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store_free_bytes: Option<u64>,
+    store_failing: bool,
+    store_failures: u64,
+    store_damage_count: u64,
+    store_damaged_messages: u64,
+    store_damaged_values: u64,
+    store_unidentified_loss: bool,
+    store_syncs: u64,
+    store_sync_us: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store_lag_ms: Option<u64>,
+    outbox_messages: u64,
+    outbox_bytes: u64,
+    outbox_limit_bytes: u64,
 }
 
 impl Line {
@@ -65,6 +98,39 @@ impl Line {
             queue_full: mesh.queue_full,
             datagrams_dropped: stats.datagrams_dropped,
             filter_panics: stats.filter_panics,
+            admissions_refused: stats.admissions_refused,
+            certificate_expiry_ms: stats
+                .certificate_expiry
+                .and_then(|expiry| expiry.duration_since(UNIX_EPOCH).ok())
+                .map(millis),
+            store: stats.store.as_ref().map(StoreFields::new),
         }))
     }
+}
+
+impl StoreFields {
+    fn new(store: &StoreStats) -> Self {
+        Self {
+            store_bytes: store.disk_bytes,
+            store_archived_bytes: store.archived_bytes,
+            store_limit_bytes: store.archived_bytes_max,
+            store_free_bytes: store.free_bytes,
+            store_failing: store.is_failing,
+            store_failures: store.failures,
+            store_damage_count: store.damage_count,
+            store_damaged_messages: store.damaged_messages,
+            store_damaged_values: store.damaged_values,
+            store_unidentified_loss: store.has_unidentified_loss,
+            store_syncs: store.syncs,
+            store_sync_us: u64::try_from(store.sync_time.as_micros()).unwrap_or(u64::MAX),
+            store_lag_ms: store.lag.map(millis),
+            outbox_messages: store.outbox_messages,
+            outbox_bytes: store.outbox_bytes,
+            outbox_limit_bytes: store.outbox_bytes_max,
+        }
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

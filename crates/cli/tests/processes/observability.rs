@@ -14,10 +14,13 @@ const FRESH: Duration = Duration::from_secs(5);
 
 const DOCUMENT: &str = include_str!("../../../../docs/observability.md");
 
+/// The heading of the metrics that not every node has.
+const OPTIONAL: &str = "\n### Store, outbox and certificate\n";
+
 /// The words in backticks at the beginning of the rows of a table.
 fn documented(heading: &str) -> BTreeSet<&'static str> {
     let (_, section) = DOCUMENT.split_once(heading).unwrap();
-    let section = section.split("\n## ").next().unwrap();
+    let section = section.split("\n##").next().unwrap();
     let cells = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('|').next());
     cells.flat_map(|cell| cell.split('`')).filter(|word| word.len() > 2).collect()
 }
@@ -51,6 +54,29 @@ fn wait_number(address: &str, line: &str) -> String {
 }
 
 #[test]
+fn an_idle_node_keeps_the_metrics_of_its_store_current() {
+    let (place, folder) = (Place::new(), tempfile::tempdir().unwrap());
+    let mut ann = place.node_with(
+        "ann",
+        &[],
+        &["--metrics", "0", "--store", folder.path().to_str().unwrap(), "--keep", "kept"],
+    );
+    let (address, labels) = (&served(&ann), format!("{{mesh=\"m\",node=\"{}\"}}", &ann.id()[..10]));
+    wait_number(address, &format!("peerchannel_outbox_messages{labels} 0\n"));
+    ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": "waits" }));
+    let answer = wait_number(address, &format!("peerchannel_outbox_messages{labels} 1\n"));
+    for name in documented(OPTIONAL) {
+        assert_eq!(answer.contains(name), !name.contains("certificate"), "{name} in {answer}");
+    }
+    ann.send(&json!({ "cmd": "stats" }));
+    ann.wait_from(0, "stats", ONLINE, |stats| {
+        stats["outbox_messages"] == 1
+            && stats["outbox_limit_bytes"] == 1 << 30
+            && stats["store_failing"] == false
+    });
+}
+
+#[test]
 fn prometheus_reads_what_a_node_counts() {
     let place = Place::new();
     let ann = place.node_with("ann", &[], &["--metrics", "0"]);
@@ -66,6 +92,9 @@ fn prometheus_reads_what_a_node_counts() {
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
     for name in documented("\n## Metrics\n") {
         assert!(answer.contains(&format!("\n{name}{{mesh=\"m\"")), "{name} is missing in {answer}");
+    }
+    for name in documented(OPTIONAL) {
+        assert!(!answer.contains(name), "{name} is in {answer}");
     }
     assert!(get(address, "/metrics?a=b&c%5B%5D=d").contains(&delivered));
     assert!(get(address, "/metricsx?a=b").starts_with("HTTP/1.1 404"));

@@ -329,6 +329,29 @@ impl Subscribed<Incoming> {
         Ok(Self { receiver, driver, channels: Ok(channels), progress: Some(Box::new(progress)) })
     }
 
+    /// Waits for the next item of the [`history`](Self::history); `None` once all of it was read, or if there is
+    /// none. [`next`](Self::next) then continues with live messages.
+    ///
+    /// Messages that arrive while the history is read may be included. Cancel safe.
+    pub async fn next_in_history(&mut self) -> Option<Incoming> {
+        poll_fn(|context| {
+            if !self.is_in_history() {
+                return Poll::Ready(None);
+            }
+            match self.poll(Some(context)) {
+                Poll::Pending if !self.is_in_history() => Poll::Ready(None),
+                next => next,
+            }
+        })
+        .await
+    }
+
+    fn is_in_history(&self) -> bool {
+        self.progress.as_ref().is_some_and(|progress| {
+            progress.prelude.is_some() || progress.report.is_some() || self.receiver.is_in_beginning()
+        })
+    }
+
     /// The read position, which can be stored to resume from it with [`History::From`].
     ///
     /// Storing it in one transaction with the effects of the messages gives exactly-once processing; storing

@@ -51,6 +51,7 @@ pub(crate) struct Registry {
     // Wakes the driver when a lossless subscription fell behind or has room again.
     catch_up: Arc<Notify>,
     recovered: AtomicU64,
+    admissions_refused: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -91,6 +92,7 @@ impl Registry {
             interest: Notify::new(),
             catch_up: Arc::default(),
             recovered: AtomicU64::new(0),
+            admissions_refused: AtomicU64::new(0),
         }
     }
 
@@ -333,8 +335,13 @@ impl Registry {
         push(&mut self.lock().directs, vec![direct]);
     }
 
+    pub(crate) fn admissions_refused(&self) -> u64 {
+        self.admissions_refused.load(Ordering::Relaxed)
+    }
+
     /// Reports a peer that was not admitted: at most once a second, the others are counted.
     pub(crate) fn turned_away(&self, node: NodeId, address: SocketAddr, reason: Refusal) {
+        self.admissions_refused.fetch_add(1, Ordering::Relaxed);
         let mut subscribed = self.lock();
         let now = Instant::now();
         let due = subscribed.turned_away_at.is_none_or(|at| now - at >= TURNED_AWAY_PAUSE);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel_mesh::{Input, JobId};
 use peerchannel_security::{
@@ -89,6 +89,11 @@ impl Certificates {
     /// What this node's record is to have.
     pub(super) fn own(&self) -> Arc<MemberCertificate> {
         self.own.clone()
+    }
+
+    /// When this node's own certificate expires.
+    pub(super) fn expiry(&self) -> Option<SystemTime> {
+        UNIX_EPOCH.checked_add(Duration::from_secs(self.own.delegation().expires))
     }
 
     /// Replaces it by one that is delegated for a higher epoch.

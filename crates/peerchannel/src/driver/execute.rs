@@ -2,15 +2,16 @@
 
 use std::sync::atomic::Ordering;
 
-use peerchannel_mesh::Time;
+use peerchannel_mesh::{Node, Time};
 use peerchannel_transport::Path;
 use peerchannel_wire::{Diagnostics, RelayAddress};
 
+use super::certificates::Certificates;
 use super::command::Command;
 use super::filter::Guarded;
 use super::reachability::first_addresses;
-use super::{Driver, invite};
-use crate::types::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status};
+use super::{Driver, invite, store_report};
+use crate::types::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status, StoreId};
 
 impl Driver {
     pub(super) fn handle_command(&mut self, command: Command) {
@@ -61,9 +62,9 @@ impl Driver {
                 let _ = reply.send(());
             }
             Command::TakeCustody(channel) => self.core.with(|core, _| core.add_custody_channel(channel)),
-            Command::Refresh => self.core.with(peerchannel_mesh::Node::refresh),
-            Command::Suspend => self.core.with(peerchannel_mesh::Node::suspend),
-            Command::Resume => self.core.with(peerchannel_mesh::Node::resume),
+            Command::Refresh => self.core.with(Node::refresh),
+            Command::Suspend => self.core.with(Node::suspend),
+            Command::Resume => self.core.with(Node::resume),
             Command::SetMetadata { metadata, reply } => {
                 let _ = reply.send(self.core.with(|core, now| core.set_metadata(now, metadata)));
             }
@@ -140,9 +141,10 @@ impl Driver {
 
     fn members(&self) -> Vec<MemberInfo> {
         let archives: Vec<_> = self.core.with(|core, _| core.archives().map(|(node, _)| node).collect());
-        let info = |member: peerchannel_mesh::MemberView| {
+        let info = |core: &Node, member: peerchannel_mesh::MemberView| {
             let own = member.node == self.info.node;
             let (addresses, relays) = RelayAddress::split(&member.addresses);
+            let record = if own { core.own_record() } else { core.record_of(member.node) };
             MemberInfo {
                 own,
                 archive: if own {
@@ -150,6 +152,7 @@ impl Driver {
                 } else {
                     archives.contains(&member.node)
                 },
+                store: record.and_then(|record| record.archive_scope()).map(|scope| StoreId(scope.store)),
                 node: member.node,
                 name: member.name,
                 status: member.status,
@@ -160,7 +163,7 @@ impl Driver {
                 metadata: member.metadata,
             }
         };
-        self.core.with(|core, _| core.members().map(info).collect())
+        self.core.with(|core, _| core.members().map(|member| info(core, member)).collect())
     }
 
     fn size(&self) -> MeshSize {
@@ -219,11 +222,13 @@ impl Driver {
         report.bytes_out = stats.bytes_out;
         report.links =
             neighbors.iter().map(|neighbor| self.links.diagnostics(neighbor.node, neighbor.rtt)).collect();
+        report.archive = self.durable.status().as_ref().and_then(store_report::diagnostics).map(Box::new);
         report
     }
 
     pub(super) fn stats(&self) -> MeshStats {
         let (bytes_in, bytes_out) = self.links.traffic();
+        let store = self.durable.status().zip(self.durable.outbox());
         MeshStats {
             mesh: self.core.with(|core, _| core.stats()),
             bytes_in,
@@ -233,6 +238,9 @@ impl Driver {
             filter_panics: self.filter_panics.load(Ordering::Relaxed),
             recovered: self.registry.recovered(),
             requests_refused: self.listeners.requests_refused(),
+            admissions_refused: self.registry.admissions_refused(),
+            certificate_expiry: self.certificates.as_ref().and_then(Certificates::expiry),
+            store: store.map(|(status, outbox)| store_report::stats(&status, outbox.limit())),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! `node`, so that several meshes of a process, and several nodes of a mesh in it, stay apart.
 //! Without a recorder nothing is kept.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use metrics::{Counter, Gauge, Unit};
 use tokio::time::Instant;
@@ -21,33 +21,49 @@ struct Metric {
     kind: Kind,
     unit: Unit,
     about: &'static str,
-    read: fn(&MeshStats) -> u64,
+    read: Source,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// Only grows while a mesh is joined.
     Counter,
-    /// What is now; 0 once the mesh was left.
+    /// What is now; 0 once the mesh was left, or NaN if it is optional.
     Gauge,
 }
 
 type Read = fn(&MeshStats) -> u64;
+type ReadOptional = fn(&MeshStats) -> Option<u64>;
+
+#[derive(Clone, Copy)]
+enum Source {
+    Always(Read),
+    /// Registered with its first value, because a zero would look like a full disk or an expired certificate.
+    Optional(ReadOptional),
+}
 
 const fn total(name: &'static str, read: Read, about: &'static str) -> Metric {
-    Metric { name, kind: Kind::Counter, unit: Unit::Count, about, read }
+    Metric { name, kind: Kind::Counter, unit: Unit::Count, about, read: Source::Always(read) }
 }
 
 const fn bytes_total(name: &'static str, read: Read, about: &'static str) -> Metric {
-    Metric { name, kind: Kind::Counter, unit: Unit::Bytes, about, read }
+    Metric { name, kind: Kind::Counter, unit: Unit::Bytes, about, read: Source::Always(read) }
 }
 
 const fn now(name: &'static str, read: Read, about: &'static str) -> Metric {
-    Metric { name, kind: Kind::Gauge, unit: Unit::Count, about, read }
+    Metric { name, kind: Kind::Gauge, unit: Unit::Count, about, read: Source::Always(read) }
 }
 
 const fn bytes_now(name: &'static str, read: Read, about: &'static str) -> Metric {
-    Metric { name, kind: Kind::Gauge, unit: Unit::Bytes, about, read }
+    Metric { name, kind: Kind::Gauge, unit: Unit::Bytes, about, read: Source::Always(read) }
+}
+
+const fn optional_counter(name: &'static str, unit: Unit, read: ReadOptional, about: &'static str) -> Metric {
+    Metric { name, kind: Kind::Counter, unit, about, read: Source::Optional(read) }
+}
+
+const fn optional_gauge(name: &'static str, unit: Unit, read: ReadOptional, about: &'static str) -> Metric {
+    Metric { name, kind: Kind::Gauge, unit, about, read: Source::Optional(read) }
 }
 
 /// All there are. A name is never given to something else: others have dashboards.
@@ -113,6 +129,24 @@ const METRICS: &[Metric] = &[
     total("peerchannel_past_members_merged_total", |s| s.mesh.reservoir_merges, "Former members that became neighbors"),
     total("peerchannel_health_raised_total", |s| s.mesh.health_raised, "Times this node was late and extended its failure timeouts"),
     total("peerchannel_resumes_total", |s| s.mesh.resumes, "Resumptions after a process pause or a suspend"),
+    total("peerchannel_admissions_refused_total", |s| s.admissions_refused, "Incoming admissions refused, such as for a wrong password or certificate"),
+    optional_gauge("peerchannel_store_bytes", Unit::Bytes, |s| Some(s.store?.disk_bytes), "Size of the store's files"),
+    optional_gauge("peerchannel_store_archived_bytes", Unit::Bytes, |s| s.store?.archived_bytes, "Bytes that count against the archive's limits"),
+    optional_gauge("peerchannel_store_limit_bytes", Unit::Bytes, |s| s.store?.archived_bytes_max, "Sum of the archive's limits"),
+    optional_gauge("peerchannel_store_free_bytes", Unit::Bytes, |s| s.store?.free_bytes, "Free space on the store's file system"),
+    optional_gauge("peerchannel_store_failing", Unit::Count, |s| Some(s.store?.is_failing.into()), "1 while the store cannot be written"),
+    optional_counter("peerchannel_store_failures_total", Unit::Count, |s| Some(s.store?.failures), "Times that writes or maintenance began to fail"),
+    optional_counter("peerchannel_store_damage_total", Unit::Count, |s| Some(s.store?.damage_count), "Findings of damage since the store was created"),
+    optional_gauge("peerchannel_store_damaged_messages", Unit::Count, |s| Some(s.store?.damaged_messages), "Messages lost to damage and still missing"),
+    optional_gauge("peerchannel_store_damaged_values", Unit::Count, |s| Some(s.store?.damaged_values), "Latest values lost to damage and still missing"),
+    optional_gauge("peerchannel_store_unidentified_loss", Unit::Count, |s| Some(s.store?.has_unidentified_loss.into()), "1 while a loss of unidentified records is not acknowledged"),
+    optional_counter("peerchannel_store_syncs_total", Unit::Count, |s| Some(s.store?.syncs), "Commits written and synced"),
+    optional_counter("peerchannel_store_sync_microseconds_total", Unit::Microseconds, |s| s.store?.sync_time.as_micros().try_into().ok(), "Time spent writing and syncing commits"),
+    optional_gauge("peerchannel_store_lag_seconds", Unit::Seconds, |s| Some(s.store?.lag?.as_secs()), "How long the archive has been catching up with other archives"),
+    optional_gauge("peerchannel_outbox_messages", Unit::Count, |s| Some(s.store?.outbox_messages), "Messages in the outbox"),
+    optional_gauge("peerchannel_outbox_bytes", Unit::Bytes, |s| Some(s.store?.outbox_bytes), "Bytes that count against the outbox's limit"),
+    optional_gauge("peerchannel_outbox_limit_bytes", Unit::Bytes, |s| Some(s.store?.outbox_bytes_max), "The outbox's limit"),
+    optional_gauge("peerchannel_certificate_expiry_timestamp_seconds", Unit::Seconds, |s| Some(s.certificate_expiry?.duration_since(UNIX_EPOCH).ok()?.as_secs()), "Unix time at which this node's certificate expires"),
 ];
 
 enum Handle {
@@ -120,10 +154,40 @@ enum Handle {
     Gauge(Gauge),
 }
 
+type Labels = [(&'static str, String); 2];
+
+impl Metric {
+    fn register(&self, labels: &Labels) -> Handle {
+        let Self { name, unit, about, .. } = *self;
+        match self.kind {
+            Kind::Counter => {
+                metrics::describe_counter!(name, unit, about);
+                Handle::Counter(metrics::counter!(target: log_target::METRICS, name, labels))
+            }
+            Kind::Gauge => {
+                metrics::describe_gauge!(name, unit, about);
+                Handle::Gauge(metrics::gauge!(target: log_target::METRICS, name, labels))
+            }
+        }
+    }
+
+    fn value(&self, stats: &MeshStats) -> Option<u64> {
+        match self.read {
+            Source::Always(read) => Some(read(stats)),
+            Source::Optional(read) => read(stats),
+        }
+    }
+
+    const fn is_optional(&self) -> bool {
+        matches!(self.read, Source::Optional(_))
+    }
+}
+
 /// The numbers of one mesh at the recorder.
 pub(crate) struct Recording {
+    labels: Labels,
     // With what was told last: a mesh that is joined anew counts from zero, a counter only goes up.
-    handles: Vec<(Handle, Read, u64)>,
+    handles: Vec<(&'static Metric, Option<Handle>, u64)>,
     // Something happened since the numbers were recorded: they are to be at this time.
     due: Option<Instant>,
 }
@@ -132,24 +196,12 @@ impl Recording {
     /// Registers them at the recorder there is.
     pub(crate) fn new(info: &MeshInfo) -> Self {
         let labels = [("mesh", info.mesh_name.to_string()), ("node", info.node.short())];
-        let handle = |metric: &Metric| {
-            let Metric { name, unit, about, .. } = *metric;
-            let handle = match metric.kind {
-                Kind::Counter => {
-                    metrics::describe_counter!(name, unit, about);
-                    Handle::Counter(metrics::counter!(target: log_target::METRICS, name, &labels))
-                }
-                Kind::Gauge => {
-                    metrics::describe_gauge!(name, unit, about);
-                    Handle::Gauge(metrics::gauge!(target: log_target::METRICS, name, &labels))
-                }
-            };
-            (handle, metric.read, 0)
-        };
-        Self { handles: METRICS.iter().map(handle).collect(), due: None }
+        let handle =
+            |metric: &'static Metric| (metric, (!metric.is_optional()).then(|| metric.register(&labels)), 0);
+        Self { handles: METRICS.iter().map(handle).collect(), labels, due: None }
     }
 
-    /// When to record next; never while nothing happens.
+    /// When to record next; without a store, never while nothing happens.
     pub(crate) const fn due(&self) -> Option<Instant> {
         self.due
     }
@@ -166,9 +218,13 @@ impl Recording {
 
     /// Records the numbers.
     pub(crate) fn record(&mut self, stats: &MeshStats) {
-        for (handle, read, told) in &mut self.handles {
-            let value = read(stats);
-            match handle {
+        if stats.store.is_some() {
+            // A store changes without waking the driver.
+            self.due = Some(Instant::now() + INTERVAL);
+        }
+        for (metric, handle, told) in &mut self.handles {
+            let Some(value) = metric.value(stats) else { continue };
+            match handle.get_or_insert_with(|| metric.register(&self.labels)) {
                 Handle::Counter(counter) => counter.increment(value.saturating_sub(*told)),
                 Handle::Gauge(gauge) => gauge.set(as_float(value)),
             }
@@ -179,9 +235,9 @@ impl Recording {
     /// The last numbers: nothing is there any more.
     pub(crate) fn end(&mut self, stats: &MeshStats) {
         self.record(stats);
-        for (handle, ..) in &self.handles {
-            if let Handle::Gauge(gauge) = handle {
-                gauge.set(0.0);
+        for (metric, handle, _) in &self.handles {
+            if let Some(Handle::Gauge(gauge)) = handle {
+                gauge.set(if metric.is_optional() { f64::NAN } else { 0.0 });
             }
         }
     }
@@ -205,7 +261,11 @@ mod tests {
         let names: BTreeSet<_> = METRICS.iter().map(|metric| metric.name).collect();
         assert_eq!(names.len(), METRICS.len());
         let fields = format!("{:?}", MeshStats::default()).matches(": 0").count();
-        assert_eq!(METRICS.len(), fields, "a number of MeshStats is missing in METRICS");
+        let exported = METRICS.iter().filter_map(|metric| metric.value(&MeshStats::default())).count();
+        assert_eq!(exported, fields, "a number of MeshStats is missing in METRICS");
+        let of_store = format!("{:?}", crate::types::StoreStats::default()).matches(": ").count();
+        let of_certificate = 1;
+        assert_eq!(METRICS.len(), fields + of_store + of_certificate);
         for metric in METRICS {
             let name = metric.name;
             assert_eq!(name.ends_with("_total"), metric.kind == Kind::Counter, "{name}");
@@ -221,7 +281,7 @@ mod tests {
         let rows: Vec<_> = of_nodes.lines().filter(|line| line.starts_with("| `peerchannel_")).collect();
         let row = |metric: &Metric| {
             let kind = if metric.kind == Kind::Counter { "counter" } else { "gauge" };
-            let unit = if metric.unit == Unit::Bytes { "bytes" } else { "" };
+            let unit = if metric.unit == Unit::Count { "" } else { metric.unit.as_str() };
             format!("| `{}` | {kind} | {unit} | {} |", metric.name, metric.about).replace("|  |", "| |")
         };
         let rows_here: Vec<_> = METRICS.iter().map(row).collect();

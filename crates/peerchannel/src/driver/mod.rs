@@ -52,6 +52,7 @@ mod replies;
 mod shared;
 mod signals;
 mod start;
+mod store_report;
 mod unanswered;
 mod wake;
 mod writes;
@@ -204,6 +205,7 @@ impl Driver {
         self.reachability_changed();
         self.drain();
         self.carry_out_jobs().await;
+        self.recording.record(&self.stats());
         let mut sleep = SleepClock::new();
         let mut pause = PauseWatch::new(self.registry.clock().clone());
         let mut timer = pin!(sleep_until(self.deadline(&pause)));

@@ -31,7 +31,7 @@ pub use self::message::{Direct, Gap, Incoming, IncomingDirect, Lane, Message, Pr
 pub use self::network::{NetworkReport, PathReport, RelayInfo};
 pub use self::refusal::{CertificateRefusal, Refusal, TicketRefusal};
 pub use self::status::{Ban, MemberInfo, MeshSize, MeshStats, NeighborInfo, Reached, ResolverInfo, Status};
-pub use self::store::{StoreId, StoreOptions, StoreStatus, StoredError};
+pub use self::store::{StoreId, StoreOptions, StoreStats, StoreStatus, StoredError};
 
 pub(crate) use self::message::Author;
 pub(crate) use self::message::Baseline;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use peerchannel_mesh::Stats;
@@ -10,6 +10,7 @@ use peerchannel_transport::Path;
 use peerchannel_wire::{Epoch, MemberName, MemberStatus, MeshName, NodeId};
 
 use super::network::RelayInfo;
+use super::store::{StoreId, StoreStats};
 
 /// A member as this node knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub struct MemberInfo {
     pub own: bool,
     /// It keeps messages on disk and serves them; see [`Join::store`](crate::Join::store).
     pub archive: bool,
+    /// The id of its store, if it is an archive. Archives of release 0.2.0 state none.
+    pub store: Option<StoreId>,
 }
 
 /// A neighbor: the node at the other end of a link.
@@ -136,6 +139,12 @@ pub struct MeshStats {
     pub requests_refused: u64,
     /// Messages that running subscriptions got by catching up, because live delivery had missed them.
     pub recovered: u64,
+    /// Incoming admissions that ended in a refusal; see [`MeshEvent::TurnedAway`](crate::MeshEvent::TurnedAway).
+    pub admissions_refused: u64,
+    /// When this node's own certificate expires, if it has one.
+    pub certificate_expiry: Option<SystemTime>,
+    /// The metrics of its store, if it has one.
+    pub store: Option<StoreStats>,
 }
 
 /// A node that this one has banned: see [`Mesh::ban`](crate::Mesh::ban).

@@ -129,6 +129,44 @@ pub struct StoreStatus {
     pub lag: Duration,
 }
 
+/// The metrics of a node's store, in [`MeshStats`](crate::MeshStats). [`StoreStatus`] has the details.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct StoreStats {
+    /// Bytes of its files.
+    pub disk_bytes: u64,
+    /// Free bytes on its file system; `None` on a custom disk.
+    pub free_bytes: Option<u64>,
+    /// Bytes that count against the limits of its rules; `None` unless it is an archive.
+    pub archived_bytes: Option<u64>,
+    /// The sum of those limits, in bytes; `None` unless it is an archive.
+    pub archived_bytes_max: Option<u64>,
+    /// Whether its last write failed.
+    pub is_failing: bool,
+    /// How many times it began to fail.
+    pub failures: u64,
+    /// How many times it has found damage since it was created.
+    pub damage_count: u64,
+    /// Messages lost to damage and still missing.
+    pub damaged_messages: u64,
+    /// Latest values lost to damage and still missing.
+    pub damaged_values: u64,
+    /// See [`Health::has_unidentified_loss`].
+    pub has_unidentified_loss: bool,
+    /// Commits that were written and synced.
+    pub syncs: u64,
+    /// The time that they took together.
+    pub sync_time: Duration,
+    /// See [`StoreStatus::lag`]; `None` unless it is an archive.
+    pub lag: Option<Duration>,
+    /// Messages in the outbox.
+    pub outbox_messages: u64,
+    /// Their bytes.
+    pub outbox_bytes: u64,
+    /// The outbox's limit in bytes.
+    pub outbox_bytes_max: u64,
+}
+
 /// Identifies an archive by its store, across restarts and identities. Its text form is 16 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreId(pub(crate) NonZeroU64);

@@ -421,3 +421,19 @@ async fn history_outlives_a_ca_or_a_revocation_only_where_it_is_trusted() {
         archive.leave().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stats_follow_a_renewed_certificate_and_count_refused_admissions() {
+    let authority = Authority::new("plant authority");
+    let ann = authority.member("ann", 1).await.unwrap();
+    let (mut events, stats) = (ann.events(), ann.stats().await.unwrap());
+    assert_eq!((stats.admissions_refused, stats.store), (0, None));
+    let renewed = stats.certificate_expiry.unwrap() + DAY;
+    authority.issue("ann", 2, renewed);
+    ann.reload_certificates().await.unwrap();
+    within(async { while ann.stats().await.unwrap().certificate_expiry != Some(renewed) {} }).await;
+
+    let _stranger = Authority::new("other").member("eve", 1).resolver(at(&ann)).await.unwrap();
+    within(async { while !matches!(events.next().await.unwrap(), MeshEvent::TurnedAway { .. }) {} }).await;
+    assert!(ann.stats().await.unwrap().admissions_refused > 0);
+}

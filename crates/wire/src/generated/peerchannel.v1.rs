@@ -1300,6 +1300,9 @@ pub struct DiagnosticsReport {
     /// At most 128.
     #[prost(message, repeated, tag = "12")]
     pub links: ::prost::alloc::vec::Vec<DiagnosticsLink>,
+    /// Set by an archive.
+    #[prost(message, optional, tag = "13")]
+    pub archive: ::core::option::Option<DiagnosticsArchive>,
 }
 /// Counters run from the opening of the link.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1362,6 +1365,103 @@ pub mod diagnostics_link {
             }
         }
     }
+}
+/// The state of an archive's store. The member record has the store's id.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DiagnosticsArchive {
+    /// The first 32 rules, in order.
+    #[prost(message, repeated, tag = "1")]
+    pub rules: ::prost::alloc::vec::Vec<DiagnosticsRule>,
+    #[prost(uint64, tag = "2")]
+    pub omitted_rules: u64,
+    /// The sums over all rules, including omitted ones.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub bytes_max: u64,
+    #[prost(uint64, tag = "5")]
+    pub disk_bytes: u64,
+    #[prost(uint64, optional, tag = "6")]
+    pub free_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "7")]
+    pub messages: u64,
+    #[prost(uint64, tag = "8")]
+    pub values: u64,
+    /// Why the store cannot be written now.
+    #[prost(enumeration = "diagnostics_archive::Failure", tag = "9")]
+    pub failure: i32,
+    /// Findings of damage since the store was created.
+    #[prost(uint64, tag = "10")]
+    pub damage_count: u64,
+    /// Lost to damage, and still missing.
+    #[prost(uint64, tag = "11")]
+    pub damaged_messages: u64,
+    #[prost(uint64, tag = "12")]
+    pub damaged_values: u64,
+    #[prost(bool, tag = "13")]
+    pub unidentified_loss: bool,
+    /// How long it has been catching up with other archives.
+    #[prost(uint64, tag = "14")]
+    pub lag_ms: u64,
+}
+/// Nested message and enum types in `DiagnosticsArchive`.
+pub mod diagnostics_archive {
+    /// Readers treat an unknown value as FAILURE_IO.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Failure {
+        None = 0,
+        Io = 1,
+        Full = 2,
+        Corrupt = 3,
+    }
+    impl Failure {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::None => "FAILURE_NONE",
+                Self::Io => "FAILURE_IO",
+                Self::Full => "FAILURE_FULL",
+                Self::Corrupt => "FAILURE_CORRUPT",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "FAILURE_NONE" => Some(Self::None),
+                "FAILURE_IO" => Some(Self::Io),
+                "FAILURE_FULL" => Some(Self::Full),
+                "FAILURE_CORRUPT" => Some(Self::Corrupt),
+                _ => None,
+            }
+        }
+    }
+}
+/// One retention rule of an archive.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiagnosticsRule {
+    /// Empty for all channels.
+    #[prost(string, tag = "1")]
+    pub pattern: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes_max: u64,
+    #[prost(uint64, optional, tag = "4")]
+    pub age_max_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Extension {

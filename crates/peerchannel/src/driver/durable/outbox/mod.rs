@@ -325,6 +325,10 @@ impl Outbox {
         self.publish_ready.notify_waiters();
     }
 
+    pub(crate) const fn limit(&self) -> u64 {
+        self.limit
+    }
+
     pub(crate) const fn lineage(&self) -> &Lineage {
         &self.lineage
     }
