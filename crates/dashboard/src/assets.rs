@@ -14,6 +14,8 @@ macro_rules! assets {
 }
 
 pub(crate) const ASSETS: &[Asset] = assets![
+    "src/archives.css",
+    "src/archives.js",
     "src/banners.js",
     "src/base.css",
     "src/channels.js",
@@ -30,6 +32,7 @@ pub(crate) const ASSETS: &[Asset] = assets![
     "src/graph.css",
     "src/graph.js",
     "src/header.js",
+    "src/history.js",
     "src/icon.svg",
     "src/idle-frames.js",
     "src/index.html",

@@ -10,6 +10,7 @@ use peerchannel::{Epoch, MemberInfo, MemberLoss, MeshEvent, NodeId, Printable};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::archive::{Archive, ArchiveProblem};
 use crate::clock::unix_ms;
 use crate::topology::{Topology, label};
 
@@ -48,6 +49,7 @@ pub(crate) enum Kind {
     Offline,
     Online,
     Notice,
+    Archive,
 }
 
 pub(crate) struct Journal {
@@ -63,6 +65,8 @@ pub(crate) struct Journal {
     partitions: (usize, usize),
     // Whether each member was slow in the last topology, and its count of lost messages.
     members: BTreeMap<NodeId, (bool, Option<u64>)>,
+    // Each archive's problem in the last topology, by its key.
+    archives: BTreeMap<String, Option<ArchiveProblem>>,
 }
 
 impl Journal {
@@ -81,6 +85,7 @@ impl Journal {
             losses: Digest::default(),
             partitions: (1, 1),
             members: BTreeMap::new(),
+            archives: BTreeMap::new(),
         }
     }
 
@@ -177,12 +182,33 @@ impl Journal {
                 losses.add(Some(member.node), format!("{} lost {more} message{plural}", member.label()));
             }
         }
-        for (kind, digest) in [(Kind::Slow, slow), (Kind::Gap, losses)] {
+        let archives = self.archive_changes(&topology.archives);
+        for (kind, digest) in [(Kind::Slow, slow), (Kind::Archive, archives), (Kind::Gap, losses)] {
             digest.first.iter().for_each(|(node, text)| self.log(kind, *node, text));
             if digest.more > 0 {
                 self.log(kind, None, &format!("and {} more", digest.more));
             }
         }
+    }
+
+    fn archive_changes(&mut self, archives: &[Archive]) -> Digest {
+        let (before, mut changes) = (std::mem::take(&mut self.archives), Digest::default());
+        for archive in archives {
+            let key = archive.key();
+            let state = match (before.get(&key).copied().flatten(), archive.problem) {
+                (old, Some(new)) if old != Some(new) => Some(new.to_string()),
+                (Some(ArchiveProblem::Absent | ArchiveProblem::Unreachable), None) => {
+                    Some("is back".to_owned())
+                }
+                (Some(_), None) if archive.report.is_some() => Some("has recovered".to_owned()),
+                _ => None,
+            };
+            if let Some(state) = state {
+                changes.add(Some(archive.node), format!("archive {} {state}", archive.label()));
+            }
+            self.archives.insert(key, archive.problem);
+        }
+        changes
     }
 
     fn log(&mut self, kind: Kind, node: Option<NodeId>, text: &str) {

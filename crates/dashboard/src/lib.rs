@@ -29,14 +29,17 @@
 //! Everything shown comes from other members and is untrusted: a member can lie in its report, and
 //! its texts are never interpreted as markup.
 
+mod archive;
 mod topology;
 
 mod clock;
 mod dot;
+mod inventory;
 mod poll;
 mod readings;
 mod survey;
 
+mod history;
 mod journal;
 mod monitor;
 mod traffic;
@@ -47,5 +50,6 @@ mod failure;
 mod guard;
 mod server;
 
+pub use archive::{Archive, ArchiveProblem, ArchiveReport, ArchiveRule};
 pub use server::{Dashboard, DemoAction, DemoRequest};
 pub use topology::{Counters, Link, Member, MemberState, Rates, ReportState, Topology};

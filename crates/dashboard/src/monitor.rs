@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use peerchannel::{Incoming, Left, Mesh};
 use serde::Serialize;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::clock::unix_ms;
@@ -53,8 +53,12 @@ impl Update {
     }
 }
 
-/// Runs until the mesh is left. The first update comes at once.
-pub(crate) async fn monitor(mesh: Mesh, updates: watch::Sender<Option<Arc<Update>>>) -> Result<(), Left> {
+/// Runs until the mesh is left. The first update comes at once. `dismissals` has the keys of retired archives.
+pub(crate) async fn monitor(
+    mesh: Mesh,
+    updates: watch::Sender<Option<Arc<Update>>>,
+    mut dismissals: mpsc::Receiver<String>,
+) -> Result<(), Left> {
     let (mut events, mut messages) = (mesh.events(), mesh.subscribe_all());
     let mut journal = Journal::new(&mesh.members().await?);
     let (mut survey, mut traffic) = (Survey::new(mesh), Traffic::new(Instant::now()));
@@ -72,6 +76,7 @@ pub(crate) async fn monitor(mesh: Mesh, updates: watch::Sender<Option<Arc<Update
                 let update = Update { time: unix_ms(), topology, traffic: summary, events, messages };
                 updates.send_replace(Some(Arc::new(update)));
             }
+            Some(key) = dismissals.recv() => survey.dismiss_archive(&key),
             event = events.next() => journal.mesh_event(Instant::now(), &event.ok_or(Left)?),
             incoming = messages.next() => match incoming.ok_or(Left)? {
                 Incoming::Message(message) => traffic.message(message),

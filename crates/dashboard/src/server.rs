@@ -24,10 +24,14 @@ use crate::assets::ASSETS;
 use crate::connections;
 use crate::failure::Failure;
 use crate::guard::{Token, guard};
+use crate::history::{Page, Query};
 use crate::monitor::{Seen, Update, monitor};
 
 /// Most pages that receive updates at once. Each costs one serialization a second.
 const PAGES_MAX: usize = 32;
+
+/// Most history requests at once: as many replays as a node runs in parallel.
+const READS_MAX: usize = 4;
 
 /// How long a publish from the page waits for room in the mesh, and then for a member to confirm it.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -92,9 +96,12 @@ impl Dashboard {
     pub async fn serve(self, mesh: Mesh) {
         let (sender, updates) = watch::channel(None);
         let pages = Arc::new(Semaphore::new(PAGES_MAX));
-        let shared = Arc::new(Shared { mesh: mesh.clone(), updates, pages, demo: self.demo });
+        // Further requests wait in their connections.
+        let (dismiss, dismissals) = mpsc::channel(1);
+        let reads = Semaphore::new(READS_MAX);
+        let shared = Arc::new(Shared { mesh: mesh.clone(), updates, pages, reads, dismiss, demo: self.demo });
         tokio::select! {
-            _left = monitor(mesh, sender) => {}
+            _left = monitor(mesh, sender, dismissals) => {}
             never = connections::serve(self.listener, router(self.token, shared)) => match never {},
         }
     }
@@ -110,6 +117,8 @@ struct Shared {
     mesh: Mesh,
     updates: watch::Receiver<Option<Arc<Update>>>,
     pages: Arc<Semaphore>,
+    reads: Semaphore,
+    dismiss: mpsc::Sender<String>,
     demo: Option<mpsc::Sender<DemoRequest>>,
 }
 
@@ -121,6 +130,8 @@ fn router(token: Token, shared: Arc<Shared>) -> Router {
         .route(&path("api/updates"), get(updates))
         .route(&path("api/topology"), get(topology))
         .route(&path("api/publish"), post(publish))
+        .route(&path("api/history"), post(history))
+        .route(&path("api/archives/dismiss"), post(dismiss))
         .route(&path("api/demo/kill"), post(kill))
         .route(&path("api/demo/add"), post(add));
     for asset in ASSETS {
@@ -180,6 +191,30 @@ async fn publish(
     };
     let confirmed = matches!(timeout(PUBLISH_TIMEOUT, published.committed()).await, Ok(Ok(())));
     Ok(Json(json!({ "confirmed": confirmed })))
+}
+
+async fn history(
+    State(shared): State<Arc<Shared>>,
+    request: Result<Json<Query>, JsonRejection>,
+) -> Result<Json<Page>, Failure> {
+    let Json(query) = request?;
+    let busy = |_| Failure::new(StatusCode::TOO_MANY_REQUESTS, "too many history requests are running");
+    let _permit = shared.reads.try_acquire().map_err(busy)?;
+    Page::read(&shared.mesh, query).await.map(Json)
+}
+
+#[derive(Deserialize)]
+struct Dismiss {
+    archive: String,
+}
+
+async fn dismiss(
+    State(shared): State<Arc<Shared>>,
+    request: Result<Json<Dismiss>, JsonRejection>,
+) -> Result<Json<Value>, Failure> {
+    let Json(Dismiss { archive }) = request?;
+    shared.dismiss.send(archive).await.map_err(|_| Failure::stopping())?;
+    Ok(Json(json!({})))
 }
 
 #[derive(Deserialize)]

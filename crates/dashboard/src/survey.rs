@@ -7,6 +7,7 @@ use std::time::Duration;
 use peerchannel::{Diagnostics, Left, LinkDiagnostics, MemberInfo, MemberStatus, Mesh, NodeId};
 use tokio::time::{Instant, sleep};
 
+use crate::inventory::Inventory;
 use crate::poll::{INTERVAL, Poll};
 use crate::readings::Readings;
 use crate::topology::{Link, Member, MemberState, ReportState, Topology};
@@ -48,6 +49,7 @@ impl Topology {
 pub(crate) struct Survey {
     mesh: Mesh,
     members: BTreeMap<NodeId, Watched>,
+    inventory: Inventory,
 }
 
 struct Watched {
@@ -59,20 +61,22 @@ struct Watched {
 }
 
 impl Survey {
-    pub(crate) const fn new(mesh: Mesh) -> Self {
-        Self { mesh, members: BTreeMap::new() }
+    pub(crate) fn new(mesh: Mesh) -> Self {
+        Self { mesh, members: BTreeMap::new(), inventory: Inventory::default() }
     }
 
     /// Follows the member table, and combines the reports that have arrived. Cancel safe.
     pub(crate) async fn refresh(&mut self) -> Result<Topology, Left> {
         let (table, size) = (self.mesh.members().await?, self.mesh.size().await?);
         let now = Instant::now();
+        let archives = table.iter().filter(|member| member.archive).cloned().collect();
         let all_watched = self.follow(now, table);
         let readings: BTreeMap<NodeId, Readings> = self
             .members
             .iter()
             .filter_map(|(node, watched)| Some((*node, watched.poll.as_ref()?.readings())))
             .collect();
+        self.inventory.update(now, archives, &readings, size);
         let Links { links, reported, congested_towards } = Links::combine(now, &readings);
         let member = |watched: &mut Watched| {
             let congested = congested_towards.contains(&watched.info.node);
@@ -86,9 +90,14 @@ impl Survey {
             partitions: 1,
             members: self.members.values_mut().map(member).collect(),
             links: links.into_values().collect(),
+            archives: self.inventory.archives(),
         };
         topology.find_partitions(reported);
         Ok(topology)
+    }
+
+    pub(crate) fn dismiss_archive(&mut self, key: &str) {
+        self.inventory.dismiss(key);
     }
 
     fn is_settled(&self) -> bool {

@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 use peerchannel::{MemberName, MeshName, NodeId, PathKind};
 use serde::{Serialize, Serializer};
 
+use crate::archive::Archive;
+
 /// The members and links of a mesh, as one member has collected them.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
@@ -28,6 +30,8 @@ pub struct Topology {
     pub members: Vec<Member>,
     /// The links, by their ends. One is listed if an end reports it and the other does not contradict that.
     pub links: Vec<Link>,
+    /// The archives, including absent ones that the observer knows of.
+    pub archives: Vec<Archive>,
 }
 
 /// One member.
@@ -252,6 +256,7 @@ pub(crate) mod tests {
             partitions: 0,
             members: (0..count).map(member).collect(),
             links: links.iter().map(link).collect(),
+            archives: Vec::new(),
         };
         topology.find_partitions(links.iter().map(|&(a, b)| (node(a), node(b))));
         topology

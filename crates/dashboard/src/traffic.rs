@@ -4,14 +4,14 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use data_encoding::HEXLOWER;
 use peerchannel::{Bytes, ChannelName, Gap, Message, NodeId, Printable};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::clock::{per_second, unix_ms};
+use crate::clock::{millis, per_second, unix_ms};
 
 /// Most channels that are listed. When the list is full, idle channels make room.
 const CHANNELS_MAX: usize = 256;
@@ -202,6 +202,12 @@ impl Counts {
 }
 
 impl Preview {
+    /// A message from history, dated by its publisher.
+    pub(crate) fn of_history(id: u64, message: Message) -> Self {
+        let time = millis(message.published.duration_since(UNIX_EPOCH).unwrap_or_default());
+        Self { time, ..Self::new(&Sampled { arrival: id, size: message.payload.len(), message }) }
+    }
+
     fn new(sampled: &Sampled) -> Self {
         let Sampled { arrival: id, size, ref message } = *sampled;
         let text = text_of(&message.payload);

@@ -52,6 +52,11 @@ fn text(topology: &Topology) -> String {
             lines.push(format!("  {:>8.1} ms  {path:<7}  {name}", link.rtt_ms));
         }
     }
+    for archive in &topology.archives {
+        if let Some(problem) = archive.problem {
+            lines.push(format!("archive {} {problem}", printable(&archive.label())));
+        }
+    }
     let mut summary = format!(
         "members: {}, links: {}, partitions: {}",
         members.len(),
@@ -76,6 +81,7 @@ fn notes(topology: &Topology, member: &Member) -> String {
     };
     let notes = [
         (member.node == topology.observer).then(|| "this node".to_owned()),
+        member.archive.then(|| "archive".to_owned()),
         data.map(str::to_owned),
         member.slow.map(|why| format!("slow: {why}")),
         member.partition.filter(|_| topology.partitions > 1).map(|index| format!("partition {}", index + 1)),

@@ -1,5 +1,7 @@
 //! The monitor on whole nodes in a simulated network, in virtual time.
 
+mod archives;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ struct World {
     nodes: u8,
     updates: watch::Receiver<Option<Arc<Update>>>,
     observer: Mesh,
+    dismiss: mpsc::Sender<String>,
 }
 
 fn address(node: u8) -> SocketAddr {
@@ -36,8 +39,9 @@ impl World {
         let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(10));
         let observer = join(&network, 1, "observer").config(config).role(Role::Transient).await.unwrap();
         let (sender, updates) = watch::channel(None);
-        tokio::spawn(monitor(observer.clone(), sender));
-        Self { network, nodes: 1, updates, observer }
+        let (dismiss, dismissals) = mpsc::channel(1);
+        tokio::spawn(monitor(observer.clone(), sender, dismissals));
+        Self { network, nodes: 1, updates, observer, dismiss }
     }
 
     fn join(&mut self, name: &str) -> Join {

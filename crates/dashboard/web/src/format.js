@@ -41,6 +41,25 @@ export const milliseconds = orUnknown((value) => {
   return value < 0.05 ? "<0.1 ms" : `${rounded(value)} ms`;
 });
 
+/** @type {(ms: number) => string} */
+export function duration(ms) {
+  const units = Object.entries({ d: 86_400_000, h: 3_600_000, min: 60_000 });
+  const [unit, size] = units.find(([, length]) => ms >= length) ?? ["s", 1000];
+  return `${Number((ms / size).toFixed(1))} ${unit}`;
+}
+
+/**
+ * Local date and time, such as 2026-01-31 14:05:00. A publisher's clock may be out of range.
+ * @param {number} time Unix time in ms.
+ * @returns {string}
+ */
+export function dateTime(time) {
+  const local = new Date(time - new Date(time).getTimezoneOffset() * 60_000);
+  return Number.isNaN(local.getTime())
+    ? UNKNOWN
+    : local.toISOString().slice(0, -5).replace("T", " ");
+}
+
 /**
  * Local time of day.
  * @param {number} time Unix time in ms.

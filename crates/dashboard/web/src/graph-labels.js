@@ -63,6 +63,7 @@ export class GraphLabels {
           member === center ||
           picked.has(member.node) ||
           hasProblem(member) ||
+          member.archive ||
           member.observer;
         const size = Math.max(nodeSize(zoom), important ? 14 : 0);
         return at ? [{ member, important, box: { ...at, width: size, height: size } }] : [];
@@ -93,7 +94,7 @@ export class GraphLabels {
 /** @type {(member: MemberView, selected: boolean, small: boolean) => Label} */
 function memberLabel(member, selected, small) {
   const { node, label, state, observer } = member;
-  const role = observer && small ? "observer" : "";
+  const role = observer && small ? "observer" : member.archive ? "archive" : "";
   return {
     key: node,
     className: selected || small || hasProblem(member) ? "strong" : "",

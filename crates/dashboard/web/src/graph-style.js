@@ -98,6 +98,7 @@ export function stylesheet(zoom, links) {
       "outline-width": 1.5 * pixel,
       "outline-offset": pixel,
     },
+    "node.archive": { shape: "hexagon", width: 1.15 * large, height: large },
     "node.no-data, node.pending": {
       "background-color": themeColor("panel"),
       "border-color": themeColor("muted"),

@@ -151,6 +151,7 @@ export class Graph {
       const match = matches?.has(member.node) ?? false;
       setClasses(this.#cy.getElementById(member.node), [member.state], {
         observer: member.observer,
+        archive: member.archive,
         selected: member === center,
         neighbor: near.has(member.node),
         match,

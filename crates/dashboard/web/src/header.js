@@ -2,7 +2,7 @@
 
 import { byId, setAttribute, setText } from "./dom.js";
 import { byteRate, count, printable, rate } from "./format.js";
-import { hasProblem, isCutOff, linkRate } from "./mesh.js";
+import { countProblems, linkRate } from "./mesh.js";
 
 /** @type {Record<ConnectionState, string>} */
 const CONNECTION = { connecting: "Connecting", live: "Live", stale: "Stale", lost: "Disconnected" };
@@ -15,7 +15,7 @@ export function renderTotals({ channels, other_channels_rate }, mesh) {
   const name = printable(mesh.mesh);
   const title = `${name} · Peer Channel`;
   if (document.title !== title) document.title = title;
-  const problems = [...mesh.members.values()].filter((m) => hasProblem(m) || isCutOff(m)).length;
+  const problems = countProblems(mesh);
   setText(byId("mesh-name"), name);
   setText(byId("total-members"), `${mesh.complete ? "" : "≈ "}${count(mesh.size)}`);
   setText(byId("total-links"), `${mesh.complete ? "" : "≥ "}${count(mesh.links.length)}`);

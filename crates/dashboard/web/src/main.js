@@ -1,5 +1,6 @@
 /** @file Holds the page's state, and connects the server and the views to it. */
 
+import { Archives } from "./archives.js";
 import { Banners } from "./banners.js";
 import { ChannelsTable } from "./channels.js";
 import { RateChart } from "./chart.js";
@@ -9,6 +10,7 @@ import { byId, isSelected } from "./dom.js";
 import { EventLog } from "./events.js";
 import { Graph } from "./graph.js";
 import { renderConnection, renderTotals } from "./header.js";
+import { HistoryDialog } from "./history.js";
 import { MembersTable } from "./members.js";
 import { findMembers, meshOf } from "./mesh.js";
 import { PublishBox } from "./publish.js";
@@ -33,6 +35,8 @@ const graph = new Graph(select);
 const members = new MembersTable(select, render);
 const details = new Details(select);
 const slowMembers = new SlowMembers(select);
+const historyDialog = new HistoryDialog();
+const archives = new Archives((pattern) => historyDialog.open(pattern));
 const events = new EventLog();
 const chart = new RateChart(rates);
 const tail = new Tail(render);
@@ -54,6 +58,7 @@ function render() {
   graph.render(mesh, focus);
   members.render(mesh, focus);
   details.render(mesh, focus);
+  archives.render(mesh);
   slowMembers.render(mesh);
   demo.render(update.demo, mesh, focus);
   channels.render(update, rates.charted, tail.channel);
@@ -80,6 +85,7 @@ function select(node) {
   }
 }
 
+byId("history-open").addEventListener("click", () => historyDialog.open(tail.channel || "#"));
 search.addEventListener("input", render);
 addEventListener("keydown", ({ key, target }) => {
   if (key === "Escape" && !(target instanceof HTMLInputElement)) select(null);

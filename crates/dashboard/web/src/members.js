@@ -156,6 +156,7 @@ export class MembersTable {
         setAttribute(name, "title", member.label);
         setAttribute(mark, "data-state", member.state);
         setAttribute(state, "data-state", member.state);
+        mark.classList.toggle("archive", member.archive && member.state === "ok");
         state.classList.toggle("warn", isCutOff(member));
         setText(name, NAME.text(member));
         setText(state, STATE.text(member));

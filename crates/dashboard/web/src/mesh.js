@@ -94,6 +94,18 @@ export function explanation({ status, data, slow }) {
 /** @type {(member: MemberView) => boolean} */
 export const hasProblem = ({ state }) => ["failed", "unreachable", "slow"].includes(state);
 
+/**
+ * Archives and members that need attention. An archive and its member count once.
+ * @type {(mesh: Mesh) => number}
+ */
+export function countProblems({ archives, members }) {
+  const counted = archives.filter(({ problem }) => problem).map(({ node }) => node);
+  const others = [...members.values()].filter(
+    (member) => (hasProblem(member) || isCutOff(member)) && !counted.includes(member.node),
+  );
+  return counted.length + others.length;
+}
+
 /** @type {(member: MemberView) => boolean} */
 export const isPresent = ({ status }) => status === "alive" || status === "suspended";
 
@@ -135,8 +147,8 @@ export function findMembers(mesh, search) {
   const found = [...mesh.members.values()].filter(
     (member) =>
       member.node.startsWith(query) ||
-      [member.label, stateText(member), ...member.addresses].some((text) =>
-        text.toLowerCase().includes(query),
+      [member.label, stateText(member), member.archive ? "archive" : "", ...member.addresses].some(
+        (text) => text.toLowerCase().includes(query),
       ),
   );
   return new Set(found.map((member) => member.node));

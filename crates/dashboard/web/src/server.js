@@ -3,7 +3,7 @@
 /** Updates come every second, so this is several missed in a row. */
 const STALE_MS = 5000;
 const RECONNECT_MS = 2000;
-/** Well above the 5 s for which the server waits for a message to be confirmed. */
+/** Well above the 15 s for which the server reads history. */
 const COMMAND_TIMEOUT_MS = 30_000;
 
 /**
@@ -60,9 +60,9 @@ function deduplicator() {
 
 /**
  * Sends a command. A failure comes back as a sentence for the user.
- * @param {"publish" | "demo/kill" | "demo/add"} path
+ * @param {"publish" | "history" | "archives/dismiss" | "demo/kill" | "demo/add"} path
  * @param {object} body
- * @returns {Promise<{ error?: string, confirmed?: boolean }>}
+ * @returns {Promise<{ error?: string, confirmed?: boolean } & Partial<HistoryPage>>}
  */
 export async function send(path, body) {
   const response = await fetch(`api/${path}`, {

@@ -15,7 +15,9 @@ const CHANNELS_MAX = 256;
 const SAMPLE_PER_CHANNEL = 20;
 
 export class Tail {
-  #log = new Log(byId("tail-rows"), byId("tail-newer"), createRow);
+  #log = new Log(byId("tail-rows"), byId("tail-newer"), (/** @type {Message} */ message) =>
+    createMessageRow(message, clock),
+  );
   #select = byId("tail-channel", HTMLSelectElement);
   #options = new KeyedList(this.#select, (name) => name, createOption);
   /** @type {Message[]} */
@@ -93,8 +95,8 @@ function createOption(name) {
   return { element: new Option(printable(name) || "All channels", name) };
 }
 
-/** @type {(message: Message) => HTMLElement} */
-function createRow(message) {
+/** @type {(message: Message, formatTime: (time: number) => string) => HTMLElement} */
+export function createMessageRow(message, formatTime) {
   const channel = create("span", "channel text", printable(message.channel));
   const from = create("span", "from text", memberName(message.name, message.from));
   channel.title = printable(message.channel);
@@ -106,5 +108,5 @@ function createRow(message) {
   ].flatMap((tag) => (tag ? [create("bdi", "tag", tag)] : []));
   const text = create("bdi", "payload", message.text);
   const body = create("span", "body", ...tags, text, message.truncated ? "…" : "");
-  return create("li", "", create("time", "", clock(message.time)), channel, from, body);
+  return create("li", "", create("time", "", formatTime(message.time)), channel, from, body);
 }

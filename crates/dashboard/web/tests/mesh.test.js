@@ -1,18 +1,25 @@
 // The page of `peerchannel dashboard`, watching a mesh of separate processes on loopback.
 
 import assert from "node:assert/strict";
+import { mkdtemp, readFile, readdir, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { after, before, beforeEach, test } from "node:test";
 import { DashboardPage } from "./dashboard-page.js";
 import { Command, eventually, launchBrowser } from "./harness.js";
 
 let browser;
+const stores = await mkdtemp(join(tmpdir(), "peerchannel-"));
 const commands = [];
 const stopCommands = () => Promise.all(commands.splice(0).map((command) => command.kill()));
 
 before(async () => (browser = await launchBrowser()));
 // Not `afterEach`: that would stop the server while its page is still open and logging errors.
 beforeEach(stopCommands);
-after(() => Promise.all([browser?.close(), stopCommands()]));
+after(async () => {
+  await Promise.all([browser?.close(), stopCommands()]);
+  await rm(stores, { recursive: true });
+});
 
 /** Starts a mesh of one node, `ann`, and a dashboard, and opens its page. */
 async function open(t, options) {
@@ -169,4 +176,59 @@ test("the page reconnects, and says when it is offline, stale or without a serve
   await dashboard.publish("chat", "anyone?");
   await dashboard.shows("#publish-status", "The dashboard server did not answer.");
   assert.equal(await page.getByLabel("Message to publish").inputValue(), "anyone?");
+});
+
+test("an archive can be browsed, and is a problem while its store is absent", async (t) => {
+  const { dashboard, page, ann, startNode } = await open(t);
+  const options = ["--store", join(stores, "browsed"), "--keep", "<b>/#,bytes=20MB,age=30d"];
+  const vault = await startNode("<u>vault", ...options);
+  await dashboard.shows("#archives .rule", /^<b>\/#.* of 20 MB · for 30 d$/);
+  await dashboard.shows("#graph-labels .label", "<u>vaultarchive");
+  for (const payload of ["old", "<img src=x>"])
+    ann.command.send({ cmd: "publish", channel: "<b>/a", key: "<u>", payload });
+  await dashboard.shows("#archives .totals", /^2 messages · 1 value/);
+
+  await page.locator("#archives .rule button").click();
+  await dashboard.shows("#history-status", "2 messages.");
+  await page.getByLabel("What to read").selectOption("values");
+  await dashboard.shows("#history-status", "1 value.");
+  await dashboard.shows("#history-rows .body", "key <u><img src=x>");
+  await page.getByLabel("What to read").selectOption("since");
+  await dashboard.shows("#history-status", "2 messages.");
+  assert.equal(await page.locator(":is(main, dialog) :is(img, b, u)").count(), 0);
+  await page.getByRole("button", { name: "Done" }).click();
+
+  vault.command.send({ cmd: "leave" });
+  await dashboard.fullyConnected(2);
+  await dashboard.shows("#total-problems", "1");
+  const restarted = await startNode("vault", ...options);
+  await dashboard.shows("#total-problems", "0");
+  restarted.command.send({ cmd: "leave" });
+  await page.getByRole("button", { name: "Dismiss" }).click();
+  await page.locator("#archives").waitFor({ state: "hidden" });
+});
+
+test("a damaged archive is a problem, and its history shows the gap", async (t) => {
+  const folder = join(stores, "damaged");
+  const first = await open(t, { expected: /net::ERR_/ });
+  await first.startNode("vault", "--store", folder);
+  await first.dashboard.shows("#archives .status", "OK");
+  for (const [index, payload] of ["first", "the damaged one", "third"].entries()) {
+    first.ann.command.send({ cmd: "publish", channel: "c", payload });
+    await first.dashboard.shows("#archives .totals", new RegExp(`^${index + 1} message`));
+  }
+  // Any survivor would repair the store from its memory.
+  await stopCommands();
+  for (const name of (await readdir(folder)).filter((file) => file.endsWith(".log"))) {
+    const content = await readFile(join(folder, name), "latin1");
+    await writeFile(join(folder, name), content.replaceAll("damaged", "DAMAGED"), "latin1");
+  }
+
+  const { dashboard, page, startNode } = await open(t);
+  await startNode("vault", "--store", folder);
+  await page.locator("#archives .rule button").click();
+  await dashboard.shows("#history-status", /^2 messages\. 1 gap\./);
+  await dashboard.shows("#history-rows .gap", /1 message missing/);
+  await dashboard.shows("#archives .reason", /^Lost to damage/);
+  await dashboard.shows("#total-problems", "1");
 });

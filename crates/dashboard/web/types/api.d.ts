@@ -29,6 +29,7 @@ interface Topology {
   partitions: number;
   members: Member[];
   links: Link[];
+  archives: Archive[];
 }
 
 interface Member {
@@ -95,6 +96,7 @@ interface MeshEvent {
     | "healed"
     | "slow"
     | "gap"
+    | "archive"
     | "offline"
     | "online"
     | "notice";
@@ -115,3 +117,49 @@ interface Message {
   binary: boolean;
   truncated: boolean;
 }
+
+interface Archive {
+  /** 16 hex digits; null for release 0.2.0. */
+  store: string | null;
+  /** The member that runs it or last did, which may no longer be in `members`. */
+  node: string;
+  name: string;
+  problem: "absent" | "unreachable" | "failing" | "damaged" | null;
+  report: ArchiveReport | null;
+}
+
+interface ArchiveReport {
+  rules: ArchiveRule[];
+  omitted_rules: number;
+  bytes: number;
+  bytes_max: number;
+  disk_bytes: number;
+  free_bytes: number | null;
+  messages: number;
+  values: number;
+  damage_count: number;
+  damaged_messages: number;
+  damaged_values: number;
+  unidentified_loss: boolean;
+  failure: "io" | "full" | "corrupt" | null;
+  lag_ms: number;
+}
+
+interface ArchiveRule {
+  /** Null for all channels. */
+  pattern: string | null;
+  bytes: number;
+  bytes_max: number;
+  age_max_ms: number | null;
+}
+
+/** The answer of `api/history`. */
+interface HistoryPage {
+  /** At most 500. A message's `time` is its publisher's. */
+  rows: HistoryRow[];
+  warnings: string[];
+  truncated: boolean;
+  timed_out: boolean;
+}
+
+type HistoryRow = ({ kind: "message" } & Message) | { kind: "gap"; channel: string; text: string };

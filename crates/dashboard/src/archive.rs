@@ -1,0 +1,177 @@
+//! The archives in a [`Topology`](crate::Topology), as its JSON has them (docs/dashboard.md).
+
+use std::fmt;
+
+use peerchannel::store::{ArchiveDiagnostics, ArchiveFailure, RuleDiagnostics};
+use peerchannel::{MemberName, NodeId, StoreId};
+use serde::{Serialize, Serializer};
+
+use crate::clock::millis;
+use crate::topology::{label, text};
+
+/// One archive. It is identified by its store, and stays listed after its member has gone.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Archive {
+    /// The id of its store. Archives of release 0.2.0 state none.
+    #[serde(serialize_with = "store_text")]
+    pub store: Option<StoreId>,
+    /// The member that runs it, or last did.
+    #[serde(serialize_with = "text")]
+    pub node: NodeId,
+    /// That member's name.
+    #[serde(serialize_with = "text")]
+    pub name: MemberName,
+    /// Its most serious problem.
+    pub problem: Option<ArchiveProblem>,
+    /// Its latest report, which is out of date if it is absent or unreachable.
+    pub report: Option<ArchiveReport>,
+}
+
+/// Why an archive needs attention. `Display` completes "the archive …".
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum ArchiveProblem {
+    /// No active member runs its store.
+    Absent,
+    /// Its member does not answer.
+    Unreachable,
+    /// It cannot write its store.
+    Failing,
+    /// Data that it lost to damage is still missing.
+    Damaged,
+}
+
+/// What an archive reports about its store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ArchiveReport {
+    /// Its first retention rules, in order.
+    pub rules: Vec<ArchiveRule>,
+    /// How many more rules it has.
+    pub omitted_rules: u64,
+    /// Bytes that count against the limits of all its rules.
+    pub bytes: u64,
+    /// The sum of those limits, in bytes.
+    pub bytes_max: u64,
+    /// Bytes of its files.
+    pub disk_bytes: u64,
+    /// Free bytes on its file system, if known.
+    pub free_bytes: Option<u64>,
+    /// Archived messages.
+    pub messages: u64,
+    /// Latest values, including deletions.
+    pub values: u64,
+    /// How many times it has found damage.
+    pub damage_count: u64,
+    /// Messages lost to damage and still missing.
+    pub damaged_messages: u64,
+    /// Latest values lost to damage and still missing.
+    pub damaged_values: u64,
+    /// Whether damage has destroyed records that it cannot identify.
+    pub unidentified_loss: bool,
+    /// Why it cannot be written now; see [`ArchiveFailure::name`].
+    pub failure: Option<&'static str>,
+    /// How long it has been catching up with other archives, in ms.
+    pub lag_ms: u64,
+}
+
+/// One retention rule of an archive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ArchiveRule {
+    /// The channels that it keeps; `None` for all. Untrusted text.
+    pub pattern: Option<String>,
+    /// Bytes that count against the limit.
+    pub bytes: u64,
+    /// The limit in bytes.
+    pub bytes_max: u64,
+    /// The age limit in ms.
+    pub age_max_ms: Option<u64>,
+}
+
+impl Archive {
+    /// Its member's name, or short id if it has none. Untrusted text.
+    #[must_use]
+    pub fn label(&self) -> String {
+        label(&self.name, self.node)
+    }
+
+    pub(crate) fn key(&self) -> String {
+        key(self.store, self.node)
+    }
+}
+
+/// What the page calls an archive: the id of its store, or else of its node.
+pub(crate) fn key(store: Option<StoreId>, node: NodeId) -> String {
+    store.map_or_else(|| node.to_string(), |store| store.to_string())
+}
+
+impl fmt::Display for ArchiveProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Absent => "is absent",
+            Self::Unreachable => "does not answer",
+            Self::Failing => "cannot write its store",
+            Self::Damaged => "has lost data to damage",
+        })
+    }
+}
+
+impl ArchiveReport {
+    pub(crate) fn new(report: &ArchiveDiagnostics) -> Self {
+        let rule = |rule: &RuleDiagnostics| ArchiveRule {
+            pattern: rule.pattern.as_ref().map(|pattern| pattern.as_str().to_owned()),
+            bytes: rule.bytes,
+            bytes_max: rule.bytes_max,
+            age_max_ms: rule.age_max.map(millis),
+        };
+        Self {
+            rules: report.rules.iter().map(rule).collect(),
+            omitted_rules: report.omitted_rules,
+            bytes: report.bytes,
+            bytes_max: report.bytes_max,
+            disk_bytes: report.disk_bytes,
+            free_bytes: report.free_bytes,
+            messages: report.messages,
+            values: report.values,
+            damage_count: report.damage_count,
+            damaged_messages: report.damaged_messages,
+            damaged_values: report.damaged_values,
+            unidentified_loss: report.has_unidentified_loss,
+            failure: report.failure.map(ArchiveFailure::name),
+            lag_ms: millis(report.lag),
+        }
+    }
+
+    pub(crate) fn problem(&self) -> Option<ArchiveProblem> {
+        if self.failure.is_some() {
+            return Some(ArchiveProblem::Failing);
+        }
+        let is_damaged = self.damaged_messages > 0 || self.damaged_values > 0 || self.unidentified_loss;
+        is_damaged.then_some(ArchiveProblem::Damaged)
+    }
+}
+
+fn store_text<S: Serializer>(store: &Option<StoreId>, serializer: S) -> Result<S::Ok, S::Error> {
+    store.map(|store| store.to_string()).serialize(serializer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_is_a_problem_only_while_data_is_missing() {
+        let problem = |change: fn(&mut ArchiveDiagnostics)| {
+            let mut report = ArchiveDiagnostics::default();
+            change(&mut report);
+            ArchiveReport::new(&report).problem()
+        };
+        assert_eq!(problem(|report| report.damage_count = 1), None);
+        assert_eq!(problem(|report| report.damaged_messages = 1), Some(ArchiveProblem::Damaged));
+        assert_eq!(problem(|report| report.damaged_values = 1), Some(ArchiveProblem::Damaged));
+        assert_eq!(problem(|report| report.has_unidentified_loss = true), Some(ArchiveProblem::Damaged));
+    }
+}
