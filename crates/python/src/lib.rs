@@ -17,6 +17,7 @@ mod wakeups;
 mod arena;
 mod arguments;
 mod message;
+mod store_values;
 mod values;
 
 mod answers;
@@ -28,6 +29,7 @@ mod mesh;
 mod receiver;
 mod request;
 mod secrets;
+mod store_folder;
 mod turns;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -46,6 +48,7 @@ mod _native {
         receiver::Receiver,
         request::Request,
         runtime::after_fork,
+        store_folder::StoreFolder,
         wakeups::Wakeups,
     };
 

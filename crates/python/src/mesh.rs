@@ -192,6 +192,14 @@ impl Mesh {
         })
     }
 
+    fn store_status(&self) -> PyResult<Pending> {
+        self.spawn(async |joined| {
+            // Raises `Closed` after leaving, instead of returning the last status.
+            joined.mesh.size().await?;
+            Ok(joined.mesh.store_status())
+        })
+    }
+
     fn flush_outbox(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
         self.spawn(async move |joined| {
             within(timeout, "the outbox was not sent", joined.mesh.flush_outbox()).await

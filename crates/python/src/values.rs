@@ -12,6 +12,7 @@ use pyo3::types::PyDict;
 
 use crate::failure::Failure;
 use crate::message::Message;
+use crate::store_values::damage_fields;
 
 /// Like [`IntoPyObject`], which cannot be implemented here for the library's types.
 pub(crate) trait ToPython {
@@ -33,6 +34,8 @@ macro_rules! value {
         $py.import("peerchannel._values")?.getattr(stringify!($class))?.call((), Some(&dict!($py, $($fields)*)))
     };
 }
+
+pub(crate) use {dict, value};
 
 /// Implements [`ToPython`] for types that PyO3 converts.
 macro_rules! converted_by_pyo3 {
@@ -82,6 +85,7 @@ impl ToPython for Incoming {
                     first: gap.first.get(),
                     last: gap.last.get(),
                     untrusted: gap.untrusted,
+                    damaged: gap.damaged,
                     reason: match gap.reason {
                         GapReason::Gone => "gone",
                         GapReason::Filtered => "filtered",
@@ -182,6 +186,7 @@ fn event_fields<'py>(py: Python<'py>, event: &MeshEvent) -> PyResult<Bound<'py, 
         E::ResolverFailed { resolver, error } => dict!(py, resolver: resolver, reason: error),
         E::ResolverRecovered { resolver } => dict!(py, resolver: resolver),
         E::StoreFailed { error } | E::CertificatesUnusable { error } => dict!(py, reason: error),
+        E::StoreDamaged { damage, .. } => damage_fields(py, damage)?,
         E::Uncommitted { channel, first, last } => {
             dict!(py, channel: channel.as_str(), first: first.get(), last: last.get())
         }

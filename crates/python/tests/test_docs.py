@@ -26,7 +26,7 @@ RUN_ON_LOOPBACK = """
 @pytest.fixture
 def kitchen(join, tmp_path):
     (tmp_path / "kitchen.pass").write_text(PASSWORD)
-    return join(mesh="kitchen", name="bob", password=PASSWORD, store=tmp_path / "bob")
+    return join(mesh="kitchen", name="bob", password=PASSWORD, store=tmp_path / "archive")
 
 
 @pytest.fixture
@@ -63,9 +63,10 @@ def test_the_readme_example_publishes(run, kitchen, tmp_path):
 
 
 def test_the_examples_of_the_guide_work(run, kitchen, tmp_path):
-    publisher, subscriber, server = examples(PACKAGE / "../../docs/python.md", tmp_path)
+    publisher, subscriber, server, operator = examples(PACKAGE / "../../docs/python.md", tmp_path)
     output(run(publisher))
     assert run(subscriber).stdout.readline() == "sensors/attic 21.5\n"
+    assert output(run(operator)).strip() == "sensors/attic 21.5"
 
     inbox = kitchen.channel("chat").subscribe()
     run(server)

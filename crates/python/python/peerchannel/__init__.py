@@ -30,7 +30,10 @@ from ._errors import (
 from ._native import VERSION as _VERSION
 from ._native import Message
 from ._options import Certificate, Config, Keep, Store
+from ._store_folder import StoreFolder
 from ._values import (
+    ChannelUsage,
+    Damage,
     Direct,
     Event,
     Gap,
@@ -43,8 +46,16 @@ from ._values import (
     Replies,
     Reply,
     ResolverStatus,
+    RuleUsage,
     Status,
+    StoreContents,
+    StoredMessage,
+    StoreHealth,
+    StoreLoss,
+    StoreStatus,
     StoreUsage,
+    Tally,
+    Verification,
 )
 
 __version__ = _VERSION
@@ -52,8 +63,10 @@ __version__ = _VERSION
 __all__ = [
     "Certificate",
     "Channel",
+    "ChannelUsage",
     "Closed",
     "Config",
+    "Damage",
     "Direct",
     "DirectError",
     "Error",
@@ -81,13 +94,22 @@ __all__ = [
     "RequestError",
     "RequestTimedOut",
     "ResolverStatus",
+    "RuleUsage",
     "Status",
     "Store",
+    "StoreContents",
     "StoreError",
+    "StoreFolder",
+    "StoreHealth",
+    "StoreLoss",
+    "StoreStatus",
     "StoreUsage",
+    "StoredMessage",
     "Subscription",
+    "Tally",
     "TicketError",
     "TimedOut",
+    "Verification",
     "blocking",
     "join",
 ]

@@ -15,7 +15,18 @@ from ._errors import Closed, MessagesLost
 from ._loop import finish, next_slice, opening  # asyncio
 from ._native import Message, Pending
 from ._options import Certificate, Config, Path, Payload, Seconds, Store
-from ._values import Direct, Event, Loss, Member, Reached, Replies, Reply, Status, StoreUsage
+from ._values import (
+    Direct,
+    Event,
+    Loss,
+    Member,
+    Reached,
+    Replies,
+    Reply,
+    Status,
+    StoreStatus,
+    StoreUsage,
+)
 
 __all__ = ["Channel", "Mesh", "Published", "Receiver", "Request", "Subscription", "join"]
 
@@ -227,6 +238,10 @@ class Mesh:
     async def store_usage(self) -> StoreUsage | None:
         """Tells what this node's store holds; `None` without a store."""
         return await finish(self._native.store_usage())
+
+    async def store_status(self) -> StoreStatus | None:
+        """Tells how full this node's store is and whether it works; `None` without a store."""
+        return await finish(self._native.store_status())
 
     async def flush_outbox(self, *, timeout: Seconds | None = None) -> None:
         """Waits until other members have every message in the outbox of this node's store."""

@@ -1,10 +1,26 @@
 """The extension module. Of its classes only `Message` is public."""
 
+from collections.abc import Callable
 from types import GenericAlias
 from typing import Any, Generic, Literal, Self, TypeVar, final
 
-from ._options import Payload, Seconds
-from ._values import Direct, Event, Loss, Member, Reached, Replies, Reply, Status, StoreUsage
+from ._options import Path, Payload, Seconds
+from ._values import (
+    Direct,
+    Event,
+    Loss,
+    Member,
+    Reached,
+    Replies,
+    Reply,
+    Status,
+    StoreContents,
+    StoredMessage,
+    StoreStatus,
+    StoreUsage,
+    Tally,
+    Verification,
+)
 
 __all__ = [
     "VERSION",
@@ -16,6 +32,7 @@ __all__ = [
     "Published",
     "Receiver",
     "Request",
+    "StoreFolder",
     "Wakeups",
     "after_fork",
     "begin_exit",
@@ -136,6 +153,7 @@ class Mesh:
     def admit_by_ticket(self, lifetime: Seconds, uses: int | None) -> Pending[str]: ...
     def revoke_ticket(self, ticket: str) -> Pending[None]: ...
     def store_usage(self) -> Pending[StoreUsage | None]: ...
+    def store_status(self) -> Pending[StoreStatus | None]: ...
     def flush_outbox(self, timeout: Seconds | None) -> Pending[None]: ...
     def flush(self, timeout: Seconds | None) -> Pending[None]: ...
     def leave(self) -> Pending[int]: ...
@@ -175,3 +193,19 @@ class Request:
     def payload(self) -> bytes: ...
     def reply(self, payload: Payload) -> bool: ...
     def fail(self, reason: str) -> bool: ...
+
+@final
+class StoreFolder:
+    def __new__(cls, path: Path) -> Self: ...
+    def contents(self) -> StoreContents: ...
+    def verify(self) -> Verification: ...
+    def export(
+        self,
+        callback: Callable[[StoredMessage], object],
+        channel: str | None,
+        pattern: str | None,
+        latest: bool,
+    ) -> Tally: ...
+    def back_up(self, target: Path) -> Tally: ...
+    def purge(self, channel: str | None, pattern: str | None, before: float | None) -> Tally: ...
+    def acknowledge_loss(self) -> None: ...

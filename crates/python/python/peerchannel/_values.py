@@ -1,4 +1,7 @@
-"""Results and reports. Node ids are hexadecimal strings, and addresses are `ip:port` strings."""
+"""Results and reports. Node ids are hexadecimal strings, and addresses are `ip:port` strings.
+
+Durations are in seconds, and times are like `time.time()`.
+"""
 
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeAlias
@@ -28,6 +31,8 @@ class Gap(_Described):
     reason: Literal["gone", "filtered", "timed_out", "too_large", "too_much"]
     untrusted: bool = False
     """The publisher's certificate is not accepted; see `Certificate.trust_history`."""
+    damaged: bool = False
+    """They are "gone" because an archive's copy is damaged, and no other source has one."""
 
     @property
     def count(self) -> int:
@@ -62,14 +67,15 @@ class Event(_Described):
 
     kind: str
     """For example "online", "offline", "member_up", "member_changed", "member_down",
-    "neighbor_up", "neighbor_down", "refused", "store_failed", "lagged" or "left".
+    "neighbor_up", "neighbor_down", "refused", "store_failed", "store_damaged", "lagged" or "left".
     Later releases may add kinds."""
     node_id: str | None
     """The node that it concerns, if any."""
     name: str | None
     """That node's display name, in events about members."""
     details: dict[str, Any] = field(hash=False)
-    """Depends on the kind: "reason", "address", "metadata", "count" and others."""
+    """Depends on the kind: "reason", "address", "metadata", "count" and others.
+    "store_damaged" has the fields of `Damage`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -179,3 +185,149 @@ class Replies:
     """The fastest first."""
     failures: dict[str, RequestError]
     """By node id."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class RuleUsage:
+    """One `Keep` rule, and how much of its limit is used."""
+
+    pattern: str | None
+    """`None` for all channels."""
+    bytes: int
+    max_bytes: int
+    max_age: float | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class StoreHealth:
+    """How full a store is, and what damage it has found."""
+
+    rules: list[RuleUsage]
+    """Empty unless it is an archive."""
+    disk_bytes: int
+    free_bytes: int | None
+    messages: int
+    values: int
+    """Latest values of keys, including deletions."""
+    outbox_messages: int
+    outbox_bytes: int
+    damage_count: int
+    """Findings since the store was created."""
+    damaged_messages: int
+    """Lost to damage and still missing, like `damaged_values`."""
+    damaged_values: int
+    unidentified_loss: bool
+    """Damage has destroyed unknown records; see `StoreFolder.acknowledge_loss`."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class StoreStatus:
+    """The state of this node's store. Counters run from the join."""
+
+    id: str
+    health: StoreHealth
+    """At most about a second old."""
+    failure: str | None
+    """Why it cannot be written now."""
+    failures: int
+    syncs: int
+    sync_time: float
+    """The total of all syncs."""
+    lag: float
+    """How long it has been catching up with other archives."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Damage:
+    """Damage in one file: its unreadable bytes, and what was lost."""
+
+    file: str
+    found: float
+    """When it was found."""
+    bytes: int
+    messages: int
+    values: int
+    outbox_messages: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class StoreLoss:
+    """Something that damage has destroyed."""
+
+    kind: Literal["messages", "value", "outbox", "other"]
+    channel: str | None = None
+    key: bytes | None = None
+    """Only for "value"."""
+    sender: str | None = None
+    """Only for "messages", like the following fields."""
+    epoch: int | None = None
+    first: int | None = None
+    last: int | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class ChannelUsage:
+    """What a store holds of one channel."""
+
+    messages: int
+    damaged_messages: int
+    values: int
+    bytes: int
+    oldest: float | None
+    """When its oldest message was stored."""
+    newest: float | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class StoreContents:
+    """The result of `StoreFolder.contents`."""
+
+    id: str | None
+    """`None` in a backup that was never opened."""
+    health: StoreHealth
+    channels: dict[str, ChannelUsage]
+    damage: list[Damage]
+    """The last 64 findings, the oldest first."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Verification:
+    """The result of `StoreFolder.verify`."""
+
+    intact: bool
+    bytes: int
+    """How many were checked."""
+    damage: list[Damage]
+    """The files that are damaged now."""
+    losses: list[StoreLoss]
+    """What is lost, to this or to earlier damage."""
+    unidentified_loss: bool
+    """Damage has destroyed unknown records; see `StoreFolder.acknowledge_loss`."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Tally:
+    """What was exported, backed up or purged."""
+
+    messages: int
+    values: int
+    losses: list[StoreLoss]
+    """What could not be read."""
+    unidentified_loss: bool
+    """Damage has destroyed unknown records; see `StoreFolder.acknowledge_loss`."""
+    omitted_outbox_messages: int
+    """A backup leaves out the outbox."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class StoredMessage(_Received):
+    """An exported message or latest value, with fields as in `Message`."""
+
+    channel: str
+    sender_name: str
+    epoch: int
+    sequence: int
+    key: bytes
+    timestamp: float
+    stored: float
+    """When an archive first stored it."""

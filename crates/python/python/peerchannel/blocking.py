@@ -14,7 +14,18 @@ from . import _native, _process
 from ._errors import Closed, MessagesLost
 from ._native import Message, Pending
 from ._options import Certificate, Config, Path, Payload, Seconds, Store
-from ._values import Direct, Event, Loss, Member, Reached, Replies, Reply, Status, StoreUsage
+from ._values import (
+    Direct,
+    Event,
+    Loss,
+    Member,
+    Reached,
+    Replies,
+    Reply,
+    Status,
+    StoreStatus,
+    StoreUsage,
+)
 
 __all__ = ["Channel", "Mesh", "Published", "Receiver", "Request", "Subscription", "join"]
 
@@ -224,6 +235,10 @@ class Mesh:
     def store_usage(self) -> StoreUsage | None:
         """Tells what this node's store holds; `None` without a store."""
         return Pending.wait(self._native.store_usage())
+
+    def store_status(self) -> StoreStatus | None:
+        """Tells how full this node's store is and whether it works; `None` without a store."""
+        return Pending.wait(self._native.store_status())
 
     def flush_outbox(self, *, timeout: Seconds | None = None) -> None:
         """Waits until other members have every message in the outbox of this node's store."""
