@@ -1,4 +1,4 @@
-//! The message store on redb beside fjall, under the store's load: synced appends, then a scan.
+//! The message store beside fjall, under the store's load: synced appends, then a scan.
 //!
 //! fjall gets the bare batches, without the indexes and limits that the store also maintains.
 
@@ -11,23 +11,23 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, Pers
 use peerchannel_store::{Changes, Limits, Log as _, Rules, Store};
 use peerchannel_wire::{ChannelName, Epoch, LoggedBatch, MeshId, NodeId, Sequence, StreamId, UnsignedBatch};
 
-use crate::process::{figures, peak_mib};
+use crate::process::{figures, peak_mib, written_bytes};
 use crate::{PAYLOAD, Result, median};
 
-const ENGINES: [&str; 3] = ["redb", "fjall", "fjall-separated"];
+const ENGINES: [&str; 3] = ["ours", "fjall", "fjall-separated"];
 
 /// Name, commits, batches per commit, and messages per batch.
 const SHAPES: [(&str, usize, usize, usize); 2] = [("single", 3000, 1, 1), ("bulk", 500, 16, 256)];
 
 pub(crate) fn run(target: &Path, runs: usize) -> Result {
     println!(
-        "| Load | Engine | Appended messages/s | Read messages/s | Disk per payload byte | Peak memory, MiB |"
+        "| Load | Engine | Appended messages/s | Read messages/s | Disk per payload byte | Written per payload byte | Peak memory, MiB |"
     );
-    println!("|---|---|---:|---:|---:|---:|");
+    println!("|---|---|---:|---:|---:|---:|---:|");
     for (shape, ..) in SHAPES {
         for engine in ENGINES {
             let run = |_| {
-                figures::<4>(&[
+                figures::<5>(&[
                     "engine",
                     engine,
                     shape,
@@ -35,10 +35,10 @@ pub(crate) fn run(target: &Path, runs: usize) -> Result {
                 ])
             };
             let runs = (0..runs).map(run).collect::<Result<Vec<_>>>()?;
-            let [append, read, disk, memory] =
-                [0, 1, 2, 3].map(|index| median(runs.iter().map(|run| run[index])));
+            let [append, read, disk, written, memory] =
+                [0, 1, 2, 3, 4].map(|index| median(runs.iter().map(|run| run[index])));
             println!(
-                "| {shape} | {engine} | {:.1} k | {:.0} k | {disk:.2} | {memory:.0} |",
+                "| {shape} | {engine} | {:.1} k | {:.0} k | {disk:.2} | {written:.2} | {memory:.0} |",
                 append / 1e3,
                 read / 1e3
             );
@@ -48,15 +48,15 @@ pub(crate) fn run(target: &Path, runs: usize) -> Result {
 }
 
 enum Engine {
-    Redb(Box<Store>),
+    Ours(Box<Store>),
     Fjall(Database, Keyspace),
 }
 
 impl Engine {
     fn open(name: &str, folder: &Path) -> Result<Self> {
-        if name == "redb" {
+        if name == "ours" {
             let rules = Rules::default().keep_all(Limits::default());
-            return Ok(Self::Redb(Box::new(Store::open(folder, MeshId::from_bytes([1; 32]), rules)?)));
+            return Ok(Self::Ours(Box::new(Store::open(folder, MeshId::from_bytes([1; 32]), rules)?)));
         }
         let separation = (name == "fjall-separated").then(KvSeparationOptions::default);
         let database = Database::builder(folder).open()?;
@@ -67,7 +67,7 @@ impl Engine {
 
     fn commit(&self, batches: Vec<LoggedBatch>) -> Result {
         match self {
-            Self::Redb(store) => {
+            Self::Ours(store) => {
                 let mut changes = Changes::default();
                 batches.into_iter().for_each(|batch| changes.append(batch));
                 store.commit(&changes, 1)?;
@@ -87,7 +87,7 @@ impl Engine {
     fn scan(&self, stream: &StreamId) -> Result<usize> {
         let (mut count, mut next) = (0, Sequence::ZERO.next());
         match self {
-            Self::Redb(store) => {
+            Self::Ours(store) => {
                 while let Some(found) = store.batch(stream, next)? {
                     (count, next) = (count + 1, found.batch.last().next());
                 }
@@ -103,7 +103,7 @@ impl Engine {
     }
 }
 
-/// Prints messages a second of both phases, the disk's bytes per payload byte, and the peak memory.
+/// Prints messages a second of both phases, the bytes stored and written per payload byte, and the peak memory.
 pub(crate) fn measure(engine: &str, shape: &str, folder: &Path) -> Result {
     let (_, commits, batches, messages) =
         SHAPES.into_iter().find(|known| known.0 == shape).ok_or("no such load")?;
@@ -128,7 +128,8 @@ pub(crate) fn measure(engine: &str, shape: &str, folder: &Path) -> Result {
     let read = total / began.elapsed().as_secs_f64();
     drop(engine);
     let disk = allocated(folder)? as f64 / (total * PAYLOAD as f64);
-    println!("{appended} {read} {disk} {}", peak_mib(std::process::id())?);
+    let written = written_bytes()? / (total * PAYLOAD as f64);
+    println!("{appended} {read} {disk} {written} {}", peak_mib(std::process::id())?);
     Ok(())
 }
 

@@ -5,9 +5,12 @@
 
 mod compare;
 mod engines;
+mod latency;
 mod nats;
 mod ours;
 mod process;
+mod start;
+mod table;
 
 use std::path::Path;
 
@@ -19,6 +22,9 @@ const PAYLOAD: usize = 256;
 /// Messages that a publisher may have without a receipt.
 const WINDOW: u64 = 16_384;
 
+/// The most memory of a process during the long replay, or a start.
+const MEMORY_MAX_MIB: f64 = 200.0;
+
 const USAGE: &str = "usage: cargo xtask bench durable [engines] [--quick]";
 
 fn main() -> Result {
@@ -28,12 +34,20 @@ fn main() -> Result {
         ["role", "engine", engine, shape, folder] => engines::measure(engine, shape, Path::new(folder)),
         ["role", role, place, count] => play(role, place, count.parse()?),
         // Stores go under the target folder, because the temporary one may be in memory.
-        [target] => compare::run(Path::new(target), 1_000_000, 3),
-        [target, "--quick"] => compare::run(Path::new(target), 100_000, 1),
+        [target] => run(Path::new(target), 1_000_000, 3),
+        [target, "--quick"] => run(Path::new(target), 100_000, 1),
         [target, "engines"] => engines::run(Path::new(target), 3),
         [target, "engines", "--quick"] => engines::run(Path::new(target), 1),
         _ => Err(USAGE.into()),
     }
+}
+
+fn run(target: &Path, count: u64, runs: usize) -> Result {
+    let mut table = table::Table::begin(&nats::version()?);
+    compare::run(&mut table, target, count, runs)?;
+    latency::run(&mut table, target, runs)?;
+    start::run(&mut table, target, 2 * count)?;
+    table.finish()
 }
 
 /// A client prints the seconds that it took, and its peak memory.
@@ -42,6 +56,8 @@ async fn play(role: &str, place: &str, count: u64) -> Result {
     let elapsed = match role {
         "archive" => return ours::archive(place).await,
         "ours-publish" => ours::publish(place, count).await?,
+        "ours-committed" => ours::one_by_one(place, count, async |sent| Ok(sent.committed().await?)).await?,
+        "ours-stored" => ours::one_by_one(place, count, async |sent| Ok(sent.stored(1).await?)).await?,
         "ours-replay" => ours::replay(place, count).await?,
         "nats-publish" => nats::publish(place, count).await?,
         "nats-replay" => nats::replay(place, count).await?,

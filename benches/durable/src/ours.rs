@@ -1,14 +1,21 @@
 //! An archive, a publisher and a reader of this library, with default options in an open mesh.
 
 use std::collections::VecDeque;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use peerchannel::{History, Incoming, Join, Mesh, Role};
+use peerchannel::{History, Incoming, Join, Mesh, Published, Role};
 
+use crate::process::{Server, role};
 use crate::{Result, WINDOW, check, payload};
 
 fn join(resolver: &str) -> Result<Join> {
     Ok(Mesh::join("bench").open().listen("127.0.0.1:0".parse()?).resolver(resolver))
+}
+
+/// Starts [`archive`] in a process of its own.
+pub(crate) fn server(folder: &Path) -> Result<Server> {
+    Server::start(&mut role(&["archive", &folder.to_string_lossy(), "0"])?, "listening at")
 }
 
 pub(crate) async fn archive(folder: &str) -> Result {
@@ -33,6 +40,22 @@ pub(crate) async fn publish(address: &str, count: u64) -> Result<Duration> {
         if let Some(oldest) = outstanding.pop_front_if(|_| number >= WINDOW) {
             oldest.stored(1).await?;
         }
+    }
+    let elapsed = began.elapsed();
+    mesh.leave().await;
+    Ok(elapsed)
+}
+
+/// Awaits a confirmation of each message before it publishes the next.
+pub(crate) async fn one_by_one(
+    address: &str,
+    count: u64,
+    confirm: impl AsyncFn(Published) -> Result,
+) -> Result<Duration> {
+    let mesh = client(address).await?;
+    let (channel, began) = (mesh.channel("c"), Instant::now());
+    for number in 0..count {
+        confirm(channel.publish(payload(number)).await?).await?;
     }
     let elapsed = began.elapsed();
     mesh.leave().await;

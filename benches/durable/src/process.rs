@@ -64,3 +64,9 @@ pub(crate) fn peak_mib(process: u32) -> Result<f64> {
     let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
     Ok(kib.ok_or("no VmHWM")?.parse::<f64>()? / 1024.0)
 }
+
+/// The bytes that this process has passed to write calls.
+pub(crate) fn written_bytes() -> Result<f64> {
+    let counters = std::fs::read_to_string("/proc/self/io")?;
+    Ok(counters.lines().find_map(|line| line.strip_prefix("wchar: ")).ok_or("no wchar")?.parse()?)
+}

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::common::{ONLINE, Place, Proc, Ran, peerchannel, run, run_to_timeout};
 
-const NOBODY: &str = "127.0.0.1:9";
+pub(crate) const NOBODY: &str = "127.0.0.1:9";
 const HANG: Duration = Duration::from_secs(100);
 
 fn command(place: &Place, at: &str, arguments: &[&str]) -> Command {
@@ -22,19 +22,19 @@ fn command(place: &Place, at: &str, arguments: &[&str]) -> Command {
     command
 }
 
-fn ran(place: &Place, at: &str, arguments: &str, stdin: &str) -> Ran {
+pub(crate) fn ran(place: &Place, at: &str, arguments: &str, stdin: &str) -> Ran {
     run(command(place, at, &arguments.split(' ').collect::<Vec<_>>()), stdin, ONLINE * 3)
 }
 
 /// An archive with its address.
-fn archive(place: &Place, at: &str, folder: &str) -> (Proc, String) {
+pub(crate) fn archive(place: &Place, at: &str, folder: &str) -> (Proc, String) {
     let mut archive = Proc::start_unread(folder, command(place, at, &["archive", "m", "--store", folder]));
     let line = BufReader::new(archive.take_stdout()).lines().next();
     let line = line.unwrap_or_else(|| panic!("it did not start: {}", archive.stderr())).unwrap();
     (archive, line.rsplit(' ').next().unwrap().to_owned())
 }
 
-fn succeeds(ran: Ran) -> String {
+pub(crate) fn succeeds(ran: Ran) -> String {
     ran.expect(0, &[]);
     ran.stdout
 }

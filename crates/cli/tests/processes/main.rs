@@ -45,6 +45,7 @@ mod resolvers;
 mod saved_files;
 #[cfg(unix)]
 mod shared_store;
+mod store;
 mod tickets;
 mod topology;
 mod upgrade;

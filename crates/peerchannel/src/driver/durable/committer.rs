@@ -114,7 +114,7 @@ impl Committer {
             self.monitor.note_failed_upkeep();
         }
         for damage in result.unwrap_or_default() {
-            tracing::error!(%damage, "the message store is damaged");
+            tracing::warn!(%damage, "the message store is damaged");
             self.registry.event(MeshEvent::StoreDamaged { damage });
             self.demands.note_missed();
         }

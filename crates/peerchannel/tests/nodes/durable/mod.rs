@@ -5,6 +5,7 @@ mod catch_up;
 mod cursors;
 mod outbox;
 mod patterns;
+mod store;
 mod values;
 
 use std::ops::Range;

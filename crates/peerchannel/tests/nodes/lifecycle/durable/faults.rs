@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use peerchannel::{Limits, Mesh, SimulatedDisk, StoreOptions};
+use peerchannel::{Disk as _, Limits, Mesh, SimulatedDisk, StoreOptions};
 
 use super::{MACHINES, READERS, SKEW_MAX_S, Site};
 
@@ -40,6 +40,9 @@ impl<'a> Archives<'a> {
         while site.pause(3000).await {
             let (fault, index) = (site.below(8), usize::from(site.below(3)));
             tracing::info!(fault, index, "fault");
+            if site.damages_store {
+                self.flip_byte();
+            }
             match fault {
                 0 => self.kill(index),
                 1 => (0..3).for_each(|index| self.kill(index)),
@@ -64,6 +67,19 @@ impl<'a> Archives<'a> {
             self.restart().await;
             site.partition(&[]);
         }
+    }
+
+    /// Damages the store that may be lost anyway, in a byte that is in use.
+    fn flip_byte(&self) {
+        let disk = &self.disks[0];
+        let mut content = vec![0; usize::try_from(disk.size().unwrap()).unwrap()];
+        disk.read(0, &mut content).unwrap();
+        let used: Vec<_> = (0..).zip(content).filter(|(_, byte)| *byte != 0).collect();
+        let (offset, byte) =
+            used[usize::from(self.site.below(u16::MAX)) * used.len() / usize::from(u16::MAX)];
+        tracing::info!(offset, "flipped byte");
+        disk.write(offset, &[!byte]).and_then(|()| disk.sync()).unwrap();
+        self.site.oracle.store_lost();
     }
 
     fn kill(&mut self, index: usize) {

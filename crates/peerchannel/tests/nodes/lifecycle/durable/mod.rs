@@ -49,6 +49,7 @@ struct Site {
     /// By machine, how far its clock is ahead of the slowest possible one, in seconds.
     clocks: Arc<[AtomicU64; MACHINES as usize]>,
     readers_share_nodes: bool,
+    damages_store: bool,
     end: Instant,
 }
 
@@ -67,6 +68,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         processes: AtomicU16::new(0),
         clocks: Arc::new(std::array::from_fn(|_| AtomicU64::new(SKEW_MAX_S))),
         readers_share_nodes: !seed.is_multiple_of(3),
+        damages_store: seed % 5 == 2,
         end: Instant::now() + FAULTS_FOR,
     };
     let mut archives = Archives::start(&site, if seed % 32 == 7 { 17 } else { 0 }).await;

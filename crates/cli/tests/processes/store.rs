@@ -1,0 +1,132 @@
+//! The `store` commands beside a running archive, and stores on a full file system.
+
+use std::fs;
+
+use serde_json::Value;
+
+use crate::common::{ONLINE, Place, Ran, peerchannel, run};
+use crate::durable::{NOBODY, archive, ran, succeeds};
+
+fn store(place: &Place, arguments: &str) -> Ran {
+    let mut command = peerchannel(["store"].into_iter().chain(arguments.split(' ')));
+    command.current_dir(place.path(""));
+    run(command, "", ONLINE * 3)
+}
+
+fn json(text: &str) -> Value {
+    serde_json::from_str(text).unwrap()
+}
+
+#[test]
+fn a_running_archive_is_inspected_backed_up_and_purged() {
+    let place = Place::open();
+    let (_original, at) = archive(&place, NOBODY, "a");
+    succeeds(ran(&place, &at, "publish m --stored 1 --name ann --channel s/a --keyed k", "1\n2\n"));
+    succeeds(ran(&place, &at, "publish m --stored 1 --channel other", "3\n"));
+    let info = json(&succeeds(store(&place, "info a --json")));
+    assert!(info["messages"] == 3 && info["channels"][1]["values"] == 1, "{info}");
+    assert!(succeeds(store(&place, "info a")).contains("3 messages in 2 channels"));
+    let value = json(&succeeds(store(&place, "export a --latest")));
+    assert!(value["payload"] == "2" && value["key"] == "k" && value["name"] == "ann", "{value}");
+
+    assert_eq!(succeeds(store(&place, "backup a b")), "copied 3 messages and 1 value to b\n");
+    assert_eq!(json(&succeeds(store(&place, "purge a --match s/# --json")))["messages"], 2);
+    let (_restored, _) = archive(&place, &at, "b");
+    succeeds(ran(&place, &at, "publish m --stored 2 --channel other", "4\n"));
+    let count = |arguments| succeeds(store(&place, arguments)).lines().count();
+    assert_eq!((count("export a"), count("export b")), (2, 4));
+
+    store(&place, "export a --channel s/a").expect(1, &["nothing in the store matches"]);
+    store(&place, "purge a --channel typo").expect(1, &["nothing in the store matches"]);
+    store(&place, "purge a").expect(2, &["--channel"]);
+    store(&place, "info .").expect(1, &["no store in this folder"]);
+}
+
+#[test]
+fn verify_names_a_damaged_message_and_the_archive_reports_it() {
+    let place = Place::open();
+    let (archive, at) = archive(&place, NOBODY, "a");
+    succeeds(ran(&place, &at, "publish m --stored 1 --channel c", "teapots\n"));
+    assert!(succeeds(store(&place, "verify a")).ends_with("intact\n"));
+    archive.crash();
+    let mut files = fs::read_dir(place.path("a")).unwrap().map(|entry| entry.unwrap().path());
+    let segment = files.find(|file| file.extension().is_some_and(|extension| extension == "log")).unwrap();
+    let mut content = fs::read(&segment).unwrap();
+    let offset = content.windows(7).position(|window| window == b"teapots").unwrap();
+    content[offset] ^= 1;
+    fs::write(segment, content).unwrap();
+
+    let verified = store(&place, "verify a --json");
+    verified.expect(1, &["the store is damaged"]);
+    assert_eq!(json(&verified.stdout)["losses"][0]["channel"], "c");
+    store(&place, "export a").expect(1, &["lost: messages 1 to 1"]);
+    self::archive(&place, NOBODY, "a").0.wait_stderr("1 lost message", ONLINE);
+}
+
+#[cfg(target_os = "linux")]
+mod full_disk {
+    use std::process::Command;
+
+    use super::*;
+    use crate::common::{command_of, skip};
+
+    /// `fill` takes all free space of the folder `disk`, and `pc` is the command in the mesh at `$AT`.
+    const PRELUDE: &str = r#"
+        mkdir disk; mount -t tmpfs -o size=8m none disk
+        fill() { cat /dev/zero >> disk/junk || true; }
+        pc() { "$PC" "$@" --open --listen 127.0.0.1:0 --resolver "static:$AT"; }
+        start() { "$PC" archive m --open --listen "$AT" --resolver none "$@" >&2 & pid=$!; }
+        trap '[ -z "$pid" ] || kill $pid' EXIT
+    "#;
+
+    fn script(test: &str, script: &str) -> Option<Ran> {
+        if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {
+            skip(test, "no mount namespaces");
+            return None;
+        }
+        let (place, script) = (Place::open(), [PRELUDE, script].concat());
+        let mut command = command_of("unshare".as_ref(), ["-rm", "sh", "-ec", &script]);
+        command.env("PC", env!("CARGO_BIN_EXE_peerchannel")).env("AT", place.reserve_address());
+        command.env("RELEASED", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/0.2.0"));
+        // A full disk is logged as an error, which would fail any test.
+        command.env("PEERCHANNEL_LOG", "off").current_dir(place.path(""));
+        Some(run(command, "", ONLINE * 10))
+    }
+
+    #[test]
+    fn an_archive_starts_and_evicts_without_any_free_space() {
+        let steps = r#"
+            start --store disk/s
+            for run in 1 2 3 4; do seq -f %10000g 100 | pc publish m --channel c --stored 1; done
+            kill -9 $pid; wait $pid || true
+            rm disk/s/reserve; fill
+            start --store disk/s --keep 'c,bytes=100kB'
+            seq -f %10000g 1 | pc publish m --channel c --stored 1
+            "$PC" store verify disk/s
+        "#;
+        script("an_archive_starts_and_evicts_without_any_free_space", steps)
+            .inspect(|ran| ran.expect(0, &[]));
+    }
+
+    #[test]
+    fn a_migration_without_enough_space_changes_nothing() {
+        let steps = r#"
+            cp -r "$RELEASED/archive" disk/s; fill
+            if pc archive m --store disk/s; then exit 1; fi
+            diff -r "$RELEASED/archive" disk/s
+        "#;
+        script("a_migration_without_enough_space_changes_nothing", steps)
+            .inspect(|ran| ran.expect(0, &["it is unchanged"]));
+    }
+
+    #[test]
+    fn a_publisher_whose_outbox_cannot_grow_waits_for_a_neighbor() {
+        let steps = r"
+            start --store archive
+            pc publish m --channel c --store disk/outbox first; fill
+            seq -f %10000g 1 | pc publish m --channel c --store disk/outbox --stored 1
+        ";
+        script("a_publisher_whose_outbox_cannot_grow_waits_for_a_neighbor", steps)
+            .inspect(|ran| ran.expect(0, &[]));
+    }
+}

@@ -1,0 +1,143 @@
+//! How a node uses its store: grouped syncs, expiry, clock steps and damage.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use peerchannel::{Disk as _, Incoming, IncompleteReason, Limits, Mesh, MeshEvent, SimulatedDisk};
+use tokio::time::{Instant, sleep};
+
+use super::{ALL, Time, beside, crash, expect, expect_nothing, history, kill, on, publish};
+use crate::common::event;
+use crate::world::{World, within};
+
+/// Numbers that occur nowhere else on a disk.
+const FIRST: u32 = 777_777_000;
+
+/// Flips a byte some way before a stored number.
+fn flip(disk: &SimulatedDisk, number: u32, before: usize) {
+    let mut content = vec![0; disk.size().unwrap() as usize];
+    disk.read(0, &mut content).unwrap();
+    let text = number.to_string();
+    let at = content.windows(text.len()).position(|window| window == text.as_bytes()).unwrap() - before;
+    disk.write(at as u64, &[!content[at]]).and_then(|()| disk.sync()).unwrap();
+}
+
+/// Stores three batches in two archives, and stops everything.
+async fn two_copies(world: &mut World) -> [SimulatedDisk; 2] {
+    let disks = [(); 2].map(|()| SimulatedDisk::default());
+    let first = world.join("first").store_with(on(&disks[0])).await.unwrap();
+    let second = beside(&first, world.join("second").store_with(on(&disks[1]))).await;
+    let ann = beside(&first, world.join("ann")).await;
+    for number in FIRST..FIRST + 3 {
+        publish(&ann, "c", number..number + 1, 2).await;
+    }
+    kill(world, ann);
+    [crash(world, first, &disks[0]), crash(world, second, &disks[1])]
+}
+
+fn syncs(archive: &Mesh) -> u64 {
+    archive.store_status().unwrap().syncs
+}
+
+#[tokio::test(start_paused = true)]
+async fn unrequested_syncs_are_a_second_apart_and_requested_ones_do_not_wait() {
+    let mut world = World::new();
+    let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
+    let ann = beside(&archive, world.join("ann")).await;
+    // A new archive first copies what its neighbors retain.
+    sleep(Duration::from_secs(60)).await;
+    let before = syncs(&archive);
+    for number in 0..100 {
+        publish(&ann, "c", number..number + 1, 0).await;
+        sleep(Duration::from_millis(100)).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(archive.store_status().unwrap().health.messages, 100);
+    sleep(Duration::from_secs(300)).await;
+    assert!((10..=11).contains(&(syncs(&archive) - before)), "{} syncs", syncs(&archive) - before);
+    let began = Instant::now();
+    for number in 0..10 {
+        publish(&ann, "c", number..number + 1, 1).await;
+    }
+    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_survive_a_clock_step_and_once_expired_are_not_served_from_memory() {
+    let (mut world, time, days_ahead) = (World::new(), Time::new(), Arc::new(AtomicU64::new(0)));
+    let (now, days) = (time.clock(0), days_ahead.clone());
+    let clock = move || now() + Duration::from_hours(24 * days.load(Ordering::Relaxed));
+    let store = on(&SimulatedDisk::default())
+        .keep("c".parse().unwrap(), Limits::default().age(Duration::from_secs(30)));
+    let archive = world.join("archive").wall_clock(clock).store_with(store).await.unwrap();
+    let ann = beside(&archive, world.join("ann").wall_clock(time.clock(0))).await;
+    publish(&ann, "c", 0..3, 1).await;
+    for days in [40, 0] {
+        days_ahead.store(days, Ordering::Relaxed);
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(archive.store_status().unwrap().health.messages, 3);
+    }
+    sleep(Duration::from_secs(30)).await;
+    publish(&ann, "c", 3..4, 1).await;
+    let reader = beside(&archive, world.join("reader").wall_clock(time.clock(0))).await;
+    expect(&mut history(&reader, "c", ALL).await, [3]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_batch_is_a_gap_that_says_so_until_another_archive_replaces_it() {
+    let mut world = World::new();
+    let [damaged, intact] = two_copies(&mut world).await;
+    let archive = world.join("archive").store_with(on(&damaged)).await.unwrap();
+    let reader = beside(&archive, world.join("reader")).await;
+    sleep(Duration::from_secs(10)).await;
+    flip(&damaged, FIRST + 1, 0);
+    let mut all = history(&reader, "c", ALL).await;
+    expect(&mut all, [FIRST]).await;
+    assert!(matches!(within(all.next()).await, Some(Incoming::Gap(gap)) if gap.damaged && gap.count() == 1));
+    expect(&mut all, [FIRST + 2]).await;
+    let is_damage =
+        |event: &MeshEvent| matches!(event, MeshEvent::StoreDamaged { damage, .. } if damage.messages == 1);
+    event(&mut archive.events(), "damage", is_damage).await;
+
+    let _other = beside(&archive, world.join("other").store_with(on(&intact))).await;
+    sleep(Duration::from_secs(5)).await;
+    // This one is hit after the archives have been compared.
+    flip(&damaged, FIRST + 2, 0);
+    expect(&mut history(&archive, "c", ALL).await, FIRST..FIRST + 3).await;
+    sleep(Duration::from_secs(5)).await;
+    let health = archive.store_status().unwrap().health;
+    assert_eq!((health.messages, health.damaged_messages, health.damage_count), (3, 0, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unidentified_loss_is_reported_until_another_archive_was_copied() {
+    let mut world = World::new();
+    let [damaged, intact] = two_copies(&mut world).await;
+    flip(&damaged, FIRST + 1, 150);
+    let archive = world.join("archive").store_with(on(&damaged)).await.unwrap();
+    let reader = beside(&archive, world.join("reader")).await;
+    let Some(Incoming::Incomplete(report)) = within(history(&reader, "c", ALL).await.next()).await else {
+        panic!("no report")
+    };
+    assert_eq!(report.reason, IncompleteReason::HistoryTruncated);
+    let other = beside(&archive, world.join("other").store_with(on(&intact))).await;
+    sleep(Duration::from_secs(5)).await;
+    other.leave().await;
+    expect(&mut history(&reader, "c", ALL).await, FIRST..FIRST + 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outbox_reports_a_damaged_message_and_sends_the_others() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let sensor = world.join("sensor").store_with(on(&disk).outbox_only()).await.unwrap();
+    publish(&sensor, "c", FIRST..FIRST + 3, 0).await;
+    flip(&disk, FIRST + 1, 0);
+    let reader = world.join("reader").resolver(crate::common::at(&sensor)).await.unwrap();
+    let mut live = reader.channel("c").subscribe();
+    expect(&mut live, [FIRST, FIRST + 2]).await;
+    within(sensor.flush_outbox()).await.unwrap();
+    expect_nothing(&mut live).await;
+    let is_damage = |event: &MeshEvent| matches!(event, MeshEvent::StoreDamaged { damage, .. } if damage.outbox_messages == 1);
+    event(&mut sensor.events(), "damage", is_damage).await;
+}
