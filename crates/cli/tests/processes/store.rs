@@ -84,9 +84,10 @@ mod full_disk {
             skip(test, "no mount namespaces");
             return None;
         }
-        let (place, script) = (Place::open(), [PRELUDE, script].concat());
+        let (place, script) = (Place::new(), [PRELUDE, script].concat());
         let mut command = command_of("unshare".as_ref(), ["-rm", "sh", "-ec", &script]);
         command.env("PC", env!("CARGO_BIN_EXE_peerchannel")).env("AT", place.reserve_address());
+        command.env("CREDENTIAL", place.credential());
         command.env("RELEASED", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/0.2.0"));
         // A full disk is logged as an error, which would fail any test.
         command.env("PEERCHANNEL_LOG", "off").current_dir(place.path(""));
@@ -97,12 +98,16 @@ mod full_disk {
     fn an_archive_starts_and_evicts_without_any_free_space() {
         let steps = r#"
             start --store disk/s
-            for run in 1 2 3 4; do seq -f %10000g 100 | pc publish m --channel c --stored 1; done
+            for run in 1 2 3 4 5 6 7 8; do
+                pc publish m --channel values --keyed $run --stored 1 "it keeps its segment from emptying"
+                seq -f %3000g 130 | pc publish m --channel c --stored 1
+            done
             kill -9 $pid; wait $pid || true
             rm disk/s/reserve; fill
             start --store disk/s --keep 'c,bytes=100kB'
             seq -f %10000g 1 | pc publish m --channel c --stored 1
             "$PC" store verify disk/s
+            "$PC" store info disk/s | grep 'none known'
         "#;
         script("an_archive_starts_and_evicts_without_any_free_space", steps)
             .inspect(|ran| ran.expect(0, &[]));
@@ -112,7 +117,7 @@ mod full_disk {
     fn a_migration_without_enough_space_changes_nothing() {
         let steps = r#"
             cp -r "$RELEASED/archive" disk/s; fill
-            if pc archive m --store disk/s; then exit 1; fi
+            if "$PC" archive m "$CREDENTIAL" --listen "$AT" --resolver none --store disk/s; then exit 1; fi
             diff -r "$RELEASED/archive" disk/s
         "#;
         script("a_migration_without_enough_space_changes_nothing", steps)

@@ -30,6 +30,9 @@ pub(crate) struct ClockState {
     unconfirmed_ms: u64,
     #[prost(uint64, tag = "4")]
     probation_end_ms: u64,
+    /// Steps back that no step forward has undone. A later gap may be their correction.
+    #[prost(uint64, tag = "5")]
+    setback_ms: u64,
 }
 
 impl ClockState {
@@ -106,6 +109,9 @@ impl SteadyClock {
 
     fn on_restart(&mut self, wall_ms: u64) {
         let gap_ms = difference(wall_ms, self.state.steady_ms).saturating_sub(self.state.skew_ms);
+        let correction_ms = gap_ms.clamp(0, i64::try_from(self.state.setback_ms).unwrap_or(i64::MAX));
+        self.on_step(correction_ms);
+        let gap_ms = gap_ms - correction_ms;
         match u64::try_from(gap_ms) {
             Err(_) => self.on_step(gap_ms),
             Ok(gap_ms) if gap_ms > PROBATION_MS && self.state.steady_ms > 0 => {
@@ -122,6 +128,9 @@ impl SteadyClock {
         self.state.unconfirmed_ms -= refuted_ms;
         self.state.probation_end_ms = self.state.probation_end_ms.saturating_sub(refuted_ms);
         let step_ms = step_ms.saturating_add_unsigned(refuted_ms);
+        // A step back that only undoes a recent step forward is itself the correction.
+        let net_ms = if step_ms < 0 { step_ms.saturating_add(self.stepped.0.max(0)).min(0) } else { step_ms };
+        self.state.setback_ms = self.state.setback_ms.saturating_sub_signed(net_ms);
         self.state.skew_ms = self.state.skew_ms.saturating_add(step_ms);
         self.stepped =
             (self.stepped.0.saturating_add(step_ms), self.state.steady_ms.saturating_add(PROBATION_MS));

@@ -24,6 +24,9 @@ const SLOT_BYTES: usize = 2048;
 pub(super) const SUSPECTS_MAX: usize = 128;
 const ERROR_BYTES_MAX: usize = 1024;
 
+/// Commits of a purge between two of the store's own: well under a second.
+const PURGE_STEPS_MAX: usize = 4;
+
 #[derive(Clone, Message)]
 pub(super) struct Request {
     /// Zero in an empty slot.
@@ -57,38 +60,54 @@ pub(super) struct Reply {
     pub(super) error: Option<String>,
 }
 
-impl Request {
-    /// Carries it out, in the store's process or in a tool that holds the store's lock.
-    pub(super) fn execute(
-        &self,
-        writer: &mut Writer,
-        reading: ClockReading,
-        report: &mut dyn FnMut(&Reply),
-    ) -> Result<Reply, Fault> {
-        let mut reply = Reply { id: self.id, ..Reply::default() };
-        report(&reply);
-        if self.suspects_index {
+/// A request that is being carried out, in the store's process or in a tool that holds the store's lock.
+pub(super) struct Job {
+    request: Request,
+    purge: Option<Purge>,
+    reply: Reply,
+}
+
+impl Job {
+    pub(super) fn new(request: Request) -> Self {
+        Self { reply: Reply { id: request.id, ..Reply::default() }, request, purge: None }
+    }
+
+    /// Does a bounded part of the work, so that commits go on during a large purge.
+    pub(super) fn advance(&mut self, writer: &mut Writer, reading: ClockReading) -> Result<(), Fault> {
+        if self.purge.is_none() {
+            self.repair(writer, reading)?;
+            self.purge = self.request.purge.clone().map(Purge::new).transpose()?;
+        }
+        for _ in 0..PURGE_STEPS_MAX {
+            if let Some(purge) = self.purge.as_mut().filter(|purge| !purge.is_done()) {
+                *purge = writer.purge(purge, reading)?;
+                (self.reply.messages, self.reply.values) = purge.removed();
+            }
+        }
+        self.reply.is_done = self.purge.as_ref().is_none_or(Purge::is_done);
+        Ok(())
+    }
+
+    pub(super) fn fail(&mut self, error: &str) {
+        self.reply.error = Some(error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned());
+        self.reply.is_done = true;
+    }
+
+    pub(super) const fn reply(&self) -> &Reply {
+        &self.reply
+    }
+
+    fn repair(&self, writer: &mut Writer, reading: ClockReading) -> Result<(), Fault> {
+        if self.request.suspects_index {
             writer.storage().index.verify()?;
         }
         // Salvage comes first, or the next start would find an acknowledged loss again.
-        lock(&writer.storage().suspects).extend(&self.suspects);
+        lock(&writer.storage().suspects).extend(&self.request.suspects);
         Fault::unless_full(writer.maintain(reading))?;
-        if self.acknowledges_loss {
+        if self.request.acknowledges_loss {
             writer.commit(&Changes { acknowledges_loss: true, ..Changes::default() }, reading)?;
         }
-        if let Some(mut purge) = self.purge.clone().map(Purge::new).transpose()? {
-            while !purge.is_done() {
-                purge = writer.purge(&purge, reading)?;
-                (reply.messages, reply.values) = purge.removed();
-                report(&reply);
-            }
-        }
-        Ok(Reply { is_done: true, ..reply })
-    }
-
-    pub(super) fn failed(&self, error: &str) -> Reply {
-        let error = Some(error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned());
-        Reply { id: self.id, is_done: true, error, ..Reply::default() }
+        Ok(())
     }
 }
 

@@ -154,6 +154,7 @@ pub(super) fn damaged_batch(
         arrivals: view.get(STREAM_ARRIVALS, &key([number, row.offset]))?.into_iter().collect(),
         publisher_bytes: row.publisher_bytes,
         is_damaged: true,
+        is_migrated: row.is_migrated,
     }))
 }
 

@@ -17,6 +17,10 @@ const FORMAT_FILE: &str = "format";
 const FORMAT_PREFIX: &str = "peerchannel message store ";
 const FORMAT: u32 = 2;
 
+/// Only format 2 ends with an empty line, so a flipped bit in its number does not pass for a newer format. Earlier
+/// releases allow nothing but white space here.
+const FORMAT_SUFFIX: &str = "\n\n";
+
 /// Bytes of the format file that are read.
 const FORMAT_FILE_MAX: u64 = 4096;
 
@@ -89,7 +93,7 @@ impl Folder {
     /// Declares the log complete, and removes the database that it replaces.
     pub(super) fn complete(&mut self) -> io::Result<()> {
         if version(&self.format) != Some(FORMAT) {
-            self.format = format!("{FORMAT_PREFIX}{FORMAT}\n").into();
+            self.format = format!("{FORMAT_PREFIX}{FORMAT}{FORMAT_SUFFIX}").into();
             self.format_file.rewind()?;
             self.format_file.write_all(&self.format)?;
             self.format_file.set_len(self.format.len() as u64)?;
@@ -129,7 +133,9 @@ fn classify(path: &Path, format: &[u8]) -> Result<Content, Fault> {
     let is_incomplete = path.join(INCOMPLETE_FILE).try_exists()?;
     let corrupt = |detail: &str| Err(Fault::Corrupt(detail.to_owned()));
     match version(format) {
-        Some(found) if found > FORMAT => Err(Fault::NewerFormat(found)),
+        Some(found) if found > FORMAT && !format.ends_with(FORMAT_SUFFIX.as_bytes()) => {
+            Err(Fault::NewerFormat(found))
+        }
         Some(FORMAT) if has_log => Ok(Content::Log),
         _ if has_database && has_log && !is_incomplete => corrupt("it has the files of two stores"),
         _ if has_database => Ok(Content::Format1),

@@ -87,6 +87,9 @@ pub(crate) struct BatchRecord {
     /// It stands in for a damaged batch, and has no body.
     #[prost(bool, tag = "10")]
     pub(crate) is_damaged: bool,
+    /// It counts against its limit as it did in format 1, so that the migration evicts nothing.
+    #[prost(bool, tag = "11")]
+    pub(crate) is_migrated: bool,
 }
 
 #[derive(Clone, Copy, Message)]
@@ -153,6 +156,8 @@ pub(crate) struct ValueRecord {
     pub(crate) state: i32,
     #[prost(uint64, tag = "7")]
     pub(crate) publisher_bytes: u64,
+    #[prost(bool, tag = "8")]
+    pub(crate) is_migrated: bool,
 }
 
 /// The last two have no body, but their stamp still keeps older values out.

@@ -35,13 +35,7 @@ pub(super) fn recover(
     (index_folder, mut index_state): (Option<PathBuf>, IndexState),
     rules: &Rules,
 ) -> Result<Recovered, Fault> {
-    // Before the listing, so that it names no segment that a running store creates later.
-    let head = Segments::head(&**volume);
-    let replay = |index| {
-        let segments = Segments::open(volume.clone())?;
-        let storage = Storage { segments, index, rules: rules.clone(), suspects: Mutex::default() };
-        Ok::<_, Fault>(Replay { storage, head: head.clone(), dead: Vec::new(), parsed: BTreeMap::new() })
-    };
+    let replay = |index| Replay::new(volume, index, rules);
     if let Some(folder) = index_folder.clone().filter(|_| index_state == IndexState::Trusted) {
         match guard(|| Index::open(folder)?.map_or(Ok(None), |index| replay(index)?.resume())) {
             Ok(Some(recovered)) => return Ok(recovered),
@@ -53,6 +47,15 @@ pub(super) fn recover(
     Ok(Recovered { index_state, ..replay(Index::create(index_folder)?)?.rebuild()? })
 }
 
+/// Applies what a running store has appended since. `None` if it has deleted some of that already.
+pub(super) fn catch_up(
+    volume: &Arc<dyn Volume>,
+    index: Index,
+    rules: &Rules,
+) -> Result<Option<Storage>, Fault> {
+    Ok(Replay::new(volume, index, rules)?.resume()?.map(|recovered| recovered.storage))
+}
+
 struct Replay {
     storage: Storage,
     head: Option<LogHead>,
@@ -62,6 +65,13 @@ struct Replay {
 }
 
 impl Replay {
+    fn new(volume: &Arc<dyn Volume>, index: Index, rules: &Rules) -> Result<Self, Fault> {
+        // The head before the listing, so that it names no segment that a running store creates later.
+        let (head, segments) = (Segments::head(&**volume), Segments::open(volume.clone())?);
+        let storage = Storage { segments, index, rules: rules.clone(), suspects: Mutex::default() };
+        Ok(Self { storage, head, dead: Vec::new(), parsed: BTreeMap::new() })
+    }
+
     /// `None` if the checkpoint is of another log, or a segment after it is gone.
     fn resume(mut self) -> Result<Option<Recovered>, Fault> {
         let (from, salt) = self.storage.index.read(|view| (view.meta.end, view.meta.salt));
@@ -145,7 +155,7 @@ impl Replay {
         let is_end_unknown = self.head.is_none() && self.parsed.values().any(|bytes| *bytes > 0);
         let (head, parsed) = (self.head.take().unwrap_or_default(), std::mem::take(&mut self.parsed));
         let (fingerprint, mut incomplete) = (self.storage.rules.fingerprint(), BTreeSet::new());
-        self.update(|update| {
+        self.storage.index.update(&self.storage.rules, |update| {
             if parsed.keys().all(|segment| *segment <= head.end.segment) {
                 update.extend_segment(head.end.segment, head.end.offset)?;
             }
@@ -157,6 +167,7 @@ impl Replay {
                 segments.last_key_value().map_or((1, 0), |(number, row)| (*number, row.bytes));
             let meta = update.meta_mut();
             meta.end = LogPosition { segment, offset };
+            meta.salt = self.storage.segments.name(segment).map_or(0, |name| name.salt);
             if meta.summary.mesh.is_empty() {
                 (meta.summary.id, meta.summary.mesh) = (head.id, head.mesh);
             }

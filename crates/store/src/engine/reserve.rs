@@ -18,12 +18,13 @@ const ROOM_BYTES: u64 = 1 << 20;
 pub(super) struct Reserve {
     path: Option<PathBuf>,
     bytes: u64,
+    was_spent: bool,
 }
 
 impl Reserve {
     pub(super) fn new(folder: &Path) -> Self {
         let path = folder.join(FILE);
-        Self { bytes: length(&path), path: Some(path) }
+        Self { bytes: length(&path), path: Some(path), was_spent: false }
     }
 
     /// Takes room for a segment, or as much of it as there is.
@@ -38,6 +39,13 @@ impl Reserve {
         self.bytes = length(path);
     }
 
+    /// Fills it again if it was spent.
+    pub(super) fn restore(&mut self, segment_bytes: u64) {
+        if std::mem::take(&mut self.was_spent) {
+            self.fill(segment_bytes);
+        }
+    }
+
     /// Follows a store that has become smaller.
     pub(super) fn shrink(&mut self, segment_bytes: u64) {
         let wanted = size_for(segment_bytes);
@@ -49,7 +57,7 @@ impl Reserve {
 
     /// Gives the space back. Returns whether there was a reserve.
     pub(super) fn spend(&mut self) -> bool {
-        self.bytes = 0;
+        (self.bytes, self.was_spent) = (0, true);
         self.path.as_ref().is_some_and(|path| fs::remove_file(path).is_ok())
     }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use peerchannel_wire::MeshId;
 
-use super::control::Mailbox;
+use super::control::{Job, Mailbox};
 use super::damage::Inspection;
 use super::index::schema::{OUTBOX, SEGMENTS};
 use super::index::{View, key, numbers};
@@ -32,7 +32,7 @@ pub struct Store {
     may_block: bool,
     // `None` once closed.
     open: RwLock<Option<Open>>,
-    mailbox: Mutex<Option<Mailbox>>,
+    mailbox: Mutex<Option<(Mailbox, Option<Job>)>>,
     /// The last segment that was scrubbed.
     scrubbed: AtomicU64,
     health: Mutex<Health>,
@@ -92,7 +92,7 @@ impl Store {
             rules,
             id: id.ok_or_else(|| Fault::invalid("store id"))?,
             may_block: true,
-            mailbox: Mutex::new(mailbox),
+            mailbox: Mutex::new(mailbox.map(|mailbox| (mailbox, None))),
             scrubbed: AtomicU64::new(0),
             health: Mutex::new(writer.storage().health(writer.reserve())),
             open: RwLock::new(Some(Open { engine: Ok(Engine::new(writer)), generation: 0, medium })),
@@ -121,13 +121,16 @@ impl Store {
     /// # Errors
     /// [`StoreError`]. A full disk only postpones the work.
     pub fn maintain(&self, now: ClockReading) -> Result<Vec<Damage>, StoreError> {
-        if let Some(mailbox) = &mut *lock(&self.mailbox)
-            && let Some(request) = mailbox.unanswered()
+        if let Some((mailbox, unfinished)) = &mut *lock(&self.mailbox)
+            && let Some(mut job) = unfinished.take().or_else(|| mailbox.unanswered().map(Job::new))
         {
             // Requests are idempotent, so one whose reply cannot be written is only served again.
-            let result =
-                self.write(|writer| request.execute(writer, now, &mut |reply| _ = mailbox.answer(reply)));
-            let _ = mailbox.answer(&result.unwrap_or_else(|error| request.failed(&error.to_string())));
+            let _ = mailbox.answer(job.reply());
+            if let Err(error) = self.write(|writer| job.advance(writer, now)) {
+                job.fail(&error.to_string());
+            }
+            let _ = mailbox.answer(job.reply());
+            *unfinished = Some(job).filter(|job| !job.reply().is_done);
         }
         self.write(|writer| {
             let result = Fault::unless_full(writer.maintain(now));

@@ -182,3 +182,13 @@ fn a_damaged_outbox_entry_is_reported_and_the_others_are_read() {
     assert_eq!((scrub(&store, 1)[0].outbox_messages, store.outbox_index(0..3).unwrap().len()), (1, 3));
     assert!(holds(&folder, "<2>"));
 }
+
+#[test]
+fn a_flipped_bit_in_the_format_number_does_not_lock_the_store_out() {
+    let [folder, _] = stores();
+    let file = folder.path().join("format");
+    for digit in ["3", "0"] {
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace('2', digit)).unwrap();
+        assert_eq!(history(&open(&folder, everything())).len() as u64, COUNT);
+    }
+}

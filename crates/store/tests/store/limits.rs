@@ -166,3 +166,24 @@ fn downtime_counts_only_once_the_clock_has_kept_to_it() {
         assert_eq!(left_after(&store, later_day, 3_600_000), left);
     }
 }
+
+#[test]
+fn the_correction_of_a_slow_clock_during_a_restart_is_not_downtime() {
+    let disk = SimulatedDisk::default();
+    let store = monthly(&disk);
+    assert_eq!([left_after(&store, 100, 0), left_after(&store, 60, 1000)], [1, 2]);
+    drop(store);
+    let store = monthly(&disk);
+    assert_eq!([left_after(&store, 100, 2000), left_after(&store, 100, 3_600_000)], [3, 4]);
+}
+
+#[test]
+fn a_superseded_value_is_erased_with_its_message() {
+    let (folder, ann) = (tempfile::tempdir().unwrap(), stream(1, "a"));
+    let store = open(&folder, keep("#", Limits::default().age(Duration::from_secs(100))));
+    for (first, text, now_ms) in [(1, "k=former", 1000), (2, "k=current", 95_000), (3, "other", 101_000)] {
+        store.commit(&changes([batch(&ann, first, first, &[text])]), now_ms).unwrap();
+        scrub(&store, now_ms);
+    }
+    assert!(holds(&folder, "current") && !holds(&folder, "former"));
+}

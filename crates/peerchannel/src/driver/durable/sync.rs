@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
-use peerchannel_store::Changes;
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
 use peerchannel_wire::{
     Channels, LoggedBatch, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, ScanEnd, Scanned, Sequence,
@@ -67,8 +66,7 @@ pub(super) async fn from_archives(
     let mut plan = SyncPlan::default();
     while host.settled().await.is_ok() {
         let (archives, mut failed) = (host.archives(), false);
-        let health = writer.store().health();
-        plan.on_damage_count(health.damage_count);
+        plan.on_damage_count(writer.store().health().damage_count);
         monitor.note_copying();
         let live: Vec<_> = archives.live(&Channels::All).map(peer).collect();
         plan.retain(&live, &archives.absent(&Channels::All).map(peer).collect::<Vec<_>>());
@@ -86,11 +84,6 @@ pub(super) async fn from_archives(
         }
         if !failed {
             monitor.note_caught_up();
-        }
-        if health.has_unidentified_loss
-            && writer.store().rules().channels().all(|channels| plan.has_restored(channels))
-        {
-            writer.submit(Changes::acknowledge_loss);
         }
         host.copied.send_replace(plan.watermarks().collect());
         sleep(PAUSE).await;

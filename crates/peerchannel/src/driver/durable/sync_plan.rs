@@ -38,8 +38,6 @@ struct Copied {
     pending: Option<(NonZeroU64, u64)>,
     /// A stream had expired there before it was copied, so this archive cannot tell a cursor whether it was read.
     is_partial: bool,
-    /// The archive does not keep all of the channels, or has lost some of their messages itself.
-    is_deficient: bool,
 }
 
 /// What to copy next.
@@ -57,13 +55,6 @@ impl SyncPlan {
         }
     }
 
-    /// Whether some channels were copied whole, since the last damage, from an archive that reports no loss.
-    pub(super) fn has_restored(&self, channels: &Channels) -> bool {
-        self.copied
-            .iter()
-            .any(|((_, kept), copied)| kept == channels && copied.revision.is_some() && !copied.is_deficient)
-    }
-
     /// The first step of a round.
     pub(super) fn begin(&self, share: &Share) -> Step {
         let copied = self.copied.get(share).copied().unwrap_or_default();
@@ -73,7 +64,6 @@ impl SyncPlan {
     /// All messages of a page are on disk. `page` is `None` if the archive has answered with a plain listing.
     pub(super) fn on_messages(&mut self, share: &Share, page: Option<ScanEnd>, end: ReplayEnd) -> Step {
         let copied = self.copied.entry(share.clone()).or_default();
-        copied.is_deficient |= !end.archived || page.is_some_and(|page| page.is_truncated);
         // Another store, or one restored from a backup, counts its revisions anew.
         let is_same = |(store, revision): &(NonZeroU64, u64)| {
             end.store == Some(*store) && end.revision >= *revision && page.is_none_or(|page| page.is_resumed)

@@ -111,7 +111,7 @@ async fn a_damaged_batch_is_a_gap_that_says_so_until_another_archive_replaces_it
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unidentified_loss_is_reported_until_another_archive_was_copied() {
+async fn an_unidentified_loss_is_reported_and_fetched_again() {
     let mut world = World::new();
     let [damaged, intact] = two_copies(&mut world).await;
     flip(&damaged, FIRST + 1, 150);
@@ -121,10 +121,10 @@ async fn an_unidentified_loss_is_reported_until_another_archive_was_copied() {
         panic!("no report")
     };
     assert_eq!(report.reason, IncompleteReason::HistoryTruncated);
-    let other = beside(&archive, world.join("other").store_with(on(&intact))).await;
+    let _other = beside(&archive, world.join("other").store_with(on(&intact))).await;
     sleep(Duration::from_secs(5)).await;
-    other.leave().await;
-    expect(&mut history(&reader, "c", ALL).await, FIRST..FIRST + 3).await;
+    let health = archive.store_status().unwrap().health;
+    assert_eq!((health.messages, health.has_unidentified_loss), (3, true), "only the operator can tell");
 }
 
 #[tokio::test(start_paused = true)]

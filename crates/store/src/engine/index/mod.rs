@@ -22,7 +22,7 @@ use self::layers::Layer;
 pub(super) use self::layers::{Table, View, after, key, numbers};
 use self::schema::{META, Meta, VERSION};
 pub(super) use self::tree::Tree;
-pub(super) use self::update::{Delta, Update};
+pub(super) use self::update::{Dead, Delta, Update};
 use super::log::{Location, LogPosition, unless_missing};
 use crate::error::Fault;
 use crate::rules::Rules;
@@ -84,7 +84,7 @@ impl Index {
             change(&mut update).map(|()| update.finish())
         })?;
         self.merge(delta);
-        Ok(dead)
+        Ok(dead.frames)
     }
 
     pub(crate) fn merge(&self, Delta { meta, layer }: Delta) {

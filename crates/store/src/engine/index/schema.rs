@@ -251,11 +251,14 @@ pub(crate) struct BatchRow {
     /// It has withheld bodies.
     #[prost(bool, tag = "8")]
     pub(crate) is_partial: bool,
+    #[prost(bool, tag = "9")]
+    pub(crate) is_migrated: bool,
 }
 
 impl BatchRow {
     pub(crate) const fn cost(&self) -> Cost {
-        Cost::of(self.location, self.publisher_bytes)
+        let cost = Cost::of(self.location, self.publisher_bytes);
+        if self.is_migrated { Cost { disk: 0, ..cost } } else { cost }
     }
 }
 
@@ -271,7 +274,8 @@ pub(crate) struct ValueRow {
 
 impl ValueRow {
     pub(crate) const fn cost(&self) -> Cost {
-        Cost::of(self.location, self.record.publisher_bytes)
+        let cost = Cost::of(self.location, self.record.publisher_bytes);
+        if self.record.is_migrated { Cost { disk: 0, ..cost } } else { cost }
     }
 }
 

@@ -60,7 +60,7 @@ impl Tree {
         let from = from.canonicalize()?;
         unless_missing(fs::remove_dir_all(to))?;
         fs::create_dir_all(to.join("tables"))?;
-        let current = fs::read(from.join("current"))?;
+        let current = Self::version(&from)?;
         let manifest = manifest_name(&current)?;
         fs::copy(from.join(&manifest), to.join(&manifest))?;
         for entry in fs::read_dir(from.join("tables"))? {
@@ -72,6 +72,11 @@ impl Tree {
             fs::copy(entry.path(), link)?;
         }
         fs::write(to.join("current"), current)
+    }
+
+    /// Changes with every checkpoint and compaction.
+    pub(crate) fn version(folder: &Path) -> io::Result<Vec<u8>> {
+        fs::read(folder.join("current"))
     }
 
     /// Adds a layer atomically and durably.
@@ -126,7 +131,7 @@ impl From<lsm_tree::Error> for Fault {
 /// lsm-tree 3.1 verifies its blocks, but not its manifest, and it allocates by a length in each table's directory
 /// before it verifies that. A flipped bit could reorder tables or abort the process, so both are checked first.
 fn check_metadata(folder: &Path) -> io::Result<()> {
-    let current = fs::read(folder.join("current"))?;
+    let current = Tree::version(folder)?;
     let manifest = fs::read(folder.join(manifest_name(&current)?))?;
     if current.get(8..24) != Some(&xxh3_128(&manifest).to_le_bytes()) {
         return Err(io::ErrorKind::InvalidData.into());

@@ -5,6 +5,8 @@
 //! - A segment's `live_bytes` are those of the frames that rows refer to. Every other frame gets erased.
 //! - Every batch, value and emptied stream has one entry in `EVICTION`, and its pool includes its cost.
 
+use std::collections::BTreeSet;
+
 use peerchannel_wire::Sequence;
 use peerchannel_wire::limits::REPLAY_SPANS_MAX;
 use prost::Message;
@@ -29,8 +31,16 @@ pub(crate) struct Update<'a> {
     base: View<'a>,
     rules: &'a Rules,
     delta: Delta,
-    dead: Vec<Location>,
+    dead: Dead,
     unused_publishers: Vec<Vec<u8>>,
+}
+
+/// Frames that are no longer live.
+#[derive(Default)]
+pub(crate) struct Dead {
+    pub(crate) frames: Vec<Location>,
+    /// The segments in which a message or a value was removed, rather than merely superseded.
+    pub(crate) urgent: BTreeSet<u64>,
 }
 
 /// A finished [`Update`].
@@ -58,7 +68,7 @@ impl Change {
 impl<'a> Update<'a> {
     pub(crate) fn new(base: View<'a>, rules: &'a Rules) -> Self {
         let delta = Delta { meta: base.meta.clone(), layer: Layer::new() };
-        Self { base, rules, delta, dead: Vec::new(), unused_publishers: Vec::new() }
+        Self { base, rules, delta, dead: Dead::default(), unused_publishers: Vec::new() }
     }
 
     pub(crate) fn apply(&mut self, record: Record, location: Location) -> Result<(), Fault> {
@@ -143,7 +153,7 @@ impl<'a> Update<'a> {
     }
 
     /// Also returns the frames that are no longer live.
-    pub(crate) fn finish(self) -> (Delta, Vec<Location>) {
+    pub(crate) fn finish(self) -> (Delta, Dead) {
         (self.delta, self.dead)
     }
 
@@ -159,7 +169,7 @@ impl<'a> Update<'a> {
         let old = self.view().get(STREAMS, &record.stream)?;
         let mut stream = old.clone().unwrap_or_else(|| StreamRow::new(record.number));
         if record.first <= stream.expired {
-            self.dead.push(location);
+            self.dead.frames.push(location);
             return Ok(());
         }
         if record.last <= stream.end()
@@ -175,6 +185,7 @@ impl<'a> Update<'a> {
             offset: record.arrivals.first().map_or(0, |arrival| arrival.offset),
             publisher_bytes: record.publisher_bytes,
             is_damaged: record.is_damaged,
+            is_migrated: record.is_migrated,
             is_partial: !record.withheld.is_empty(),
         };
         self.batch(Change::Insert, &mut stream, (record.last, row))?;
@@ -211,7 +222,11 @@ impl<'a> Update<'a> {
     }
 
     fn apply_value(&mut self, record: ValueRecord, location: Location) -> Result<(), Fault> {
-        self.remove_value(&record.key)?;
+        match self.view().get(VALUES, &record.key)? {
+            Some(old) if record.state() == ValueState::Set => self.value(Change::Remove, &old)?,
+            Some(_) => self.remove_value(&record.key)?,
+            None => {}
+        }
         let pool = self.pool_of(Pool::Values, &record.key)?;
         self.value(Change::Insert, &ValueRow { location, record, pool })
     }
@@ -256,7 +271,9 @@ impl<'a> Update<'a> {
     }
 
     fn remove_value(&mut self, name: &[u8]) -> Result<(), Fault> {
-        self.view().get(VALUES, name)?.map_or(Ok(()), |row| self.value(Change::Remove, &row))
+        let Some(row) = self.view().get(VALUES, name)? else { return Ok(()) };
+        self.note_payload(Change::Remove, row.location);
+        self.value(Change::Remove, &row)
     }
 
     fn remove_outbox(&mut self, id: u64) -> Result<(), Fault> {
@@ -334,6 +351,7 @@ impl<'a> Update<'a> {
         change.count(&mut stream.bytes, row.cost().nominal);
         change.count(&mut stream.messages, count);
         change.count(&mut self.delta.meta.messages, count);
+        self.note_payload(change, row.location);
         if row.is_damaged {
             change.count(&mut stream.damaged_messages, count);
             change.count(&mut self.delta.meta.damaged_messages, count);
@@ -358,6 +376,7 @@ impl<'a> Update<'a> {
 
     fn outbox(&mut self, change: Change, row: &OutboxRow) -> Result<(), Fault> {
         let OutboxRecord { id, cost, .. } = row.record;
+        self.note_payload(change, row.location);
         self.set(change, OUTBOX, &key([id]), row);
         change.count(&mut self.delta.meta.outbox_messages, 1);
         change.count(&mut self.delta.meta.outbox_bytes, cost);
@@ -378,11 +397,15 @@ impl<'a> Update<'a> {
         change.count(&mut self.delta.meta.log.live_bytes, location.bytes());
         self.set(Change::Insert, SEGMENTS, &place, &segment);
         match change {
-            Change::Remove => self.dead.push(location),
+            Change::Remove => self.dead.frames.push(location),
             // A row that changes its pool is removed and inserted again, with the same frame.
-            Change::Insert => _ = self.dead.pop_if(|dead| *dead == location),
+            Change::Insert => _ = self.dead.frames.pop_if(|dead| *dead == location),
         }
         Ok(())
+    }
+
+    fn note_payload(&mut self, change: Change, location: Location) {
+        self.dead.urgent.extend((change == Change::Remove).then_some(location.segment));
     }
 
     fn publisher_use(&mut self, change: Change, run: &[u8]) -> Result<(), Fault> {

@@ -90,7 +90,7 @@ impl Volume for Files {
     fn erase(&self, name: FileName, offset: u64, length: u64) -> io::Result<()> {
         // A hole frees whole blocks and writes nothing, but costs a metadata update.
         #[cfg(target_os = "linux")]
-        if length >= 8192 {
+        if length >= super::HOLE_BYTES_MIN {
             use rustix::fs::{FallocateFlags, fallocate};
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             if fallocate(&self.open(name)?.file, flags, offset, length).is_ok() {

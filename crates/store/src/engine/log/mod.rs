@@ -27,6 +27,9 @@ use crate::error::Fault;
 
 const HEAD_BYTES: usize = 128;
 
+/// The shortest range that always includes a whole block.
+pub(super) const HOLE_BYTES_MIN: u64 = 8192;
+
 /// The unit in which a file with unreadable sectors is salvaged.
 const PAGE_BYTES: usize = 4096;
 
@@ -120,6 +123,12 @@ impl Segments {
         unless_missing(self.volume.sync(name))
     }
 
+    /// Replaces whole frames with a hole, where the file system has those.
+    pub(crate) fn punch(&self, segment: u64, range: Range<u64>) -> io::Result<()> {
+        self.name(segment)
+            .map_or(Ok(()), |name| self.volume.erase(name, range.start, range.end - range.start))
+    }
+
     pub(crate) fn remove(&self, segments: impl IntoIterator<Item = u64>) -> io::Result<()> {
         let names: Vec<_> = segments.into_iter().filter_map(|number| self.name(number)).collect();
         if !names.is_empty() {
@@ -153,7 +162,7 @@ impl Segments {
         Ok(SegmentScan { frames, unparsed_end: (!frame::is_zero(&bytes[parsed as usize..])).then_some(end) })
     }
 
-    /// Reads around bad sectors. If nothing is readable, the device has failed, and the data may still be there.
+    /// Reads around bad sectors. If the device does not even sync, it has failed, and the data may still be there.
     fn salvage(&self, name: FileName, range: Range<u64>) -> io::Result<Bytes> {
         let mut buffer = zeros(range.end - range.start)?;
         let mut result = self.volume.read(name, range.start, &mut buffer);
@@ -161,8 +170,17 @@ impl Segments {
             for (offset, page) in range.step_by(PAGE_BYTES).zip(buffer.chunks_mut(PAGE_BYTES)) {
                 result = result.or(self.volume.read(name, offset, page).inspect_err(|_| page.fill(0xff)));
             }
+            result = result.or_else(|_| self.probe());
         }
         result.map(|()| buffer.into())
+    }
+
+    /// Rewrites a byte of the head's padding. A read could be answered from the cache.
+    fn probe(&self) -> io::Result<()> {
+        let mut buffer = [0; 1];
+        self.volume.read(FileName::HEADS[0], HEAD_BYTES as u64 - 1, &mut buffer)?;
+        self.volume.write(FileName::HEADS[0], HEAD_BYTES as u64 - 1, &buffer)?;
+        self.sync_head()
     }
 
     /// `None` if both copies are damaged or missing.

@@ -178,6 +178,7 @@ impl Migration {
             times: times(published_ms, stored_ms),
             withheld: record::withheld(&batch),
             arrivals: self.arrivals(copied, (stream, &row), last)?,
+            is_migrated: true,
             ..BatchRecord::default()
         };
         Ok((Record::Batch(record), batch.encoded().clone()))
@@ -193,6 +194,7 @@ impl Migration {
             times: times(row.published_ms, row.stored_ms),
             state: if row.deleted { ValueState::Deleted } else { ValueState::Set }.into(),
             publisher_bytes: 0,
+            is_migrated: true,
         };
         Ok((Record::Value(record), row.batch))
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use crate::changes::ClockReading;
-use crate::engine::control::{LOCK_FILE, Mailbox, Reply, Request};
+use crate::engine::control::{Job, LOCK_FILE, Mailbox, Reply, Request};
 use crate::engine::folder::{Folder, lock_file};
 use crate::engine::medium::Medium;
 use crate::engine::recovery::IndexState;
@@ -75,10 +75,14 @@ fn execute_here(
     report: &mut dyn FnMut(&Reply),
 ) -> Result<Reply, Fault> {
     let (path, mut medium) = (folder.path().to_owned(), Medium::Folder(folder));
+    let mut job = Job::new(request.clone());
     let mut attempt = |index_state| {
         let mut writer = medium.start(None, &Rules::default(), index_state)?;
-        let reply = guard(|| request.execute(&mut writer, now, report))?;
-        Fault::unless_full(writer.close()).map(|()| reply)
+        while !job.reply().is_done {
+            guard(|| job.advance(&mut writer, now))?;
+            report(job.reply());
+        }
+        Fault::unless_full(writer.close()).map(|()| job.reply().clone())
     };
     let result = match attempt(IndexState::Trusted) {
         Err(Fault::Index(_)) => attempt(IndexState::Damaged),

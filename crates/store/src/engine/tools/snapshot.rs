@@ -3,6 +3,7 @@
 //! It takes no lock, so the store may move or erase a record at any time. A read that fails is therefore repeated in a
 //! newer view, and counts as damage only if it keeps failing.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::engine::index::schema::{BATCHES, VALUES};
 use crate::engine::index::{Table, Tree, View, after, key};
 use crate::engine::log::{Access, Files, Location, Segments, Volume};
 use crate::engine::record::{Property, Record, RuleList};
-use crate::engine::recovery::{IndexState, NEW_LOSS, recover};
+use crate::engine::recovery::{IndexState, NEW_LOSS, catch_up, recover};
 use crate::engine::{Storage, damage, guard};
 use crate::error::Fault;
 use crate::rules::Rules;
@@ -24,13 +25,16 @@ use crate::rules::Rules;
 /// Views in which something must fail before that is not put down to a race.
 pub(super) const ATTEMPTS: usize = 3;
 
+/// A busy store can delete a segment during any load.
+const LOADS_MAX: usize = 16;
+
 const PAGE_ROWS: usize = 1024;
 
 pub(super) struct Snapshot {
     folder: PathBuf,
     storage: Storage,
     index_state: IndexState,
-    _scratch: TempDir,
+    _scratch: Option<TempDir>,
 }
 
 /// Walks a table page by page, also across reloads.
@@ -125,19 +129,40 @@ impl Snapshot {
     fn load(folder: &Path, rules: &Rules, index_state: IndexState) -> Result<Self, Fault> {
         let load = || {
             let volume: Arc<dyn Volume> = Arc::new(Files::new(folder, Access::ReadOnly));
-            let scratch = tempfile::tempdir()?;
-            let index_folder = scratch.path().join(INDEX_FOLDER);
-            // Without a mirror, the index is rebuilt there.
-            let _ = (0..ATTEMPTS).find(|_| Tree::mirror(&folder.join(INDEX_FOLDER), &index_folder).is_ok());
-            let recovered = guard(|| recover(&volume, (Some(index_folder), index_state), rules))?;
+            // Without a temporary folder the index is rebuilt in memory, and without a mirror in that folder.
+            let scratch = tempfile::tempdir().ok();
+            let index_folder = scratch.as_ref().map(|scratch| scratch.path().join(INDEX_FOLDER));
+            if let Some(mirror) = &index_folder {
+                let _ = (0..ATTEMPTS).find(|_| Tree::mirror(&folder.join(INDEX_FOLDER), mirror).is_ok());
+            }
+            let recovered = guard(|| recover(&volume, (index_folder, index_state), rules))?;
             let (storage, index_state) = (recovered.storage, recovered.index_state);
-            Ok(Self { folder: folder.to_owned(), storage, index_state, _scratch: scratch })
+            let mut snapshot = Self { folder: folder.to_owned(), storage, index_state, _scratch: scratch };
+            // The replay may have skipped an erased value whose successor came too late for it.
+            for _ in 0..ATTEMPTS {
+                if snapshot.is_stale() {
+                    let index = snapshot.storage.index;
+                    let storage = guard(|| catch_up(&volume, index, rules))?;
+                    snapshot.storage =
+                        storage.ok_or_else(|| Fault::other("it changes faster than it can be read"))?;
+                }
+            }
+            Ok(snapshot)
         };
-        let is_settled = |snapshot: &Self| {
+        // Only a deletion or a checkpoint can make an intact store look damaged.
+        let state = || {
+            let segments = Files::new(folder, Access::ReadOnly).segments().ok().map(BTreeSet::from_iter);
+            (segments, Tree::version(&folder.join(INDEX_FOLDER)).ok())
+        };
+        let is_clean = |snapshot: &Self| {
             let loss = snapshot.storage.index.read(|view| view.meta.summary.unidentified_loss);
-            (snapshot.index_state == index_state && loss != Some(NEW_LOSS)) || !snapshot.is_stale()
+            snapshot.index_state == index_state && loss != Some(NEW_LOSS)
         };
-        (1..ATTEMPTS).find_map(|_| load().ok().filter(is_settled)).map_or_else(load, Ok)
+        let attempt = |_| {
+            let (before, result) = (state(), load());
+            (result.as_ref().is_ok_and(is_clean) || state() == before).then_some(result)
+        };
+        (1..LOADS_MAX).find_map(attempt).unwrap_or_else(load)
     }
 }
 

@@ -1,12 +1,15 @@
 //! Makes transactions durable, and erases and deletes what they have replaced, in an order that survives a crash.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::transaction::Transaction;
 use crate::engine::Storage;
-use crate::engine::index::{Update, View};
-use crate::engine::log::{Location, LogHead, LogPosition};
+use crate::engine::index::{Dead, Update, View};
+use crate::engine::log::{Frame, HOLE_BYTES_MIN, Location, LogHead, LogPosition};
+use crate::engine::record::Record;
 use crate::error::Fault;
 
 /// A segment takes this share of the log, so that a half-dead one, and the reserve for compacting it, waste little.
@@ -23,6 +26,8 @@ pub(crate) struct Appender {
     storage: Arc<Storage>,
     /// By segment, the frames that are to be erased.
     dead: BTreeMap<u64, Vec<Location>>,
+    /// See [`Dead::urgent`].
+    urgent: BTreeSet<u64>,
     /// A failed or torn commit may have left bytes after the end of the log.
     needs_truncation: bool,
     /// No more is appended to this segment.
@@ -40,9 +45,16 @@ impl Appender {
             known.range(from.segment..).map(|(_, row)| row.bytes).sum::<u64>().saturating_sub(from.offset);
         let is_truncated = storage.segments.length(end.segment)? < end.offset;
         let sealed = if is_truncated { end.segment } else { 0 };
-        let mut appender =
-            Self { storage, dead: BTreeMap::new(), needs_truncation: true, sealed, replay_bytes, syncs: 0 };
-        appender.note_dead(dead);
+        let mut appender = Self {
+            storage,
+            dead: BTreeMap::new(),
+            urgent: BTreeSet::new(),
+            needs_truncation: true,
+            sealed,
+            replay_bytes,
+            syncs: 0,
+        };
+        appender.note_dead(Dead { frames: dead, ..Dead::default() });
         // This also syncs the last commit, which a killed process may only have written.
         let result =
             appender.repair().and_then(|()| appender.sync_head()).and_then(|()| appender.delete_unlisted());
@@ -81,24 +93,34 @@ impl Appender {
         Ok(result)
     }
 
-    /// Frees the space that a transaction would free, without committing it. If it is never committed, the messages
-    /// are reported as damaged instead of expired.
-    pub(super) fn free_in_advance(
+    /// The last resort on a full disk: punches holes where a transaction would leave only dead frames, before it is
+    /// committed. Returns those segments, which must be compacted afterwards. After a crash in between, they count as
+    /// damaged.
+    pub(super) fn free_in_advance<T>(
         &mut self,
-        build: impl FnOnce(&mut Transaction<'_>) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
-        let (at, Storage { index, rules, .. }) = (self.next_position(), &*self.storage);
-        let (mut rows, end, dead) = index.read(|view| {
+        build: impl FnOnce(&mut Transaction<'_>) -> Result<T, Fault>,
+    ) -> Result<Vec<u64>, Fault> {
+        let (at, Storage { index, segments, rules, .. }) = (self.next_position(), &*self.storage);
+        index.read(|view| {
             let mut transaction = Transaction::new(Update::new(view, rules), at);
             build(&mut transaction)?;
             let (update, _) = transaction.finish()?;
-            update.view().segments().map(|rows| (rows, view.meta.end, update.finish().1))
-        })?;
-        rows.retain(|number, row| row.live_bytes == 0 && *number < end.segment);
-        let empty: Vec<_> = rows.into_keys().collect();
-        self.note_dead(dead.into_iter().filter(|frame| frame.body_bytes > 0));
-        Fault::unless_full(self.erase_except(&empty))?;
-        Ok(self.storage.segments.remove(empty)?)
+            let (mut rows, mut punched, mut freed) =
+                (Vec::from_iter(update.view().segments()?), Vec::new(), 0);
+            rows.sort_by_key(|(_, row)| Reverse(row.garbage()));
+            for (segment, row) in rows.into_iter().take_while(|(_, row)| row.garbage() >= HOLE_BYTES_MIN) {
+                let runs = dead_runs(update.view(), segments.scan(segment, 0..row.bytes)?.frames)?;
+                for run in runs.into_iter().filter(|run| run.end - run.start >= HOLE_BYTES_MIN) {
+                    freed += run.end - run.start;
+                    segments.punch(segment, run)?;
+                    punched.push(segment);
+                }
+                if freed >= SEGMENT_BYTES_MAX {
+                    break;
+                }
+            }
+            Ok(punched)
+        })
     }
 
     /// Removes what a failed commit has left.
@@ -119,7 +141,7 @@ impl Appender {
     pub(super) fn delete(&mut self, segments: &[u64]) -> Result<(), Fault> {
         let Some(last) = segments.iter().copied().max() else { return Ok(()) };
         self.seal(last);
-        self.erase_except(segments)?;
+        self.erase_in(|segment| !segments.contains(segment))?;
         self.transact(|transaction| transaction.add_catalog(segments))?;
         self.dead.retain(|segment, _| !segments.contains(segment));
         // Without this checkpoint, a start after a crash has to rebuild the index. The space is freed either way.
@@ -130,7 +152,13 @@ impl Appender {
     }
 
     pub(super) fn erase(&mut self) -> Result<(), Fault> {
-        self.erase_except(&[])
+        self.erase_in(|_| true)
+    }
+
+    /// Leaves out the segments that have only superseded frames. Those are scattered, and each would cost a page.
+    pub(super) fn erase_urgent(&mut self) -> Result<(), Fault> {
+        let urgent = self.urgent.clone();
+        self.erase_in(|segment| urgent.contains(segment))
     }
 
     /// Makes the index durable. Dead frames are erased first, because only a replay would find them again.
@@ -173,9 +201,8 @@ impl Appender {
         self.storage.index.read(|view| view.meta.end)
     }
 
-    fn erase_except(&mut self, spared: &[u64]) -> Result<(), Fault> {
-        let segments: Vec<_> =
-            self.dead.keys().copied().filter(|segment| !spared.contains(segment)).collect();
+    fn erase_in(&mut self, is_selected: impl Fn(&u64) -> bool) -> Result<(), Fault> {
+        let segments: Vec<_> = self.dead.keys().copied().filter(is_selected).collect();
         if segments.contains(&self.end().segment) {
             // After the head, an erased frame would look like a torn one.
             self.sync_head()?;
@@ -184,6 +211,7 @@ impl Appender {
             self.storage.segments.erase(segment, &self.dead[&segment])?;
             self.dead.remove(&segment);
         }
+        self.urgent.retain(|segment| self.dead.contains_key(segment));
         Ok(())
     }
 
@@ -192,7 +220,8 @@ impl Appender {
         Ok(segments.remove(segments.numbers().into_iter().filter(|number| !known.contains_key(number)))?)
     }
 
-    fn note_dead(&mut self, frames: impl IntoIterator<Item = Location>) {
+    fn note_dead(&mut self, Dead { frames, urgent }: Dead) {
+        self.urgent.extend(urgent);
         frames.into_iter().for_each(|frame| self.dead.entry(frame.segment).or_default().push(frame));
     }
 
@@ -202,6 +231,25 @@ impl Appender {
             end => LogPosition { segment: end.segment + 1, offset: 0 },
         }
     }
+}
+
+/// The ranges of adjacent frames that were live once, and are not in this view.
+fn dead_runs(view: View<'_>, frames: Vec<Frame>) -> Result<Vec<Range<u64>>, Fault> {
+    let mut runs = Vec::<Range<u64>>::new();
+    for Frame { location, header, .. } in frames {
+        let record = Record::parse(&header)?;
+        let is_data = matches!(
+            record,
+            Record::Batch(_) | Record::Value(_) | Record::Expiry(_) | Record::Outbox(_) | Record::Property(_)
+        );
+        if is_data && !view.is_live(&record, location)? {
+            match runs.last_mut().filter(|run| run.end == location.offset) {
+                Some(run) => run.end = location.end(),
+                None => runs.push(location.offset..location.end()),
+            }
+        }
+    }
+    Ok(runs)
 }
 
 fn head_of(View { meta, .. }: View<'_>) -> LogHead {

@@ -107,7 +107,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
             withheld: record::withheld(batch),
             arrivals,
             publisher_bytes: self.add_publisher(stream)?,
-            is_damaged: false,
+            ..BatchRecord::default()
         };
         self.transaction.add_with_body(Record::Batch(record), batch.encoded().clone())
     }
@@ -136,6 +136,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
                 message: MessageId::new((stream.origin, stream.epoch, sequence)),
                 times,
                 state: if payload.is_empty() { ValueState::Deleted } else { ValueState::Set }.into(),
+                is_migrated: false,
                 // A value outlives the batch that was charged for the record.
                 publisher_bytes: self
                     .add_publisher(stream)?

@@ -50,6 +50,9 @@ const FORCED_EVICTIONS_MAX: usize = 1 << 18;
 /// Dead frames are erased together at this interval, by when many of their segments can be deleted instead.
 const ERASE_INTERVAL_MS: u64 = 5000;
 
+/// Superseded frames are erased at this interval, or that of the shortest age limit.
+const SWEEP_INTERVAL_MS: u64 = 10 * 60 * 1000;
+
 /// Rounds of compaction after one commit. Each copies about one segment.
 const COMPACTION_ROUNDS_MAX: usize = 16;
 
@@ -63,8 +66,11 @@ pub(super) struct Writer {
     clock: SteadyClock,
     now: Now,
     era: u64,
-    /// The steady time of the last erasure.
+    /// The steady times of the last erasure, and of the last complete one.
     erased_ms: u64,
+    swept_ms: u64,
+    /// Segments whose holes are no damage.
+    punched: BTreeSet<u64>,
     /// The last commit found the disk full.
     is_full: bool,
     /// Compaction has failed, and is tried again only at the next erasure.
@@ -90,6 +96,8 @@ impl Writer {
             now: Now::default(),
             era: random_id(),
             erased_ms: 0,
+            swept_ms: 0,
+            punched: BTreeSet::new(),
             is_full: false,
             is_reclaim_paused: false,
             index_state: recovered.index_state,
@@ -143,11 +151,15 @@ impl Writer {
             self.damage.push(entry.into_damage());
             self.index_state = IndexState::Trusted;
         }
-        let is_due = self.now.steady_ms.abs_diff(self.erased_ms) >= ERASE_INTERVAL_MS;
-        if is_due && (self.appender.has_dead_frames() || self.is_reclaim_paused) {
-            (self.erased_ms, self.is_reclaim_paused) = (self.now.steady_ms, true);
-            self.erase()?;
-            self.is_reclaim_paused = false;
+        let now_ms = self.now.steady_ms;
+        if now_ms.abs_diff(self.erased_ms) >= ERASE_INTERVAL_MS
+            && (self.appender.has_dead_frames() || self.is_reclaim_paused)
+        {
+            let ages = self.storage.rules.budgets().filter_map(|budget| budget.age_ms);
+            let sweeps = now_ms.abs_diff(self.swept_ms) >= ages.fold(SWEEP_INTERVAL_MS, u64::min);
+            (self.erased_ms, self.is_reclaim_paused) = (now_ms, true);
+            self.reclaim(if sweeps { Appender::erase } else { Appender::erase_urgent })?;
+            (self.swept_ms, self.is_reclaim_paused) = (if sweeps { now_ms } else { self.swept_ms }, false);
         }
         self.salvage()
     }
@@ -169,9 +181,11 @@ impl Writer {
     /// Commits the next part of a purge. After the last one, the purged bytes are gone.
     pub(super) fn purge(&mut self, purge: &Purge, reading: ClockReading) -> Result<Purge, Fault> {
         let now = self.clock.read(reading);
-        let rest = self.with_reserve(|writer| {
-            writer.appender.transact(|transaction| purge.clone().step(transaction, now))
-        })?;
+        let step = |transaction: &mut Transaction<'_>| purge.clone().step(transaction, now);
+        let rest = match self.with_reserve(|writer| writer.appender.transact(step)) {
+            Err(fault) if fault.is_full() => self.force(step),
+            result => result,
+        }?;
         if rest.is_done() { self.erase() } else { self.reclaim_if_due() }.map(|()| rest)
     }
 
@@ -182,7 +196,15 @@ impl Writer {
     /// Leaves no dead payload, and little to replay.
     pub(super) fn close(&mut self) -> Result<(), Fault> {
         self.erase()?;
-        let tolerated = if self.storage.rules.is_empty() { SHORT_REPLAY_BYTES } else { 0 };
+        let (clock, is_archive) = (self.clock.state(), !self.storage.rules.is_empty());
+        // Otherwise the time since the last commit would count as downtime.
+        Fault::unless_full(self.appender.transact(|transaction| {
+            if is_archive && clock.outdates(&transaction.view().meta.summary.clock) {
+                transaction.summary_mut().clock = clock;
+            }
+            Ok(())
+        }))?;
+        let tolerated = if is_archive { 0 } else { SHORT_REPLAY_BYTES };
         if self.appender.replay_bytes() > tolerated { self.appender.checkpoint() } else { Ok(()) }
     }
 
@@ -229,7 +251,7 @@ impl Writer {
 
     /// Frees what the limits allow. Only that, and draining the outbox, may use the reserve.
     fn make_room(&mut self, changes: &Changes) -> Result<(), Fault> {
-        if changes.only_drains_outbox() {
+        if changes.only_drains_outbox() || changes.acknowledges_loss {
             self.reserve.spend();
         }
         if self.eviction_due_in_ms() == Some(0) {
@@ -240,19 +262,40 @@ impl Writer {
                     eviction::enforce(transaction, rules, now, count).map(drop)
                 }
             };
-            if self.with_reserve(|writer| writer.appender.transact(evict(EVICTIONS_MAX))).is_err() {
-                self.appender.free_in_advance(evict(FORCED_EVICTIONS_MAX))?;
-                self.appender.transact(evict(FORCED_EVICTIONS_MAX))?;
-            }
+            match self.with_reserve(|writer| writer.appender.transact(evict(EVICTIONS_MAX))) {
+                Err(fault) if fault.is_full() => self.force(evict(FORCED_EVICTIONS_MAX)),
+                result => result,
+            }?;
             Fault::unless_full(self.erase())?;
         }
         Ok(())
     }
 
+    /// Commits a removal although not even its own records fit on the disk.
+    fn force<T>(&mut self, build: impl Fn(&mut Transaction<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
+        self.punched.extend(self.appender.free_in_advance(&build)?);
+        let result = self.appender.transact(build)?;
+        while let Some(segment) = self.punched.first().copied() {
+            self.evacuate(segment)?;
+            self.appender.delete(&[segment])?;
+        }
+        Ok(result)
+    }
+
     fn erase(&mut self) -> Result<(), Fault> {
-        let compacted = self.compact();
-        self.with_reserve(|writer| writer.appender.erase()).and(compacted)?;
-        self.reclaim_if_due()
+        self.reclaim(Appender::erase)
+    }
+
+    fn reclaim(&mut self, erase: fn(&mut Appender) -> Result<(), Fault>) -> Result<(), Fault> {
+        let compacted = match self.compact() {
+            Err(fault) if fault.is_full() => self.force(|_| Ok(())),
+            result => result,
+        };
+        let erased = self.with_reserve(|writer| erase(&mut writer.appender));
+        let result = erased.and(compacted).and_then(|()| self.reclaim_if_due());
+        // Before another program takes the space.
+        self.reserve.restore(self.appender.segment_bytes());
+        result
     }
 
     fn reclaim_if_due(&mut self) -> Result<(), Fault> {
@@ -292,12 +335,14 @@ impl Writer {
         let damage = self.appender.transact(|transaction| {
             let salvage = inspection.salvage(transaction.view())?;
             let damage = salvage.damage(&self.storage.segments, segment, self.now.wall_ms);
+            let damage = damage.filter(|_| !self.punched.contains(&segment) || !salvage.losses.is_empty());
             salvage
                 .records
                 .into_iter()
                 .try_for_each(|(record, body)| transaction.add_with_body(record, body))?;
             damage.iter().try_for_each(|damage| transaction.add_damage(damage)).map(|()| damage)
         })?;
+        self.punched.remove(&segment);
         self.damage.extend(damage.map(DamageEntry::into_damage));
         Ok(())
     }

@@ -12,7 +12,7 @@ use super::transaction::Transaction;
 use crate::engine::clock::Now;
 use crate::engine::index::after;
 use crate::engine::index::schema::{STREAMS, VALUES, with_last};
-use crate::engine::record::{self, Property, PurgeEntry, Record, ValueState};
+use crate::engine::record::{self, Property, PurgeEntry, Record, Times, ValueState};
 use crate::error::Fault;
 
 /// Rows per commit, whose records fit the reserve of a full disk.
@@ -26,6 +26,7 @@ pub(crate) struct Purge {
     /// The keys at which the two searches continue; `None` at their ends.
     next_stream: Option<Vec<u8>>,
     next_value: Option<Vec<u8>>,
+    is_recorded: bool,
     messages: u64,
     values: u64,
 }
@@ -34,7 +35,15 @@ impl Purge {
     pub(crate) fn new(request: PurgeEntry) -> Result<Self, Fault> {
         let channels = request.channels.parse()?;
         let start = Some(record::key_range(&channels).start);
-        Ok(Self { request, channels, next_stream: start.clone(), next_value: start, messages: 0, values: 0 })
+        Ok(Self {
+            request,
+            channels,
+            next_stream: start.clone(),
+            next_value: start,
+            is_recorded: false,
+            messages: 0,
+            values: 0,
+        })
     }
 
     /// Returns the state to continue with if the transaction commits.
@@ -43,9 +52,9 @@ impl Purge {
         if let Some(start) = self.next_stream.take() {
             self.purge_streams(transaction, start..end, now)?;
         } else if let Some(start) = self.next_value.take() {
-            self.purge_values(transaction, start..end)?;
+            self.purge_values(transaction, start..end, now)?;
         }
-        if self.is_done() && self.removed() != (0, 0) {
+        if !std::mem::replace(&mut self.is_recorded, true) {
             let name = self.request.channels.encode_to_vec();
             let earlier: PurgeEntry =
                 transaction.view().property(Property::Purge, &name)?.unwrap_or_default();
@@ -80,7 +89,7 @@ impl Purge {
             let batches = transaction.view().batches_from(&row, 0).page(room)?.into_iter().map(with_last);
             let mut through = None;
             for (last, batch) in
-                batches.take_while(|(_, batch)| batch.times.stored_ms < self.request.before_ms)
+                batches.take_while(|(_, batch)| is_before(batch.times, self.request.before_ms, now))
             {
                 (through, room) = (Some(last), room - 1);
                 self.messages += last - batch.first + 1;
@@ -96,12 +105,17 @@ impl Purge {
         Ok(())
     }
 
-    fn purge_values(&mut self, transaction: &mut Transaction<'_>, keys: Range<Vec<u8>>) -> Result<(), Fault> {
+    fn purge_values(
+        &mut self,
+        transaction: &mut Transaction<'_>,
+        keys: Range<Vec<u8>>,
+        now: Now,
+    ) -> Result<(), Fault> {
         for (name, mut row) in transaction.view().range(VALUES, keys).page(ROWS_MAX)? {
             self.next_value = Some(after(&name));
             // A deletion stays: it has no payload, and hides older values elsewhere.
             if matches!(row.record.state(), ValueState::Set | ValueState::Damaged)
-                && row.record.times.stored_ms < self.request.before_ms
+                && is_before(row.record.times, self.request.before_ms, now)
                 && self.channels.contains(&record::split_key(&name)?.0)
             {
                 row.record.set_state(ValueState::Purged);
@@ -111,4 +125,10 @@ impl Purge {
         }
         Ok(())
     }
+}
+
+/// A storage time in the future stems from a clock step, and then only the age tells.
+const fn is_before(times: Times, before_ms: u64, now: Now) -> bool {
+    times.stored_ms < before_ms
+        || (times.stored_ms > now.wall_ms && times.steady_ms < now.steady_at(before_ms))
 }
