@@ -26,7 +26,7 @@ struct Layout {
 const CRATES: &[Layout] = &[
     Layout {
         src: "crates/peerchannel/src/",
-        layers: &["types", "platform", "dispatch", "net", "driver", "api", "service", "resolver"],
+        layers: &["types", "platform", "dispatch", "net", "driver", "api", "service", "resolver", "store"],
         confined: &[],
         loose_files_max: 1,
     },

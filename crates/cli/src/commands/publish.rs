@@ -233,7 +233,7 @@ async fn publish(
                 Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => mesh.wait_online().await?,
                 // With a neighbor, the message is sent without the outbox.
                 Err(error @ PublishError::Store(_)) => {
-                    timeout(patience, mesh.wait_online()).await.map_err(|_| error)??
+                    timeout(patience, mesh.wait_online()).await.map_err(|_| error)??;
                 }
                 published => return published.map(Some),
             }

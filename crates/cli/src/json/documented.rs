@@ -61,7 +61,7 @@ fn full_stats() -> peerchannel::MeshStats {
     stats.certificate_expiry = Some(std::time::UNIX_EPOCH);
     let store = stats.store.get_or_insert_default();
     (store.archived_bytes, store.archived_bytes_max, store.free_bytes) = (Some(1), Some(1), Some(1));
-    store.lag = Some(std::time::Duration::ZERO);
+    store.lag = Some(Duration::ZERO);
     stats
 }
 

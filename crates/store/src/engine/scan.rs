@@ -102,17 +102,17 @@ impl<'a> Scanner<'a> {
     }
 
     fn all_if_few(&self) -> Result<Option<Keys>, Fault> {
-        let mut keys = Keys::new();
+        let mut keys = Vec::new();
         for (step, entry) in
-            self.view.range(STREAMS, record::key_range(&self.scan.query.channels)).enumerate()
+            self.view.range(STREAMS, record::key_range(&self.scan.query.channels)).keys().enumerate()
         {
-            let (name, _) = entry?;
+            let name = entry?;
             keys.extend(self.is_selected(&name)?.then_some(name));
             if keys.len() > SCAN_STREAMS_MAX || step > 4 * SCAN_STREAMS_MAX {
                 return Ok(None);
             }
         }
-        Ok(Some(keys))
+        Ok(Some(Keys::from_iter(keys)))
     }
 
     /// Walks the batches from the newest to the oldest, until the window is full.

@@ -194,7 +194,7 @@ impl Writer {
         }
         match recency {
             Recency::Live => {
-                state.changes.append_live(LoggedBatch { stored_ms: registry.clock().now_ms(), ..logged })
+                state.changes.append_live(LoggedBatch { stored_ms: registry.clock().now_ms(), ..logged });
             }
             Recency::Late => state.changes.append(logged),
         }

@@ -65,13 +65,14 @@ pub(crate) struct Rows<'a, V>(Entries<'a>, PhantomData<V>);
 
 impl<'a> View<'a> {
     pub(crate) fn get<V: Message + Default>(self, table: &Table<V>, key: &[u8]) -> Result<Option<V>, Fault> {
-        let key = table.key(key);
-        let row =
-            match self.uncommitted.and_then(|layer| layer.get(&key)).or_else(|| self.committed.get(&key)) {
-                Some(row) => row.clone(),
-                None => self.tree.map_or(Ok(None), |tree| tree.get(&key))?,
-            };
-        row.map(|row| decode(&row)).transpose()
+        self.lookup(&table.key(key))?.map(|row| decode(&row)).transpose()
+    }
+
+    fn lookup(self, key: &Slice) -> Result<Option<Slice>, Fault> {
+        match self.uncommitted.and_then(|layer| layer.get(key)).or_else(|| self.committed.get(key)) {
+            Some(row) => Ok(row.clone()),
+            None => self.tree.map_or(Ok(None), |tree| tree.get(key)),
+        }
     }
 
     /// A row that another one refers to.
@@ -90,6 +91,10 @@ impl<'a> View<'a> {
     fn entries(self, keys: Range<Slice>, direction: Direction) -> Entries<'a> {
         if keys.is_empty() {
             return Box::new(std::iter::empty());
+        }
+        // A seek reads every level of the tree, and a lookup only the one whose filter has the key.
+        if keys.end.strip_suffix(&[0]) == Some(&keys.start[..]) {
+            return Box::new(std::iter::once(self.lookup(&keys.start).map(|row| (keys.start, row))));
         }
         let stored = self.tree.map(|tree| {
             direction.orient(tree.range(keys.clone()).map(|entry| entry.map(|(key, row)| (key, Some(row)))))
@@ -131,6 +136,11 @@ impl Direction {
 impl<V: Message + Default> Rows<'_, V> {
     pub(crate) fn first(mut self) -> Result<Option<(Vec<u8>, V)>, Fault> {
         self.next().transpose()
+    }
+
+    /// Without decoding the rows.
+    pub(crate) fn keys(self) -> impl Iterator<Item = Result<Vec<u8>, Fault>> {
+        self.0.filter_map(|entry| entry.map(|(key, row)| row.map(|_| key[1..].to_vec())).transpose())
     }
 
     /// At most so many rows.

@@ -204,6 +204,9 @@ pub(crate) struct StreamRow {
     /// The nominal cost of its batches.
     #[prost(uint64, tag = "13")]
     pub(crate) bytes: u64,
+    /// Of its last arrival.
+    #[prost(uint64, tag = "14")]
+    pub(super) last_offset: u64,
 }
 
 impl StreamRow {
@@ -336,7 +339,7 @@ impl<'a> View<'a> {
     pub(crate) fn arrivals_from(self, stream: &StreamRow, offset: u64) -> Rows<'a, Arrival> {
         self.range(
             STREAM_ARRIVALS,
-            key([stream.number, offset.max(stream.offset_floor)])..key([stream.number + 1]),
+            key([stream.number, offset.max(stream.offset_floor)])..=key([stream.number, stream.last_offset]),
         )
     }
 
@@ -344,7 +347,7 @@ impl<'a> View<'a> {
     pub(crate) fn arrivals_back(self, stream: &StreamRow, offset: u64) -> Rows<'a, Arrival> {
         self.range_back(
             STREAM_ARRIVALS,
-            key([stream.number, stream.offset_floor])..=key([stream.number, offset]),
+            key([stream.number, stream.offset_floor])..=key([stream.number, offset.min(stream.last_offset)]),
         )
     }
 

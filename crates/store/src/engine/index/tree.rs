@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use lsm_tree::compaction::Leveled;
+use lsm_tree::config::PinningPolicy;
 use lsm_tree::{
     AbstractTree as _, AnyTree, Cache, Config, DescriptorTable, Guard as _, SeqNo, SequenceNumberCounter,
     Slice,
@@ -50,6 +51,9 @@ impl Tree {
         let tree = Config::new(folder, counter.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_TABLES_MAX))))
+            // Whole filters and block indexes of a large tree would not fit the cache.
+            .filter_block_partitioning_policy(PinningPolicy::new([false, true]))
+            .index_block_partitioning_policy(PinningPolicy::new([false, true]))
             .open()?;
         counter.set(tree.get_highest_persisted_seqno().unwrap_or(0) + 1);
         Ok(Self(tree))

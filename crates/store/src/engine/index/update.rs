@@ -289,7 +289,10 @@ impl<'a> Update<'a> {
         let (place, rank) =
             (key([stream.number, arrival.offset]), |arrival: Arrival| (arrival.end, arrival.live));
         stream.offset_floor = stream.offset_floor.min(arrival.offset);
-        if self.view().get(STREAM_ARRIVALS, &place)?.is_none_or(|known| rank(known) < rank(arrival)) {
+        let is_new = arrival.offset > stream.last_offset;
+        stream.last_offset = stream.last_offset.max(arrival.offset);
+        if is_new || self.view().get(STREAM_ARRIVALS, &place)?.is_none_or(|known| rank(known) < rank(arrival))
+        {
             self.set(Change::Insert, STREAM_ARRIVALS, &place, &arrival);
             self.set(Change::Insert, ARRIVALS, &key([arrival.offset]), &stream.number);
         }

@@ -22,7 +22,7 @@ pub(super) fn write(transaction: &mut Transaction<'_>, changes: &Changes) -> Res
         transaction.remove(Property::Seal, id.to_be_bytes())?;
         match entry {
             Some((entry, stamp_ms)) => {
-                transaction.add_with_body(entry_record(*id, entry, *stamp_ms), entry.payload.clone())?
+                transaction.add_with_body(entry_record(*id, entry, *stamp_ms), entry.payload.clone())?;
             }
             None if exists(transaction, *id)? => transaction.add(Record::RemoveOutbox(*id))?,
             None => {}
@@ -32,7 +32,7 @@ pub(super) fn write(transaction: &mut Transaction<'_>, changes: &Changes) -> Res
         let mark = Mark { sent_as: sent_as.map(MessageId::new) };
         match transaction.view().get(OUTBOX, &key([*id]))? {
             Some(row) if row.record.sent_as != mark.sent_as => {
-                transaction.add(Property::Mark.record(id.to_be_bytes(), &mark))?
+                transaction.add(Property::Mark.record(id.to_be_bytes(), &mark))?;
             }
             _ => transaction.remove(Property::Mark, id.to_be_bytes())?,
         }
@@ -40,7 +40,7 @@ pub(super) fn write(transaction: &mut Transaction<'_>, changes: &Changes) -> Res
     for (id, seal) in &changes.seals {
         match seal {
             Some(seal) if exists(transaction, *id)? => {
-                transaction.add(Property::Seal.record(id.to_be_bytes(), seal))?
+                transaction.add(Property::Seal.record(id.to_be_bytes(), seal))?;
             }
             _ => transaction.remove(Property::Seal, id.to_be_bytes())?,
         }
