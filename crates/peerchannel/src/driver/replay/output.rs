@@ -9,10 +9,12 @@ use peerchannel_wire::{Channels, LoggedBatch, Sequence};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
+use super::predecessors::Now;
 use super::source::PATIENCE;
 use super::verify::Checked;
 use crate::dispatch::{Inlet, PreludeSender, Step};
 use crate::driver::host::Host;
+use crate::platform::millis;
 use crate::types::{Gap, Incoming, Incomplete, Message};
 
 /// While other replays wait for a turn: how long one may wait for its reader, and keep its turn.
@@ -41,6 +43,14 @@ pub(super) struct Output {
 impl Output {
     pub(super) const fn new(host: Arc<Host>, turns: Arc<Semaphore>, target: Target) -> Self {
         Self { host, turns, target, pending: VecDeque::new(), reported: Vec::new(), steps: 0 }
+    }
+
+    pub(super) fn now(&self) -> Now {
+        let age_ms = match &self.target {
+            Target::Prelude(_) => 0,
+            Target::Live { inlet, .. } => millis(inlet.age()),
+        };
+        Now { wall_ms: self.host.now_ms(), age_ms }
     }
 
     pub(super) async fn send(&mut self, items: Vec<Incoming>) {

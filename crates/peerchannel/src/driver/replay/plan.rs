@@ -19,7 +19,7 @@ use super::part::Part;
 use super::placement::{self, Resumption, begin, choose_leader, has_scans};
 use super::plain::Plain;
 use super::positions::Positions;
-use super::predecessors::Predecessors;
+use super::predecessors::{Now, Predecessors};
 use super::survey::{Offer, Survey};
 use crate::dispatch::{Checkpoint, Purge, Standing};
 use crate::platform::millis;
@@ -196,12 +196,11 @@ impl Progress {
         stream.epoch.get() > self.horizon_ms() || self.position(stream).is_some()
     }
 
-    /// The predecessor of a batch, if the subscription has yet to get it. Later plans will place it. `now_ms` is
-    /// this node's clock.
-    pub(super) fn await_predecessor(&mut self, logged: &LoggedBatch, now_ms: u64) -> Option<Position> {
+    /// The predecessor of a batch, if the subscription has yet to get it. Later plans will place it.
+    pub(super) fn await_predecessor(&mut self, logged: &LoggedBatch, now: Now) -> Option<Position> {
         let predecessor = logged.batch.follows()?;
         let stream = &predecessor.stream;
-        let start_ms = self.predecessors.start_ms(logged, now_ms.saturating_sub(self.began_ms));
+        let start_ms = self.predecessors.start_ms(logged, now.since(self.began_ms, self.has_cursor()));
         // Until an archive has answered, any stream in the window may still turn up.
         let wanted_ms = if self.is_unsurveyed { self.unread_since_ms() } else { self.began_ms };
         let is_new = stream.epoch.get() >= start_ms.min(wanted_ms) && self.can_place(stream);

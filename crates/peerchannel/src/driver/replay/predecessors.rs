@@ -9,6 +9,22 @@ use peerchannel_wire::{LoggedBatch, StreamId};
 /// Most predecessors that are awaited at once: one lookup.
 const AWAITED_MAX: usize = 1024;
 
+/// The present by both of this node's clocks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Now {
+    /// In ms since 1970. It may have stepped since the subscription's start was dated.
+    pub(super) wall_ms: u64,
+    /// The age of the subscription, by the monotonic clock.
+    pub(super) age_ms: u64,
+}
+
+impl Now {
+    /// How long ago a subscription began. Only the wall clock reaches back to earlier runs with its cursor.
+    pub(super) fn since(self, began_ms: u64, has_cursor: bool) -> u64 {
+        self.age_ms.max(if has_cursor { self.wall_ms.saturating_sub(began_ms) } else { 0 })
+    }
+}
+
 /// Each awaited stream, with the start of the subscription by its publisher's clock, in ms since 1970.
 #[derive(Debug, Default)]
 pub(super) struct Predecessors(HashMap<StreamId, u64>);

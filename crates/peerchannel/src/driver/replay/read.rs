@@ -150,7 +150,7 @@ impl<'a> Pass<'a> {
     /// The message of an earlier run that has to come before a batch. Only the publisher says that it exists, so it
     /// delays no other stream and never becomes a gap.
     fn awaited_predecessor(&mut self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
-        let predecessor = self.progress.await_predecessor(logged, self.host.now_ms())?;
+        let predecessor = self.progress.await_predecessor(logged, self.output.now())?;
         // This pass ends with it read or reported. The epochs rule out a cycle.
         let is_planned = predecessor.stream.epoch < logged.stream.epoch
             && self.progress.is_unfinished(&predecessor.stream);

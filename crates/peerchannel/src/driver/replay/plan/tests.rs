@@ -195,11 +195,24 @@ fn run(epoch_ms: u64) -> StreamId {
 }
 
 /// Whether the only message of a run waits for that of an earlier one, at `now_ms`.
-fn awaits(progress: &mut Progress, (earlier_ms, later_ms): (u64, u64), now_ms: u64) -> bool {
+fn awaits(progress: &mut Progress, runs: (u64, u64), now_ms: u64) -> bool {
+    awaits_at(progress, runs, Now { wall_ms: now_ms, age_ms: now_ms - NOW_MS })
+}
+
+fn awaits_at(progress: &mut Progress, (earlier_ms, later_ms): (u64, u64), now: Now) -> bool {
     let predecessor = Position { stream: run(earlier_ms), contiguous: seq(1) };
     let batch = UnsignedBatch::new(seq(1), later_ms, vec!["x".into()]).unwrap().following(Some(&predecessor));
     let logged = LoggedBatch { stream: run(later_ms), batch: Arc::new(batch.sign(None)), stored_ms: 0 };
-    progress.await_predecessor(&logged, now_ms).is_some()
+    progress.await_predecessor(&logged, now).is_some()
+}
+
+#[test]
+fn a_clock_step_during_a_pass_does_not_change_which_runs_are_awaited() {
+    for wall_ms in [0, 2 * NOW_MS] {
+        let (mut progress, now) = (Progress::live(NOW_MS, Cut::new()), Now { wall_ms, age_ms: 25_000 });
+        let runs = [(500_000, 510_000), (480_000, 510_000)];
+        assert_eq!(runs.map(|runs| awaits_at(&mut progress, runs, now)), [true, false]);
+    }
 }
 
 #[test]
