@@ -49,7 +49,7 @@ pub(crate) enum StoreCommand {
         #[command(flatten)]
         filter: ChannelFilter,
         /// Only what was stored longer ago, such as 12h or 30d
-        #[arg(long, value_name = "AGE", value_parser = parse_age, conflicts_with = "before")]
+        #[arg(long, value_name = "AGE", value_parser = parse_purge_age, conflicts_with = "before")]
         older_than: Option<Duration>,
         /// Only what was stored before this date, such as 2026-01-31 (UTC)
         #[arg(long, value_name = "DATE", value_parser = parse_date)]
@@ -83,4 +83,12 @@ pub(crate) struct ChannelFilter {
     /// Only the channels that match a pattern with the wildcards + and #
     #[arg(long = "match", value_name = "PATTERN")]
     pub(crate) pattern: Option<ChannelPattern>,
+}
+
+/// Other options take a bare number as seconds. Here a forgotten `d` would erase nearly everything.
+fn parse_purge_age(text: &str) -> Result<Duration, String> {
+    if text.trim().parse::<f64>().is_ok() {
+        return Err("the age needs a unit, as in 90s, 12h or 30d".to_owned());
+    }
+    parse_age(text)
 }

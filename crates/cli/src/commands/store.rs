@@ -84,6 +84,9 @@ impl Tool {
             "the store is damaged. While it runs, it replaces damaged files, and fetches what they held \
                           from other archives; if there is none, start one from a backup"
                 .to_owned();
+        if !found.losses.is_empty() {
+            advice += ". A named loss is reported until it is fetched, expires or is purged";
+        }
         if found.has_unidentified_loss {
             let dir = shell_word(&self.args.dir);
             advice += &format!(
@@ -121,18 +124,17 @@ impl Tool {
     }
 
     fn purge(&self, channels: &Channels, before: Option<SystemTime>) -> Result<(), Failure> {
-        let bar = Bars::default().add_counter("purging".to_owned());
-        let progress = move |progress: Progress| bar.set_label(format!("purging: {} removed", progress.done));
-        let tally = self.folder.purge(channels, before, progress)?;
-        if tally.messages + tally.values == 0
-            && !self.folder.contents()?.channels.keys().any(|name| channels.contains(name))
-        {
+        // Checked first, because even a purge that erases nothing keeps the store from copying these messages.
+        if !self.holds(channels)? {
             // A periodic purge by age may well have emptied the channel.
             match before {
                 Some(_) => tell(&format!("note: {}", self.no_match(channels))),
                 None => return Err(self.no_match(channels)),
             }
         }
+        let bar = Bars::default().add_counter("purging".to_owned());
+        let progress = move |progress: Progress| bar.set_label(format!("purging: {} removed", progress.done));
+        let tally = self.folder.purge(channels, before, progress)?;
         let text = format!("purged {}; other archives keep their copies", text::counts(&tally));
         self.print(&json::purged(&tally), &text)
     }
@@ -152,6 +154,10 @@ impl Tool {
             ));
         }
         check_complete(&tally)
+    }
+
+    fn holds(&self, channels: &Channels) -> Result<bool, Failure> {
+        Ok(self.folder.contents()?.channels.keys().any(|name| channels.contains(name)))
     }
 
     fn no_match(&self, channels: &Channels) -> Failure {

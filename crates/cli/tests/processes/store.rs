@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::common::{ONLINE, Place, Ran, peerchannel, run};
+use crate::common::{ONLINE, Place, Ran, eventually, peerchannel, run};
 use crate::durable::{NOBODY, archive, ran, succeeds};
 
 fn store(place: &Place, arguments: &str) -> Ran {
@@ -38,6 +38,7 @@ fn a_running_archive_is_inspected_backed_up_and_purged() {
 
     store(&place, "export a --channel s/a").expect(1, &["nothing in the store matches"]);
     store(&place, "purge a --channel typo").expect(1, &["nothing in the store matches"]);
+    store(&place, "purge a --channel other --older-than 30").expect(2, &["needs a unit"]);
     store(&place, "purge a").expect(2, &["--channel"]);
     store(&place, "info .").expect(1, &["no store in this folder"]);
 }
@@ -61,6 +62,19 @@ fn verify_names_a_damaged_message_and_the_archive_reports_it() {
     assert_eq!(json(&verified.stdout)["losses"][0]["channel"], "c");
     store(&place, "export a").expect(1, &["lost: messages 1 to 1"]);
     self::archive(&place, NOBODY, "a").0.wait_stderr("1 lost message", ONLINE);
+    succeeds(store(&place, "purge a --channel c"));
+    succeeds(store(&place, "verify a"));
+}
+
+#[test]
+fn a_purge_that_matches_nothing_does_not_keep_the_archive_from_copying() {
+    let place = Place::open();
+    let (_source, at) = archive(&place, NOBODY, "a");
+    succeeds(ran(&place, &at, "publish m --stored 1 --channel c", "1\n"));
+    archive(&place, NOBODY, "b").0.crash();
+    store(&place, "purge b --channel c").expect(1, &["nothing in the store matches"]);
+    let _copy = archive(&place, &at, "b");
+    eventually("the copy", ONLINE * 3, || !succeeds(store(&place, "export b")).is_empty());
 }
 
 #[cfg(target_os = "linux")]

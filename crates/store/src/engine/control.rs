@@ -9,6 +9,7 @@ use std::path::Path;
 
 use prost::Message;
 
+use super::folder::lock_file;
 use super::lock;
 use super::log::slot;
 use super::record::PurgeEntry;
@@ -130,8 +131,18 @@ impl Mailbox {
         File::options().read(true).write(true).open(folder.join(FILE)).map(Self)
     }
 
-    pub(super) fn unanswered(&mut self) -> Option<Request> {
-        self.read::<Request>(0).filter(|request| request.id != 0 && self.reply_to(request).is_none())
+    /// The request to serve. A purge is dropped if its tool has ended, as after Ctrl-C.
+    pub(super) fn unanswered(&mut self, folder: &Path) -> Option<Request> {
+        let request =
+            self.read::<Request>(0).filter(|request| request.id != 0 && self.reply_to(request).is_none())?;
+        if request.purge.is_some()
+            && let Ok(_turn) = lock_file(&folder.join(LOCK_FILE))
+        {
+            // If this fails, the next call drops it.
+            let _ = self.send(&Request::default());
+            return None;
+        }
+        Some(request)
     }
 
     pub(super) fn reply_to(&mut self, request: &Request) -> Option<Reply> {
@@ -155,5 +166,24 @@ impl Mailbox {
     fn write(&mut self, index: u64, message: &impl Message) -> io::Result<()> {
         self.0.seek(SeekFrom::Start(index * SLOT_BYTES as u64))?;
         self.0.write_all(&slot::encode(message, SLOT_BYTES))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_purge_is_served_only_while_its_tool_waits() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path();
+        let take_turn = || lock_file(&path.join(LOCK_FILE)).unwrap();
+        let (mut mailbox, turn) = (Mailbox::create(path).unwrap(), take_turn());
+        mailbox.send(&Request { id: 1, purge: Some(PurgeEntry::default()), ..Request::default() }).unwrap();
+        assert!(mailbox.unanswered(path).is_some());
+        drop(turn);
+        assert!(mailbox.unanswered(path).is_none());
+        let _next_tool = take_turn();
+        assert!(mailbox.unanswered(path).is_none());
     }
 }

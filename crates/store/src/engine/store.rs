@@ -122,7 +122,7 @@ impl Store {
     /// [`StoreError`]. A full disk only postpones the work.
     pub fn maintain(&self, now: ClockReading) -> Result<Vec<Damage>, StoreError> {
         if let Some((mailbox, unfinished)) = &mut *lock(&self.mailbox)
-            && let Some(mut job) = unfinished.take().or_else(|| mailbox.unanswered().map(Job::new))
+            && let Some(mut job) = unfinished.take().or_else(|| mailbox.unanswered(&self.path).map(Job::new))
         {
             // Requests are idempotent, so one whose reply cannot be written is only served again.
             let _ = mailbox.answer(job.reply());

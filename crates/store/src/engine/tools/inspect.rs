@@ -27,7 +27,7 @@ pub struct Contents {
     pub id: Option<NonZeroU64>,
     /// Its totals, and the rules that it last ran with.
     pub health: Health,
-    /// The channels that have messages or values.
+    /// The channels that have messages or values, intact or damaged.
     pub channels: BTreeMap<ChannelName, ChannelUsage>,
     /// The last 64 findings, the oldest first.
     pub damage: Vec<Damage>,
@@ -102,6 +102,8 @@ fn channels(view: View<'_>) -> Result<BTreeMap<ChannelName, ChannelUsage>, Fault
             let usage = channels.entry(record::split_key(&name)?.0).or_default();
             usage.values += 1;
             usage.bytes += row.cost().nominal;
+        } else if row.record.state() == ValueState::Damaged {
+            channels.entry(record::split_key(&name)?.0).or_default();
         }
     }
     Ok(channels)
