@@ -85,7 +85,8 @@ fn a_store_of_format_1_opens_whole() {
 
 #[test]
 fn a_store_of_format_2_opens_whole() {
-    check(&open(copy_of(Path::new(GOLDEN).with_file_name("format-2")), rules())).unwrap();
+    let folder = copy_of(Path::new(GOLDEN).with_file_name("format-2"));
+    check(&open(folder.path(), rules())).unwrap();
 }
 
 #[test]
