@@ -50,6 +50,9 @@ fn a_running_store_is_described_exported_and_backed_up() {
     let tally = folder.back_up(&target, |_| ()).unwrap();
     assert_eq!((tally.messages, tally.values, tally.omitted_outbox_messages), (4, 1, 1));
     assert!(folder.back_up(&target, |_| ()).unwrap_err().to_string().contains("new or empty"));
+    let inside = path.path().join("index/backups/1");
+    assert!(folder.back_up(&inside, |_| ()).unwrap_err().to_string().contains("inside the store"));
+    assert!(!inside.exists());
     let restored = open(&target, everything());
     assert_eq!((history(&restored), values(&restored)), (history(&store), values(&store)));
     assert!(restored.id() != store.id() && restored.outbox(0).unwrap().is_empty());

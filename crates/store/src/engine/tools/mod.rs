@@ -5,6 +5,7 @@ mod copy;
 mod inspect;
 mod snapshot;
 
+use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -158,6 +159,9 @@ impl StoreFolder {
             (Self { path: target.as_ref().to_owned() }, self.run(|| Snapshot::open(&self.path))?);
         let rules = self.run(|| snapshot.rules())?;
         target.run(|| {
+            if is_inside(&target.path, &self.path)? {
+                return Err(Fault::other("a backup cannot be inside the store that it copies"));
+            }
             if unless_missing(target.path.read_dir().map(|mut entries| entries.next().is_some()))? {
                 return Err(Fault::other("a backup needs a new or empty folder"));
             }
@@ -214,6 +218,13 @@ impl StoreFolder {
     fn run<T>(&self, call: impl FnOnce() -> Result<T, Fault>) -> Result<T, StoreError> {
         call().map_err(|fault| fault.at(&self.path))
     }
+}
+
+/// Whether a path, which need not exist, leads into a folder.
+fn is_inside(path: &Path, folder: &Path) -> io::Result<bool> {
+    let existing = std::path::absolute(path)?.ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
+    let folder = folder.canonicalize()?;
+    Ok(existing.is_some_and(|existing| existing.starts_with(folder)))
 }
 
 fn now_ms() -> u64 {
