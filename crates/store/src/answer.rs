@@ -306,9 +306,8 @@ impl Merge {
                 }
                 bytes += found.batch.encoded().len();
                 frames.push(ReplayReply::Batch(found));
-            } else if let Some(head) = log.at_or_after(stream, last)?.filter(|head| head.last == last) {
-                // It is still listed, so it has not expired.
-                frames.extend(StreamRange::new(stream.clone(), head.first, last).map(ReplayReply::Damaged));
+            } else {
+                frames.extend(log.damaged_batch(stream, last)?.map(ReplayReply::Damaged));
             }
             heads.extend(self.next_head(log, index, Some(last))?);
             if bytes >= PAGE_BYTES {

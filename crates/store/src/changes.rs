@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    ArchiveScope, ChannelName, Epoch, Listed, LoggedBatch, NodeId, Position, PublisherRecord, Revocation,
-    Sequence,
+    ArchiveScope, ChannelName, DamagedBatch, Epoch, Listed, LoggedBatch, NodeId, Position, PublisherRecord,
+    Revocation, Sequence,
 };
 
 use crate::seal::SealRow;
@@ -18,6 +18,7 @@ const ENTRY_OVERHEAD: u64 = 256;
 pub struct Changes {
     /// With whether each arrived live.
     pub(crate) batches: Vec<(LoggedBatch, bool)>,
+    pub(crate) damaged: Vec<DamagedBatch>,
     pub(crate) values: Vec<LoggedBatch>,
     pub(crate) publishers: HashMap<NodeId, PublisherRecord>,
     pub(crate) revocations: Vec<Revocation>,
@@ -45,6 +46,14 @@ impl Changes {
     /// its dates say. Its `stored_ms` may be the time of its arrival, up to 2 s before the commit.
     pub fn append_live(&mut self, batch: LoggedBatch) {
         self.batches.push((batch, true));
+    }
+
+    /// Records that another archive has lost a batch. The store then reports the loss like its own, until an intact
+    /// batch replaces it.
+    ///
+    /// The report is unsigned, so it is skipped unless it names a hole before a stored batch, or a known loss.
+    pub fn append_damaged(&mut self, damaged: DamagedBatch) {
+        self.damaged.push(damaged);
     }
 
     /// Adds only the values of a verified batch, where they supersede the stored ones.
@@ -118,6 +127,7 @@ impl Changes {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty()
+            && self.damaged.is_empty()
             && self.values.is_empty()
             && self.revocations.is_empty()
             && self.outbox.is_empty()
@@ -144,7 +154,10 @@ impl Changes {
     }
 
     pub(crate) fn adds_messages(&self) -> bool {
-        self.outbox.values().any(Option::is_some) || !self.batches.is_empty() || !self.values.is_empty()
+        self.outbox.values().any(Option::is_some)
+            || !self.batches.is_empty()
+            || !self.damaged.is_empty()
+            || !self.values.is_empty()
     }
 
     /// The epochs in which its messages were sent.

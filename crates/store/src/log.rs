@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    Batch, ChannelName, Channels, Epoch, Listed, LoggedBatch, NodeId, PublisherRecord, ReplayEnd,
-    ReplayQuery, Scan, ScanEnd, Scanned, Sequence, StreamId,
+    Batch, ChannelName, Channels, DamagedBatch, Epoch, Listed, LoggedBatch, NodeId, PublisherRecord,
+    ReplayEnd, ReplayQuery, Scan, ScanEnd, Scanned, Sequence, StreamId, StreamRange,
 };
 
 use crate::error::StoreError;
@@ -38,6 +38,13 @@ pub trait Log {
 
     /// The content of the batch that holds a message. A damaged batch has a [`Head`], but no content.
     fn batch(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<LoggedBatch>, StoreError>;
+
+    /// Describes the batch that ends at `last`, after [`batch`](Self::batch) has found no content. `None` if it has
+    /// expired instead.
+    fn damaged_batch(&self, stream: &StreamId, last: Sequence) -> Result<Option<DamagedBatch>, StoreError> {
+        let head = self.at_or_after(stream, last)?.filter(|head| head.last == last);
+        Ok(head.and_then(|head| StreamRange::new(stream.clone(), head.first, last)).map(DamagedBatch::new))
+    }
 
     /// The record of a stream's publisher.
     fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError>;

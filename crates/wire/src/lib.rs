@@ -62,6 +62,7 @@ mod chunks;
 mod control;
 mod coverage;
 mod cursor;
+mod damaged;
 mod data;
 mod dht;
 mod diagnostics;
@@ -111,6 +112,7 @@ pub use control::{
 };
 pub use coverage::{Coverage, ValueDates};
 pub use cursor::{Cursor, ParseCursorError};
+pub use damaged::DamagedBatch;
 pub use data::{
     DataFrame, DataLane, EncodedFrame, Flood, LaneDecoder, LaneEncoder, LaneHeader, Local, Volatile,
     decode_volatile, encode_datagram, split_datagram,

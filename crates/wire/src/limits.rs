@@ -198,6 +198,9 @@ pub const SCAN_STREAMS_MAX: usize = 1024;
 /// Most ranges that describe what is held of one stream (a guess: each hole is an outage).
 pub const REPLAY_SPANS_MAX: usize = 1024;
 
+/// Most stores that are remembered as lacking a damaged batch (a guess). Readers wait for any further one.
+pub const DAMAGED_STORES_MAX: usize = 64;
+
 /// Longest request of a replay session, in bytes (a guess).
 pub const REPLAY_REQUEST_MAX: usize = 1024 * 1024;
 

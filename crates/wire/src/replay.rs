@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::batch::Batch;
+use crate::damaged::DamagedBatch;
 use crate::error::{DecodeError, limit};
 use crate::frame::{count_field, encode_framed};
 use crate::generated as proto;
@@ -114,8 +115,8 @@ pub enum ReplayReply {
     ScanEnd(ScanEnd),
     /// Precedes the page of a scan: the archive holds what another store had in these channels at this watermark.
     Copied(Watermark),
-    /// In place of a batch: the archive's copy of these messages is damaged.
-    Damaged(StreamRange),
+    /// In place of a batch: the archive knows of it, but has no intact copy.
+    Damaged(DamagedBatch),
 }
 
 /// What a member holds of one stream.
@@ -326,7 +327,7 @@ impl ReplayReply {
             Self::Scanned(scanned) => Kind::Scanned(scanned.to_proto()),
             Self::ScanEnd(end) => Kind::ScanEnd(end.to_proto()),
             Self::Copied(watermark) => Kind::Copied(watermark.to_proto()),
-            Self::Damaged(range) => Kind::Damaged(range.to_proto()),
+            Self::Damaged(damaged) => Kind::Damaged(damaged.to_proto()),
         };
         let message = proto::ReplayReply { kind: Some(kind) };
         prost::encoding::encode_varint(message.encoded_len() as u64, buffer);
@@ -362,7 +363,7 @@ impl ReplayReply {
             Kind::Scanned(scanned) => Self::Scanned(Scanned::from_proto(scanned)?),
             Kind::ScanEnd(end) => Self::ScanEnd(ScanEnd::from_proto(end)?),
             Kind::Copied(watermark) => Self::Copied(Watermark::from_proto(watermark)?),
-            Kind::Damaged(range) => Self::Damaged(StreamRange::from_proto(&range)?),
+            Kind::Damaged(damaged) => Self::Damaged(DamagedBatch::from_proto(damaged)?),
         }))
     }
 }
@@ -498,9 +499,10 @@ mod tests {
             ReplayReply::Scanned(Scanned::new(Listed::new(stream("a")), growth)),
             ReplayReply::ScanEnd(end),
             ReplayReply::Copied(watermark),
-            ReplayReply::Damaged(
-                StreamRange::new(stream("a"), Sequence::ZERO.next(), Sequence::ZERO.plus(3)).unwrap(),
-            ),
+            ReplayReply::Damaged(DamagedBatch {
+                range: StreamRange::new(stream("a"), seq(1), seq(3)).unwrap(),
+                stores: [NonZeroU64::MIN, NonZeroU64::MAX].into(),
+            }),
         ] {
             assert_eq!(ReplayReply::decode(body(&encoded(&reply), REPLAY_REPLY_MAX)), Ok(Some(reply)));
         }

@@ -35,14 +35,17 @@ mod store;
 mod tools;
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use peerchannel_wire::Channels;
 
+use self::index::schema::BatchRow;
 use self::index::{Index, View};
 use self::log::{Location, Segments};
+use self::record::LackingStores;
 use self::reserve::Reserve;
 pub use self::store::Store;
 pub use self::tools::{ChannelUsage, Contents, Progress, StoreFolder, StoredMessage, Tally, Verification};
@@ -67,6 +70,13 @@ impl Storage {
             lock(&self.suspects).insert(location.segment);
         }
         Ok(frame.map(|(_, body)| body))
+    }
+
+    /// The other stores that are known to lack a batch. The list is lost if the stand-in is damaged itself.
+    fn lacking_stores(&self, row: &BatchRow) -> Result<BTreeSet<NonZeroU64>, Fault> {
+        let body = if row.is_damaged { self.body(row.location)? } else { None };
+        let LackingStores { ids } = record::decode(&body.unwrap_or_default())?;
+        Ok(ids.into_iter().filter_map(NonZeroU64::new).collect())
     }
 
     fn health(&self, reserve: &Reserve) -> Health {

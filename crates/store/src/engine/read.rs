@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    ChannelName, Channels, GrantId, Listed, LoggedBatch, PublisherRecord, ReplayEnd, ReplayQuery, Revocation,
-    Scan, ScanEnd, Scanned, Sequence, SequenceSet, StreamId,
+    ChannelName, Channels, DamagedBatch, GrantId, Listed, LoggedBatch, PublisherRecord, ReplayEnd,
+    ReplayQuery, Revocation, Scan, ScanEnd, Scanned, Sequence, SequenceSet, StreamId, StreamRange,
 };
 use prost::Message;
 
@@ -132,6 +132,23 @@ impl Log for Store {
                 batch,
                 stored_ms: row.times.stored_ms,
             }))
+        })
+    }
+
+    fn damaged_batch(&self, stream: &StreamId, last: Sequence) -> Result<Option<DamagedBatch>, StoreError> {
+        self.read_stream(stream, |view, storage, row| {
+            let Some((_, row)) = batch_at(view, row, last)? else { return Ok(None) };
+            // It may have been repaired since it was read.
+            if !row.is_damaged && storage.body(row.location)?.is_some() {
+                return Ok(None);
+            }
+            let Some(range) = StreamRange::new(stream.clone(), sequence(row.first)?, last) else {
+                return Ok(None);
+            };
+            let mut damaged = DamagedBatch::new(range);
+            damaged.stores = storage.lacking_stores(&row)?;
+            damaged.stores.insert(self.id());
+            Ok(Some(damaged))
         })
     }
 

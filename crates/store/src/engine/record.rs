@@ -84,12 +84,19 @@ pub(crate) struct BatchRecord {
     /// The space of the publisher's record, if this batch brought it.
     #[prost(uint64, tag = "9")]
     pub(crate) publisher_bytes: u64,
-    /// It stands in for a damaged batch, and has no body.
+    /// It stands in for a damaged batch. The body is then a [`LackingStores`].
     #[prost(bool, tag = "10")]
     pub(crate) is_damaged: bool,
     /// It counts against its limit as it did in format 1, so that the migration evicts nothing.
     #[prost(bool, tag = "11")]
     pub(crate) is_migrated: bool,
+}
+
+/// The other stores that are known to lack a damaged batch.
+#[derive(Clone, Message)]
+pub(crate) struct LackingStores {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub(crate) ids: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Message)]

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::num::NonZeroU64;
 
 use peerchannel_store::{Answer, Changes, Log as _, Loss, Store, StoreFolder};
-use peerchannel_wire::{Channels, LoggedBatch, ReplayQuery, ReplayReply, Scan, StreamRange};
+use peerchannel_wire::{Channels, DamagedBatch, LoggedBatch, ReplayQuery, ReplayReply, Scan, StreamRange};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use tempfile::TempDir;
@@ -133,12 +134,58 @@ fn a_start_reads_no_checkpointed_segment_and_a_reader_is_told_what_is_damaged() 
     assert_eq!(maintain(), []);
     let range = |first, last| StreamRange::new(stream(1, "a"), seq(first), seq(last)).unwrap();
     let answer = frames(&store, Answer::read(vec![range(6, 8)]));
-    assert_eq!((answer.len(), &answer[1]), (4, &ReplayReply::Damaged(range(7, 7))));
+    let mut damaged = DamagedBatch::new(range(7, 7));
+    damaged.stores.insert(store.id());
+    assert_eq!((answer.len(), &answer[1]), (4, &ReplayReply::Damaged(damaged)));
     assert_eq!((maintain()[0].messages, store.health().damaged_messages), (1, 1));
     assert_eq!(
         StoreFolder::open(&folder).unwrap().verify(|_| ()).unwrap().losses,
         [Loss::Messages(range(7, 7))]
     );
+}
+
+/// Commits reports of damage, each with its first and last message and one store.
+fn report(store: &Store, reports: &[(u64, u64, u64)]) -> bool {
+    let mut changes = Changes::default();
+    for (first, last, id) in reports {
+        let mut damaged =
+            DamagedBatch::new(StreamRange::new(stream(1, "a"), seq(*first), seq(*last)).unwrap());
+        damaged.stores.extend(NonZeroU64::new(*id));
+        changes.append_damaged(damaged);
+    }
+    store.commit(&changes, 1).unwrap().is_synced
+}
+
+#[test]
+fn reports_of_other_archives_are_merged_and_survive_a_rebuild_of_the_index() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder, everything());
+    store.commit(&changes([message(3)]), 1).unwrap();
+    assert!(report(&store, &[(1, 2, 7), (1, 2, 8)]) && report(&store, &[(1, 2, 8)]));
+    assert!(!report(&store, &[(1, 2, 7), (1, 2, store.id().get())]), "nothing is new");
+    assert_eq!(scrub(&store, 1), []);
+    drop(store);
+    fs::remove_dir_all(folder.path().join("index")).unwrap();
+    let store = open(&folder, everything());
+    let stores = store.damaged_batch(&stream(1, "a"), seq(2)).unwrap().unwrap().stores;
+    assert_eq!(BTreeSet::from_iter(stores.into_iter().map(NonZeroU64::get)), [7, 8, store.id().get()].into());
+    assert_eq!((store.health().damaged_messages, store.health().damage_count), (2, 0));
+}
+
+#[test]
+fn a_false_report_of_damage_neither_replaces_nor_blocks_a_batch() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder, everything());
+    store.commit(&changes([message(1), message(9)]), 1).unwrap();
+    assert!(!report(&store, &[(1, 1, 7), (1, 5, 7), (8, 9, 7), (10, 10, 7)]));
+    assert!(report(&store, &[(2, 2, 7), (3, 8, 7)]));
+    store.commit(&changes([batch(&stream(1, "a"), 2, 2, &["2", "3"])]), 2).unwrap();
+    let killed = copy_of(&folder);
+    for store in [store, open(&killed, everything())] {
+        assert_eq!(history(&store), [&text(1), "2", "3", &text(9)]);
+        let listed = store.stream(&stream(1, "a")).unwrap();
+        assert_eq!((listed.held.to_bounds(), store.health().damaged_messages), (vec![1, 3, 9, 9], 0));
+    }
 }
 
 #[test]

@@ -2077,10 +2077,23 @@ pub mod replay_reply {
         /// Precedes a page: the archive holds what another store had in these channels at this watermark.
         #[prost(message, tag = "9")]
         Copied(super::Watermark),
-        /// In place of a `batch` in the answer to `read`: the archive's copy of these messages is damaged.
+        /// In place of a `batch` in the answer to `read`: the archive knows of the batch, but has no intact copy.
         #[prost(message, tag = "10")]
-        Damaged(super::StreamRange),
+        Damaged(super::ReplayDamaged),
     }
+}
+/// A batch that was lost to damage. Fields 1 to 3 are those of StreamRange, with at most 1024 messages.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayDamaged {
+    #[prost(message, optional, tag = "1")]
+    pub stream: ::core::option::Option<Stream>,
+    #[prost(uint64, tag = "2")]
+    pub first: u64,
+    #[prost(uint64, tag = "3")]
+    pub last: u64,
+    /// The ids of at most 64 stores that are known to lack the batch: 8 bytes each, big-endian.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub stores: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayScanned {

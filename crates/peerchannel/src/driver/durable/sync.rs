@@ -7,17 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
+use peerchannel_store::Changes;
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
 use peerchannel_wire::{
-    Channels, LoggedBatch, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, ScanEnd, Scanned, Sequence,
-    StreamRange, Tier,
+    Channels, DamagedBatch, LoggedBatch, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, ScanEnd,
+    Scanned, Sequence, StreamRange, Tier,
 };
 use tokio::time::{sleep, timeout};
 
 use super::monitor::Monitor;
 use super::pull::Demands;
 use super::sync_plan::{Filtering, Peer, Share, Step, SyncPlan, is_missed, lacking};
-use super::writer::Writer;
+use super::writer::{Receipt, Writer};
 use crate::driver::archives::{Archive, FEW_ARCHIVES};
 use crate::driver::host::Host;
 use crate::driver::replay::{Checked, Reading, SessionError, Source, Verifier};
@@ -42,6 +43,9 @@ const COMPARED_AT_ONCE: usize = 1024;
 /// Bytes that are submitted before their commit is awaited.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
+/// Most reports of damaged batches that are kept from one read: a segment of the smallest batches (a guess).
+const DAMAGED_MAX: usize = 1 << 16;
+
 /// How long one source may take before the next has its turn. What it has sent stays.
 const FETCH_MAX: Duration = Duration::from_secs(120);
 
@@ -50,7 +54,7 @@ struct ListingEnd {
     /// Set if it was a scan.
     page: Option<ScanEnd>,
     end: ReplayEnd,
-    /// See [`is_missed`].
+    /// The source has lost messages that this store does not know of: see [`is_missed`] and `record_damage`.
     has_missed: bool,
 }
 
@@ -142,7 +146,7 @@ impl Fetch<'_> {
         query: &ReplayQuery,
         listing: ReplayRequest,
     ) -> Result<ListingEnd, SessionError> {
-        let mut previous = None;
+        let (mut previous, mut has_missed) = (None, false);
         loop {
             let (missing, newest_ms, end) = self.missing(query, listing.clone()).await?;
             // A publisher that asks for this is waiting for its newest messages, whatever its clock says.
@@ -150,10 +154,11 @@ impl Fetch<'_> {
             for ranges in missing.chunks(REPLAY_RANGES_MAX) {
                 let reading =
                     self.source.ask(self.host, |tier| ReplayRequest::Read(tier, ranges.to_vec())).await?;
-                self.copy(reading, query, Kind::Messages { live_from_ms }).await?;
+                let reports = self.copy(reading, query, Kind::Messages { live_from_ms }).await?;
+                has_missed |= !self.record_damage(reports).await?;
             }
             match end {
-                Some(end) => return Ok(end),
+                Some(end) => return Ok(ListingEnd { has_missed: has_missed || end.has_missed, ..end }),
                 None if previous.as_ref() == Some(&missing) => {
                     return Err(SessionError::Violation("no progress"));
                 }
@@ -164,7 +169,26 @@ impl Fetch<'_> {
 
     async fn values(&self, query: ReplayQuery) -> Result<(), SessionError> {
         let reading = self.source.ask(self.host, |tier| ReplayRequest::Values(tier, query.clone())).await?;
-        self.copy(reading, &query, Kind::Values).await
+        self.copy(reading, &query, Kind::Values).await.map(drop)
+    }
+
+    /// Stores the source's reports of damage, after the batches around them. Returns whether the store now knows of
+    /// all these messages: it rejects a report that no later batch confirms.
+    async fn record_damage(&self, reports: Vec<DamagedBatch>) -> Result<bool, SessionError> {
+        if reports.is_empty() {
+            return Ok(true);
+        }
+        let (is_cut_off, ranges) =
+            (reports.len() == DAMAGED_MAX, Vec::from_iter(reports.iter().map(|report| report.range.clone())));
+        let append =
+            |changes: &mut Changes| reports.into_iter().for_each(|report| changes.append_damaged(report));
+        synced(&self.writer.submit(append)).await?;
+        let are_known = self.writer.read(move |store| {
+            ranges.iter().try_fold(true, |are_known, range| {
+                Ok(are_known && store.stream(range.stream())?.end() >= range.last())
+            })
+        });
+        Ok(are_known.await? && !is_cut_off)
     }
 
     /// What the source has and the store lacks, its newest publish time, and the end of the listing unless there is more.
@@ -202,7 +226,8 @@ impl Fetch<'_> {
                     for (listed, filtering) in offered {
                         let mut own = store.stream(&listed.stream)?;
                         has_missed |= is_missed(&listed, &own);
-                        if filtering == Filtering::MayWithhold {
+                        // Damaged batches are requested even if the source lacks them too, to learn that it does.
+                        if own.doubtful.first().is_some() {
                             own.held = own.held.without(&store.damaged(&listed.stream)?);
                         }
                         let lacking = lacking(&listed, &own, filtering);
@@ -219,7 +244,14 @@ impl Fetch<'_> {
         Ok((missing, newest_ms, end.map(|end| ListingEnd { page, end, has_missed })))
     }
 
-    async fn copy(&self, mut reading: Reading, query: &ReplayQuery, kind: Kind) -> Result<(), SessionError> {
+    /// Stores the batches of an answer, and returns its reports of damage.
+    async fn copy(
+        &self,
+        mut reading: Reading,
+        query: &ReplayQuery,
+        kind: Kind,
+    ) -> Result<Vec<DamagedBatch>, SessionError> {
+        let mut reports = Vec::new();
         let (mut verifier, mut unsynced, mut receipts) = (Verifier::default(), 0, Vec::new());
         loop {
             let frame = reading.next().await?;
@@ -244,23 +276,32 @@ impl Fetch<'_> {
                         })
                     }));
                 }
+                ReplayReply::Damaged(damaged)
+                    if self.source.tier == Tier::Archive && query.contains(damaged.range.stream()) =>
+                {
+                    reports.extend((reports.len() < DAMAGED_MAX).then_some(damaged));
+                }
                 ReplayReply::Damaged(_) | ReplayReply::End(_) => {}
                 _ => return Err(SessionError::Violation("a frame that was not asked for")),
             }
             if is_last || unsynced >= UNSYNCED_BYTES_MAX {
                 unsynced = 0;
                 for receipt in receipts.drain(..) {
-                    receipt.synced().await.map_err(|error| match error {
-                        PublishError::Store(error) => SessionError::Store(error),
-                        _ => Left.into(),
-                    })?;
+                    synced(&receipt).await?;
                 }
             }
             if is_last {
-                return Ok(());
+                return Ok(reports);
             }
         }
     }
+}
+
+async fn synced(receipt: &Receipt) -> Result<(), SessionError> {
+    receipt.synced().await.map_err(|error| match error {
+        PublishError::Store(error) => SessionError::Store(error),
+        _ => Left.into(),
+    })
 }
 
 #[derive(Clone, Copy)]

@@ -36,7 +36,7 @@ struct Copied {
     revision: Option<(NonZeroU64, u64)>,
     /// The revision at the last page, until its values are here too.
     pending: Option<(NonZeroU64, u64)>,
-    /// A stream had expired there before it was copied, so this archive cannot tell a cursor whether it was read.
+    /// The end of a stream expired or was damaged there before it was copied, so this archive cannot tell a cursor whether it was read.
     is_partial: bool,
 }
 
@@ -81,7 +81,7 @@ impl SyncPlan {
         self.copied.entry(share.clone()).and_modify(|copied| copied.revision = copied.pending.take());
     }
 
-    /// A listing had a stream for which [`is_missed`] holds.
+    /// The other archive has lost the end of a stream before it was copied.
     pub(super) fn on_missed_stream(&mut self, share: &Share) {
         self.copied.entry(share.clone()).or_default().is_partial = true;
     }

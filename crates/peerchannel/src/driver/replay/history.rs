@@ -18,6 +18,7 @@ use peerchannel_wire::{ChannelName, Channels, Sequence, StreamId};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+use super::awaited::Awaited;
 use super::draft::{Draft, Naming};
 use super::follow::Follower;
 use super::inquiry::{self, Recall};
@@ -79,7 +80,7 @@ struct Plan {
     sources: Vec<Source>,
     parts: Vec<Part>,
     is_archived: bool,
-    awaited: Vec<Channels>,
+    awaited: Awaited,
 }
 
 impl Replay {

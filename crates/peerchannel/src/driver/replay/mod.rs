@@ -14,6 +14,7 @@
 //! * Memory depends on the number of streams, which is bounded, and not on the number of messages.
 //! * A source that fails costs time, and never a message without a report.
 
+mod awaited;
 mod draft;
 mod follow;
 mod history;

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use peerchannel_wire::{LoggedBatch, Sequence, SequenceSet, StreamId, Tier};
 
+use super::awaited::Damage;
 use super::survey::{Offer, Survey};
 
 /// What is left to read of one stream.
@@ -21,8 +22,7 @@ pub(super) struct Part {
     pub(super) live_after: Option<Sequence>,
     /// Live delivery will not bring the next message.
     pub(super) is_blocked: bool,
-    /// The last message that an archive has reported as damaged.
-    pub(super) damaged: Sequence,
+    pub(super) damage: Damage,
 }
 
 impl Part {
@@ -46,7 +46,7 @@ impl Part {
             floor_ms: None,
             live_after: None,
             is_blocked: false,
-            damaged: Sequence::ZERO,
+            damage: Damage::default(),
         }
     }
 

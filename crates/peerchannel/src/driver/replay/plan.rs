@@ -12,6 +12,7 @@ use peerchannel_wire::{
     Window,
 };
 
+use super::awaited::Awaited;
 use super::draft::{Draft, Live, Naming};
 use super::inquiry::{Inquiry, Recall};
 use super::ledger::{Advance, Ledger, NAMED_MAX};
@@ -307,7 +308,7 @@ impl Progress {
                 None => {
                     let windowed = begin(&offers, leader, since_ms).unwrap_or(end);
                     let windowed = windowed.max(placement::expired(&offers, survey));
-                    let is_awaited = survey.unanswered().iter().any(|kept| kept.contains(&stream.channel));
+                    let is_awaited = survey.unanswered().contains(&stream.channel);
                     let is_arriving = known.is_some()
                         && survey.keeps(&stream.channel)
                         && !placement::has_settled(&offers, survey);
@@ -566,9 +567,9 @@ impl Progress {
         checkpoint
     }
 
-    /// The channels in which a message that no source has is not a gap yet.
-    pub(super) fn awaited(&self, survey: &Survey) -> Vec<Channels> {
-        if self.misses_archive(survey) { vec![Channels::All] } else { survey.unanswered().to_vec() }
+    /// The archives to wait for before a message that no source has becomes a gap.
+    pub(super) fn awaited(&self, survey: &Survey) -> Awaited {
+        if self.misses_archive(survey) { Awaited::everything() } else { survey.unanswered().clone() }
     }
 
     /// Whether the cursor was used with an archive, and none has answered.

@@ -10,6 +10,7 @@ use peerchannel_wire::{
 };
 use tokio::time::Instant;
 
+use super::awaited::Awaited;
 use super::output::Output;
 use super::part::Part;
 use super::plan::Progress;
@@ -37,7 +38,7 @@ pub(super) struct Pass<'a> {
     progress: &'a mut Progress,
     output: &'a mut Output,
     verifier: Verifier,
-    awaited: Vec<Channels>,
+    awaited: Awaited,
     /// Streams that wait for their predecessor, with the last message that was passed over.
     deferred: HashMap<StreamId, (Position, Sequence)>,
 }
@@ -54,13 +55,13 @@ impl<'a> Pass<'a> {
             progress,
             output,
             verifier: Verifier::for_history(host, channels),
-            awaited: Vec::new(),
+            awaited: Awaited::default(),
             deferred: HashMap::new(),
         }
     }
 
-    /// In these channels an archive did not answer, so a stream stops at its first hole.
-    pub(super) fn awaiting(self, awaited: Vec<Channels>) -> Self {
+    /// Makes a stream stop at the first hole that one of these archives may be able to fill.
+    pub(super) fn awaiting(self, awaited: Awaited) -> Self {
         Self { awaited, ..self }
     }
 
@@ -77,7 +78,7 @@ impl<'a> Pass<'a> {
             if missing == Missing::Retry && is_stale && active.iter().any(|part| part.hole().is_some()) {
                 return Ok(false);
             }
-            self.pass_holes(&mut active, missing).await?;
+            while self.pass_holes(&mut active, missing).await? {}
             active.retain(|part| part.read < part.end);
             aside.extend(active.extract_if(.., |part| self.deferred.contains_key(&part.stream)));
             if self.deferred.values().any(|(predecessor, _)| self.progress.has_read(predecessor)) {
@@ -111,7 +112,7 @@ impl<'a> Pass<'a> {
                         is_stale = true;
                         if sources[best].tier == Tier::Archive && !matches!(error, SessionError::Violation(_))
                         {
-                            self.awaited = vec![Channels::All];
+                            self.awaited = Awaited::everything();
                         }
                     }
                 }
@@ -119,11 +120,15 @@ impl<'a> Pass<'a> {
         }
     }
 
-    async fn pass_holes(&mut self, parts: &mut [Part], missing: Missing) -> Result<(), Left> {
+    /// Reports a gap, or stops, in each part that is at a hole. Returns whether there was a gap, which may have
+    /// covered only the beginning of its hole.
+    async fn pass_holes(&mut self, parts: &mut [Part], missing: Missing) -> Result<bool, Left> {
         let mut gaps = Vec::new();
         for part in parts {
-            let Some(last) = part.hole() else { continue };
-            let is_awaited = self.is_awaited(&part.stream);
+            let Some(end) = part.hole() else { continue };
+            let lost = self.awaited.lost_through(&part.stream.channel, &part.damage, end);
+            let is_awaited = lost <= part.read;
+            let last = if is_awaited { end } else { lost };
             let stops = match missing {
                 Missing::Stop => part.offers.iter().all(|offer| offer.expired < last),
                 Missing::Retry | Missing::Gap => is_awaited,
@@ -136,15 +141,16 @@ impl<'a> Pass<'a> {
             let name = self.host.core()?.name_of(part.stream.origin).unwrap_or_default();
             let reason = if is_awaited { GapReason::TimedOut } else { GapReason::Gone };
             let gap = Gap::new(part.stream.clone(), name, part.read.next(), last, reason);
-            let damaged = !is_awaited && part.damaged > part.read;
+            let damaged = !is_awaited && part.damage.last() > part.read;
             gaps.push(Incoming::Gap(Gap { history: true, damaged, hearsay: last > part.proven, ..gap }));
             part.read = last;
             self.progress.advance(&part.stream, last);
         }
-        if !gaps.is_empty() {
-            self.output.send(gaps).await;
+        if gaps.is_empty() {
+            return Ok(false);
         }
-        Ok(())
+        self.output.send(gaps).await;
+        Ok(true)
     }
 
     /// The message of an earlier run that has to come before a batch. Only the publisher says that it exists, so it
@@ -156,7 +162,7 @@ impl<'a> Pass<'a> {
             && self.progress.is_unfinished(&predecessor.stream);
         let waits = match missing {
             Missing::Retry => true,
-            Missing::Gap => is_planned || self.is_awaited(&logged.stream),
+            Missing::Gap => is_planned || self.awaited.contains(&logged.stream.channel),
             Missing::Abandon => is_planned,
             Missing::Stop => false,
         };
@@ -166,10 +172,6 @@ impl<'a> Pass<'a> {
     /// Whether an archive did not answer, or failed to send what it had listed.
     pub(super) const fn awaits_archive(&self) -> bool {
         !self.awaited.is_empty()
-    }
-
-    fn is_awaited(&self, stream: &StreamId) -> bool {
-        self.awaited.iter().any(|channels| channels.contains(&stream.channel))
     }
 
     /// Reads what one source has of the parts. Returns whether it had less than it listed.
@@ -198,13 +200,12 @@ impl<'a> Pass<'a> {
             }
             let logged = match frame {
                 ReplayReply::Batch(logged) => logged,
-                ReplayReply::Damaged(range)
+                ReplayReply::Damaged(damaged)
                     if source.tier == Tier::Archive
-                        && let Some((part, _)) = asked.get_mut(range.stream()) =>
+                        && let Some((part, _)) = asked.get_mut(damaged.range.stream()) =>
                 {
-                    if range.first() <= part.read.max(part.damaged).next() {
-                        part.damaged = part.damaged.max(range.last());
-                        part.withdraw(index, range.last());
+                    if part.damage.extend(part.read, &damaged) {
+                        part.withdraw(index, damaged.range.last());
                     }
                     if began.elapsed() > PATIENCE {
                         return Err(SessionError::Failed("it reports only damage".to_owned()));
@@ -231,7 +232,7 @@ impl<'a> Pass<'a> {
             if logged.batch.first() > part.read.next() {
                 part.withdraw(index, logged.batch.first().previous());
                 // Another survey would list damaged messages again.
-                return Ok(logged.batch.first() > part.damaged.next());
+                return Ok(logged.batch.first() > part.damage.last().next());
             }
             let checked = self.verifier.check(self.host, &logged)?;
             if part.read == Sequence::ZERO
@@ -265,7 +266,7 @@ impl<'a> Pass<'a> {
         asked.retain(|stream, _| !self.deferred.contains_key(stream));
         for (part, last) in asked.into_values().filter(|(part, last)| part.read < *last) {
             part.withdraw(index, last);
-            was_short |= part.damaged < last;
+            was_short |= part.damage.last() < last;
         }
         Ok(was_short)
     }

@@ -9,6 +9,7 @@ use peerchannel_wire::{
     Watermark,
 };
 
+use super::awaited::Awaited;
 use super::ledger::ARCHIVES_MAX;
 use super::source::Source;
 
@@ -36,9 +37,10 @@ pub(crate) struct Survey {
     custodians: Vec<usize>,
     /// One of these is of a release without replay sessions.
     is_refused: bool,
-    /// The channels of the archives that answered, and of those that are absent or did not.
+    /// The channels of the archives that answered.
     answered: Vec<Channels>,
-    unanswered: Vec<Channels>,
+    /// The archives that are absent or did not answer.
+    unanswered: Awaited,
 }
 
 /// What one source holds of one stream.
@@ -119,7 +121,10 @@ impl Survey {
         if store.is_none() || (end.is_some() && !has_page) {
             self.unscanned.extend(kept.iter().cloned());
         }
-        if end.is_some() { &mut self.answered } else { &mut self.unanswered }.extend(kept);
+        match end {
+            Some(_) => self.answered.extend(kept),
+            None => self.unanswered.add(store, kept),
+        }
     }
 
     /// `matters` says which streams to keep once there are too many for all.
@@ -262,8 +267,8 @@ impl Survey {
         self.answered.iter().any(|kept| kept.contains(channel))
     }
 
-    /// The channels in which a missing message may be in an archive that did not answer.
-    pub(super) fn unanswered(&self) -> &[Channels] {
+    /// The archives that did not answer, and may have a missing message.
+    pub(super) const fn unanswered(&self) -> &Awaited {
         &self.unanswered
     }
 
@@ -275,7 +280,7 @@ impl Survey {
     /// Whether there are channels of which every archive is missing.
     pub(super) fn lacks_archive(&self) -> bool {
         let is_covered = |channels| self.answered.iter().any(|kept| kept.covers(channels));
-        !self.is_archived() && !self.unanswered.iter().all(is_covered)
+        !self.is_archived() && !self.unanswered.channels().all(is_covered)
     }
 
     /// Whether the sources that know the most may be missing.

@@ -110,6 +110,70 @@ async fn a_damaged_batch_is_a_gap_that_says_so_until_another_archive_replaces_it
     assert_eq!((health.messages, health.damaged_messages, health.damage_count), (3, 0, 2));
 }
 
+/// Expects the three numbers, with a gap for the damaged one.
+async fn expect_damage(reader: &Mesh, damaged: u32) {
+    let mut all = history(reader, "c", ALL).await;
+    expect(&mut all, FIRST..damaged).await;
+    let item = within(all.next()).await;
+    assert!(matches!(&item, Some(Incoming::Gap(gap)) if gap.damaged && gap.count() == 1), "{item:?}");
+    expect(&mut all, damaged + 1..FIRST + 3).await;
+    expect_nothing(&mut all).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_do_not_wait_for_an_absent_archive_that_is_known_to_lack_a_damaged_batch() {
+    for (damaged, stopped) in (FIRST..FIRST + 2).flat_map(|number| [(number, 0), (number, 1)]) {
+        let mut world = World::new();
+        let [disk, _] = two_copies(&mut world).await;
+        let original = world.join("original").store_with(on(&disk)).await.unwrap();
+        flip(&disk, damaged, 0);
+        let copy = beside(&original, world.join("copy").store_with(on(&SimulatedDisk::default()))).await;
+        sleep(Duration::from_secs(20)).await;
+        let mut archives = vec![original, copy];
+        archives.remove(stopped).leave().await;
+        expect_damage(&beside(&archives[0], world.join("reader")).await, damaged).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copied_loss_outlives_its_source_until_an_intact_archive_repairs_it() {
+    let (mut world, copied) = (World::new(), SimulatedDisk::default());
+    let [damaged, intact] = two_copies(&mut world).await;
+    let original = world.join("original").store_with(on(&damaged)).await.unwrap();
+    flip(&damaged, FIRST + 1, 0);
+    let copy = beside(&original, world.join("copy").store_with(on(&copied))).await;
+    sleep(Duration::from_secs(20)).await;
+    kill(&world, original);
+    let copied = crash(&world, copy, &copied);
+
+    let copy = world.join("copy").store_with(on(&copied)).await.unwrap();
+    expect_damage(&beside(&copy, world.join("reader")).await, FIRST + 1).await;
+    assert_eq!(copy.store_status().unwrap().health.damaged_messages, 1);
+    let _intact = beside(&copy, world.join("intact").store_with(on(&intact))).await;
+    sleep(Duration::from_secs(5)).await;
+    let health = copy.store_status().unwrap().health;
+    assert_eq!((health.messages, health.damaged_messages), (3, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_wait_for_an_absent_archive_that_may_have_a_damaged_batch() {
+    let mut world = World::new();
+    let [damaged, intact] = two_copies(&mut world).await;
+    let original = world.join("original").store_with(on(&damaged)).await.unwrap();
+    beside(&original, world.join("intact").store_with(on(&intact))).await.leave().await;
+    flip(&damaged, FIRST + 1, 0);
+    let copy = beside(&original, world.join("copy").store_with(on(&SimulatedDisk::default()))).await;
+    sleep(Duration::from_secs(20)).await;
+    original.leave().await;
+
+    let mut all = history(&beside(&copy, world.join("reader")).await, "c", ALL).await;
+    expect(&mut all, [FIRST]).await;
+    let Some(Incoming::Incomplete(report)) = within(all.next()).await else { panic!("no report") };
+    assert_eq!(report.reason, IncompleteReason::HistoryUnanswered);
+    let _intact = beside(&copy, world.join("intact").store_with(on(&intact))).await;
+    expect(&mut all, FIRST + 1..FIRST + 3).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_unidentified_loss_is_reported_and_fetched_again() {
     let mut world = World::new();

@@ -326,6 +326,28 @@ impl<'a> View<'a> {
         }
     }
 
+    /// The batches that have any message from `first` to `last`, each with its last message.
+    pub(crate) fn batches_within(
+        self,
+        stream: &StreamRow,
+        (first, last): (u64, u64),
+    ) -> Result<Vec<(u64, BatchRow)>, Fault> {
+        if last <= stream.end()
+            && let Some(same) =
+                self.get(BATCHES, &key([stream.number, last]))?.filter(|row| row.first == first)
+        {
+            return Ok(vec![(last, same)]);
+        }
+        let (mut batches, mut next) = (Vec::new(), first);
+        while next <= last.min(stream.end())
+            && let Some(batch) = self.batch_from(stream, next)?.filter(|(_, row)| row.first <= last)
+        {
+            next = batch.0 + 1;
+            batches.push(batch);
+        }
+        Ok(batches)
+    }
+
     /// The last batch that ends before a message.
     pub(crate) fn batch_before(
         self,

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 
-use peerchannel_wire::Sequence;
 use peerchannel_wire::limits::REPLAY_SPANS_MAX;
 use prost::Message;
 
@@ -172,10 +171,10 @@ impl<'a> Update<'a> {
             self.dead.frames.push(location);
             return Ok(());
         }
-        if record.last <= stream.end()
-            && let Some(replaced) = self.view().get(BATCHES, &key([stream.number, record.last]))?
-        {
-            self.batch(Change::Remove, &mut stream, (record.last, replaced))?;
+        for (last, replaced) in self.view().batches_within(&stream, (record.first, record.last))? {
+            self.batch(Change::Remove, &mut stream, (last, replaced))?;
+            // Only a stand-in can have other bounds, if the archive that reported it was wrong.
+            remove_ranges(&mut stream, replaced.first, last)?;
         }
         let row = BatchRow {
             location,
@@ -207,10 +206,7 @@ impl<'a> Update<'a> {
             stream.offset_floor = arrival.offset;
             self.add_arrival(&mut stream, arrival)?;
         }
-        let ((mut held, mut doubtful), through) = (stream.ranges()?, sequence(record.through)?);
-        held.remove(Sequence::ZERO, through);
-        doubtful.remove(Sequence::ZERO, through);
-        (stream.held, stream.doubtful) = (held.to_bounds(), doubtful.to_bounds());
+        remove_ranges(&mut stream, 0, record.through)?;
         (stream.expired, stream.expired_ms) = (record.through, record.times.stored_ms);
         stream.revision = stream.revision.max(record.revision);
         if stream.is_emptied() {
@@ -443,6 +439,14 @@ impl<'a> Update<'a> {
     fn pool_of(&self, kind: fn(Option<usize>) -> Pool, key: &[u8]) -> Result<u64, Fault> {
         Ok(kind(self.rules.index_of(&record::split_key(key)?.0)).number())
     }
+}
+
+fn remove_ranges(stream: &mut StreamRow, first: u64, last: u64) -> Result<(), Fault> {
+    let ((mut held, mut doubtful), first, last) = (stream.ranges()?, sequence(first)?, sequence(last)?);
+    held.remove(first, last);
+    doubtful.remove(first, last);
+    (stream.held, stream.doubtful) = (held.to_bounds(), doubtful.to_bounds());
+    Ok(())
 }
 
 /// A damaged batch stays listed, as doubtful: readers prefer another source, and it is fetched again.

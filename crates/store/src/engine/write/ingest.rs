@@ -1,23 +1,25 @@
 //! Decides which batches and values of a commit are stored, and dates them.
 
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 
-use peerchannel_wire::{Channels, LoggedBatch, StreamId};
+use peerchannel_wire::limits::DAMAGED_STORES_MAX;
+use peerchannel_wire::{Channels, DamagedBatch, LoggedBatch, StreamId};
 use prost::Message as _;
 
 use super::eviction;
 use super::transaction::Transaction;
 use crate::changes::Changes;
+use crate::engine::Storage;
 use crate::engine::clock::Now;
 use crate::engine::index::key;
 use crate::engine::index::schema::{BatchRow, STREAM_ARRIVALS, STREAMS, StreamRow, VALUES};
 use crate::engine::record::{
-    self, Arrival, BatchRecord, MessageId, Property, PublisherEntry, PurgeEntry, Record, Times, ValueRecord,
-    ValueState,
+    self, Arrival, BatchRecord, LackingStores, MessageId, Property, PublisherEntry, PurgeEntry, Record,
+    Times, ValueRecord, ValueState,
 };
 use crate::error::Fault;
 use crate::log::ValueStamp;
-use crate::rules::Rules;
 
 /// How long a live batch may have waited for its commit.
 const LIVE_DELAY_MAX_MS: u64 = 2000;
@@ -44,8 +46,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
     }
 
     /// Returns the keys of the streams that grew.
-    pub(super) fn run(mut self, rules: &Rules) -> Result<Vec<Vec<u8>>, Fault> {
-        let changes = self.changes;
+    pub(super) fn run(mut self, storage: &Storage) -> Result<Vec<Vec<u8>>, Fault> {
+        let (changes, rules) = (self.changes, &storage.rules);
         for (logged, is_live) in
             changes.batches.iter().filter(|(logged, _)| rules.keeps(&logged.stream.channel))
         {
@@ -56,6 +58,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
             self.add_batch(logged, times, if *is_live { logged.batch.first().get() } else { 0 })?;
             self.add_values(logged, times)?;
         }
+        changes.damaged.iter().try_for_each(|damaged| self.add_stand_in(damaged, storage))?;
         for logged in changes.values.iter().filter(|logged| rules.keeps(&logged.stream.channel)) {
             if !self.is_purged(logged)? {
                 self.add_values(logged, self.copy_times(logged))?;
@@ -72,31 +75,29 @@ impl<'a, 'b> Ingest<'a, 'b> {
         live: u64,
     ) -> Result<(), Fault> {
         let (name, first, last) = (record::stream_key(stream), batch.first().get(), batch.last().get());
-        let (row, view, mut arrivals) = (self.stream(&name)?, self.transaction.view(), Vec::new());
+        let row = self.stream(&name)?;
         let arrived_ms = if live > 0 { times.stored_ms } else { self.now.wall_ms };
         if first <= row.expired {
             return Ok(());
         }
-        let next = if first > row.end() { None } else { view.batch_from(&row, first)? };
-        if let Some((old_last, old)) = next.filter(|(_, old)| old.first <= last) {
-            // Only a better copy of the same batch replaces one, so no body is ever lost.
-            let is_better = old.is_damaged || (old.is_partial && batch.is_complete());
-            if (old.first, old_last) != (first, last) || !is_better {
-                return Ok(());
-            }
-            times = old.times;
-            arrivals.extend(view.get(STREAM_ARRIVALS, &key([row.number, old.offset]))?);
+        let replaced = self.transaction.view().batches_within(&row, (first, last))?;
+        // Only a more complete copy of the same batch replaces an intact one, so no body is ever lost.
+        let is_replaceable = |(old_last, old): &(u64, BatchRow)| {
+            old.is_damaged
+                || ((old.first, *old_last) == (first, last) && old.is_partial && batch.is_complete())
+        };
+        if !replaced.iter().all(is_replaceable) {
+            return Ok(());
+        }
+        let replaced = replaced.first().map(|(_, old)| old);
+        if let Some(old) = replaced {
+            times = Times { published_ms: times.published_ms, ..old.times };
         } else if let Some(previous) = self.times_before(&row, first)? {
             // Times rise within a stream, so that evicting a batch takes no newer one with it.
             times.stored_ms = times.stored_ms.max(previous.stored_ms);
             times.steady_ms = times.steady_ms.max(previous.steady_ms);
         }
-        self.transaction.enter_era(self.era)?;
-        let offset = self.transaction.view().meta.summary.offset + 1;
-        let arrival = self.arrivals.entry(stream).or_insert(Arrival { offset, ..Arrival::default() });
-        (arrival.end, arrival.arrived_ms) = (row.end().max(last), arrived_ms);
-        arrival.live = if arrival.live == 0 { live } else { arrival.live };
-        arrivals.push(*arrival);
+        let arrival = Arrival { end: row.end().max(last), live, arrived_ms, offset: 0 };
         let record = BatchRecord {
             stream: name,
             number: row.number,
@@ -105,11 +106,75 @@ impl<'a, 'b> Ingest<'a, 'b> {
             last,
             times,
             withheld: record::withheld(batch),
-            arrivals,
+            arrivals: self.log_arrival((stream, &row), arrival, replaced)?,
             publisher_bytes: self.add_publisher(stream)?,
             ..BatchRecord::default()
         };
         self.transaction.add_with_body(Record::Batch(record), batch.encoded().clone())
+    }
+
+    /// Fills a hole with a stand-in for another archive's damaged batch, or adds stores to an existing stand-in.
+    ///
+    /// A stand-in after the last stored batch could claim messages that are not published yet, and its eviction would
+    /// make the store reject them. For the same reason it takes the dates of the next batch.
+    fn add_stand_in(&mut self, damaged: &'a DamagedBatch, storage: &Storage) -> Result<(), Fault> {
+        let (stream, first, last) =
+            (damaged.range.stream(), damaged.range.first().get(), damaged.range.last().get());
+        let (name, view) = (record::stream_key(stream), self.transaction.view());
+        let row = self.stream(&name)?;
+        let Some((next_last, next)) = view.batch_from(&row, first)?.filter(|_| first > row.expired) else {
+            return Ok(());
+        };
+        let replaced = (next.first <= last).then_some(&next);
+        // A stand-in of this very commit cannot be read yet. The next comparison adds to it.
+        let is_same_loss = next.is_damaged
+            && (next.first, next_last) == (first, last)
+            && self.transaction.is_committed(next.location);
+        if replaced.is_some() && !is_same_loss {
+            return Ok(());
+        }
+        let mut stores = replaced.map(|old| storage.lacking_stores(old)).transpose()?.unwrap_or_default();
+        let known = stores.len();
+        for store in damaged.stores.iter().filter(|store| store.get() != view.meta.summary.id) {
+            // An answer adds this store's own id.
+            stores.extend((stores.len() + 1 < DAMAGED_STORES_MAX).then_some(store));
+        }
+        if replaced.is_some() && stores.len() == known {
+            return Ok(());
+        }
+        let arrival = Arrival { end: row.end(), arrived_ms: self.now.wall_ms, ..Arrival::default() };
+        let record = BatchRecord {
+            stream: name,
+            number: row.number,
+            revision: self.transaction.revision(),
+            first,
+            last,
+            times: next.times,
+            arrivals: self.log_arrival((stream, &row), arrival, replaced)?,
+            is_damaged: true,
+            ..BatchRecord::default()
+        };
+        let body = LackingStores { ids: stores.into_iter().map(NonZeroU64::get).collect() };
+        self.transaction.add_with_body(Record::Batch(record), body.encode_to_vec().into())
+    }
+
+    /// Merges `new`, whose offset is ignored, into the stream's arrival in this commit. Returns the arrivals for a
+    /// batch's record, which takes over that of the batch it replaces.
+    fn log_arrival(
+        &mut self,
+        (stream, row): (&'a StreamId, &StreamRow),
+        new: Arrival,
+        replaced: Option<&BatchRow>,
+    ) -> Result<Vec<Arrival>, Fault> {
+        let inherited =
+            replaced.map(|old| self.transaction.view().get(STREAM_ARRIVALS, &key([row.number, old.offset])));
+        let inherited = inherited.transpose()?.flatten();
+        self.transaction.enter_era(self.era)?;
+        let offset = self.transaction.view().meta.summary.offset + 1;
+        let arrival = self.arrivals.entry(stream).or_insert(Arrival { offset, ..Arrival::default() });
+        (arrival.end, arrival.arrived_ms) = (new.end, new.arrived_ms);
+        arrival.live = if arrival.live == 0 { new.live } else { arrival.live };
+        Ok(inherited.into_iter().chain([*arrival]).collect())
     }
 
     fn add_values(

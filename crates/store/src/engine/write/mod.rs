@@ -225,10 +225,10 @@ impl Writer {
         if changes.adds_messages() {
             self.reserve.fill(self.appender.segment_bytes());
         }
-        let (rules, era, now) = (&self.storage.rules, self.era, self.now);
+        let (storage, rules, era, now) = (&*self.storage, &self.storage.rules, self.era, self.now);
         self.appender.transact(|transaction| {
             write_loss(transaction, changes, (era, now))?;
-            let mut changed = BTreeSet::from_iter(Ingest::new(transaction, changes, era, now).run(rules)?);
+            let mut changed = BTreeSet::from_iter(Ingest::new(transaction, changes, era, now).run(storage)?);
             changed.extend(eviction::enforce(
                 transaction,
                 rules,

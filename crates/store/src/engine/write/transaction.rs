@@ -17,7 +17,9 @@ pub(super) type Records = Vec<(Vec<u8>, Bytes)>;
 
 pub(crate) struct Transaction<'a> {
     update: Update<'a>,
-    /// Where the next record goes.
+    /// Where its first record goes.
+    start: LogPosition,
+    /// Where the next one goes.
     end: LogPosition,
     records: Records,
     revision: u64,
@@ -27,7 +29,7 @@ pub(crate) struct Transaction<'a> {
 impl<'a> Transaction<'a> {
     pub(super) const fn new(update: Update<'a>, at: LogPosition) -> Self {
         let revision = update.view().meta.summary.revision + 1;
-        Self { update, end: at, records: Vec::new(), revision, has_new_summary: false }
+        Self { update, start: at, end: at, records: Vec::new(), revision, has_new_summary: false }
     }
 
     pub(crate) fn add(&mut self, record: Record) -> Result<(), Fault> {
@@ -103,6 +105,11 @@ impl<'a> Transaction<'a> {
     /// The revision of the streams and values that this commit changes.
     pub(super) const fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// Whether a frame is from an earlier commit, and so can be read.
+    pub(super) fn is_committed(&self, Location { segment, offset, .. }: Location) -> bool {
+        LogPosition { segment, offset } < self.start
     }
 
     pub(super) const fn record_count(&self) -> usize {

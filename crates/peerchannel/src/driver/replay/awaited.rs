@@ -1,0 +1,120 @@
+//! The archives that did not answer, and whether a missing message may be in one of them. No I/O.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+
+use peerchannel_wire::limits::DAMAGED_STORES_MAX;
+use peerchannel_wire::{ChannelName, Channels, DamagedBatch, Sequence};
+
+/// The channels of the archives that did not answer, each with its store if that is known.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Awaited(Vec<(Channels, Option<NonZeroU64>)>);
+
+impl Awaited {
+    /// An unknown archive that may have any message.
+    pub(super) fn everything() -> Self {
+        Self(vec![(Channels::All, None)])
+    }
+
+    pub(super) fn add(&mut self, store: Option<NonZeroU64>, kept: Vec<Channels>) {
+        self.0.extend(kept.into_iter().map(|channels| (channels, store)));
+    }
+
+    /// The end of the part of a hole that none of these archives can fill. The hole ends at `last`.
+    pub(super) fn lost_through(&self, channel: &ChannelName, damage: &Damage, last: Sequence) -> Sequence {
+        let lacks_through = |store: Option<NonZeroU64>| damage.stores.get(&store?).copied();
+        self.stores(channel).map(|store| lacks_through(store).unwrap_or_default()).fold(last, Sequence::min)
+    }
+
+    pub(super) fn contains(&self, channel: &ChannelName) -> bool {
+        self.stores(channel).next().is_some()
+    }
+
+    pub(super) fn channels(&self) -> impl Iterator<Item = &Channels> {
+        self.0.iter().map(|(channels, _)| channels)
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn stores(&self, channel: &ChannelName) -> impl Iterator<Item = Option<NonZeroU64>> {
+        self.0.iter().filter(|(channels, _)| channels.contains(channel)).map(|(_, store)| *store)
+    }
+}
+
+/// The damage that archives have reported directly after the read position of one stream.
+#[derive(Debug, Default)]
+pub(super) struct Damage {
+    last: Sequence,
+    /// By store, the end of the contiguous range that it lacks.
+    stores: BTreeMap<NonZeroU64, Sequence>,
+}
+
+impl Damage {
+    /// Records a report if it continues the damage after `read`, and returns whether it does.
+    pub(super) fn extend(
+        &mut self,
+        read: Sequence,
+        DamagedBatch { range, stores, .. }: &DamagedBatch,
+    ) -> bool {
+        let continues = |last: Sequence| range.first() <= read.max(last).next();
+        if !continues(self.last) {
+            return false;
+        }
+        self.last = self.last.max(range.last());
+        self.stores.retain(|_, last| *last > read);
+        for store in stores {
+            let known = self.stores.get(store).copied();
+            if continues(known.unwrap_or_default())
+                && (known.is_some() || self.stores.len() < DAMAGED_STORES_MAX)
+            {
+                self.stores.insert(*store, range.last().max(known.unwrap_or_default()));
+            }
+        }
+        true
+    }
+
+    /// The last message that was reported as damaged.
+    pub(super) const fn last(&self) -> Sequence {
+        self.last
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::{Epoch, NodeId, StreamId, StreamRange};
+
+    use super::*;
+
+    fn seq(number: u64) -> Sequence {
+        Sequence::new(number).unwrap()
+    }
+
+    /// How much of the hole 1 to 9 is lost, given the absent stores (0 is unknown) and the reported ranges.
+    fn lost_through(absent: &[u64], reports: &[(u64, u64, &[u64])]) -> u64 {
+        let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
+        let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };
+        let (mut awaited, mut damage) = (Awaited::default(), Damage::default());
+        awaited.add(None, vec!["other".parse().unwrap()]);
+        absent.iter().for_each(|store| awaited.add(NonZeroU64::new(*store), vec![Channels::All]));
+        for (first, last, stores) in reports {
+            let mut report =
+                DamagedBatch::new(StreamRange::new(stream.clone(), seq(*first), seq(*last)).unwrap());
+            report.stores = stores.iter().filter_map(|store| NonZeroU64::new(*store)).collect();
+            damage.extend(Sequence::ZERO, &report);
+        }
+        awaited.lost_through(&stream.channel, &damage, seq(9)).get()
+    }
+
+    #[test]
+    fn a_hole_is_lost_only_as_far_as_every_absent_archive_is_known_to_lack_it() {
+        assert_eq!(lost_through(&[], &[]), 9);
+        assert_eq!(lost_through(&[1], &[]), 0);
+        assert_eq!(lost_through(&[1], &[(1, 2, &[1]), (3, 4, &[1, 2])]), 4);
+        assert_eq!(lost_through(&[1, 2], &[(1, 2, &[1, 2]), (3, 4, &[1])]), 2);
+        assert_eq!(lost_through(&[2], &[(1, 2, &[1]), (3, 4, &[1, 2])]), 0);
+        assert_eq!(lost_through(&[1], &[(2, 4, &[1])]), 0);
+        assert_eq!(lost_through(&[0, 1], &[(1, 9, &[1])]), 0);
+    }
+}

@@ -1,0 +1,79 @@
+//! The report of a batch that an archive has lost to damage (docs/protocol.md section 9.7).
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU64;
+
+use crate::error::{DecodeError, limit};
+use crate::generated as proto;
+use crate::limits::{BATCH_MESSAGES_MAX, DAMAGED_STORES_MAX};
+use crate::stream::StreamRange;
+
+/// What is known of a batch that was lost to damage. None of it is signed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DamagedBatch {
+    /// Its messages: at most [`BATCH_MESSAGES_MAX`].
+    pub range: StreamRange,
+    /// The stores that are known to lack it. At most [`DAMAGED_STORES_MAX`] are sent.
+    pub stores: BTreeSet<NonZeroU64>,
+}
+
+impl DamagedBatch {
+    /// A report that names no store.
+    #[must_use]
+    pub const fn new(range: StreamRange) -> Self {
+        Self { range, stores: BTreeSet::new() }
+    }
+
+    pub(crate) fn to_proto(&self) -> proto::ReplayDamaged {
+        let proto::StreamRange { stream, first, last } = self.range.to_proto();
+        let stores = self.stores.iter().take(DAMAGED_STORES_MAX).flat_map(|store| store.get().to_be_bytes());
+        proto::ReplayDamaged { stream, first, last, stores: stores.collect() }
+    }
+
+    pub(crate) fn from_proto(message: proto::ReplayDamaged) -> Result<Self, DecodeError> {
+        let proto::ReplayDamaged { stream, first, last, stores } = message;
+        let range = StreamRange::from_proto(&proto::StreamRange { stream, first, last })?;
+        limit("damaged", usize::try_from(last - first + 1).unwrap_or(usize::MAX), BATCH_MESSAGES_MAX)?;
+        let (ids, rest) = stores.as_chunks();
+        limit("stores", ids.len(), DAMAGED_STORES_MAX)?;
+        let stores: Option<_> = ids.iter().map(|id| NonZeroU64::new(u64::from_be_bytes(*id))).collect();
+        let stores = stores
+            .filter(|_| rest.is_empty())
+            .ok_or(DecodeError::Invalid { field: "stores", why: "not a list of store ids" })?;
+        Ok(Self { range, stores })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+    use crate::{ChannelName, Epoch, NodeId, Sequence, StreamId};
+
+    fn range(messages: usize) -> StreamRange {
+        let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
+        let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };
+        StreamRange::new(stream, Sequence::ZERO.next(), Sequence::ZERO.plus(messages as u64)).unwrap()
+    }
+
+    #[test]
+    fn a_bare_range_decodes_as_a_report_without_stores() {
+        let message = proto::ReplayDamaged::decode(&range(3).to_proto().encode_to_vec()[..]).unwrap();
+        assert_eq!(DamagedBatch::from_proto(message), Ok(DamagedBatch::new(range(3))));
+    }
+
+    #[test]
+    fn oversized_ranges_and_malformed_store_lists_are_rejected() {
+        let is_valid = |messages, stores: Vec<u8>| {
+            let message = DamagedBatch::new(range(messages)).to_proto();
+            DamagedBatch::from_proto(proto::ReplayDamaged { stores: stores.into(), ..message }).is_ok()
+        };
+        assert!(is_valid(BATCH_MESSAGES_MAX, vec![1; 8 * DAMAGED_STORES_MAX]));
+        assert!(!is_valid(BATCH_MESSAGES_MAX + 1, Vec::new()));
+        for stores in [vec![1; 8 * DAMAGED_STORES_MAX + 8], vec![1; 9], vec![0; 8]] {
+            assert!(!is_valid(1, stores));
+        }
+    }
+}
