@@ -133,7 +133,13 @@ pub(super) async fn with_outbox(site: &Site, disk: &SimulatedDisk) -> Mesh {
 }
 
 async fn append(site: &Site, mesh: &Mesh, channel: &str) {
-    let (payload, padding) = (site.oracle.unique(), if site.below(30) == 0 { 100_000 } else { 0 });
+    let padding = match site.below(60) {
+        0 => 100_000,
+        // Above 256 KiB, a message is sent in chunks.
+        1 => 300_000,
+        _ => 0,
+    };
+    let payload = site.oracle.unique();
     let published = mesh.channel(channel).publish(payload.clone() + &" ".repeat(padding)).await.unwrap();
     if published.stored_within(2, ms(4000)).await.is_ok() {
         site.oracle.stored(payload);
