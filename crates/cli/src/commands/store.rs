@@ -129,7 +129,11 @@ impl Tool {
             // A periodic purge by age may well have emptied the channel.
             match before {
                 Some(_) => tell(&format!("note: {}", self.no_match(channels))),
-                None => return Err(self.no_match(channels)),
+                None => {
+                    // This selects nothing, but erases what an interrupted purge has already removed.
+                    self.folder.purge(channels, Some(UNIX_EPOCH), |_| ())?;
+                    return Err(self.no_match(channels));
+                }
             }
         }
         let bar = Bars::default().add_counter("purging".to_owned());

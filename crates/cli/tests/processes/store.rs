@@ -1,6 +1,7 @@
 //! The `store` commands beside a running archive, and stores on a full file system.
 
 use std::fs;
+use std::path::PathBuf;
 
 use serde_json::Value;
 
@@ -15,6 +16,15 @@ fn store(place: &Place, arguments: &str) -> Ran {
 
 fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap()
+}
+
+/// The segment of the store `a` that contains a text, and the text's offset.
+fn find(place: &Place, text: &str) -> Option<(PathBuf, usize)> {
+    let files = fs::read_dir(place.path("a")).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|file| file.extension().is_some_and(|extension| extension == "log")).find_map(|segment| {
+        let offset = fs::read(&segment).unwrap().windows(text.len()).position(|at| at == text.as_bytes())?;
+        Some((segment, offset))
+    })
 }
 
 #[test]
@@ -50,10 +60,8 @@ fn verify_names_a_damaged_message_and_the_archive_reports_it() {
     succeeds(ran(&place, &at, "publish m --stored 1 --channel c", "teapots\n"));
     assert!(succeeds(store(&place, "verify a")).ends_with("intact\n"));
     archive.crash();
-    let mut files = fs::read_dir(place.path("a")).unwrap().map(|entry| entry.unwrap().path());
-    let segment = files.find(|file| file.extension().is_some_and(|extension| extension == "log")).unwrap();
+    let (segment, offset) = find(&place, "teapots").unwrap();
     let mut content = fs::read(&segment).unwrap();
-    let offset = content.windows(7).position(|window| window == b"teapots").unwrap();
     content[offset] ^= 1;
     fs::write(segment, content).unwrap();
 
@@ -75,6 +83,25 @@ fn a_purge_that_matches_nothing_does_not_keep_the_archive_from_copying() {
     store(&place, "purge b --channel c").expect(1, &["nothing in the store matches"]);
     let _copy = archive(&place, &at, "b");
     eventually("the copy", ONLINE * 3, || !succeeds(store(&place, "export b")).is_empty());
+}
+
+#[test]
+fn repeating_an_interrupted_purge_erases_the_payloads() {
+    let place = Place::open();
+    let (archive, at) = archive(&place, NOBODY, "a");
+    succeeds(ran(&place, &at, "publish m --stored 1 --channel c", "teapots\n"));
+    archive.crash();
+    let (segment, _) = find(&place, "teapots").unwrap();
+    let before = fs::read(&segment).unwrap();
+    succeeds(store(&place, "purge a --channel c"));
+    // The state after the removal was committed, and before anything was erased.
+    let mut content = fs::read(&segment).unwrap();
+    content[..before.len()].copy_from_slice(&before);
+    fs::write(&segment, content).unwrap();
+    assert!(!place.path("a/index").exists(), "a checkpoint would follow the erasure");
+
+    store(&place, "purge a --channel c").expect(1, &["nothing in the store matches"]);
+    assert_eq!(find(&place, "teapots"), None);
 }
 
 #[cfg(target_os = "linux")]
