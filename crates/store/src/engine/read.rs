@@ -196,9 +196,16 @@ impl Log for Store {
 
 pub(super) fn damaged(view: View<'_>, stream: &StreamRow) -> Result<SequenceSet, Fault> {
     let mut damaged = SequenceSet::default();
-    for batch in view.batches_from(stream, 0).take_while(|_| stream.damaged_messages > 0) {
-        if let (last, BatchRow { first, is_damaged: true, .. }) = with_last(batch?) {
-            damaged.insert(sequence(first)?, sequence(last)?);
+    if stream.damaged_messages == 0 {
+        return Ok(damaged);
+    }
+    for (from, through) in stream.ranges()?.1.ranges() {
+        for batch in view.batches_from(stream, from.get()) {
+            match with_last(batch?) {
+                (_, row) if row.first > through.get() => break,
+                (last, row) if row.is_damaged => damaged.insert(sequence(row.first)?, sequence(last)?),
+                _ => {}
+            }
         }
     }
     Ok(damaged)

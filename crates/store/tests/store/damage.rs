@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::num::NonZeroU64;
+use std::time::{Duration, UNIX_EPOCH};
 
 use peerchannel_store::{Answer, Changes, Log as _, Loss, Store, StoreFolder};
 use peerchannel_wire::{Channels, DamagedBatch, LoggedBatch, ReplayQuery, ReplayReply, Scan, StreamRange};
@@ -185,6 +186,30 @@ fn a_false_report_of_damage_neither_replaces_nor_blocks_a_batch() {
         assert_eq!(history(&store), [&text(1), "2", "3", &text(9)]);
         let listed = store.stream(&stream(1, "a")).unwrap();
         assert_eq!((listed.held.to_bounds(), store.health().damaged_messages), (vec![1, 3, 9, 9], 0));
+    }
+}
+
+#[test]
+fn a_batch_that_replaces_a_copied_stand_in_keeps_its_own_age() {
+    let copy = |number| LoggedBatch { stored_ms: 1000 * number, ..message(number) };
+    let purge = |folder: &TempDir| {
+        let before = Some(UNIX_EPOCH + Duration::from_millis(1500));
+        StoreFolder::open(folder).unwrap().purge(&Channels::All, before, |_| ()).unwrap();
+    };
+    for is_purged_first in [true, false] {
+        let folder = tempfile::tempdir().unwrap();
+        let commit = |number| _ = open(&folder, everything()).commit(&changes([copy(number)]), 2000).unwrap();
+        commit(2);
+        assert!(report(&open(&folder, everything()), &[(1, 1, 7)]));
+        if is_purged_first {
+            purge(&folder);
+            commit(1);
+        } else {
+            commit(1);
+            purge(&folder);
+        }
+        let store = open(&folder, everything());
+        assert_eq!((history(&store), store.health().damaged_messages), (vec![text(2)], 0));
     }
 }
 

@@ -220,7 +220,7 @@ impl StreamRow {
     }
 
     /// The held and the doubtful messages.
-    pub(super) fn ranges(&self) -> Result<(SequenceSet, SequenceSet), Fault> {
+    pub(crate) fn ranges(&self) -> Result<(SequenceSet, SequenceSet), Fault> {
         let set = |bounds| SequenceSet::from_bounds(bounds).ok_or_else(|| Fault::invalid("ranges"));
         Ok((set(&self.held)?, set(&self.doubtful)?))
     }

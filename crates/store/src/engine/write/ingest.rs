@@ -13,7 +13,7 @@ use crate::changes::Changes;
 use crate::engine::Storage;
 use crate::engine::clock::Now;
 use crate::engine::index::key;
-use crate::engine::index::schema::{BatchRow, STREAM_ARRIVALS, STREAMS, StreamRow, VALUES};
+use crate::engine::index::schema::{BatchRow, STREAM_ARRIVALS, STREAMS, StreamRow, VALUES, with_last};
 use crate::engine::record::{
     self, Arrival, BatchRecord, LackingStores, MessageId, Property, PublisherEntry, PurgeEntry, Record,
     Times, ValueRecord, ValueState,
@@ -91,8 +91,11 @@ impl<'a, 'b> Ingest<'a, 'b> {
         }
         let replaced = replaced.first().map(|(_, old)| old);
         if let Some(old) = replaced {
-            times = Times { published_ms: times.published_ms, ..old.times };
-        } else if let Some(previous) = self.times_before(&row, first)? {
+            // A stand-in from another archive has the dates of the next batch, which may be too late.
+            times.stored_ms = times.stored_ms.min(old.times.stored_ms);
+            times.steady_ms = times.steady_ms.min(old.times.steady_ms);
+        }
+        if let Some(previous) = self.times_before(&row, first)? {
             // Times rise within a stream, so that evicting a batch takes no newer one with it.
             times.stored_ms = times.stored_ms.max(previous.stored_ms);
             times.steady_ms = times.steady_ms.max(previous.steady_ms);
@@ -256,12 +259,16 @@ impl<'a, 'b> Ingest<'a, 'b> {
             .any(|(channels, before_ms)| time_ms < *before_ms && channels.contains(&stream.channel)))
     }
 
-    /// Counts a batch as expired, so that it is not fetched again. `false` if that would take stored ones with it.
+    /// Counts a batch as expired, so that it is not fetched again. `false` if that would take intact ones with it.
     fn expire(&mut self, LoggedBatch { stream, batch, .. }: &LoggedBatch) -> Result<bool, Fault> {
-        let (name, last) = (record::stream_key(stream), batch.last().get());
+        let (name, mut last) = (record::stream_key(stream), batch.last().get());
         let mut row = self.stream(&name)?;
-        if self.transaction.view().batch_from(&row, 0)?.is_some_and(|(_, oldest)| oldest.first <= last) {
-            return Ok(false);
+        for stored in self.transaction.view().batches_from(&row, 0) {
+            match with_last(stored?) {
+                (_, stored) if stored.first > last => break,
+                (end, stored) if stored.is_damaged => last = last.max(end),
+                _ => return Ok(false),
+            }
         }
         if last > row.expired {
             row.times.published_ms = row.times.published_ms.max(batch.published_ms());
