@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::monitor::Monitor;
 use super::pull::Demands;
-use super::sync_plan::{Filtering, Peer, Share, Step, SyncPlan, is_missed, lacking};
+use super::sync_plan::{DOUBTS_MAX, Doubt, Filtering, Peer, Share, Step, SyncPlan, is_missed, lacking};
 use super::writer::{Receipt, Writer};
 use crate::driver::archives::{Archive, FEW_ARCHIVES};
 use crate::driver::host::Host;
@@ -56,6 +56,7 @@ struct ListingEnd {
     end: ReplayEnd,
     /// The source has lost messages that this store does not know of: see [`is_missed`] and `record_damage`.
     has_missed: bool,
+    doubts: Vec<Doubt>,
 }
 
 /// Keeps up with the other archives.
@@ -123,11 +124,15 @@ impl Fetch<'_> {
         loop {
             match step {
                 Step::Messages(scan) => {
-                    let ListingEnd { page, end, has_missed } =
-                        self.messages(&scan.query.clone(), ReplayRequest::Scan(Tier::Archive, scan)).await?;
+                    let scan_query = scan.query.clone();
+                    let ListingEnd { page, end, has_missed, mut doubts } =
+                        self.messages(&scan_query, ReplayRequest::Scan(Tier::Archive, scan)).await?;
                     if has_missed {
                         plan.on_missed_stream(share);
                     }
+                    doubts.retain(|doubt| !plan.is_compared(share, doubt));
+                    self.compare_damage(&scan_query, &doubts).await?;
+                    plan.on_compared(share, doubts);
                     step = plan.on_messages(share, page, end);
                 }
                 Step::Values(query) => return self.values(query).await.map(|()| plan.on_values(share)),
@@ -151,12 +156,7 @@ impl Fetch<'_> {
             let (missing, newest_ms, end) = self.missing(query, listing.clone()).await?;
             // A publisher that asks for this is waiting for its newest messages, whatever its clock says.
             let live_from_ms = query.publisher.map(|_| newest_ms.saturating_sub(CLOCKS_DIFFER_MS));
-            for ranges in missing.chunks(REPLAY_RANGES_MAX) {
-                let reading =
-                    self.source.ask(self.host, |tier| ReplayRequest::Read(tier, ranges.to_vec())).await?;
-                let reports = self.copy(reading, query, Kind::Messages { live_from_ms }).await?;
-                has_missed |= !self.record_damage(reports).await?;
-            }
+            has_missed |= !self.read(&missing, query, live_from_ms).await?;
             match end {
                 Some(end) => return Ok(ListingEnd { has_missed: has_missed || end.has_missed, ..end }),
                 None if previous.as_ref() == Some(&missing) => {
@@ -170,6 +170,35 @@ impl Fetch<'_> {
     async fn values(&self, query: ReplayQuery) -> Result<(), SessionError> {
         let reading = self.source.ask(self.host, |tier| ReplayRequest::Values(tier, query.clone())).await?;
         self.copy(reading, &query, Kind::Values).await.map(drop)
+    }
+
+    /// Requests this store's damaged batches in some streams, to learn whether the source lacks them too.
+    async fn compare_damage(&self, query: &ReplayQuery, doubts: &[Doubt]) -> Result<(), SessionError> {
+        for stream in doubts.iter().map(|doubt| doubt.stream().clone()) {
+            let damaged = self.writer.read(move |store| {
+                let range = |(first, last)| StreamRange::new(stream.clone(), first, last);
+                Ok(Vec::from_iter(store.damaged(&stream)?.ranges().filter_map(range)))
+            });
+            self.read(&damaged.await?, query, None).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies some ranges. Returns whether the store now knows of all that the source has lost of them.
+    async fn read(
+        &self,
+        ranges: &[StreamRange],
+        query: &ReplayQuery,
+        live_from_ms: Option<u64>,
+    ) -> Result<bool, SessionError> {
+        let mut are_known = true;
+        for ranges in ranges.chunks(REPLAY_RANGES_MAX) {
+            let reading =
+                self.source.ask(self.host, |tier| ReplayRequest::Read(tier, ranges.to_vec())).await?;
+            let reports = self.copy(reading, query, Kind::Messages { live_from_ms }).await?;
+            are_known &= self.record_damage(reports).await?;
+        }
+        Ok(are_known)
     }
 
     /// Stores the source's reports of damage, after the batches around them. Returns whether the store now knows of
@@ -199,7 +228,7 @@ impl Fetch<'_> {
     ) -> Result<(Vec<StreamRange>, u64, Option<ListingEnd>), SessionError> {
         let mut reading = self.source.ask(self.host, |_| listing).await?;
         let (mut missing, mut newest_ms, mut page, mut end) = (Vec::new(), 0, None, None);
-        let mut has_missed = false;
+        let (mut doubts, mut has_missed) = (Vec::new(), false);
         while end.is_none() && missing.len() < MISSING_MAX {
             let mut offered = Vec::new();
             while end.is_none() && offered.len() < COMPARED_AT_ONCE {
@@ -222,12 +251,12 @@ impl Fetch<'_> {
             }
             let compare =
                 self.writer.read(move |store| {
-                    let (mut ranges, mut has_missed) = (Vec::new(), false);
+                    let (mut ranges, mut doubts, mut has_missed) = (Vec::new(), Vec::new(), false);
                     for (listed, filtering) in offered {
                         let mut own = store.stream(&listed.stream)?;
                         has_missed |= is_missed(&listed, &own);
-                        // Damaged batches are requested even if the source lacks them too, to learn that it does.
-                        if own.doubtful.first().is_some() {
+                        doubts.extend(Doubt::shared(&listed, &own));
+                        if filtering == Filtering::MayWithhold {
                             own.held = own.held.without(&store.damaged(&listed.stream)?);
                         }
                         let lacking = lacking(&listed, &own, filtering);
@@ -235,13 +264,14 @@ impl Fetch<'_> {
                             StreamRange::new(listed.stream.clone(), first, last)
                         }));
                     }
-                    Ok((ranges, has_missed))
+                    Ok((ranges, doubts, has_missed))
                 });
-            let (ranges, is_partial) = compare.await?;
+            let (ranges, shared, is_partial) = compare.await?;
+            doubts.extend(shared.into_iter().take(DOUBTS_MAX - doubts.len()));
             missing.extend(ranges);
             has_missed |= is_partial;
         }
-        Ok((missing, newest_ms, end.map(|end| ListingEnd { page, end, has_missed })))
+        Ok((missing, newest_ms, end.map(|end| ListingEnd { page, end, has_missed, doubts })))
     }
 
     /// Stores the batches of an answer, and returns its reports of damage.

@@ -5,11 +5,16 @@
 //! ```
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::num::NonZeroU64;
 
 use peerchannel_wire::{
-    Channels, Listed, NodeId, ReplayEnd, ReplayQuery, Scan, ScanEnd, Sequence, SequenceSet, Watermark,
+    Channels, Listed, NodeId, ReplayEnd, ReplayQuery, Scan, ScanEnd, Sequence, SequenceSet, StreamId,
+    Watermark,
 };
+
+/// Most streams with a [`Doubt`] in one listing, and in the plan (a guess). The plan starts over when it has more.
+pub(super) const DOUBTS_MAX: usize = 1 << 16;
 
 /// Another archive: its store, or the node of one that names none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -24,6 +29,8 @@ pub(super) type Share = (Peer, Channels);
 #[derive(Debug, Default)]
 pub(super) struct SyncPlan {
     copied: HashMap<Share, Copied>,
+    /// The fingerprints of the doubts for which the source was asked about this store's damage.
+    compared: HashMap<(Peer, StreamId), u64>,
     /// How often the own store had found damage when these copies began.
     damage_count: u64,
 }
@@ -52,6 +59,7 @@ impl SyncPlan {
     pub(super) fn on_damage_count(&mut self, count: u64) {
         if std::mem::replace(&mut self.damage_count, count) != count {
             self.copied.clear();
+            self.compared.clear();
         }
     }
 
@@ -86,6 +94,18 @@ impl SyncPlan {
         self.copied.entry(share.clone()).or_default().is_partial = true;
     }
 
+    /// Whether the source has not changed its doubts about a stream since they were compared.
+    pub(super) fn is_compared(&self, (peer, _): &Share, doubt: &Doubt) -> bool {
+        self.compared.get(&(*peer, doubt.stream.clone())) == Some(&doubt.fingerprint)
+    }
+
+    pub(super) fn on_compared(&mut self, (peer, _): &Share, doubts: Vec<Doubt>) {
+        if self.compared.len() + doubts.len() > DOUBTS_MAX {
+            self.compared.clear();
+        }
+        self.compared.extend(doubts.into_iter().map(|doubt| ((*peer, doubt.stream), doubt.fingerprint)));
+    }
+
     /// How far the streams of each share are all here.
     pub(super) fn watermarks(&self) -> impl Iterator<Item = (Channels, Watermark)> {
         self.copied
@@ -108,6 +128,27 @@ impl Copied {
             changed_after: self.revision.map_or(0, |(_, revision)| revision),
             ..ReplayQuery::new(channels.clone())
         }
+    }
+}
+
+/// A stream in which both archives have doubtful ranges, so that they may have lost the same batch.
+#[derive(Debug, Clone)]
+pub(super) struct Doubt {
+    stream: StreamId,
+    /// Of the source's doubtful ranges.
+    fingerprint: u64,
+}
+
+impl Doubt {
+    pub(super) fn shared(offered: &Listed, own: &Listed) -> Option<Self> {
+        offered.doubtful.first().and(own.doubtful.first())?;
+        let fingerprint =
+            BuildHasherDefault::<DefaultHasher>::default().hash_one(offered.doubtful.to_bounds());
+        Some(Self { stream: offered.stream.clone(), fingerprint })
+    }
+
+    pub(super) const fn stream(&self) -> &StreamId {
+        &self.stream
     }
 }
 
@@ -140,6 +181,8 @@ pub(super) fn is_missed(offered: &Listed, own: &Listed) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use peerchannel_wire::{ChannelName, Epoch};
+
     use super::*;
 
     const STORE: NonZeroU64 = NonZeroU64::MIN;
@@ -184,6 +227,24 @@ mod tests {
         plan.on_missed_stream(&SHARE);
         assert_eq!(plan.watermarks().count(), 0);
         assert_eq!(asked(plan.begin(&SHARE)), (Some(7), 0));
+    }
+
+    #[test]
+    fn damage_is_compared_again_only_after_either_archive_has_lost_more() {
+        let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
+        let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };
+        let listed = |bounds| Listed {
+            doubtful: SequenceSet::from_bounds(bounds).unwrap(),
+            ..Listed::new(stream.clone())
+        };
+        let doubt = |bounds| Doubt::shared(&listed(bounds), &listed(&[5, 5]));
+        assert!(doubt(&[]).is_none());
+        let (first, second, mut plan) =
+            (doubt(&[5, 5]).unwrap(), doubt(&[5, 6]).unwrap(), SyncPlan::default());
+        plan.on_compared(&SHARE, vec![first.clone()]);
+        assert!(plan.is_compared(&SHARE, &first) && !plan.is_compared(&SHARE, &second));
+        plan.on_damage_count(1);
+        assert!(!plan.is_compared(&SHARE, &first));
     }
 
     #[test]
