@@ -96,7 +96,7 @@ mod tests {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };
         let (mut awaited, mut damage) = (Awaited::default(), Damage::default());
-        awaited.add(None, vec!["other".parse().unwrap()]);
+        awaited.add(None, vec![Channels::One(ChannelName::new("other").unwrap())]);
         absent.iter().for_each(|store| awaited.add(NonZeroU64::new(*store), vec![Channels::All]));
         for (first, last, stores) in reports {
             let mut report =

@@ -61,8 +61,13 @@ impl Plain {
         age_ms: u64,
     ) -> Sequence {
         let stored = || offers.iter().filter(|offer| survey.is_archive(offer.source));
-        // A scan dates only what follows its watermark.
-        if !stored().all(|offer| offer.growth.is_some_and(|growth| growth.before <= read)) {
+        // A scan dates what follows its watermark. Earlier messages are only known to be no newer than its last one.
+        let is_dated = |offer: &Offer| {
+            let floor_ms =
+                survey.page(offer.source).map_or(0, |page| page.now_ms.saturating_sub(self.age_ms(age_ms)));
+            offer.growth.is_some_and(|growth| growth.before <= read || growth.through_ms < floor_ms)
+        };
+        if !stored().all(is_dated) {
             return read;
         }
         let stored_before = |offer: &Offer| {

@@ -1,9 +1,10 @@
 //! Plans made from listings, without sources.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerchannel_wire::{Epoch, Growth, SequenceSet, Tier, UnsignedBatch};
+use peerchannel_wire::{Epoch, Growth, ReplayEnd, ScanEnd, SequenceSet, Tier, UnsignedBatch, Watermark};
 
 use super::super::part::prefer_certain;
 use super::super::source::Source;
@@ -280,6 +281,24 @@ fn a_hole_before_the_first_delivery_is_read_only_from_the_start_on() {
     assert_eq!(plain_start(Growth::default(), Some(5), &standing, 9000), Some(3));
     standing.undelivered.insert(stream(1));
     assert_eq!(plain_start(Growth::default(), Some(5), &standing, 9000), Some(5));
+}
+
+#[test]
+fn a_hole_behind_the_watermark_is_skipped_if_it_was_stored_before_the_start() {
+    let (read, holes) = ([(stream(1), seq(3))].into(), [(stream(1), seq(6))].into());
+    let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
+    let unread = |through_ms| {
+        let (mut progress, mut survey) = (Progress::live(30_000, Cut::new()), survey(&[]));
+        let (held, mut growth) = ([(seq(1), seq(6))].into_iter().collect(), Growth::default());
+        (growth.before, growth.through, growth.through_ms) = (seq(6), seq(6), through_ms);
+        survey.add(0, Listed { held, last_ms: 12_000, ..Listed::new(stream(1)) }, Some(growth), |_| true);
+        survey.note_page(0, ScanEnd::new(Watermark::new(NonZeroU64::MIN, 1, 1), 55_000));
+        survey.note_end(0, ReplayEnd::default());
+        progress.follow(&standing);
+        let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 25_000 };
+        progress.pursue(progress.missed(&mut survey, &live)).len()
+    };
+    assert_eq!([12_000, 31_000].map(unread), [0, 1]);
 }
 
 #[test]
