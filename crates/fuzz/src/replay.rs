@@ -25,8 +25,11 @@ pub(crate) fn run(input: &[u8]) {
         }
         if let Ok(Some(reply)) = ReplayReply::decode(frame) {
             check_round_trip(&reply);
-            if let ReplayReply::Batch(logged) = reply {
-                changes.append(logged);
+            match reply {
+                ReplayReply::Batch(logged) => changes.append(logged),
+                ReplayReply::Damaged(damaged) => changes.append_damaged(damaged),
+                ReplayReply::DamagedValue(damaged) => changes.append_damaged_value(damaged),
+                _ => {}
             }
         }
     }
@@ -41,6 +44,7 @@ pub(crate) fn run(input: &[u8]) {
         let mut answer = match request {
             ReplayRequest::List(_, query) => Answer::list(query),
             ReplayRequest::Values(_, query) => Answer::values(query),
+            ReplayRequest::ValuesAndDamage(query) => Answer::values_and_damage(query),
             ReplayRequest::Read(_, ranges) => Answer::read(ranges),
             _ => continue,
         };

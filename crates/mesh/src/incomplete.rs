@@ -14,7 +14,7 @@ pub enum IncompleteReason {
     LongAbsence,
     /// A history request was not answered.
     HistoryUnanswered,
-    /// The history has more streams or keys than a member keeps or lists.
+    /// The history has more streams or keys than a member keeps or lists, or an archive has lost records to damage.
     HistoryTruncated,
     /// The channel name is invalid, so nothing can be received.
     InvalidChannel,
@@ -48,7 +48,9 @@ impl fmt::Display for IncompleteReason {
             Self::SourceLost => "the neighbor that announced them disappeared before sending them",
             Self::LongAbsence => "this node was disconnected for longer than its neighbors remember",
             Self::HistoryUnanswered => "the history request was not answered",
-            Self::HistoryTruncated => "the history has more publishers or keys than members keep",
+            Self::HistoryTruncated => {
+                "the history has more publishers or keys than members keep, or an archive is damaged"
+            }
             Self::InvalidChannel => "the channel name is invalid",
             Self::HistoryInterrupted => "the subscription ended before all history was read",
             Self::ArchiveReplaced => "the archive that this reader last used was replaced or restored",

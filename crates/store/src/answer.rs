@@ -49,7 +49,8 @@ enum Rest {
     Scan { scan: Box<Scan>, now_ms: u64 },
     Choose { query: ReplayQuery, count: u32, last: Last },
     List { query: ReplayQuery, starts: HashMap<StreamId, Start>, after: Option<StreamId> },
-    Values { query: ReplayQuery, after: Option<ValueKey> },
+    Values { query: ReplayQuery, after: Option<ValueKey>, lists_damage: bool },
+    DamagedValues { query: ReplayQuery, after: Option<ValueKey> },
     Read(Merge),
 }
 
@@ -73,7 +74,19 @@ impl Answer {
     /// Gives the latest values, by channel and key.
     #[must_use]
     pub fn values(query: ReplayQuery) -> Self {
-        Self::new(query.channels.clone(), Rest::Values { after: query.after.clone(), query })
+        Self::new(
+            query.channels.clone(),
+            Rest::Values { after: query.after.clone(), query, lists_damage: false },
+        )
+    }
+
+    /// Gives the latest values, and then those that were lost to damage.
+    #[must_use]
+    pub fn values_and_damage(query: ReplayQuery) -> Self {
+        Self::new(
+            query.channels.clone(),
+            Rest::Values { after: query.after.clone(), query, lists_damage: true },
+        )
     }
 
     /// Gives the batches of some ranges, by publish time. The order of each stream is kept, and so is that
@@ -127,7 +140,7 @@ impl Answer {
                 *after = page.next;
                 after.is_some()
             }
-            Rest::Values { query, after } => {
+            Rest::Values { query, after, lists_damage } => {
                 let (page, mut described) = (log.values(query, after.as_ref())?, HashSet::new());
                 let since_ms = if let Window::Since(ms) = query.window { ms } else { 0 };
                 for (value, publisher) in page.items {
@@ -140,6 +153,16 @@ impl Answer {
                 }
                 // Reading may have found a damaged value.
                 end.truncated |= log.describe(&self.channels)?.truncated;
+                *after = page.next;
+                if after.is_none() && *lists_damage && end.truncated {
+                    self.rest = Rest::DamagedValues { after: query.after.clone(), query: query.clone() };
+                    return Ok(frames);
+                }
+                after.is_some()
+            }
+            Rest::DamagedValues { query, after } => {
+                let page = log.damaged_values(query, after.as_ref())?;
+                frames.extend(page.items.into_iter().map(ReplayReply::DamagedValue));
                 *after = page.next;
                 after.is_some()
             }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    ArchiveScope, ChannelName, DamagedBatch, Epoch, Listed, LoggedBatch, NodeId, Position, PublisherRecord,
-    Revocation, Sequence,
+    ArchiveScope, ChannelName, DamagedBatch, DamagedValue, Epoch, Listed, LoggedBatch, NodeId, Position,
+    PublisherRecord, Revocation, Sequence,
 };
 
 use crate::seal::SealRow;
@@ -20,6 +20,7 @@ pub struct Changes {
     pub(crate) batches: Vec<(LoggedBatch, bool)>,
     pub(crate) damaged: Vec<DamagedBatch>,
     pub(crate) values: Vec<LoggedBatch>,
+    pub(crate) damaged_values: Vec<DamagedValue>,
     pub(crate) publishers: HashMap<NodeId, PublisherRecord>,
     pub(crate) revocations: Vec<Revocation>,
     /// `None` removes the entry.
@@ -32,6 +33,7 @@ pub struct Changes {
     pub(crate) marks: BTreeMap<u64, Option<(NodeId, Epoch, Sequence)>>,
     /// Applied after `outbox`. `None` removes the seal.
     pub(crate) seals: BTreeMap<u64, Option<SealRow>>,
+    pub(crate) inherits_loss: bool,
     pub(crate) acknowledges_loss: bool,
 }
 
@@ -48,12 +50,20 @@ impl Changes {
         self.batches.push((batch, true));
     }
 
-    /// Records that another archive has lost a batch. The store then reports the loss like its own, until an intact
-    /// batch replaces it.
-    ///
-    /// The report is unsigned, so it is skipped unless it names a hole before a stored batch, or a known loss.
+    /// Records that another archive has lost a batch, unless this store has any of its messages. The store then
+    /// reports the loss like its own, until an intact batch replaces it.
     pub fn append_damaged(&mut self, damaged: DamagedBatch) {
         self.damaged.push(damaged);
+    }
+
+    /// Records that another archive has lost a latest value, which supersedes an older one in this store.
+    pub fn append_damaged_value(&mut self, damaged: DamagedValue) {
+        self.damaged_values.push(damaged);
+    }
+
+    /// Records that this store is a copy of one with an [unidentified loss](crate::Health::has_unidentified_loss).
+    pub const fn inherit_loss(&mut self) {
+        self.inherits_loss = true;
     }
 
     /// Adds only the values of a verified batch, where they supersede the stored ones.
@@ -128,6 +138,8 @@ impl Changes {
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty()
             && self.damaged.is_empty()
+            && self.damaged_values.is_empty()
+            && !self.inherits_loss
             && self.values.is_empty()
             && self.revocations.is_empty()
             && self.outbox.is_empty()
@@ -157,6 +169,7 @@ impl Changes {
         self.outbox.values().any(Option::is_some)
             || !self.batches.is_empty()
             || !self.damaged.is_empty()
+            || !self.damaged_values.is_empty()
             || !self.values.is_empty()
     }
 

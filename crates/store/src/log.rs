@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    Batch, ChannelName, Channels, DamagedBatch, Epoch, Listed, LoggedBatch, NodeId, PublisherRecord,
-    ReplayEnd, ReplayQuery, Scan, ScanEnd, Scanned, Sequence, StreamId, StreamRange,
+    Batch, ChannelName, Channels, DamagedBatch, DamagedValue, Epoch, Listed, LoggedBatch, NodeId,
+    PublisherRecord, ReplayEnd, ReplayQuery, Scan, ScanEnd, Scanned, Sequence, StreamId, StreamRange,
 };
 
 use crate::error::StoreError;
@@ -55,6 +55,16 @@ pub trait Log {
         query: &ReplayQuery,
         after: Option<&ValueKey>,
     ) -> Result<Page<(LoggedBatch, Option<PublisherRecord>), ValueKey>, StoreError>;
+
+    /// A page of the selected latest values that were lost to damage, by channel and key.
+    fn damaged_values(
+        &self,
+        query: &ReplayQuery,
+        after: Option<&ValueKey>,
+    ) -> Result<Page<DamagedValue, ValueKey>, StoreError> {
+        let _ = (query, after);
+        Ok(Page { items: Vec::new(), next: None })
+    }
 }
 
 /// A channel and a key in it.

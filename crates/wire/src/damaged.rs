@@ -1,12 +1,15 @@
-//! The report of a batch that an archive has lost to damage (docs/protocol.md section 9.7).
+//! Reports of batches and latest values that an archive has lost to damage (docs/protocol.md section 9.7).
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
+use bytes::Bytes;
+
 use crate::error::{DecodeError, limit};
 use crate::generated as proto;
-use crate::limits::{BATCH_MESSAGES_MAX, DAMAGED_STORES_MAX};
-use crate::stream::StreamRange;
+use crate::id::Sequence;
+use crate::limits::{BATCH_MESSAGES_MAX, DAMAGED_STORES_MAX, KEY_MAX};
+use crate::stream::{StreamId, StreamRange};
 
 /// What is known of a batch that was lost to damage. None of it is signed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,23 +19,34 @@ pub struct DamagedBatch {
     pub range: StreamRange,
     /// The stores that are known to lack it. At most [`DAMAGED_STORES_MAX`] are sent.
     pub stores: BTreeSet<NonZeroU64>,
+    /// Its publish time, in ms since 1970; zero if unknown.
+    pub published_ms: u64,
+    /// When an archive first stored it, in ms since 1970; zero if unknown.
+    pub stored_ms: u64,
 }
 
 impl DamagedBatch {
-    /// A report that names no store.
+    /// A report without stores or dates.
     #[must_use]
     pub const fn new(range: StreamRange) -> Self {
-        Self { range, stores: BTreeSet::new() }
+        Self { range, stores: BTreeSet::new(), published_ms: 0, stored_ms: 0 }
     }
 
     pub(crate) fn to_proto(&self) -> proto::ReplayDamaged {
         let proto::StreamRange { stream, first, last } = self.range.to_proto();
         let stores = self.stores.iter().take(DAMAGED_STORES_MAX).flat_map(|store| store.get().to_be_bytes());
-        proto::ReplayDamaged { stream, first, last, stores: stores.collect() }
+        proto::ReplayDamaged {
+            stream,
+            first,
+            last,
+            stores: stores.collect(),
+            published_ms: self.published_ms,
+            stored_ms: self.stored_ms,
+        }
     }
 
     pub(crate) fn from_proto(message: proto::ReplayDamaged) -> Result<Self, DecodeError> {
-        let proto::ReplayDamaged { stream, first, last, stores } = message;
+        let proto::ReplayDamaged { stream, first, last, stores, published_ms, stored_ms } = message;
         let range = StreamRange::from_proto(&proto::StreamRange { stream, first, last })?;
         limit("damaged", usize::try_from(last - first + 1).unwrap_or(usize::MAX), BATCH_MESSAGES_MAX)?;
         let (ids, rest) = stores.as_chunks();
@@ -41,7 +55,53 @@ impl DamagedBatch {
         let stores = stores
             .filter(|_| rest.is_empty())
             .ok_or(DecodeError::Invalid { field: "stores", why: "not a list of store ids" })?;
-        Ok(Self { range, stores })
+        Ok(Self { range, stores, published_ms, stored_ms })
+    }
+}
+
+/// What is known of a latest value that was lost to damage. None of it is signed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DamagedValue {
+    /// The stream of its message.
+    pub stream: StreamId,
+    /// The number of its message.
+    pub sequence: Sequence,
+    /// Its key: 1 to [`KEY_MAX`] bytes.
+    pub key: Bytes,
+    /// Its publish time, in ms since 1970.
+    pub published_ms: u64,
+    /// When an archive first stored it, in ms since 1970; zero if unknown.
+    pub stored_ms: u64,
+}
+
+impl DamagedValue {
+    /// A report without a storage time.
+    #[must_use]
+    pub const fn new(stream: StreamId, sequence: Sequence, key: Bytes, published_ms: u64) -> Self {
+        Self { stream, sequence, key, published_ms, stored_ms: 0 }
+    }
+
+    pub(crate) fn to_proto(&self) -> proto::ReplayDamagedValue {
+        proto::ReplayDamagedValue {
+            stream: Some(self.stream.to_proto()),
+            sequence: self.sequence.get(),
+            key: self.key.clone(),
+            published_ms: self.published_ms,
+            stored_ms: self.stored_ms,
+        }
+    }
+
+    pub(crate) fn from_proto(message: proto::ReplayDamagedValue) -> Result<Self, DecodeError> {
+        let proto::ReplayDamagedValue { stream, sequence, key, published_ms, stored_ms } = message;
+        limit("key", key.len(), KEY_MAX)?;
+        if key.is_empty() {
+            return Err(DecodeError::Missing("key"));
+        }
+        let (stream, sequence) =
+            (StreamId::from_field(stream.as_ref())?, Sequence::decode("sequence", sequence)?);
+        // A copy, so that a stored report does not keep the whole frame alive.
+        Ok(Self { stream, sequence, key: Bytes::copy_from_slice(&key), published_ms, stored_ms })
     }
 }
 
@@ -50,7 +110,7 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use crate::{ChannelName, Epoch, NodeId, Sequence, StreamId};
+    use crate::{ChannelName, Epoch, NodeId};
 
     fn range(messages: usize) -> StreamRange {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());

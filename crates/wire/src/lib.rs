@@ -112,7 +112,7 @@ pub use control::{
 };
 pub use coverage::{Coverage, ValueDates};
 pub use cursor::{Cursor, ParseCursorError};
-pub use damaged::DamagedBatch;
+pub use damaged::{DamagedBatch, DamagedValue};
 pub use data::{
     DataFrame, DataLane, EncodedFrame, Flood, LaneDecoder, LaneEncoder, LaneHeader, Local, Volatile,
     decode_volatile, encode_datagram, split_datagram,

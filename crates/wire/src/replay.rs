@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::batch::Batch;
-use crate::damaged::DamagedBatch;
+use crate::damaged::{DamagedBatch, DamagedValue};
 use crate::error::{DecodeError, limit};
 use crate::frame::{count_field, encode_framed};
 use crate::generated as proto;
@@ -53,6 +53,9 @@ pub enum ReplayRequest {
     /// Which streams grew? A member that cannot tell answers as to [`List`](Self::List). From memory, streams
     /// outside the window may be left out.
     Scan(Tier, Box<Scan>),
+    /// An archive's [`Values`](Self::Values), followed by those that it has lost to damage. An earlier release
+    /// leaves these out.
+    ValuesAndDamage(ReplayQuery),
 }
 
 /// The streams or values that a request is about.
@@ -117,6 +120,8 @@ pub enum ReplayReply {
     Copied(Watermark),
     /// In place of a batch: the archive knows of it, but has no intact copy.
     Damaged(DamagedBatch),
+    /// A latest value of which the archive has no intact copy.
+    DamagedValue(DamagedValue),
 }
 
 /// What a member holds of one stream.
@@ -216,6 +221,7 @@ impl ReplayRequest {
         let (tier, kind) = match self {
             Self::List(tier, query) => (*tier, Kind::List(query.to_proto())),
             Self::Values(tier, query) => (*tier, Kind::Values(query.to_proto())),
+            Self::ValuesAndDamage(query) => (Tier::Archive, Kind::Values(query.to_proto())),
             Self::Read(tier, ranges) => (
                 *tier,
                 Kind::Read(proto::ReplayRanges { ranges: ranges_to_proto(ranges) }.encode_to_vec().into()),
@@ -226,7 +232,12 @@ impl ReplayRequest {
             Self::Scan(tier, scan) => (*tier, Kind::List(scan.query.to_proto())),
         };
         let scan = if let Self::Scan(_, scan) = self { Some(scan.encode()) } else { None };
-        encode_framed(&proto::ReplayRequest { archive: tier == Tier::Archive, kind: Some(kind), scan })
+        encode_framed(&proto::ReplayRequest {
+            archive: tier == Tier::Archive,
+            kind: Some(kind),
+            scan,
+            damaged_values: matches!(self, Self::ValuesAndDamage(_)),
+        })
     }
 
     /// Parses a frame without its length prefix.
@@ -242,6 +253,9 @@ impl ReplayRequest {
                 (query, Some(scan)) => Self::Scan(tier, Box::new(Scan::decode(query, scan)?)),
                 (query, None) => Self::List(tier, query),
             },
+            Kind::Values(query) if message.archive && message.damaged_values => {
+                Self::ValuesAndDamage(ReplayQuery::from_proto(query)?)
+            }
             Kind::Values(query) => Self::Values(tier, ReplayQuery::from_proto(query)?),
             Kind::Read(read) => {
                 // Counted first: an empty range is 2 bytes here and about 100 in memory.
@@ -328,6 +342,7 @@ impl ReplayReply {
             Self::ScanEnd(end) => Kind::ScanEnd(end.to_proto()),
             Self::Copied(watermark) => Kind::Copied(watermark.to_proto()),
             Self::Damaged(damaged) => Kind::Damaged(damaged.to_proto()),
+            Self::DamagedValue(damaged) => Kind::DamagedValue(damaged.to_proto()),
         };
         let message = proto::ReplayReply { kind: Some(kind) };
         prost::encoding::encode_varint(message.encoded_len() as u64, buffer);
@@ -364,6 +379,7 @@ impl ReplayReply {
             Kind::ScanEnd(end) => Self::ScanEnd(ScanEnd::from_proto(end)?),
             Kind::Copied(watermark) => Self::Copied(Watermark::from_proto(watermark)?),
             Kind::Damaged(damaged) => Self::Damaged(DamagedBatch::from_proto(damaged)?),
+            Kind::DamagedValue(damaged) => Self::DamagedValue(DamagedValue::from_proto(damaged)?),
         }))
     }
 }
@@ -502,10 +518,27 @@ mod tests {
             ReplayReply::Damaged(DamagedBatch {
                 range: StreamRange::new(stream("a"), seq(1), seq(3)).unwrap(),
                 stores: [NonZeroU64::MIN, NonZeroU64::MAX].into(),
+                published_ms: 4,
+                stored_ms: 5,
+            }),
+            ReplayReply::DamagedValue(DamagedValue {
+                stored_ms: 3,
+                ..DamagedValue::new(stream("a"), seq(1), "k".into(), 2)
             }),
         ] {
             assert_eq!(ReplayReply::decode(body(&encoded(&reply), REPLAY_REPLY_MAX)), Ok(Some(reply)));
         }
+    }
+
+    #[test]
+    fn a_request_for_damaged_values_is_one_for_values_to_earlier_releases() {
+        let query = ReplayQuery::new(Channels::All);
+        let request = ReplayRequest::ValuesAndDamage(query.clone());
+        let frame = body(&request.encode(), REPLAY_REQUEST_MAX);
+        assert_eq!(ReplayRequest::decode(frame.clone()), Ok(request));
+        let known =
+            proto::ReplayRequest { damaged_values: false, ..proto::ReplayRequest::decode(frame).unwrap() };
+        assert_eq!(encode_framed(&known), ReplayRequest::Values(Tier::Archive, query).encode());
     }
 
     #[test]

@@ -155,6 +155,7 @@ pub(super) fn damaged_batch(
         publisher_bytes: row.publisher_bytes,
         is_damaged: true,
         is_migrated: row.is_migrated,
+        is_unverified: row.is_unverified,
     }))
 }
 

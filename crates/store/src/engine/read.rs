@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use peerchannel_wire::{
-    ChannelName, Channels, DamagedBatch, GrantId, Listed, LoggedBatch, PublisherRecord, ReplayEnd,
-    ReplayQuery, Revocation, Scan, ScanEnd, Scanned, Sequence, SequenceSet, StreamId, StreamRange,
+    ChannelName, Channels, DamagedBatch, DamagedValue, GrantId, Listed, LoggedBatch, PublisherRecord,
+    ReplayEnd, ReplayQuery, Revocation, Scan, ScanEnd, Scanned, Sequence, SequenceSet, StreamId, StreamRange,
 };
 use prost::Message;
 
@@ -146,6 +146,7 @@ impl Log for Store {
                 return Ok(None);
             };
             let mut damaged = DamagedBatch::new(range);
+            (damaged.published_ms, damaged.stored_ms) = (row.times.published_ms, row.times.stored_ms);
             damaged.stores = storage.lacking_stores(&row)?;
             damaged.stores.insert(self.id());
             Ok(Some(damaged))
@@ -181,9 +182,7 @@ impl Log for Store {
                         LoggedBatch { stream, batch: parse_batch(body)?, stored_ms: record.times.stored_ms };
                     Ok(Some(((value, publisher), bytes)))
                 })?;
-            let next = page.next.as_deref().map(record::split_key).transpose()?;
-            let next = next.map(|(channel, key)| (channel, Bytes::copy_from_slice(key)));
-            Ok((Page { items: page.items, next }, is_intact))
+            Ok((by_value_key(page)?, is_intact))
         };
         let (page, is_intact) = self.read(read)?;
         if !is_intact {
@@ -192,6 +191,32 @@ impl Log for Store {
         }
         Ok(page)
     }
+
+    fn damaged_values(
+        &self,
+        query: &ReplayQuery,
+        after: Option<&ValueKey>,
+    ) -> Result<Page<DamagedValue, ValueKey>, StoreError> {
+        self.read(|view, _| {
+            let after = after.map(|(channel, key)| record::value_key(channel, key));
+            by_value_key(page(view, DAMAGED_VALUES, (&query.channels, after), |name, ()| {
+                let record = view.require(VALUES, name)?.record;
+                let (stream, stamp) = (record.stream()?, record.stamp()?);
+                if record.revision <= query.changed_after || !query.contains(&stream) {
+                    return Ok(None);
+                }
+                let key = Bytes::copy_from_slice(record::split_key(name)?.1);
+                let mut damaged = DamagedValue::new(stream, stamp.sequence, key, stamp.published_ms);
+                damaged.stored_ms = record.times.stored_ms;
+                Ok(Some((damaged, name.len())))
+            })?)
+        })
+    }
+}
+
+fn by_value_key<T>(Page { items, next }: Page<T, Vec<u8>>) -> Result<Page<T, ValueKey>, Fault> {
+    let next = next.as_deref().map(record::split_key).transpose()?;
+    Ok(Page { items, next: next.map(|(channel, key)| (channel, Bytes::copy_from_slice(key))) })
 }
 
 pub(super) fn damaged(view: View<'_>, stream: &StreamRow) -> Result<SequenceSet, Fault> {

@@ -45,11 +45,13 @@ pub(crate) enum Record {
     Summary(Summary),
     #[prost(message, tag = "11")]
     Catalog(Catalog),
+    #[prost(message, tag = "12")]
+    RemoveStandIn(StandInKey),
 }
 
 #[derive(Message)]
 struct Header {
-    #[prost(oneof = "Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     record: Option<Record>,
 }
 
@@ -90,6 +92,18 @@ pub(crate) struct BatchRecord {
     /// It counts against its limit as it did in format 1, so that the migration evicts nothing.
     #[prost(bool, tag = "11")]
     pub(crate) is_migrated: bool,
+    /// This stand-in rests on another archive's unsigned report, so its messages may not exist.
+    #[prost(bool, tag = "12")]
+    pub(crate) is_unverified: bool,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct StandInKey {
+    /// A [`stream_key`].
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) stream: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub(crate) last: u64,
 }
 
 /// The other stores that are known to lack a damaged batch.

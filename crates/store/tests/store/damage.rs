@@ -6,15 +6,17 @@ use std::fs;
 use std::num::NonZeroU64;
 use std::time::{Duration, UNIX_EPOCH};
 
-use peerchannel_store::{Answer, Changes, Log as _, Loss, Store, StoreFolder};
-use peerchannel_wire::{Channels, DamagedBatch, LoggedBatch, ReplayQuery, ReplayReply, Scan, StreamRange};
+use peerchannel_store::{Answer, Changes, Limits, Log as _, Loss, Store, StoreFolder};
+use peerchannel_wire::{
+    Channels, DamagedBatch, DamagedValue, LoggedBatch, ReplayQuery, ReplayReply, Scan, StreamRange,
+};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use tempfile::TempDir;
 
 use crate::common::{
-    batch, changes, copy_of, entry, everything, files, find, flip, frames, history, holds, open, scrub, seq,
-    stream, values,
+    batch, changes, copy_of, entry, everything, files, find, flip, frames, history, holds, keep, open, scrub,
+    seq, stream, values,
 };
 
 const COUNT: u64 = 60;
@@ -136,7 +138,7 @@ fn a_start_reads_no_checkpointed_segment_and_a_reader_is_told_what_is_damaged() 
     let range = |first, last| StreamRange::new(stream(1, "a"), seq(first), seq(last)).unwrap();
     let answer = frames(&store, Answer::read(vec![range(6, 8)]));
     let mut damaged = DamagedBatch::new(range(7, 7));
-    damaged.stores.insert(store.id());
+    (damaged.stores, damaged.published_ms, damaged.stored_ms) = ([store.id()].into(), 7, 7);
     assert_eq!((answer.len(), &answer[1]), (4, &ReplayReply::Damaged(damaged)));
     assert_eq!((maintain()[0].messages, store.health().damaged_messages), (1, 1));
     assert_eq!(
@@ -178,7 +180,7 @@ fn a_false_report_of_damage_neither_replaces_nor_blocks_a_batch() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, everything());
     store.commit(&changes([message(1), message(9)]), 1).unwrap();
-    assert!(!report(&store, &[(1, 1, 7), (1, 5, 7), (8, 9, 7), (10, 10, 7)]));
+    assert!(!report(&store, &[(1, 1, 7), (1, 5, 7), (8, 9, 7)]));
     assert!(report(&store, &[(2, 2, 7), (3, 8, 7)]));
     store.commit(&changes([batch(&stream(1, "a"), 2, 2, &["2", "3"])]), 2).unwrap();
     let killed = copy_of(&folder);
@@ -187,6 +189,59 @@ fn a_false_report_of_damage_neither_replaces_nor_blocks_a_batch() {
         let listed = store.stream(&stream(1, "a")).unwrap();
         assert_eq!((listed.held.to_bounds(), store.health().damaged_messages), (vec![1, 3, 9, 9], 0));
     }
+}
+
+#[test]
+fn an_expiring_false_report_takes_no_batch_with_it_and_blocks_none() {
+    let (folder, rules) =
+        (tempfile::tempdir().unwrap(), || keep("a", Limits::default().age(Duration::from_secs(10))));
+    let store = open(&folder, rules());
+    assert!(report(&store, &[(500, 900, 7)]));
+    store.commit(&changes([message(1)]), 9000).unwrap();
+    store.commit(&Changes::default(), 11_000).unwrap();
+    let killed = copy_of(&folder);
+    for store in [store, open(&killed, rules())] {
+        assert_eq!(
+            (store.stream(&stream(1, "a")).unwrap().end(), store.health().damaged_messages),
+            (seq(1), 0)
+        );
+        store.commit(&changes([message(2)]), 12_000).unwrap();
+        assert_eq!(history(&store), [text(1), text(2)]);
+    }
+}
+
+#[test]
+fn a_live_batch_refutes_the_reports_after_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let (store, mut live) = (open(&folder, everything()), Changes::default());
+    assert!(report(&store, &[(1, 1, 7), (5, 9, 7), (500, 900, 7)]));
+    live.append_live(message(2));
+    store.commit(&live, 2).unwrap();
+    assert_eq!(store.stream(&stream(1, "a")).unwrap().held.to_bounds(), [1, 2]);
+}
+
+#[test]
+fn a_purge_removes_a_stream_that_has_only_a_copied_loss() {
+    let folder = tempfile::tempdir().unwrap();
+    assert!(report(&open(&folder, everything()), &[(1, 900, 7)]));
+    let tools = StoreFolder::open(&folder).unwrap();
+    assert!(!tools.verify(|_| ()).unwrap().is_intact());
+    tools.purge(&Channels::All, None, |_| ()).unwrap();
+    assert!(tools.verify(|_| ()).unwrap().is_intact());
+    assert_eq!(open(&folder, everything()).usage().unwrap().streams, 0);
+}
+
+#[test]
+fn a_reported_value_replaces_only_an_older_one_and_cannot_be_in_the_future() {
+    let remaining = |published_ms| {
+        let (folder, mut reports) = (tempfile::tempdir().unwrap(), Changes::default());
+        let store = open(&folder, everything());
+        store.commit(&changes([batch(&stream(1, "a"), 1, 5000, &["k=v"])]), 5000).unwrap();
+        reports.append_damaged_value(DamagedValue::new(stream(2, "a"), seq(1), "k".into(), published_ms));
+        store.commit(&reports, 7000).unwrap();
+        values(&store).len()
+    };
+    assert_eq!([4000, 6000, 100_000].map(remaining), [1, 0, 1]);
 }
 
 #[test]

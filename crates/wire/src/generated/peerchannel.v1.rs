@@ -1944,6 +1944,9 @@ pub struct ReplayRequest {
     /// An encoded ReplayScan.
     #[prost(bytes = "bytes", optional, tag = "8")]
     pub scan: ::core::option::Option<::prost::bytes::Bytes>,
+    /// With `values` from an archive: also send `damaged_value` frames, before `end`.
+    #[prost(bool, tag = "9")]
+    pub damaged_values: bool,
     #[prost(oneof = "replay_request::Kind", tags = "2, 3, 4, 5, 6, 7")]
     pub kind: ::core::option::Option<replay_request::Kind>,
 }
@@ -2048,7 +2051,7 @@ pub struct ReplayRanges {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayReply {
-    #[prost(oneof = "replay_reply::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "replay_reply::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub kind: ::core::option::Option<replay_reply::Kind>,
 }
 /// Nested message and enum types in `ReplayReply`.
@@ -2080,6 +2083,8 @@ pub mod replay_reply {
         /// In place of a `batch` in the answer to `read`: the archive knows of the batch, but has no intact copy.
         #[prost(message, tag = "10")]
         Damaged(super::ReplayDamaged),
+        #[prost(message, tag = "11")]
+        DamagedValue(super::ReplayDamagedValue),
     }
 }
 /// A batch that was lost to damage. Fields 1 to 3 are those of StreamRange, with at most 1024 messages.
@@ -2094,6 +2099,25 @@ pub struct ReplayDamaged {
     /// The ids of at most 64 stores that are known to lack the batch: 8 bytes each, big-endian.
     #[prost(bytes = "bytes", tag = "4")]
     pub stores: ::prost::bytes::Bytes,
+    /// Zero if unknown.
+    #[prost(uint64, tag = "5")]
+    pub published_ms: u64,
+    #[prost(uint64, tag = "6")]
+    pub stored_ms: u64,
+}
+/// A latest value that was lost to damage.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplayDamagedValue {
+    #[prost(message, optional, tag = "1")]
+    pub stream: ::core::option::Option<Stream>,
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "4")]
+    pub published_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub stored_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayScanned {

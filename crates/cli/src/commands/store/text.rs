@@ -28,7 +28,9 @@ pub(super) fn info(Contents { id, health, channels, damage, .. }: &Contents) -> 
     ];
     lines.extend(health.rules.iter().map(rule));
     lines.push(match health.damage_count {
-        0 if !health.has_unidentified_loss => "damage   none known".to_owned(),
+        0 if !health.has_unidentified_loss && health.damaged_messages + health.damaged_values == 0 => {
+            "damage   none known".to_owned()
+        }
         times => format!(
             "damage   found {}; still missing: {} and {}",
             count(times, "time"),

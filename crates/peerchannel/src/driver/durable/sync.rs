@@ -10,8 +10,8 @@ use peerchannel_mesh::CLOCKS_DIFFER_MS;
 use peerchannel_store::Changes;
 use peerchannel_wire::limits::REPLAY_RANGES_MAX;
 use peerchannel_wire::{
-    Channels, DamagedBatch, LoggedBatch, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, ScanEnd,
-    Scanned, Sequence, StreamRange, Tier,
+    Channels, LoggedBatch, ReplayEnd, ReplayQuery, ReplayReply, ReplayRequest, ScanEnd, Scanned, Sequence,
+    StreamRange, Tier,
 };
 use tokio::time::{sleep, timeout};
 
@@ -43,8 +43,8 @@ const COMPARED_AT_ONCE: usize = 1024;
 /// Bytes that are submitted before their commit is awaited.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
-/// Most reports of damaged batches that are kept from one read: a segment of the smallest batches (a guess).
-const DAMAGED_MAX: usize = 1 << 16;
+/// What a report of damage counts towards that: about the most memory that it takes.
+const REPORT_BYTES: usize = 2048;
 
 /// How long one source may take before the next has its turn. What it has sent stays.
 const FETCH_MAX: Duration = Duration::from_secs(120);
@@ -54,7 +54,7 @@ struct ListingEnd {
     /// Set if it was a scan.
     page: Option<ScanEnd>,
     end: ReplayEnd,
-    /// The source has lost messages that this store does not know of: see [`is_missed`] and `record_damage`.
+    /// See [`is_missed`].
     has_missed: bool,
     doubts: Vec<Doubt>,
 }
@@ -68,7 +68,7 @@ pub(super) async fn from_archives(
 ) {
     let (mut peers, mut missed) = (host.peers.clone(), demands.missed());
     let peer = |archive: &Archive| archive.store().map_or(Peer::Node(archive.node()), Peer::Store);
-    let mut plan = SyncPlan::default();
+    let mut plan = SyncPlan::new(writer.store().health().messages);
     while host.settled().await.is_ok() {
         let (archives, mut failed) = (host.archives(), false);
         plan.on_damage_count(writer.store().health().damage_count);
@@ -89,6 +89,7 @@ pub(super) async fn from_archives(
         }
         if !failed {
             monitor.note_caught_up();
+            plan.on_round();
         }
         host.copied.send_replace(plan.watermarks().collect());
         sleep(PAUSE).await;
@@ -130,6 +131,9 @@ impl Fetch<'_> {
                     if has_missed {
                         plan.on_missed_stream(share);
                     }
+                    if page.is_some_and(|page| plan.inherits_loss(&page)) {
+                        synced(&self.writer.submit(Changes::inherit_loss)).await?;
+                    }
                     doubts.retain(|doubt| !plan.is_compared(share, doubt));
                     self.compare_damage(&scan_query, &doubts).await?;
                     plan.on_compared(share, doubts);
@@ -151,14 +155,14 @@ impl Fetch<'_> {
         query: &ReplayQuery,
         listing: ReplayRequest,
     ) -> Result<ListingEnd, SessionError> {
-        let (mut previous, mut has_missed) = (None, false);
+        let mut previous = None;
         loop {
             let (missing, newest_ms, end) = self.missing(query, listing.clone()).await?;
             // A publisher that asks for this is waiting for its newest messages, whatever its clock says.
             let live_from_ms = query.publisher.map(|_| newest_ms.saturating_sub(CLOCKS_DIFFER_MS));
-            has_missed |= !self.read(&missing, query, live_from_ms).await?;
+            self.read(&missing, query, live_from_ms).await?;
             match end {
-                Some(end) => return Ok(ListingEnd { has_missed: has_missed || end.has_missed, ..end }),
+                Some(end) => return Ok(end),
                 None if previous.as_ref() == Some(&missing) => {
                     return Err(SessionError::Violation("no progress"));
                 }
@@ -168,8 +172,11 @@ impl Fetch<'_> {
     }
 
     async fn values(&self, query: ReplayQuery) -> Result<(), SessionError> {
-        let reading = self.source.ask(self.host, |tier| ReplayRequest::Values(tier, query.clone())).await?;
-        self.copy(reading, &query, Kind::Values).await.map(drop)
+        let request = |tier| match tier {
+            Tier::Archive => ReplayRequest::ValuesAndDamage(query.clone()),
+            Tier::Memory => ReplayRequest::Values(tier, query.clone()),
+        };
+        self.copy(self.source.ask(self.host, request).await?, &query, Kind::Values).await
     }
 
     /// Requests this store's damaged batches in some streams, to learn whether the source lacks them too.
@@ -184,40 +191,18 @@ impl Fetch<'_> {
         Ok(())
     }
 
-    /// Copies some ranges. Returns whether the store now knows of all that the source has lost of them.
     async fn read(
         &self,
         ranges: &[StreamRange],
         query: &ReplayQuery,
         live_from_ms: Option<u64>,
-    ) -> Result<bool, SessionError> {
-        let mut are_known = true;
+    ) -> Result<(), SessionError> {
         for ranges in ranges.chunks(REPLAY_RANGES_MAX) {
             let reading =
                 self.source.ask(self.host, |tier| ReplayRequest::Read(tier, ranges.to_vec())).await?;
-            let reports = self.copy(reading, query, Kind::Messages { live_from_ms }).await?;
-            are_known &= self.record_damage(reports).await?;
+            self.copy(reading, query, Kind::Messages { live_from_ms }).await?;
         }
-        Ok(are_known)
-    }
-
-    /// Stores the source's reports of damage, after the batches around them. Returns whether the store now knows of
-    /// all these messages: it rejects a report that no later batch confirms.
-    async fn record_damage(&self, reports: Vec<DamagedBatch>) -> Result<bool, SessionError> {
-        if reports.is_empty() {
-            return Ok(true);
-        }
-        let (is_cut_off, ranges) =
-            (reports.len() == DAMAGED_MAX, Vec::from_iter(reports.iter().map(|report| report.range.clone())));
-        let append =
-            |changes: &mut Changes| reports.into_iter().for_each(|report| changes.append_damaged(report));
-        synced(&self.writer.submit(append)).await?;
-        let are_known = self.writer.read(move |store| {
-            ranges.iter().try_fold(true, |are_known, range| {
-                Ok(are_known && store.stream(range.stream())?.end() >= range.last())
-            })
-        });
-        Ok(are_known.await? && !is_cut_off)
+        Ok(())
     }
 
     /// What the source has and the store lacks, its newest publish time, and the end of the listing unless there is more.
@@ -274,14 +259,8 @@ impl Fetch<'_> {
         Ok((missing, newest_ms, end.map(|end| ListingEnd { page, end, has_missed, doubts })))
     }
 
-    /// Stores the batches of an answer, and returns its reports of damage.
-    async fn copy(
-        &self,
-        mut reading: Reading,
-        query: &ReplayQuery,
-        kind: Kind,
-    ) -> Result<Vec<DamagedBatch>, SessionError> {
-        let mut reports = Vec::new();
+    async fn copy(&self, mut reading: Reading, query: &ReplayQuery, kind: Kind) -> Result<(), SessionError> {
+        let is_archive = self.source.tier == Tier::Archive;
         let (mut verifier, mut unsynced, mut receipts) = (Verifier::default(), 0, Vec::new());
         loop {
             let frame = reading.next().await?;
@@ -306,12 +285,20 @@ impl Fetch<'_> {
                         })
                     }));
                 }
-                ReplayReply::Damaged(damaged)
-                    if self.source.tier == Tier::Archive && query.contains(damaged.range.stream()) =>
-                {
-                    reports.extend((reports.len() < DAMAGED_MAX).then_some(damaged));
+                ReplayReply::Damaged(damaged) if is_archive && query.contains(damaged.range.stream()) => {
+                    unsynced += REPORT_BYTES;
+                    receipts.push(self.writer.submit(|changes| changes.append_damaged(damaged)));
                 }
-                ReplayReply::Damaged(_) | ReplayReply::End(_) => {}
+                // A report replaces a value, and no filter can judge it.
+                ReplayReply::DamagedValue(damaged)
+                    if is_archive
+                        && query.contains(&damaged.stream)
+                        && !self.host.with(|core, _| core.is_filtered(&damaged.stream))? =>
+                {
+                    unsynced += REPORT_BYTES;
+                    receipts.push(self.writer.submit(|changes| changes.append_damaged_value(damaged)));
+                }
+                ReplayReply::Damaged(_) | ReplayReply::DamagedValue(_) | ReplayReply::End(_) => {}
                 _ => return Err(SessionError::Violation("a frame that was not asked for")),
             }
             if is_last || unsynced >= UNSYNCED_BYTES_MAX {
@@ -321,7 +308,7 @@ impl Fetch<'_> {
                 }
             }
             if is_last {
-                return Ok(reports);
+                return Ok(());
             }
         }
     }

@@ -33,6 +33,8 @@ pub(super) struct SyncPlan {
     compared: HashMap<(Peer, StreamId), u64>,
     /// How often the own store had found damage when these copies began.
     damage_count: u64,
+    /// The store was empty at its start, and has not finished a first copy of the other archives.
+    is_new: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -43,7 +45,7 @@ struct Copied {
     revision: Option<(NonZeroU64, u64)>,
     /// The revision at the last page, until its values are here too.
     pending: Option<(NonZeroU64, u64)>,
-    /// The end of a stream expired or was damaged there before it was copied, so this archive cannot tell a cursor whether it was read.
+    /// A stream had expired there before it was copied, so this archive cannot tell a cursor whether it was read.
     is_partial: bool,
 }
 
@@ -55,6 +57,22 @@ pub(super) enum Step {
 }
 
 impl SyncPlan {
+    /// For a store that starts with so many messages.
+    pub(super) fn new(messages: u64) -> Self {
+        Self { is_new: messages == 0, ..Self::default() }
+    }
+
+    /// Whether a page shows an unidentified loss in an archive that this store is a copy of. An older store has
+    /// received those records itself.
+    pub(super) const fn inherits_loss(&self, page: &ScanEnd) -> bool {
+        self.is_new && page.is_truncated && !page.is_resumed
+    }
+
+    /// Every live archive was copied.
+    pub(super) fn on_round(&mut self) {
+        self.is_new &= self.copied.is_empty();
+    }
+
     /// After new damage, everything is compared again.
     pub(super) fn on_damage_count(&mut self, count: u64) {
         if std::mem::replace(&mut self.damage_count, count) != count {
@@ -89,7 +107,7 @@ impl SyncPlan {
         self.copied.entry(share.clone()).and_modify(|copied| copied.revision = copied.pending.take());
     }
 
-    /// The other archive has lost the end of a stream before it was copied.
+    /// A listing had a stream for which [`is_missed`] holds.
     pub(super) fn on_missed_stream(&mut self, share: &Share) {
         self.copied.entry(share.clone()).or_default().is_partial = true;
     }

@@ -80,7 +80,8 @@ impl Server {
     async fn answer(&self, stream: &mut MemberStream, request: ReplayRequest) -> Result<(), SessionError> {
         if let ReplayRequest::List(Tier::Archive, _)
         | ReplayRequest::Scan(Tier::Archive, _)
-        | ReplayRequest::Values(Tier::Archive, _) = request
+        | ReplayRequest::Values(Tier::Archive, _)
+        | ReplayRequest::ValuesAndDamage(_) = request
         {
             let _ = timeout(FLUSH_WAIT, self.durable.flush()).await;
         }

@@ -139,6 +139,7 @@ impl LocalAnswer {
             ReplayRequest::List(tier, query) => (tier, Answer::list(query)),
             ReplayRequest::Scan(tier, scan) => (tier, Answer::scan(*scan, host.now_ms())),
             ReplayRequest::Values(tier, query) => (tier, Answer::values(query)),
+            ReplayRequest::ValuesAndDamage(query) => (Tier::Archive, Answer::values_and_damage(query)),
             ReplayRequest::Read(tier, ranges) => (tier, Answer::read(ranges)),
             _ => return Err(SessionError::Violation("a request out of turn")),
         };

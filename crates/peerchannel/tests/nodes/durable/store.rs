@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use peerchannel::{Disk as _, Incoming, IncompleteReason, Limits, Mesh, MeshEvent, SimulatedDisk};
+use peerchannel::{
+    Disk as _, History, Incoming, IncompleteReason, Limits, Mesh, MeshEvent, SimulatedDisk, Subscription,
+};
 use tokio::time::{Instant, sleep};
 
 use super::{ALL, Time, beside, crash, expect, expect_nothing, history, kill, on, publish};
@@ -122,7 +124,7 @@ async fn expect_damage(reader: &Mesh, damaged: u32) {
 
 #[tokio::test(start_paused = true)]
 async fn readers_do_not_wait_for_an_absent_archive_that_is_known_to_lack_a_damaged_batch() {
-    for (damaged, stopped) in (FIRST..FIRST + 2).flat_map(|number| [(number, 0), (number, 1)]) {
+    for (damaged, stopped) in (FIRST..FIRST + 3).flat_map(|number| [(number, 0), (number, 1)]) {
         let mut world = World::new();
         let [disk, _] = two_copies(&mut world).await;
         let original = world.join("original").store_with(on(&disk)).await.unwrap();
@@ -181,14 +183,67 @@ async fn an_unidentified_loss_is_reported_and_fetched_again() {
     flip(&damaged, FIRST + 1, 150);
     let archive = world.join("archive").store_with(on(&damaged)).await.unwrap();
     let reader = beside(&archive, world.join("reader")).await;
-    let Some(Incoming::Incomplete(report)) = within(history(&reader, "c", ALL).await.next()).await else {
-        panic!("no report")
-    };
-    assert_eq!(report.reason, IncompleteReason::HistoryTruncated);
+    expect_truncation(&mut history(&reader, "c", ALL).await).await;
     let _other = beside(&archive, world.join("other").store_with(on(&intact))).await;
     sleep(Duration::from_secs(5)).await;
     let health = archive.store_status().unwrap().health;
     assert_eq!((health.messages, health.has_unidentified_loss), (3, true), "only the operator can tell");
+}
+
+/// Starts a new archive beside one, lets it copy, and returns it alone after a restart.
+async fn replace(world: &mut World, original: Mesh) -> Mesh {
+    let disk = SimulatedDisk::default();
+    let copy = beside(&original, world.join("copy").store_with(on(&disk))).await;
+    sleep(Duration::from_secs(20)).await;
+    kill(world, original);
+    let disk = crash(world, copy, &disk);
+    world.join("copy").store_with(on(&disk)).await.unwrap()
+}
+
+async fn expect_truncation(subscription: &mut Subscription) {
+    let item = within(subscription.next()).await;
+    let reason = if let Some(Incoming::Incomplete(report)) = &item { Some(report.reason) } else { None };
+    assert_eq!(reason, Some(IncompleteReason::HistoryTruncated), "{item:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_archive_inherits_an_unidentified_loss_and_an_older_one_does_not() {
+    let mut world = World::new();
+    let [damaged, intact] = two_copies(&mut world).await;
+    flip(&damaged, FIRST + 1, 150);
+    let original = world.join("original").store_with(on(&damaged)).await.unwrap();
+    let copy = replace(&mut world, original).await;
+    expect_truncation(&mut history(&beside(&copy, world.join("reader")).await, "c", ALL).await).await;
+    let older = beside(&copy, world.join("older").store_with(on(&intact))).await;
+    sleep(Duration::from_secs(20)).await;
+    assert!(!older.store_status().unwrap().health.has_unidentified_loss);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_archive_does_not_revive_the_predecessor_of_a_damaged_value() {
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    let original = world.join("original").store_with(on(&disk)).await.unwrap();
+    let set = async |mesh: &Mesh, number: u32| {
+        let published = mesh.channel("c").publish_keyed("k", number.to_string()).await.unwrap();
+        within(published.stored(1)).await.unwrap();
+    };
+    let ann = beside(&original, world.join("ann")).await;
+    set(&ann, FIRST).await;
+    set(&ann, FIRST + 1).await;
+    kill(&world, ann);
+    let disk = crash(&world, original, &disk);
+    let original = world.join("original").store_with(on(&disk)).await.unwrap();
+    // Once in its batch, and once as the latest value.
+    (0..2).for_each(|_| flip(&disk, FIRST + 1, 0));
+
+    let copy = replace(&mut world, original).await;
+    let reader = beside(&copy, world.join("reader")).await;
+    let mut latest = history(&reader, "c", History::Latest).await;
+    expect_truncation(&mut latest).await;
+    expect_nothing(&mut latest).await;
+    set(&reader, FIRST + 2).await;
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(copy.store_status().unwrap().health.damaged_values, 0);
 }
 
 #[tokio::test(start_paused = true)]

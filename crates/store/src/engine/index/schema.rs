@@ -256,6 +256,9 @@ pub(crate) struct BatchRow {
     pub(crate) is_partial: bool,
     #[prost(bool, tag = "9")]
     pub(crate) is_migrated: bool,
+    /// See [`BatchRecord::is_unverified`](record::BatchRecord::is_unverified).
+    #[prost(bool, tag = "10")]
+    pub(crate) is_unverified: bool,
 }
 
 impl BatchRow {

@@ -20,7 +20,7 @@ use super::schema::{
 use crate::engine::log::Location;
 use crate::engine::record::{
     self, Arrival, BatchRecord, Catalog, ExpiryRecord, OutboxRecord, Property, PropertyRecord, Record,
-    ValueRecord, ValueState, sequence,
+    StandInKey, ValueRecord, ValueState, sequence,
 };
 use crate::error::Fault;
 use crate::rules::{Pool, Rules};
@@ -85,6 +85,7 @@ impl<'a> Update<'a> {
                 self.property(Change::Insert, &key, &PropertyRow { location, value })
             }
             Record::RemoveStream(name) => self.remove_stream(&name),
+            Record::RemoveStandIn(place) => self.remove_stand_in(&place),
             Record::RemoveValue(name) => self.remove_value(&name),
             Record::RemoveOutbox(id) => self.remove_outbox(id),
             Record::RemoveProperty(name) => self.remove_property(&name),
@@ -185,6 +186,7 @@ impl<'a> Update<'a> {
             publisher_bytes: record.publisher_bytes,
             is_damaged: record.is_damaged,
             is_migrated: record.is_migrated,
+            is_unverified: record.is_unverified,
             is_partial: !record.withheld.is_empty(),
         };
         self.batch(Change::Insert, &mut stream, (record.last, row))?;
@@ -258,6 +260,16 @@ impl<'a> Update<'a> {
         }
         self.stream(Change::Remove, name, &stream);
         Ok(())
+    }
+
+    fn remove_stand_in(&mut self, StandInKey { stream: name, last }: &StandInKey) -> Result<(), Fault> {
+        let Some(old) = self.view().get(STREAMS, name)? else { return Ok(()) };
+        let row = self.view().get(BATCHES, &key([old.number, *last]))?;
+        let Some(row) = row.filter(|row| row.is_unverified) else { return Ok(()) };
+        let mut stream = old.clone();
+        self.batch(Change::Remove, &mut stream, (*last, row))?;
+        remove_ranges(&mut stream, row.first, *last)?;
+        self.replace_stream(name, Some(&old), stream)
     }
 
     fn remove_batches(&mut self, stream: &mut StreamRow, through: u64) -> Result<(), Fault> {

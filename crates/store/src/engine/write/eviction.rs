@@ -5,9 +5,11 @@ use std::collections::btree_map::Entry;
 
 use super::transaction::Transaction;
 use crate::engine::clock::Now;
-use crate::engine::index::schema::{BATCHES, Cost, EVICTION, Meta, PoolRow, StreamRow, VALUES, ValueRow};
+use crate::engine::index::schema::{
+    BATCHES, Cost, EVICTION, Meta, PoolRow, STREAMS, StreamRow, VALUES, ValueRow,
+};
 use crate::engine::index::{View, key, numbers};
-use crate::engine::record::{self, ExpiryRecord, Record, Times, ValueState};
+use crate::engine::record::{self, Arrival, ExpiryRecord, Record, StandInKey, Times, ValueState};
 use crate::error::Fault;
 use crate::rules::{Budget, Pool, Rules};
 
@@ -19,6 +21,8 @@ const LOST_VALUES_MAX: usize = 16;
 struct Victims {
     /// By number: key, row, and the last message to evict.
     streams: BTreeMap<u64, (Vec<u8>, StreamRow, u64)>,
+    /// Unverified stand-ins, by stream key and last message.
+    stand_ins: Vec<(Vec<u8>, u64)>,
     values: Vec<ValueRow>,
     /// The key of the oldest entry that stays.
     floor: Option<Vec<u8>>,
@@ -37,7 +41,8 @@ pub(super) fn enforce(
         let Some(pool) = pool.filter(|pool| wait_ms(&budget, pool.cost, &pool.floor, now) == Some(0)) else {
             continue;
         };
-        let Victims { streams, values, floor } = choose(transaction.view(), (&budget, pool), now, count)?;
+        let Victims { streams, stand_ins, values, floor } =
+            choose(transaction.view(), (&budget, pool), now, count)?;
         for (name, row, through) in streams.into_values() {
             if budget.pool == Pool::Expired {
                 transaction.add(Record::RemoveStream(name))?;
@@ -46,6 +51,7 @@ pub(super) fn enforce(
                 expire(transaction, (name, &row), through, now)?;
             }
         }
+        stand_ins.iter().try_for_each(|(name, last)| remove_stand_in(transaction, name, *last))?;
         values.into_iter().try_for_each(|row| evict_value(transaction, row))?;
         if let Some(floor) = floor {
             transaction.meta_mut().pools.entry(budget.pool.number()).or_default().floor = floor;
@@ -72,7 +78,10 @@ pub(super) fn expire(
     let mut arrival = None;
     for entry in transaction.view().arrivals_from(row, 0) {
         match entry?.1 {
-            expired if expired.end <= through => arrival = Some(expired),
+            // An end beyond the stream's is that of a stand-in which was removed.
+            expired if expired.end <= through || expired.end > row.end() => {
+                arrival = Some(Arrival { end: expired.end.min(through), ..expired });
+            }
             _ => break,
         }
     }
@@ -86,6 +95,23 @@ pub(super) fn expire(
         times,
         arrival,
     }))
+}
+
+/// Removes an unverified stand-in. Expiring it instead would let a false report remove earlier batches, and make the
+/// store reject later ones.
+pub(super) fn remove_stand_in(
+    transaction: &mut Transaction<'_>,
+    name: &[u8],
+    last: u64,
+) -> Result<(), Fault> {
+    transaction.add(Record::RemoveStandIn(StandInKey { stream: name.to_vec(), last }))?;
+    // Without a batch or an expiry, no record would bring the stream back in a rebuild.
+    match transaction.view().get(STREAMS, name)? {
+        Some(row) if row.is_emptied() && row.expiry.is_none() => {
+            transaction.add(Record::RemoveStream(name.to_vec()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// How long the `oldest` entry of a pool with this cost may stay.
@@ -122,14 +148,17 @@ fn choose(
             continue;
         }
         let [_, _, number, last] = numbers(&place);
+        let batch = (last > 0).then(|| view.require(BATCHES, &key([number, last]))).transpose()?;
+        batch.inspect(|batch| cost.subtract(batch.cost()));
+        if batch.is_some_and(|batch| batch.is_unverified) {
+            victims.stand_ins.push((view.stream(number)?.0, last));
+            continue;
+        }
         let (name, row, through) = match victims.streams.entry(number) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(view.stream(number).map(|(name, row)| (name, row, 0))?),
         };
         *through = last.max(*through);
-        if last > 0 {
-            cost.subtract(view.require(BATCHES, &key([number, last]))?.cost());
-        }
         if last == 0 || last == row.end() {
             cost.subtract(Cost::of_stream(name, row));
         }

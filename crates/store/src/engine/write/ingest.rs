@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::num::NonZeroU64;
 
 use peerchannel_wire::limits::DAMAGED_STORES_MAX;
-use peerchannel_wire::{Channels, DamagedBatch, LoggedBatch, StreamId};
+use peerchannel_wire::{Channels, DamagedBatch, DamagedValue, LoggedBatch, StreamId};
 use prost::Message as _;
 
 use super::eviction;
@@ -23,6 +23,9 @@ use crate::log::ValueStamp;
 
 /// How long a live batch may have waited for its commit.
 const LIVE_DELAY_MAX_MS: u64 = 2000;
+
+/// How far in the future a reported value may be dated: the usual tolerance for clocks.
+const FUTURE_MAX_MS: u64 = 60_000;
 
 pub(super) struct Ingest<'a, 'b> {
     transaction: &'a mut Transaction<'b>,
@@ -47,22 +50,28 @@ impl<'a, 'b> Ingest<'a, 'b> {
 
     /// Returns the keys of the streams that grew.
     pub(super) fn run(mut self, storage: &Storage) -> Result<Vec<Vec<u8>>, Fault> {
-        let (changes, rules) = (self.changes, &storage.rules);
-        for (logged, is_live) in
-            changes.batches.iter().filter(|(logged, _)| rules.keeps(&logged.stream.channel))
-        {
-            let times = if *is_live { self.live_times(logged) } else { self.copy_times(logged) };
-            if !is_live && self.is_purged(logged)? && self.expire(logged)? {
+        let (changes, is_kept) = (self.changes, |stream: &StreamId| storage.rules.keeps(&stream.channel));
+        for (logged, is_live) in changes.batches.iter().filter(|(logged, _)| is_kept(&logged.stream)) {
+            let times = if *is_live { self.live_times(logged) } else { self.copy_times(logged.into()) };
+            if !is_live && self.is_purged(&logged.stream, logged.into())? && self.expire(logged)? {
                 continue;
+            }
+            if *is_live {
+                self.remove_stand_ins_after(&logged.stream, logged.batch.last().get())?;
             }
             self.add_batch(logged, times, if *is_live { logged.batch.first().get() } else { 0 })?;
             self.add_values(logged, times)?;
         }
-        changes.damaged.iter().try_for_each(|damaged| self.add_stand_in(damaged, storage))?;
-        for logged in changes.values.iter().filter(|logged| rules.keeps(&logged.stream.channel)) {
-            if !self.is_purged(logged)? {
-                self.add_values(logged, self.copy_times(logged))?;
+        for logged in changes.values.iter().filter(|logged| is_kept(&logged.stream)) {
+            if !self.is_purged(&logged.stream, logged.into())? {
+                self.add_values(logged, self.copy_times(logged.into()))?;
             }
+        }
+        for damaged in changes.damaged.iter().filter(|damaged| is_kept(damaged.range.stream())) {
+            self.add_stand_in(damaged, storage)?;
+        }
+        for damaged in changes.damaged_values.iter().filter(|damaged| is_kept(&damaged.stream)) {
+            self.add_damaged_value(damaged)?;
         }
         Ok(self.arrivals.into_keys().map(record::stream_key).collect())
     }
@@ -71,7 +80,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
     fn add_batch(
         &mut self,
         LoggedBatch { stream, batch, .. }: &'a LoggedBatch,
-        mut times: Times,
+        times: Times,
         live: u64,
     ) -> Result<(), Fault> {
         let (name, first, last) = (record::stream_key(stream), batch.first().get(), batch.last().get());
@@ -90,16 +99,10 @@ impl<'a, 'b> Ingest<'a, 'b> {
             return Ok(());
         }
         let replaced = replaced.first().map(|(_, old)| old);
-        if let Some(old) = replaced {
-            // A stand-in from another archive has the dates of the next batch, which may be too late.
-            times.stored_ms = times.stored_ms.min(old.times.stored_ms);
-            times.steady_ms = times.steady_ms.min(old.times.steady_ms);
-        }
-        if let Some(previous) = self.times_before(&row, first)? {
-            // Times rise within a stream, so that evicting a batch takes no newer one with it.
-            times.stored_ms = times.stored_ms.max(previous.stored_ms);
-            times.steady_ms = times.steady_ms.max(previous.steady_ms);
-        }
+        let times = match replaced.filter(|old| !old.is_unverified) {
+            Some(old) => old.times,
+            None => self.after_previous(&row, first, times)?,
+        };
         let arrival = Arrival { end: row.end().max(last), live, arrived_ms, offset: 0 };
         let record = BatchRecord {
             stream: name,
@@ -116,49 +119,103 @@ impl<'a, 'b> Ingest<'a, 'b> {
         self.transaction.add_with_body(Record::Batch(record), batch.encoded().clone())
     }
 
-    /// Fills a hole with a stand-in for another archive's damaged batch, or adds stores to an existing stand-in.
-    ///
-    /// A stand-in after the last stored batch could claim messages that are not published yet, and its eviction would
-    /// make the store reject them. For the same reason it takes the dates of the next batch.
+    /// Stores a stand-in for another archive's damaged batch, or adds stores to the existing one.
     fn add_stand_in(&mut self, damaged: &'a DamagedBatch, storage: &Storage) -> Result<(), Fault> {
         let (stream, first, last) =
             (damaged.range.stream(), damaged.range.first().get(), damaged.range.last().get());
-        let (name, view) = (record::stream_key(stream), self.transaction.view());
+        let (name, dates) = (record::stream_key(stream), Dates::from(damaged));
         let row = self.stream(&name)?;
-        let Some((next_last, next)) = view.batch_from(&row, first)?.filter(|_| first > row.expired) else {
-            return Ok(());
-        };
-        let replaced = (next.first <= last).then_some(&next);
-        // A stand-in of this very commit cannot be read yet. The next comparison adds to it.
-        let is_same_loss = next.is_damaged
-            && (next.first, next_last) == (first, last)
-            && self.transaction.is_committed(next.location);
-        if replaced.is_some() && !is_same_loss {
+        if first <= row.expired || self.is_purged(stream, dates)? {
             return Ok(());
         }
-        let mut stores = replaced.map(|old| storage.lacking_stores(old)).transpose()?.unwrap_or_default();
+        let view = self.transaction.view();
+        let old = match view.batches_within(&row, (first, last))?[..] {
+            [] => None,
+            // A stand-in of this very commit cannot be read yet. The next comparison adds to it.
+            [(old_last, old)]
+                if old.is_damaged
+                    && (old.first, old_last) == (first, last)
+                    && self.transaction.is_committed(old.location) =>
+            {
+                Some(old)
+            }
+            _ => return Ok(()),
+        };
+        let mut stores = old.map(|old| storage.lacking_stores(&old)).transpose()?.unwrap_or_default();
         let known = stores.len();
         for store in damaged.stores.iter().filter(|store| store.get() != view.meta.summary.id) {
             // An answer adds this store's own id.
             stores.extend((stores.len() + 1 < DAMAGED_STORES_MAX).then_some(store));
         }
-        if replaced.is_some() && stores.len() == known {
-            return Ok(());
-        }
-        let arrival = Arrival { end: row.end(), arrived_ms: self.now.wall_ms, ..Arrival::default() };
+        let times = match old {
+            Some(_) if stores.len() == known => return Ok(()),
+            Some(old) => old.times,
+            None => {
+                // A false date must not hide the stream's other batches from a window.
+                let previous_ms = self.times_before(&row, first)?.map_or(0, |times| times.published_ms);
+                let published_ms = dates.published_ms.min(self.now.wall_ms).max(previous_ms);
+                self.after_previous(&row, first, self.copy_times(Dates { published_ms, ..dates }))?
+            }
+        };
+        let arrival =
+            Arrival { end: row.end().max(last), arrived_ms: self.now.wall_ms, ..Arrival::default() };
         let record = BatchRecord {
             stream: name,
             number: row.number,
             revision: self.transaction.revision(),
             first,
             last,
-            times: next.times,
-            arrivals: self.log_arrival((stream, &row), arrival, replaced)?,
+            times,
+            arrivals: self.log_arrival((stream, &row), arrival, old.as_ref())?,
             is_damaged: true,
+            is_unverified: old.is_none_or(|old| old.is_unverified),
             ..BatchRecord::default()
         };
         let body = LackingStores { ids: stores.into_iter().map(NonZeroU64::get).collect() };
         self.transaction.add_with_body(Record::Batch(record), body.encode_to_vec().into())
+    }
+
+    /// Removes the unverified stand-ins at the end of a stream that follow a message which was just published.
+    fn remove_stand_ins_after(&mut self, stream: &StreamId, newest: u64) -> Result<(), Fault> {
+        let name = record::stream_key(stream);
+        loop {
+            let row = self.stream(&name)?;
+            if row.damaged_messages == 0 {
+                return Ok(());
+            }
+            match self.transaction.view().batch_from(&row, row.end())? {
+                Some((last, batch)) if batch.is_unverified && batch.first > newest => {
+                    eviction::remove_stand_in(self.transaction, &name, last)?;
+                }
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Replaces an older value with the record of another archive's loss, so that it is not served as current.
+    fn add_damaged_value(&mut self, damaged: &DamagedValue) -> Result<(), Fault> {
+        let DamagedValue { stream, sequence, published_ms, stored_ms, .. } = damaged;
+        let key = record::value_key(&stream.channel, &damaged.key);
+        let stamp = ValueStamp::from_parts(stream.origin, stream.epoch, *sequence, *published_ms);
+        let old = self.transaction.view().get(VALUES, &key)?.map(|row| row.record.stamp()).transpose()?;
+        let dates = Dates { published_ms: *published_ms, stored_ms: *stored_ms };
+        // Publishers cannot read the date of a lost value, so none could supersede one in the future.
+        if *published_ms > self.now.wall_ms.saturating_add(FUTURE_MAX_MS)
+            || old.is_some_and(|old| !stamp.supersedes(&old))
+            || self.is_purged(stream, dates)?
+        {
+            return Ok(());
+        }
+        self.transaction.enter_era(self.era)?;
+        self.transaction.add(Record::Value(ValueRecord {
+            key,
+            number: self.transaction.view().meta.summary.number + 1,
+            revision: self.transaction.revision(),
+            message: MessageId::new((stream.origin, stream.epoch, *sequence)),
+            times: self.copy_times(dates),
+            state: ValueState::Damaged.into(),
+            ..ValueRecord::default()
+        }))
     }
 
     /// Merges `new`, whose offset is ignored, into the stream's arrival in this commit. Returns the arrivals for a
@@ -242,8 +299,12 @@ impl<'a, 'b> Ingest<'a, 'b> {
     }
 
     /// Whether a copy from another archive falls under a purge. This outlasts the positions of the purged streams.
-    fn is_purged(&mut self, LoggedBatch { stream, batch, stored_ms }: &LoggedBatch) -> Result<bool, Fault> {
-        if *stored_ms == 0 {
+    fn is_purged(
+        &mut self,
+        stream: &StreamId,
+        Dates { published_ms, stored_ms }: Dates,
+    ) -> Result<bool, Fault> {
+        if stored_ms == 0 {
             return Ok(false);
         }
         if self.purges.is_none() {
@@ -251,7 +312,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
             let parse = |(_, entry): (_, PurgeEntry)| Ok((entry.channels.parse()?, entry.before_ms));
             self.purges = Some(entries.map(|entry| entry.and_then(parse)).collect::<Result<_, _>>()?);
         }
-        let time_ms = batch.published_ms().max(*stored_ms);
+        let time_ms = published_ms.max(stored_ms);
         Ok(self
             .purges
             .iter()
@@ -261,15 +322,18 @@ impl<'a, 'b> Ingest<'a, 'b> {
 
     /// Counts a batch as expired, so that it is not fetched again. `false` if that would take intact ones with it.
     fn expire(&mut self, LoggedBatch { stream, batch, .. }: &LoggedBatch) -> Result<bool, Fault> {
-        let (name, mut last) = (record::stream_key(stream), batch.last().get());
-        let mut row = self.stream(&name)?;
-        for stored in self.transaction.view().batches_from(&row, 0) {
+        let (name, last) = (record::stream_key(stream), batch.last().get());
+        let mut stand_ins = Vec::new();
+        for stored in self.transaction.view().batches_from(&self.stream(&name)?, 0) {
             match with_last(stored?) {
                 (_, stored) if stored.first > last => break,
-                (end, stored) if stored.is_damaged => last = last.max(end),
+                (end, stored) if stored.is_unverified => stand_ins.push(end),
+                (end, stored) if stored.is_damaged && end <= last => {}
                 _ => return Ok(false),
             }
         }
+        stand_ins.into_iter().try_for_each(|end| eviction::remove_stand_in(self.transaction, &name, end))?;
+        let mut row = self.stream(&name)?;
         if last > row.expired {
             row.times.published_ms = row.times.published_ms.max(batch.published_ms());
             eviction::expire(self.transaction, (name, &row), last, self.now)?;
@@ -280,6 +344,15 @@ impl<'a, 'b> Ingest<'a, 'b> {
     fn stream(&self, name: &[u8]) -> Result<StreamRow, Fault> {
         let view = self.transaction.view();
         Ok(view.get(STREAMS, name)?.unwrap_or_else(|| StreamRow::new(view.meta.summary.number + 1)))
+    }
+
+    /// Makes times rise within a stream, so that evicting a batch takes no newer one with it.
+    fn after_previous(&self, stream: &StreamRow, first: u64, mut times: Times) -> Result<Times, Fault> {
+        if let Some(previous) = self.times_before(stream, first)? {
+            times.stored_ms = times.stored_ms.max(previous.stored_ms);
+            times.steady_ms = times.steady_ms.max(previous.steady_ms);
+        }
+        Ok(times)
     }
 
     fn times_before(&self, stream: &StreamRow, first: u64) -> Result<Option<Times>, Fault> {
@@ -297,13 +370,32 @@ impl<'a, 'b> Ingest<'a, 'b> {
     }
 
     /// A copy from another archive keeps its age, but is not older than its signed publish time says.
-    fn copy_times(&self, logged: &LoggedBatch) -> Times {
-        let published_ms = logged.batch.published_ms();
-        let stored_ms = match logged.stored_ms {
+    fn copy_times(&self, Dates { published_ms, stored_ms }: Dates) -> Times {
+        let stored_ms = match stored_ms {
             0 => self.now.wall_ms,
             claimed => claimed.max(published_ms).min(self.now.wall_ms),
         };
         Times { published_ms, stored_ms, steady_ms: self.now.steady_at(stored_ms) }
+    }
+}
+
+/// The dates that come with a copy, in ms since 1970.
+#[derive(Clone, Copy)]
+struct Dates {
+    published_ms: u64,
+    /// Zero if no archive has stored it.
+    stored_ms: u64,
+}
+
+impl From<&LoggedBatch> for Dates {
+    fn from(logged: &LoggedBatch) -> Self {
+        Self { published_ms: logged.batch.published_ms(), stored_ms: logged.stored_ms }
+    }
+}
+
+impl From<&DamagedBatch> for Dates {
+    fn from(damaged: &DamagedBatch) -> Self {
+        Self { published_ms: damaged.published_ms, stored_ms: damaged.stored_ms }
     }
 }
 

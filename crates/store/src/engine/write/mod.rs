@@ -403,7 +403,8 @@ fn write_loss(
     changes: &Changes,
     (era, now): (u64, Now),
 ) -> Result<(), Fault> {
-    match transaction.view().meta.summary.unidentified_loss {
+    let loss = transaction.view().meta.summary.unidentified_loss;
+    match loss.or(changes.inherits_loss.then_some(NEW_LOSS)) {
         Some(_) if changes.acknowledges_loss => transaction.summary_mut().unidentified_loss = None,
         Some(NEW_LOSS) => {
             transaction.enter_era(era)?;

@@ -87,16 +87,22 @@ impl Purge {
                 continue;
             }
             let batches = transaction.view().batches_from(&row, 0).page(room)?.into_iter().map(with_last);
-            let mut through = None;
+            let (mut through, mut stand_ins) = (None, Vec::new());
             for (last, batch) in
                 batches.take_while(|(_, batch)| is_before(batch.times, self.request.before_ms, now))
             {
-                (through, room) = (Some(last), room - 1);
+                if batch.is_unverified {
+                    stand_ins.push(last);
+                } else {
+                    through = Some(last);
+                }
+                room -= 1;
                 self.messages += last - batch.first + 1;
             }
             through
                 .into_iter()
                 .try_for_each(|through| eviction::expire(transaction, (name.clone(), &row), through, now))?;
+            stand_ins.into_iter().try_for_each(|last| eviction::remove_stand_in(transaction, &name, last))?;
             if room == 0 {
                 self.next_stream = Some(name);
                 break;
