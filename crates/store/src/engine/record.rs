@@ -179,6 +179,9 @@ pub(crate) struct ValueRecord {
     pub(crate) publisher_bytes: u64,
     #[prost(bool, tag = "8")]
     pub(crate) is_migrated: bool,
+    /// Its stamp is from another archive's unsigned report of damage.
+    #[prost(bool, tag = "9")]
+    pub(crate) is_unverified: bool,
 }
 
 /// The last two have no body, but their stamp still keeps older values out.

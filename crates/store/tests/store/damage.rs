@@ -187,7 +187,7 @@ fn a_false_report_of_damage_neither_replaces_nor_blocks_a_batch() {
     for store in [store, open(&killed, everything())] {
         assert_eq!(history(&store), [&text(1), "2", "3", &text(9)]);
         let listed = store.stream(&stream(1, "a")).unwrap();
-        assert_eq!((listed.held.to_bounds(), store.health().damaged_messages), (vec![1, 3, 9, 9], 0));
+        assert_eq!((listed.certain().to_bounds(), store.health().damaged_messages), (vec![1, 3, 9, 9], 0));
     }
 }
 
@@ -208,6 +208,45 @@ fn an_expiring_false_report_takes_no_batch_with_it_and_blocks_none() {
         store.commit(&changes([message(2)]), 12_000).unwrap();
         assert_eq!(history(&store), [text(1), text(2)]);
     }
+}
+
+#[test]
+fn scattered_reports_leave_no_trace_once_they_have_expired() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder, keep("a", Limits::default().age(Duration::from_secs(10))));
+    assert!(report(&store, &Vec::from_iter((1..1100).map(|n| (2 * n, 2 * n, 7)))));
+    store.commit(&changes([message(1)]), 9000).unwrap();
+    store.commit(&Changes::default(), 11_000).unwrap();
+    let scan = |after| store.scan(&Scan::new(ReplayQuery::new(Channels::All), after), 0).unwrap().unwrap();
+    let (streams, end) = scan(None);
+    assert_eq!((streams[0].listed.held.to_bounds(), streams[0].listed.last_ms), (vec![1, 1], 1));
+    store.commit(&changes([message(2)]), 12_000).unwrap();
+    assert_eq!(scan(Some(end.watermark)).0[0].growth.before, seq(1), "a cursor has not read message 2");
+}
+
+#[test]
+fn a_report_that_expires_on_arrival_truncates_no_scan() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder, keep("a", Limits::default().age(Duration::from_secs(10))));
+    store.commit(&changes([batch(&stream(2, "a"), 1, 50_000, &["new"])]), 50_000).unwrap();
+    let scan = |after| store.scan(&Scan::new(ReplayQuery::new(Channels::All), after), 0).unwrap().unwrap().1;
+    let (watermark, mut old) = (scan(None).watermark, Changes::default());
+    let mut damaged = DamagedBatch::new(StreamRange::new(stream(1, "a"), seq(1), seq(1)).unwrap());
+    damaged.stored_ms = 1;
+    old.append_damaged(damaged);
+    store.commit(&old, 50_000).unwrap();
+    assert!(store.health().damaged_messages == 0 && !scan(Some(watermark)).is_truncated);
+}
+
+#[test]
+fn a_reported_value_with_a_false_number_does_not_block_later_ones() {
+    let (folder, mut reports) = (tempfile::tempdir().unwrap(), Changes::default());
+    let store = open(&folder, everything());
+    reports.append_damaged_value(DamagedValue::new(stream(1, "a"), seq(1 << 40), "k".into(), 5000));
+    store.commit(&reports, 5000).unwrap();
+    store.commit(&changes([batch(&stream(1, "a"), 1, 6000, &["k=v"])]), 6000).unwrap();
+    store.commit(&reports, 7000).unwrap();
+    assert_eq!(values(&store), ["v"]);
 }
 
 #[test]

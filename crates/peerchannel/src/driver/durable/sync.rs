@@ -112,7 +112,7 @@ impl Fetch<'_> {
     /// Copies all that a query selects. `None` if that failed.
     pub(super) async fn everything(&self, query: ReplayQuery) -> Option<()> {
         self.limited(async {
-            self.messages(&query, ReplayRequest::List(self.source.tier, query.clone())).await?;
+            self.messages(&query, ReplayRequest::List(self.source.tier, query.clone()), |_| false).await?;
             // Values outlive their batches. A publisher that waits cares for the batches only.
             if query.publisher.is_none() { self.values(query).await } else { Ok(()) }
         })
@@ -125,14 +125,12 @@ impl Fetch<'_> {
         loop {
             match step {
                 Step::Messages(scan) => {
-                    let scan_query = scan.query.clone();
+                    let (scan_query, listing) =
+                        (scan.query.clone(), ReplayRequest::Scan(Tier::Archive, scan));
                     let ListingEnd { page, end, has_missed, mut doubts } =
-                        self.messages(&scan_query, ReplayRequest::Scan(Tier::Archive, scan)).await?;
+                        self.messages(&scan_query, listing, |page| plan.inherits_loss(page)).await?;
                     if has_missed {
                         plan.on_missed_stream(share);
-                    }
-                    if page.is_some_and(|page| plan.inherits_loss(&page)) {
-                        synced(&self.writer.submit(Changes::inherit_loss)).await?;
                     }
                     doubts.retain(|doubt| !plan.is_compared(share, doubt));
                     self.compare_damage(&scan_query, &doubts).await?;
@@ -154,10 +152,15 @@ impl Fetch<'_> {
         &self,
         query: &ReplayQuery,
         listing: ReplayRequest,
+        inherits_loss: impl Fn(&ScanEnd) -> bool,
     ) -> Result<ListingEnd, SessionError> {
         let mut previous = None;
         loop {
             let (missing, newest_ms, end) = self.missing(query, listing.clone()).await?;
+            // Before any message: after a restart, a store that has one no longer counts as new.
+            if end.as_ref().and_then(|end| end.page.as_ref()).is_some_and(&inherits_loss) {
+                synced(&self.writer.submit(Changes::inherit_loss)).await?;
+            }
             // A publisher that asks for this is waiting for its newest messages, whatever its clock says.
             let live_from_ms = query.publisher.map(|_| newest_ms.saturating_sub(CLOCKS_DIFFER_MS));
             self.read(&missing, query, live_from_ms).await?;

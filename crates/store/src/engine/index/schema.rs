@@ -15,7 +15,7 @@ use crate::engine::record::{
 use crate::error::Fault;
 use crate::usage::Usage;
 
-pub(super) const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 2;
 
 /// One row, which each checkpoint writes.
 pub(super) const META: &Table<Meta> = &Table::new(0);
@@ -207,6 +207,9 @@ pub(crate) struct StreamRow {
     /// Of its last arrival.
     #[prost(uint64, tag = "14")]
     pub(super) last_offset: u64,
+    /// The last message that is known to exist. Only unverified stand-ins follow it.
+    #[prost(uint64, tag = "15")]
+    pub(crate) verified_end: u64,
 }
 
 impl StreamRow {

@@ -172,10 +172,11 @@ impl<'a> Update<'a> {
             self.dead.frames.push(location);
             return Ok(());
         }
+        // Only a stand-in can have other bounds, if the archive that reported it was wrong.
+        let mut has_other_bounds = false;
         for (last, replaced) in self.view().batches_within(&stream, (record.first, record.last))? {
-            self.batch(Change::Remove, &mut stream, (last, replaced))?;
-            // Only a stand-in can have other bounds, if the archive that reported it was wrong.
-            remove_ranges(&mut stream, replaced.first, last)?;
+            has_other_bounds |= (replaced.first, last) != (record.first, record.last);
+            self.remove_batch(&mut stream, (last, replaced))?;
         }
         let row = BatchRow {
             location,
@@ -191,11 +192,18 @@ impl<'a> Update<'a> {
         };
         self.batch(Change::Insert, &mut stream, (record.last, row))?;
         record.arrivals.iter().try_for_each(|arrival| self.add_arrival(&mut stream, *arrival))?;
-        if record.last >= stream.end() {
+        if !record.is_unverified && record.last >= stream.verified_end {
+            (stream.verified_end, stream.times) = (record.last, record.times);
+        } else if stream.is_emptied() {
             stream.times = record.times;
+        } else if record.last > stream.verified_end {
+            stream.times.published_ms = stream.times.published_ms.max(record.times.published_ms);
         }
         stream.revision = stream.revision.max(record.revision);
         add_ranges(&mut stream, record)?;
+        if has_other_bounds {
+            trim_ranges(self.view(), &mut stream)?;
+        }
         self.replace_stream(&record.stream, old.as_ref(), stream)
     }
 
@@ -210,6 +218,7 @@ impl<'a> Update<'a> {
         }
         remove_ranges(&mut stream, 0, record.through)?;
         (stream.expired, stream.expired_ms) = (record.through, record.times.stored_ms);
+        stream.verified_end = stream.verified_end.max(record.through);
         stream.revision = stream.revision.max(record.revision);
         if stream.is_emptied() {
             stream.times = record.times;
@@ -267,9 +276,18 @@ impl<'a> Update<'a> {
         let row = self.view().get(BATCHES, &key([old.number, *last]))?;
         let Some(row) = row.filter(|row| row.is_unverified) else { return Ok(()) };
         let mut stream = old.clone();
-        self.batch(Change::Remove, &mut stream, (*last, row))?;
-        remove_ranges(&mut stream, row.first, *last)?;
+        self.remove_batch(&mut stream, (*last, row))?;
+        trim_ranges(self.view(), &mut stream)?;
         self.replace_stream(name, Some(&old), stream)
+    }
+
+    /// An unverified stand-in takes its arrival with it, so that no watermark covers the messages that it claimed.
+    fn remove_batch(&mut self, stream: &mut StreamRow, (last, row): (u64, BatchRow)) -> Result<(), Fault> {
+        if row.is_unverified {
+            self.set(Change::Remove, STREAM_ARRIVALS, &key([stream.number, row.offset]), &Arrival::default());
+            self.set(Change::Remove, ARRIVALS, &key([row.offset]), &0);
+        }
+        self.batch(Change::Remove, stream, (last, row))
     }
 
     fn remove_batches(&mut self, stream: &mut StreamRow, through: u64) -> Result<(), Fault> {
@@ -459,6 +477,17 @@ fn remove_ranges(stream: &mut StreamRow, first: u64, last: u64) -> Result<(), Fa
     doubtful.remove(first, last);
     (stream.held, stream.doubtful) = (held.to_bounds(), doubtful.to_bounds());
     Ok(())
+}
+
+/// Ends the ranges at the first and the last batch. A removed stand-in between them stays doubtful, like a hole that
+/// was merged away, so the number of ranges never grows.
+fn trim_ranges(view: View<'_>, stream: &mut StreamRow) -> Result<(), Fault> {
+    let (first, last, end) =
+        (view.batch_from(stream, 0)?, view.batch_before(stream, stream.end() + 1)?, stream.end());
+    let (before_first, last) =
+        first.zip(last).map_or((end, end), |((_, first), (last, _))| (first.first - 1, last));
+    remove_ranges(stream, 0, before_first)?;
+    if last < end { remove_ranges(stream, last + 1, end) } else { Ok(()) }
 }
 
 /// A damaged batch stays listed, as doubtful: readers prefer another source, and it is fetched again.

@@ -195,6 +195,7 @@ impl Migration {
             state: if row.deleted { ValueState::Deleted } else { ValueState::Set }.into(),
             publisher_bytes: 0,
             is_migrated: true,
+            is_unverified: false,
         };
         Ok((Record::Value(record), row.batch))
     }

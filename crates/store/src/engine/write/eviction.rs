@@ -9,7 +9,7 @@ use crate::engine::index::schema::{
     BATCHES, Cost, EVICTION, Meta, PoolRow, STREAMS, StreamRow, VALUES, ValueRow,
 };
 use crate::engine::index::{View, key, numbers};
-use crate::engine::record::{self, Arrival, ExpiryRecord, Record, StandInKey, Times, ValueState};
+use crate::engine::record::{self, ExpiryRecord, Record, StandInKey, Times, ValueState};
 use crate::error::Fault;
 use crate::rules::{Budget, Pool, Rules};
 
@@ -78,10 +78,7 @@ pub(super) fn expire(
     let mut arrival = None;
     for entry in transaction.view().arrivals_from(row, 0) {
         match entry?.1 {
-            // An end beyond the stream's is that of a stand-in which was removed.
-            expired if expired.end <= through || expired.end > row.end() => {
-                arrival = Some(Arrival { end: expired.end.min(through), ..expired });
-            }
+            expired if expired.end <= through => arrival = Some(expired),
             _ => break,
         }
     }

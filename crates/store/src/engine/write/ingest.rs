@@ -98,12 +98,17 @@ impl<'a, 'b> Ingest<'a, 'b> {
         if !replaced.iter().all(is_replaceable) {
             return Ok(());
         }
-        let replaced = replaced.first().map(|(_, old)| old);
-        let times = match replaced.filter(|old| !old.is_unverified) {
+        let replaced = replaced.first().map(|(_, old)| old).filter(|old| !old.is_unverified);
+        let times = match replaced {
             Some(old) => old.times,
             None => self.after_previous(&row, first, times)?,
         };
-        let arrival = Arrival { end: row.end().max(last), live, arrived_ms, offset: 0 };
+        let mut arrivals = self.inherited_arrival(&row, replaced)?;
+        let new = self.new_arrival()?;
+        let arrival = self.arrivals.entry(stream).or_insert(new);
+        (arrival.end, arrival.arrived_ms) = (row.verified_end.max(last), arrived_ms);
+        arrival.live = if arrival.live == 0 { live } else { arrival.live };
+        arrivals.push(*arrival);
         let record = BatchRecord {
             stream: name,
             number: row.number,
@@ -112,7 +117,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
             last,
             times,
             withheld: record::withheld(batch),
-            arrivals: self.log_arrival((stream, &row), arrival, replaced)?,
+            arrivals,
             publisher_bytes: self.add_publisher(stream)?,
             ..BatchRecord::default()
         };
@@ -120,7 +125,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
     }
 
     /// Stores a stand-in for another archive's damaged batch, or adds stores to the existing one.
-    fn add_stand_in(&mut self, damaged: &'a DamagedBatch, storage: &Storage) -> Result<(), Fault> {
+    fn add_stand_in(&mut self, damaged: &DamagedBatch, storage: &Storage) -> Result<(), Fault> {
         let (stream, first, last) =
             (damaged.range.stream(), damaged.range.first().get(), damaged.range.last().get());
         let (name, dates) = (record::stream_key(stream), Dates::from(damaged));
@@ -157,8 +162,12 @@ impl<'a, 'b> Ingest<'a, 'b> {
                 self.after_previous(&row, first, self.copy_times(Dates { published_ms, ..dates }))?
             }
         };
+        // Its arrival is not shared with batches, because it may be removed with it.
+        let verified = old.filter(|old| !old.is_unverified);
+        let mut arrivals = self.inherited_arrival(&row, verified.as_ref())?;
         let arrival =
-            Arrival { end: row.end().max(last), arrived_ms: self.now.wall_ms, ..Arrival::default() };
+            Arrival { end: row.verified_end.max(last), arrived_ms: self.now.wall_ms, ..self.new_arrival()? };
+        arrivals.push(arrival);
         let record = BatchRecord {
             stream: name,
             number: row.number,
@@ -166,9 +175,9 @@ impl<'a, 'b> Ingest<'a, 'b> {
             first,
             last,
             times,
-            arrivals: self.log_arrival((stream, &row), arrival, old.as_ref())?,
+            arrivals,
             is_damaged: true,
-            is_unverified: old.is_none_or(|old| old.is_unverified),
+            is_unverified: verified.is_none(),
             ..BatchRecord::default()
         };
         let body = LackingStores { ids: stores.into_iter().map(NonZeroU64::get).collect() };
@@ -201,7 +210,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         let dates = Dates { published_ms: *published_ms, stored_ms: *stored_ms };
         // Publishers cannot read the date of a lost value, so none could supersede one in the future.
         if *published_ms > self.now.wall_ms.saturating_add(FUTURE_MAX_MS)
-            || old.is_some_and(|old| !stamp.supersedes(&old))
+            || old.is_some_and(|old| !stamp.supersedes(&old) || stamp.published_ms < old.published_ms)
             || self.is_purged(stream, dates)?
         {
             return Ok(());
@@ -214,27 +223,25 @@ impl<'a, 'b> Ingest<'a, 'b> {
             message: MessageId::new((stream.origin, stream.epoch, *sequence)),
             times: self.copy_times(dates),
             state: ValueState::Damaged.into(),
+            is_unverified: true,
             ..ValueRecord::default()
         }))
     }
 
-    /// Merges `new`, whose offset is ignored, into the stream's arrival in this commit. Returns the arrivals for a
-    /// batch's record, which takes over that of the batch it replaces.
-    fn log_arrival(
-        &mut self,
-        (stream, row): (&'a StreamId, &StreamRow),
-        new: Arrival,
+    /// The first arrivals of a record: that of the batch which it replaces, if any.
+    fn inherited_arrival(
+        &self,
+        stream: &StreamRow,
         replaced: Option<&BatchRow>,
     ) -> Result<Vec<Arrival>, Fault> {
-        let inherited =
-            replaced.map(|old| self.transaction.view().get(STREAM_ARRIVALS, &key([row.number, old.offset])));
-        let inherited = inherited.transpose()?.flatten();
+        let Some(old) = replaced else { return Ok(Vec::new()) };
+        Ok(Vec::from_iter(self.transaction.view().get(STREAM_ARRIVALS, &key([stream.number, old.offset]))?))
+    }
+
+    /// An empty arrival at the end of the log.
+    fn new_arrival(&mut self) -> Result<Arrival, Fault> {
         self.transaction.enter_era(self.era)?;
-        let offset = self.transaction.view().meta.summary.offset + 1;
-        let arrival = self.arrivals.entry(stream).or_insert(Arrival { offset, ..Arrival::default() });
-        (arrival.end, arrival.arrived_ms) = (new.end, new.arrived_ms);
-        arrival.live = if arrival.live == 0 { new.live } else { arrival.live };
-        Ok(inherited.into_iter().chain([*arrival]).collect())
+        Ok(Arrival { offset: self.transaction.view().meta.summary.offset + 1, ..Arrival::default() })
     }
 
     fn add_values(
@@ -249,7 +256,9 @@ impl<'a, 'b> Ingest<'a, 'b> {
                 (record::value_key(&stream.channel, name), ValueStamp::new(stream, batch, sequence));
             if let Some(old) = self.transaction.view().get(VALUES, &key)?.map(|row| row.record) {
                 let repairs = old.state() == ValueState::Damaged && old.stamp()? == stamp;
-                if !repairs && !stamp.supersedes(&old.stamp()?) {
+                // The number in a report may be false, and would outrank the whole stream.
+                let refutes = old.is_unverified && stamp.published_ms > old.times.published_ms;
+                if !repairs && !refutes && !stamp.supersedes(&old.stamp()?) {
                     continue;
                 }
             }
@@ -262,6 +271,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
                 times,
                 state: if payload.is_empty() { ValueState::Deleted } else { ValueState::Set }.into(),
                 is_migrated: false,
+                is_unverified: false,
                 // A value outlives the batch that was charged for the record.
                 publisher_bytes: self
                     .add_publisher(stream)?
