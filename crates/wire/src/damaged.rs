@@ -76,7 +76,7 @@ pub struct DamagedValue {
 }
 
 impl DamagedValue {
-    /// A report without a storage time.
+    /// A report without a storage time. `published_ms` is in ms since 1970.
     #[must_use]
     pub const fn new(stream: StreamId, sequence: Sequence, key: Bytes, published_ms: u64) -> Self {
         Self { stream, sequence, key, published_ms, stored_ms: 0 }
