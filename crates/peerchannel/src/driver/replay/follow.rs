@@ -250,7 +250,9 @@ impl Follower {
         self.progress.redate(self.host.now_ms(), millis(self.inlet.age()));
         let (channels, age_ms) = (self.inlet.channels(), millis(self.inlet.age()));
         let ask = |progress: &Progress| progress.inquiry(channels, recall.clone(), age_ms);
-        inquiry::survey(&self.host, &mut self.progress, ask, &[holes]).await
+        let survey = inquiry::survey(&self.host, &mut self.progress, ask, &[holes]).await;
+        self.latest.iter_mut().for_each(|latest| latest.staleness().note_survey(&survey));
+        survey
     }
 
     /// Drops the positions that no archive covers and no source needs, if there are many.

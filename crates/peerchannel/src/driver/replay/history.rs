@@ -343,6 +343,9 @@ impl Replay {
             self.progress.rely_on_archive();
         }
         let (parts, naming) = self.progress.adopt(draft, cut);
+        if let Some(latest) = self.latest.as_mut().filter(|_| !self.started) {
+            latest.staleness().note_start(cut);
+        }
         let last_value = self.list_values(value_sources).await?;
         self.start(&naming, last_value).await;
         Ok(Some(Plan {
@@ -397,6 +400,10 @@ impl Replay {
     async fn survey(&mut self, recall: Recall, known: &[&Cut]) -> Survey {
         let _turn = self.output.turn().await;
         let ask = |progress: &Progress| progress.inquiry(&self.channels, recall.clone(), 0);
-        inquiry::survey(&self.host, &mut self.progress, ask, known).await
+        let survey = inquiry::survey(&self.host, &mut self.progress, ask, known).await;
+        if let Some(latest) = self.latest.as_mut().filter(|_| self.started) {
+            latest.staleness().note_survey(&survey);
+        }
+        survey
     }
 }

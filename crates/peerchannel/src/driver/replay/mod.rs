@@ -33,6 +33,7 @@ mod schedule;
 mod serve;
 mod session;
 mod source;
+mod staleness;
 mod survey;
 mod unexpired;
 mod values;

@@ -17,6 +17,7 @@ use super::inquiry::store_of;
 use super::output::Output;
 use super::session::SessionError;
 use super::source::{Reading, Source};
+use super::staleness::Staleness;
 use super::survey::Survey;
 use super::verify::{Checked, Verifier};
 use crate::dispatch::Yielded;
@@ -32,6 +33,7 @@ pub(super) struct Latest {
     /// The sources of the last listing, and the steps of the output after it.
     listed: Vec<Source>,
     steps: u64,
+    staleness: Staleness,
     /// The last value of a listing, which is not sent yet.
     last: Vec<Incoming>,
     resumed: Option<Resumed>,
@@ -99,7 +101,18 @@ impl Latest {
             _ => return None,
         };
         let query = ReplayQuery::new(channels.clone());
-        Some(Self { query, listed: Vec::new(), steps: 0, last: Vec::new(), resumed })
+        Some(Self {
+            query,
+            listed: Vec::new(),
+            steps: 0,
+            staleness: Staleness::default(),
+            last: Vec::new(),
+            resumed,
+        })
+    }
+
+    pub(super) const fn staleness(&mut self) -> &mut Staleness {
+        &mut self.staleness
     }
 
     pub(super) const fn is_resumed(&self) -> bool {
@@ -131,8 +144,8 @@ impl Latest {
         }
     }
 
-    /// Lists the values again if an archive has answered that the last listing did not have, or if messages were
-    /// missed.
+    /// Lists the values again if an archive has answered that the last listing did not have, if messages were
+    /// missed, or if the listing is [stale](Staleness).
     pub(super) async fn refresh(
         &mut self,
         host: &Arc<Host>,
@@ -142,7 +155,11 @@ impl Latest {
     ) -> Result<(), Left> {
         let mut sources = Self::sources(survey);
         sources.retain(|source| source.tier == Tier::Archive);
-        if self.steps != output.steps() || sources.iter().any(|source| !self.listed.contains(source)) {
+        let is_stale = !sources.is_empty() && self.staleness.take();
+        if is_stale
+            || self.steps != output.steps()
+            || sources.iter().any(|source| !self.listed.contains(source))
+        {
             let last = self.list(host, output, sources, comes_later).await?;
             output.send_values(last).await;
         }
