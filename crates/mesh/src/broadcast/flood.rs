@@ -61,14 +61,14 @@ impl Broadcast {
             }
             Err(Unfollowed::Full) => return self.refuse_stream(env.cx, now, &flood.stream),
         };
-        inbound.sources.note(from, last);
+        inbound.note_source(from, last);
         inbound.route = flood.route;
         inbound.heard = now;
         if inbound.flow.backlog.is_some() {
             self.compare_with_parent(env, now, from, &flood);
         }
-        if self.precedes_timeline(env, now, from, &flood) {
-            return self.request_timeline(env, now, &flood.stream, [from]);
+        if self.defer_until_dated(env, now, from, (&flood.stream, last), flood.batch.published_ms()) {
+            return;
         }
         let Some(inbound) = self.streams.get_mut(&flood.stream) else { return };
         if inbound.has_all(first, last)

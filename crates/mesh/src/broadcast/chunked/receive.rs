@@ -47,7 +47,7 @@ impl Broadcast {
             Err(Unfollowed::Stale) => return self.not_wanted(env, now, from, &large),
             Err(Unfollowed::Full) => return self.refuse_stream(env.cx, now, &large.stream),
         };
-        inbound.sources.note(from, key.1);
+        inbound.note_source(from, key.1);
         inbound.route = large.route;
         inbound.heard = now;
         if let Some(reassembly) = self.reassemblies.get_mut(&key) {
@@ -65,6 +65,9 @@ impl Broadcast {
             return self.not_wanted(env, now, from, &large);
         }
         let next = self.baseline == Baseline::Known && key.1 == inbound.contiguous.next();
+        if self.defer_until_dated(env, now, from, (&key.0, key.1), large.manifest.published_ms()) {
+            return self.stop(env.cx, from, &key, large.supply);
+        }
         // Of one that is too large only the signature is looked at.
         let refused = large.manifest.size() > env.cx.config.hold_back_bytes;
         let room = env.cx.config.hold_back_bytes.saturating_sub(self.streams.held_bytes);

@@ -277,6 +277,8 @@ impl Broadcast {
             if range.first() <= repair.missing && repair.missing <= range.last() {
                 repair.refused.insert(from, (reason, range.last()));
                 env.cx.timers.set_by(Timer::Repair(range.stream().clone()), now);
+                // Messages that predate the join are no gap.
+                self.request_timeline(env, now, range.stream(), [from]);
             }
         }
     }

@@ -215,9 +215,18 @@ impl Inbound {
         self.timeline.before(moment) < self.stood()
     }
 
+    /// Records that a neighbor can serve the stream up to `through`. If nothing of it has arrived and all earlier
+    /// sources were lost, the search restarts, because the new source has had no time to send a timeline.
+    pub(in crate::broadcast) fn note_source(&mut self, from: LinkId, through: Sequence) {
+        if !self.proven && through > self.contiguous && self.first_missing().is_none() {
+            self.repair = None;
+        }
+        self.sources.note(from, through);
+    }
+
     /// A neighbor says that it has the stream up to here.
     pub(in crate::broadcast) fn note_told(&mut self, from: LinkId, through: Sequence) {
-        self.sources.note(from, through);
+        self.note_source(from, through);
         if self.contiguous == Sequence::ZERO && !self.proven && self.verifying.is_empty() {
             self.hearsay = self.hearsay.max(through);
         }

@@ -135,31 +135,45 @@ impl Broadcast {
         };
         inbound.repair.as_deref().is_some_and(waits)
             && self.may_be_history(env, now, stream)
+            && (!inbound.is_dated() || self.has_ended(env.cx, env.membership, stream))
             && inbound.sources.iter().any(dates)
     }
 
-    /// Whether a batch has overtaken the timeline of its stream, and looks older than this node's join. It is then
-    /// dropped, and pulled again unless the timeline shows it to be history: clocks only decide whether to wait.
-    pub(in crate::broadcast) fn precedes_timeline(
-        &self,
-        env: &Env<'_>,
+    /// Requests the timeline for a batch that looks older than this node's join, and returns whether to drop the
+    /// batch meanwhile. It is pulled again unless the timeline marks it as history: clocks only decide whether to
+    /// wait. A node that accepted it would date it as new, and so would every neighbor that it forwards it to.
+    pub(in crate::broadcast) fn defer_until_dated(
+        &mut self,
+        env: &mut Env<'_>,
         now: Time,
         from: LinkId,
-        flood: &Flood,
+        (stream, last): (&StreamId, Sequence),
+        published_ms: u64,
     ) -> bool {
-        let waits = |repair: &Repair| {
-            repair.timeline_requested.is_some() && now.since(repair.since) < env.cx.config.repair_limit / 2
-        };
-        let is_undated = |inbound: &Inbound| {
-            !inbound.is_dated()
-                && inbound.stood() == Sequence::ZERO
-                && inbound.repair.as_deref().is_some_and(waits)
-        };
         // A publisher has no timeline of its uncommitted messages.
-        let dates = |link: &Link| link.status.joined().is_some() && link.peer != flood.stream.origin;
-        flood.batch.published_ms().saturating_add(IN_FLIGHT_MS) < env.cx.me.wall_ms
-            && self.streams.get(&flood.stream).is_some_and(is_undated)
-            && env.links.get(from).is_some_and(dates)
+        let dates = |link: &Link| link.status.joined().is_some() && link.peer != stream.origin;
+        // Whatever follows a message that was dated after the join is new.
+        let is_undated = |inbound: &Inbound| {
+            (inbound.dated_through..last).contains(&inbound.stood())
+                && self.lacks_timeline(env, stream, inbound)
+        };
+        let may_be_history = published_ms.saturating_add(IN_FLIGHT_MS) < env.cx.me.wall_ms
+            && self.streams.get(stream).is_some_and(is_undated)
+            && env.links.get(from).is_some_and(dates);
+        if !may_be_history {
+            return false;
+        }
+        let repair = self.streams.get(stream).and_then(|inbound| inbound.repair.as_deref());
+        match repair.map(|repair| repair.since) {
+            Some(since) if now.since(since) >= env.cx.config.repair_limit / 2 => return false,
+            Some(_) => self.request_timeline(env, now, stream, [from]),
+            // The baseline has dated the old streams of active publishers.
+            None if self.is_active(env, stream) => return false,
+            // A new search asks every source.
+            None => self.look_for_missing(env, now, stream),
+        }
+        let repair = self.streams.get(stream).and_then(|inbound| inbound.repair.as_deref());
+        repair.is_some_and(|repair| repair.timeline_requested.is_some())
     }
 
     /// Keeps a batch that was repaired late from the neighbors to which it is history. Their baseline may have left
@@ -308,7 +322,7 @@ impl Broadcast {
         let stream = &position.stream;
         let begun = self.streams.rests_beyond(stream, Sequence::ZERO)
             || self.streams.get(stream).is_some_and(|inbound| {
-                inbound.stood() > Sequence::ZERO && !self.has_ended_unseen(env, stream, inbound)
+                inbound.stood() > Sequence::ZERO && !self.is_inactive_and_unseen(env, stream, inbound)
             });
         // Timelines are not signed: a neighbor must not hide the new stream of a familiar member.
         let familiar = !self.has_ended(env.cx, env.membership, stream)
@@ -333,13 +347,18 @@ impl Broadcast {
         if inbound.stood() == Sequence::ZERO {
             return !inbound.is_dated();
         }
-        inbound.known_through() > inbound.dated_through && self.has_ended_unseen(env, stream, inbound)
+        inbound.known_through() > inbound.dated_through && self.is_inactive_and_unseen(env, stream, inbound)
     }
 
-    /// Whether a stream has ended and none of it has arrived here. The neighbor that dated its beginning may have
-    /// been cut off before its end.
-    fn has_ended_unseen(&self, env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
-        !inbound.proven && inbound.is_dated() && self.has_ended(env.cx, env.membership, stream)
+    /// Whether a stream may have ended and none of it has arrived here. The neighbor that dated its beginning may
+    /// have been cut off before its end.
+    fn is_inactive_and_unseen(&self, env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
+        !inbound.proven && inbound.is_dated() && !self.is_active(env, stream)
+    }
+
+    /// Whether a stream's publisher is known to be alive in that epoch. Outside a sampled table it is unknown.
+    fn is_active(&self, env: &Env<'_>, stream: &StreamId) -> bool {
+        env.membership.members().is_alive(stream.origin) && !self.has_ended(env.cx, env.membership, stream)
     }
 
     /// A subscription needs every message of some channels from this time on, also of streams that turn up late.

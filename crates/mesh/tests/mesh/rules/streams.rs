@@ -1,13 +1,15 @@
 //! The rules of docs/protocol.md section 4.5, seen from one node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Event, Input, Lane, Time};
+use peerchannel_wire::limits::CHUNK_BYTES;
 use peerchannel_wire::{
     ChannelName, Checkpoint, ControlFrame, DataFrame, DigestContent, DigestRange, DisconnectReason, Epoch,
-    Extension, Flood, Member, MemberStatus, PeerStatus, Position, Route, Sequence, StreamId, StreamRange,
-    StreamTimeline, Tree, TreeProbe, UnsignedBatch,
+    Extension, Flood, Large, Member, MemberStatus, PeerStatus, Position, Route, Sequence, StreamId,
+    StreamRange, StreamTimeline, Supply, Tree, TreeProbe, UnsignedBatch,
 };
 
 use crate::stage::{Did, SECOND, Stage, id};
@@ -182,6 +184,92 @@ fn a_batch_dated_before_the_join_is_delivered_only_if_its_timeline_says_that_it_
         stage.control(stage.link(1), Extension::Timelines { streams, ends_baseline: false }.to_frame());
         stage.floods(1, 1, 1);
         assert_eq!(stage.node.stats().delivered, expected, "{age:?}");
+    }
+}
+
+/// How a neighbor shows messages that predate the join.
+#[derive(Debug, Clone, Copy)]
+enum Offer {
+    Batch,
+    LargeMessage,
+    AnnouncementThenGone,
+}
+
+/// What the node knew of the stream before.
+#[derive(Debug, Clone, Copy)]
+enum Prior {
+    Nothing,
+    /// A source was lost before it answered the timeline request.
+    LostSource,
+    /// A neighbor that was cut off from the publisher dated the first five messages.
+    PartialTimeline,
+}
+
+/// Neighbor 2 offers message 6 of a publisher outside the sampled member table, and answers a timeline request
+/// with `age`. Returns the node, after that neighbor has sent the message once more.
+fn offered_an_old_message(prior: Prior, offer: Offer, age: Duration) -> Stage {
+    let mut config = Config::default();
+    (config.members_max, config.origin_auth) = (16, false);
+    let mut stage = newcomer(&config);
+    stage.run_for(100 * SECOND);
+    let DataFrame::Flood(Flood { stream, .. }) = stage.flood(1, 1) else { unreachable!() };
+    let [first, fifth, sixth] = [1, 5, 6].map(|number| Sequence::new(number).unwrap());
+    let range = |first, last| vec![StreamRange::new(stream.clone(), first, last).unwrap()];
+    let timeline = |checkpoints: &[(Sequence, Duration)]| {
+        let position = Position { stream: stream.clone(), contiguous: checkpoints.last().unwrap().0 };
+        let checkpoints = checkpoints.iter().map(|&(through, age)| Checkpoint { through, age }).collect();
+        let streams = vec![StreamTimeline { position, checkpoints }];
+        Extension::Timelines { streams, ends_baseline: false }.to_frame()
+    };
+    match prior {
+        Prior::Nothing => {}
+        Prior::LostSource => {
+            stage.control(stage.link(1), ControlFrame::Announce(range(first, fifth)));
+            stage.lose(1);
+            stage.run_for(17 * SECOND);
+        }
+        Prior::PartialTimeline => stage.control(stage.link(1), timeline(&[(fifth, 900 * SECOND)])),
+    }
+
+    match offer {
+        Offer::Batch => stage.floods(2, 6, 1),
+        Offer::LargeMessage => {
+            let body = Bytes::from(vec![0; 3 * CHUNK_BYTES]);
+            let batch = UnsignedBatch::new(sixth, 0, vec![body]).unwrap().sign(None);
+            let (stream, manifest) = (stream.clone(), batch.manifest().unwrap().clone());
+            let large = Large { stream, hops: 1, route: Route::AllLinks, supply: Supply::Asked, manifest };
+            stage.input(Input::Data { link: stage.link(2), frame: DataFrame::Large(large) });
+            assert_eq!(stage.sent(2, |frame| matches!(frame, ControlFrame::ChunkPull(_))), [], "{prior:?}");
+        }
+        Offer::AnnouncementThenGone => {
+            stage.control(stage.link(2), ControlFrame::Announce(range(sixth, sixth)));
+            stage.run_for(SECOND / 5);
+            stage.control(stage.link(2), ControlFrame::Gone(range(first, sixth)));
+        }
+    }
+    let request = Extension::TimelineRequest(stream.clone()).to_frame();
+    assert_ne!(stage.sent(2, |frame| *frame == request), [], "{prior:?}, {offer:?}");
+    stage.control(stage.link(2), timeline(&[(fifth, 900 * SECOND), (sixth, age)]));
+    stage.floods(2, 6, 1);
+    stage.run_for(60 * SECOND);
+    stage
+}
+
+#[test]
+fn history_of_a_publisher_outside_the_member_sample_is_neither_delivered_nor_a_gap() {
+    for prior in [Prior::LostSource, Prior::Nothing, Prior::PartialTimeline] {
+        for offer in [Offer::Batch, Offer::LargeMessage, Offer::AnnouncementThenGone] {
+            let stats = offered_an_old_message(prior, offer, 800 * SECOND).node.stats();
+            assert_eq!((stats.delivered, stats.gaps), (0, 0), "{prior:?}, {offer:?}");
+        }
+    }
+}
+
+#[test]
+fn a_new_message_of_a_publisher_with_a_slow_clock_is_delivered_after_its_timeline() {
+    for prior in [Prior::PartialTimeline, Prior::LostSource, Prior::Nothing] {
+        let stats = offered_an_old_message(prior, Offer::Batch, SECOND).node.stats();
+        assert_eq!((stats.delivered, stats.gaps), (1, 0), "{prior:?}");
     }
 }
 
