@@ -143,7 +143,12 @@ impl Replay {
         let mut scan = self.storage.segments.scan(from.segment, from.offset..u64::MAX)?;
         let is_last = self.storage.segments.numbers().last() == Some(&from.segment);
         if let Some(head) = self.head.as_ref().filter(|head| is_last && head.end.segment <= from.segment) {
-            let end = committed_end(&scan.frames, head.end.max(from).offset);
+            let synced = head.end.max(from).offset;
+            let end = committed_end(&scan.frames, synced);
+            if end > synced {
+                // A running store overwrites preallocated space, so one read can miss a commit and see the next.
+                scan = self.storage.segments.scan(from.segment, from.offset..end)?;
+            }
             scan.frames.retain(|frame| frame.location.offset < end);
             scan.unparsed_end = Some(end);
         }

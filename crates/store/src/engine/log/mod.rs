@@ -80,8 +80,8 @@ impl Segments {
         Ok(Self { volume, names: Mutex::new(names) })
     }
 
-    /// Writes headers and bodies as one commit, without a sync.
-    pub(crate) fn append(&self, at: LogPosition, records: &[(Vec<u8>, Bytes)]) -> io::Result<()> {
+    /// Writes headers and bodies as one commit, without a sync. Returns the offset at which it ends.
+    pub(crate) fn append(&self, at: LogPosition, records: &[(Vec<u8>, Bytes)]) -> io::Result<u64> {
         let new = || FileName { number: at.segment, salt: random_id() };
         let name = *lock(&self.names).entry(at.segment).or_insert_with(new);
         if at.offset == 0 {
@@ -97,7 +97,14 @@ impl Segments {
             let offset = at.offset + buffer.len() as u64;
             frame::encode(&mut buffer, (name, offset), begins | ends, (header, body));
         }
-        self.volume.write(name, at.offset, &buffer)
+        self.volume.write(name, at.offset, &buffer).map(|()| at.offset + buffer.len() as u64)
+    }
+
+    /// Writes zeros after the end of the log. A commit that overwrites them changes no file metadata, so its sync
+    /// need not wait for the file system's journal.
+    pub(crate) fn preallocate(&self, segment: u64, range: Range<u64>) -> io::Result<()> {
+        let Some(name) = self.name(segment) else { return Ok(()) };
+        self.volume.write(name, range.start, &zeros(range.end - range.start)?)
     }
 
     pub(crate) fn sync(&self, segment: u64) -> io::Result<()> {
@@ -156,7 +163,12 @@ impl Segments {
         let Some(name) = self.name(segment).filter(|_| end > range.start) else {
             return Ok(SegmentScan::default());
         };
-        let bytes = self.salvage(name, range.start..end)?;
+        let (bytes, length) = (self.salvage(name, range.start..end), self.length(segment)?);
+        if (1..end).contains(&length) {
+            // A running store has trimmed its preallocated space meanwhile.
+            return self.scan(segment, range.start..length);
+        }
+        let bytes = bytes?;
         let frames = Frame::parse_all(name, range.start, &bytes);
         let parsed = frames.last().map_or(0, |frame| frame.location.end().min(end) - range.start);
         Ok(SegmentScan { frames, unparsed_end: (!frame::is_zero(&bytes[parsed as usize..])).then_some(end) })

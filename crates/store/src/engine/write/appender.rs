@@ -22,6 +22,15 @@ const SEGMENT_BYTES_MAX: u64 = 32 << 20;
 /// The most that a start after a crash replays, whatever the size of the store.
 const REPLAY_BYTES_MAX: u64 = 16 << 20;
 
+/// How far ahead of small commits a segment is preallocated.
+const PREALLOCATED_BYTES: u64 = 64 << 10;
+
+/// Larger commits would use up the preallocated space too soon to gain from it.
+const SMALL_COMMIT_BYTES: u64 = PREALLOCATED_BYTES / 16;
+
+/// Preallocation begins after this many small commits in a row, which a short-lived process does not reach.
+const SMALL_COMMITS_MIN: u32 = 16;
+
 pub(crate) struct Appender {
     storage: Arc<Storage>,
     /// By segment, the frames that are to be erased.
@@ -30,6 +39,10 @@ pub(crate) struct Appender {
     urgent: BTreeSet<u64>,
     /// A failed or torn commit may have left bytes after the end of the log.
     needs_truncation: bool,
+    /// Where the zeros after the end of the log end, if there are any.
+    preallocated: Option<u64>,
+    /// Consecutive commits of at most [`SMALL_COMMIT_BYTES`].
+    small_commits: u32,
     /// No more is appended to this segment.
     sealed: u64,
     replay_bytes: u64,
@@ -50,6 +63,8 @@ impl Appender {
             dead: BTreeMap::new(),
             urgent: BTreeSet::new(),
             needs_truncation: true,
+            preallocated: None,
+            small_commits: 0,
             sealed,
             replay_bytes,
             syncs: 0,
@@ -66,8 +81,10 @@ impl Appender {
         &mut self,
         build: impl FnOnce(&mut Transaction<'_>) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
+        let (at, storage) = (self.next_position(), self.storage.clone());
+        self.needs_truncation |= at.offset == 0 && self.preallocated.is_some();
         self.repair()?;
-        let (at, Storage { index, segments, rules, .. }) = (self.next_position(), &*self.storage);
+        let Storage { index, segments, rules, .. } = &*storage;
         let (result, (delta, dead), records) = index.read(|view| {
             let mut transaction = Transaction::new(Update::new(view, rules), at);
             let result = build(&mut transaction)?;
@@ -77,7 +94,8 @@ impl Appender {
             index.merge(delta);
             return Ok(result);
         }
-        if let Err(error) = segments.append(at, &records).and_then(|()| segments.sync(at.segment)) {
+        let written = segments.append(at, &records).map(|end| self.preallocate(at, end));
+        if let Err(error) = written.and_then(|()| segments.sync(at.segment)) {
             self.needs_truncation = true;
             // If this fails too, the next commit repeats it.
             let _ = self.repair();
@@ -123,11 +141,17 @@ impl Appender {
         })
     }
 
+    /// Gives back the preallocated space.
+    pub(super) fn trim(&mut self) -> Result<(), Fault> {
+        self.needs_truncation |= self.preallocated.is_some();
+        self.repair()
+    }
+
     /// Removes what a failed commit has left.
     pub(crate) fn repair(&mut self) -> Result<(), Fault> {
         if self.needs_truncation {
             self.storage.segments.truncate(self.end())?;
-            self.needs_truncation = false;
+            (self.needs_truncation, self.preallocated) = (false, None);
         }
         Ok(())
     }
@@ -199,6 +223,21 @@ impl Appender {
 
     pub(super) fn end(&self) -> LogPosition {
         self.storage.index.read(|view| view.meta.end)
+    }
+
+    /// Extends the segment with zeros once a run of small commits has reached the end of the file.
+    fn preallocate(&mut self, at: LogPosition, end: u64) {
+        let is_small = end - at.offset <= SMALL_COMMIT_BYTES;
+        self.small_commits = if is_small { self.small_commits.saturating_add(1) } else { 0 };
+        self.preallocated.take_if(|preallocated| *preallocated <= end);
+        if self.preallocated.is_none() && self.small_commits >= SMALL_COMMITS_MIN {
+            let until = (end + PREALLOCATED_BYTES).min(self.segment_bytes());
+            if until > end {
+                // Without it, for example on a full disk, syncs are only slower.
+                let _ = self.storage.segments.preallocate(at.segment, end..until);
+                self.preallocated = Some(until);
+            }
+        }
     }
 
     fn erase_in(&mut self, is_selected: impl Fn(&u64) -> bool) -> Result<(), Fault> {

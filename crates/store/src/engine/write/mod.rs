@@ -204,6 +204,7 @@ impl Writer {
             }
             Ok(())
         }))?;
+        Fault::unless_full(self.appender.trim())?;
         let tolerated = if is_archive { 0 } else { SHORT_REPLAY_BYTES };
         if self.appender.replay_bytes() > tolerated { self.appender.checkpoint() } else { Ok(()) }
     }
