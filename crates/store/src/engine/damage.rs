@@ -143,6 +143,7 @@ pub(super) fn damaged_batch(
     row: BatchRow,
 ) -> Result<Record, Fault> {
     let (stream, StreamRow { revision, .. }) = view.stream(number)?;
+    let arrival = |offset| view.get(STREAM_ARRIVALS, &key([number, offset])).transpose();
     Ok(Record::Batch(BatchRecord {
         stream,
         number,
@@ -151,7 +152,7 @@ pub(super) fn damaged_batch(
         last,
         times: row.times,
         withheld: Vec::new(),
-        arrivals: view.get(STREAM_ARRIVALS, &key([number, row.offset]))?.into_iter().collect(),
+        arrivals: row.offsets().filter_map(arrival).collect::<Result<_, _>>()?,
         publisher_bytes: row.publisher_bytes,
         is_damaged: true,
         is_migrated: row.is_migrated,

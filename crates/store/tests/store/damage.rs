@@ -47,6 +47,26 @@ fn is_truncated(store: &Store) -> bool {
 }
 
 #[test]
+fn small_commits_overwrite_preallocated_space_that_holds_no_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder, everything());
+    let commit = |number| store.commit(&changes([batch(&stream(1, "a"), number, number, &["text"])]), number);
+    (1..=20).for_each(|number| _ = commit(number).unwrap());
+    let (segment, _) = find(&folder, "text").unwrap();
+    let length = segment.metadata().unwrap().len();
+    (21..=40).for_each(|number| _ = commit(number).unwrap());
+    assert_eq!(segment.metadata().unwrap().len(), length);
+
+    let killed = copy_of(&folder);
+    flip((killed.path().join(segment.file_name().unwrap()), length as usize - 1));
+    assert!(StoreFolder::open(&killed).unwrap().verify(|_| ()).unwrap().is_intact());
+    assert_eq!(history(&open(&killed, everything())).len(), 40);
+
+    drop(store);
+    assert!(segment.metadata().unwrap().len() < length / 2, "a closed store has no preallocated space");
+}
+
+#[test]
 fn after_random_damage_the_store_opens_serves_what_is_intact_and_names_the_rest() {
     check_random_damage(0..60);
 }
@@ -222,6 +242,41 @@ fn scattered_reports_leave_no_trace_once_they_have_expired() {
     assert_eq!((streams[0].listed.held.to_bounds(), streams[0].listed.last_ms), (vec![1, 1], 1));
     store.commit(&changes([message(2)]), 12_000).unwrap();
     assert_eq!(scan(Some(end.watermark)).0[0].growth.before, seq(1), "a cursor has not read message 2");
+}
+
+#[test]
+fn an_expired_report_truncates_the_scans_that_have_missed_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder, keep("a", Limits::default().age(Duration::from_secs(10))));
+    store.commit(&changes([batch(&stream(2, "a"), 1, 1, &["other"])]), 1).unwrap();
+    let scan = |store: &Store, after| {
+        store.scan(&Scan::new(ReplayQuery::new(Channels::All), after), 0).unwrap().unwrap().1
+    };
+    let before = scan(&store, None).watermark;
+    assert!(report(&store, &[(1, 1, 7)]));
+    let after = scan(&store, None).watermark;
+    store.commit(&Changes::default(), 11_000).unwrap();
+    let killed = copy_of(&folder);
+    for store in [store, open(&killed, everything())] {
+        assert_eq!(
+            [before, after].map(|watermark| scan(&store, Some(watermark)).is_truncated),
+            [true, false]
+        );
+    }
+}
+
+#[test]
+fn a_watermark_keeps_covering_a_stand_in_that_is_extended_or_repaired() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder, everything());
+    let scan = |after| store.scan(&Scan::new(ReplayQuery::new(Channels::All), after), 0).unwrap().unwrap();
+    assert!(report(&store, &[(1, 1, 7), (2, 9, 7)]));
+    let watermark = scan(None).1.watermark;
+    assert!(report(&store, &[(1, 1, 8), (2, 9, 8)]));
+    assert_eq!(scan(Some(watermark)).0[0].growth.before, seq(9));
+    store.commit(&changes([message(1), message(2)]), 2).unwrap();
+    let growth = scan(Some(watermark)).0[0].growth;
+    assert_eq!((growth.before, growth.through), (seq(1), seq(2)), "the second report had false bounds");
 }
 
 #[test]

@@ -7,8 +7,8 @@ use crate::engine::record::Summary;
 /// Removed streams are remembered by so many hashes of their channel, and as many of its first level.
 const BUCKETS: u8 = 64;
 
-/// A stream was removed that last grew at an offset.
-pub(super) fn note(summary: &mut Summary, channel: &ChannelName, offset: u64) {
+/// A stream or a stand-in was removed that last grew at an offset.
+pub(crate) fn note(summary: &mut Summary, channel: &ChannelName, offset: u64) {
     for bucket in [name_bucket(channel.as_str()), level_bucket(channel.as_str())] {
         let removed = summary.removed_offsets.entry(bucket).or_default();
         *removed = offset.max(*removed);

@@ -262,9 +262,17 @@ pub(crate) struct BatchRow {
     /// See [`BatchRecord::is_unverified`](record::BatchRecord::is_unverified).
     #[prost(bool, tag = "10")]
     pub(crate) is_unverified: bool,
+    /// Of the second arrival of an unverified stand-in to which stores were added; otherwise zero.
+    #[prost(uint64, tag = "11")]
+    pub(super) later_offset: u64,
 }
 
 impl BatchRow {
+    /// The offsets of the arrivals that a copy of its record takes over.
+    pub(crate) fn offsets(&self) -> impl Iterator<Item = u64> + use<> {
+        [self.offset, self.later_offset].into_iter().filter(|offset| *offset > 0)
+    }
+
     pub(crate) const fn cost(&self) -> Cost {
         let cost = Cost::of(self.location, self.publisher_bytes);
         if self.is_migrated { Cost { disk: 0, ..cost } } else { cost }

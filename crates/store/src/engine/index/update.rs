@@ -184,6 +184,11 @@ impl<'a> Update<'a> {
             times: record.times,
             pool: self.pool_of(Pool::Messages, &record.stream)?,
             offset: record.arrivals.first().map_or(0, |arrival| arrival.offset),
+            later_offset: record
+                .arrivals
+                .get(1)
+                .filter(|_| record.is_unverified)
+                .map_or(0, |later| later.offset),
             publisher_bytes: record.publisher_bytes,
             is_damaged: record.is_damaged,
             is_migrated: record.is_migrated,
@@ -281,11 +286,11 @@ impl<'a> Update<'a> {
         self.replace_stream(name, Some(&old), stream)
     }
 
-    /// An unverified stand-in takes its arrival with it, so that no watermark covers the messages that it claimed.
+    /// An unverified stand-in takes its arrivals with it, so that no watermark covers the messages that it claimed.
     fn remove_batch(&mut self, stream: &mut StreamRow, (last, row): (u64, BatchRow)) -> Result<(), Fault> {
-        if row.is_unverified {
-            self.set(Change::Remove, STREAM_ARRIVALS, &key([stream.number, row.offset]), &Arrival::default());
-            self.set(Change::Remove, ARRIVALS, &key([row.offset]), &0);
+        for offset in row.offsets().filter(|_| row.is_unverified) {
+            self.set(Change::Remove, STREAM_ARRIVALS, &key([stream.number, offset]), &Arrival::default());
+            self.set(Change::Remove, ARRIVALS, &key([offset]), &0);
         }
         self.batch(Change::Remove, stream, (last, row))
     }

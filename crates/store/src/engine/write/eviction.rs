@@ -8,7 +8,7 @@ use crate::engine::clock::Now;
 use crate::engine::index::schema::{
     BATCHES, Cost, EVICTION, Meta, PoolRow, STREAMS, StreamRow, VALUES, ValueRow,
 };
-use crate::engine::index::{View, key, numbers};
+use crate::engine::index::{View, key, numbers, removed};
 use crate::engine::record::{self, ExpiryRecord, Record, StandInKey, Times, ValueState};
 use crate::error::Fault;
 use crate::rules::{Budget, Pool, Rules};
@@ -51,7 +51,7 @@ pub(super) fn enforce(
                 expire(transaction, (name, &row), through, now)?;
             }
         }
-        stand_ins.iter().try_for_each(|(name, last)| remove_stand_in(transaction, name, *last))?;
+        stand_ins.iter().try_for_each(|(name, last)| evict_stand_in(transaction, name, *last))?;
         values.into_iter().try_for_each(|row| evict_value(transaction, row))?;
         if let Some(floor) = floor {
             transaction.meta_mut().pools.entry(budget.pool.number()).or_default().floor = floor;
@@ -92,6 +92,17 @@ pub(super) fn expire(
         times,
         arrival,
     }))
+}
+
+/// Removes an unverified stand-in for a limit or a purge. Readers that have not seen it yet are told of a truncation.
+pub(super) fn evict_stand_in(transaction: &mut Transaction<'_>, name: &[u8], last: u64) -> Result<(), Fault> {
+    let Some(stream) = transaction.view().get(STREAMS, name)? else { return Ok(()) };
+    let row = transaction.view().get(BATCHES, &key([stream.number, last]))?;
+    // One that expires on arrival was never in this store's history.
+    if let Some(row) = row.filter(|row| transaction.is_committed(row.location) || row.offsets().count() > 1) {
+        removed::note(transaction.summary_mut(), &record::split_key(name)?.0, row.offset);
+    }
+    remove_stand_in(transaction, name, last)
 }
 
 /// Removes an unverified stand-in. Expiring it instead would let a false report remove earlier batches, and make the

@@ -98,8 +98,12 @@ impl<'a, 'b> Ingest<'a, 'b> {
         if !replaced.iter().all(is_replaceable) {
             return Ok(());
         }
-        let replaced = replaced.first().map(|(_, old)| old).filter(|old| !old.is_unverified);
-        let times = match replaced {
+        // Cursors whose watermark covers a stand-in have read the batch or reported it, unless its bounds were false.
+        let is_same = |(old_last, old): &&(u64, BatchRow)| {
+            !old.is_unverified || (old.first, *old_last) == (first, last)
+        };
+        let replaced = replaced.first().filter(is_same).map(|(_, old)| old);
+        let times = match replaced.filter(|old| !old.is_unverified) {
             Some(old) => old.times,
             None => self.after_previous(&row, first, times)?,
         };
@@ -163,8 +167,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
             }
         };
         // Its arrival is not shared with batches, because it may be removed with it.
-        let verified = old.filter(|old| !old.is_unverified);
-        let mut arrivals = self.inherited_arrival(&row, verified.as_ref())?;
+        let mut arrivals = self.inherited_arrival(&row, old.as_ref())?;
         let arrival =
             Arrival { end: row.verified_end.max(last), arrived_ms: self.now.wall_ms, ..self.new_arrival()? };
         arrivals.push(arrival);
@@ -177,7 +180,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
             times,
             arrivals,
             is_damaged: true,
-            is_unverified: verified.is_none(),
+            is_unverified: old.is_none_or(|old| old.is_unverified),
             ..BatchRecord::default()
         };
         let body = LackingStores { ids: stores.into_iter().map(NonZeroU64::get).collect() };

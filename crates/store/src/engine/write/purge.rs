@@ -102,7 +102,7 @@ impl Purge {
             through
                 .into_iter()
                 .try_for_each(|through| eviction::expire(transaction, (name.clone(), &row), through, now))?;
-            stand_ins.into_iter().try_for_each(|last| eviction::remove_stand_in(transaction, &name, last))?;
+            stand_ins.into_iter().try_for_each(|last| eviction::evict_stand_in(transaction, &name, last))?;
             if room == 0 {
                 self.next_stream = Some(name);
                 break;
