@@ -163,12 +163,12 @@ impl Broadcast {
         if !may_be_history {
             return false;
         }
-        let repair = self.streams.get(stream).and_then(|inbound| inbound.repair.as_deref());
-        match repair.map(|repair| repair.since) {
+        let Some(Inbound { repair, hearsay, .. }) = self.streams.get(stream) else { return false };
+        match repair.as_ref().map(|repair| repair.since) {
             Some(since) if now.since(since) >= env.cx.config.repair_limit / 2 => return false,
             Some(_) => self.request_timeline(env, now, stream, [from]),
-            // The baseline has dated the old streams of active publishers.
-            None if self.is_active(env, stream) => return false,
+            // The baseline has dated the old streams of active publishers, unless one was announced since.
+            None if *hearsay == Sequence::ZERO && self.is_active(env, stream) => return false,
             // A new search asks every source.
             None => self.look_for_missing(env, now, stream),
         }
