@@ -368,8 +368,10 @@ impl Subscribed<Incoming> {
         }
         let reader = progress.reader.as_ref().or_else(|| progress.start.get());
         let mut cursor = reader.map(|reader| reader.cursor().clone()).or_else(|| progress.from.clone())?;
-        if let Some((registers, _)) = progress.registers.as_ref().filter(|_| cursor.relies_on_archive()) {
-            cursor.set_value_dates(registers.yielded().dates());
+        match progress.registers.as_ref().filter(|_| cursor.relies_on_archive()) {
+            Some((registers, _)) => cursor.set_value_dates(registers.yielded().dates()),
+            // Those of an earlier run would not account for the values of this one.
+            None => _ = cursor.take_value_dates(),
         }
         Some(cursor)
     }

@@ -12,21 +12,34 @@ use crate::types::Message;
 /// Most keys, 36 kB of a cursor.
 const KEYS_MAX: usize = 512;
 
-#[derive(Debug, Default)]
+/// A reserved key. It is present while the dates account for every value that any run of the cursor has yielded.
+const COMPLETE: u64 = 0;
+
+#[derive(Debug)]
 pub(crate) struct Yielded {
     dates: ValueDates,
     /// The same keys, each after its date.
     order: BTreeSet<(u64, u64)>,
 }
 
+impl Default for Yielded {
+    fn default() -> Self {
+        let mut dates = ValueDates::default();
+        dates.keys.insert(COMPLETE, (1, 0));
+        Self { dates, order: BTreeSet::new() }
+    }
+}
+
 impl Yielded {
     /// Leaves out dates in the future: if such a value is lost, writers cannot know that they have to beat it.
     pub(crate) fn new(mut dates: ValueDates, now_ms: u64) -> Self {
+        let count = dates.keys.len();
         dates.keys.retain(|_, (published_ms, _)| *published_ms <= now_ms.saturating_add(CLOCKS_DIFFER_MS));
-        Self {
-            order: dates.keys.iter().map(|(key, (published_ms, _))| (*published_ms, *key)).collect(),
-            dates,
+        if dates.keys.len() < count {
+            dates.keys.remove(&COMPLETE);
         }
+        let keys = dates.keys.range(COMPLETE + 1..);
+        Self { order: keys.map(|(key, (published_ms, _))| (*published_ms, *key)).collect(), dates }
     }
 
     /// Notes a value, unless a newer one of its key was yielded. Within one stream, the cursor's position decides.
@@ -53,6 +66,14 @@ impl Yielded {
     /// Whether a newer value of a key may have been yielded, whose date is no longer known.
     pub(crate) fn may_supersede(&self, channel: &ChannelName, key: &[u8], published_ms: u64) -> bool {
         published_ms < self.dates.forgotten_ms && !self.dates.keys.contains_key(&key_hash(channel, key))
+    }
+
+    /// Whether the dates prove that neither this value nor a newer one of its key was yielded.
+    pub(crate) fn lacks(&self, channel: &ChannelName, key: &[u8], published_ms: u64) -> bool {
+        match self.dates.keys.get(&key_hash(channel, key)) {
+            Some((known_ms, _)) => *known_ms < published_ms,
+            None => self.dates.keys.contains_key(&COMPLETE) && self.dates.forgotten_ms < published_ms,
+        }
     }
 
     pub(crate) const fn dates(&self) -> &ValueDates {

@@ -401,8 +401,10 @@ impl Replay {
         let _turn = self.output.turn().await;
         let ask = |progress: &Progress| progress.inquiry(&self.channels, recall.clone(), 0);
         let survey = inquiry::survey(&self.host, &mut self.progress, ask, known).await;
-        if let Some(latest) = self.latest.as_mut().filter(|_| self.started) {
-            latest.staleness().note_survey(&survey);
+        match self.latest.as_mut().map(Latest::staleness) {
+            Some(staleness) if self.started => staleness.note_survey(&survey),
+            Some(staleness) => _ = staleness.note_holes(&survey),
+            None => {}
         }
         survey
     }

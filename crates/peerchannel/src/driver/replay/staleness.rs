@@ -3,15 +3,23 @@
 //! A subscription to latest values skips older messages, because the listing stands for them. An archive that gets
 //! such a message only after the listing may have a value that neither the listing nor a stream will bring.
 
-use peerchannel_wire::{Growth, StreamId};
+use std::collections::HashMap;
+
+use peerchannel_wire::{Growth, SequenceSet, StreamId};
 
 use super::plan::Cut;
-use super::survey::Survey;
+use super::source::Source;
+use super::survey::{Offer, Survey};
+
+/// Most streams with holes. Later surveys show again those that still grow, and `note_survey` detects the others.
+const HOLES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Staleness {
     /// Where the core's streams stood when the subscription began.
     skipped: Cut,
+    /// What each archive lacked before the end of a stream. Filling a hole does not show as growth.
+    holes: HashMap<(Source, StreamId), SequenceSet>,
     is_stale: bool,
 }
 
@@ -21,9 +29,31 @@ impl Staleness {
     }
 
     pub(super) fn note_survey(&mut self, survey: &Survey) {
-        self.is_stale |= survey.streams.iter().any(|(stream, offers)| {
-            offers.iter().filter_map(|offer| offer.growth).any(|growth| self.may_be_skipped(stream, growth))
+        self.is_stale |= self.note_holes(survey);
+        self.is_stale |= scanned(survey).any(|(stream, offer, growth)| {
+            // Such a page lists only the streams that have had an arrival.
+            let has_arrival = !offer.is_lookup
+                && survey.page(offer.source).is_some_and(|page| page.is_resumed && !page.is_exhaustive);
+            self.may_be_skipped(stream, growth) || (has_arrival && growth.through == growth.before)
         });
+    }
+
+    /// Returns whether an archive may have filled a hole since the last survey.
+    pub(super) fn note_holes(&mut self, survey: &Survey) -> bool {
+        let mut is_filled = false;
+        for (stream, offer, _) in scanned(survey) {
+            let (key, holes) = ((survey.sources[offer.source].0, stream.clone()), holes_of(offer));
+            if let Some(known) = self.holes.remove(&key) {
+                is_filled |= known.without(&holes).last().is_some_and(|last| last > offer.expired);
+            }
+            if holes.first().is_some() {
+                if self.holes.len() == HOLES_MAX {
+                    self.holes.clear();
+                }
+                self.holes.insert(key, holes);
+            }
+        }
+        is_filled
     }
 
     /// Whether the values have to be listed again. The caller does that.
@@ -39,24 +69,48 @@ impl Staleness {
     }
 }
 
+/// The offers of archives.
+fn scanned(survey: &Survey) -> impl Iterator<Item = (&StreamId, &Offer, Growth)> {
+    let offers =
+        survey.streams.iter().flat_map(|(stream, offers)| offers.iter().map(move |offer| (stream, offer)));
+    offers.filter_map(|(stream, offer)| Some((stream, offer, offer.growth?)))
+}
+
+fn holes_of(offer: &Offer) -> SequenceSet {
+    let mut all = SequenceSet::default();
+    if offer.expired < offer.end() {
+        all.insert(offer.expired.next(), offer.end());
+    }
+    all.without(&offer.held.without(&offer.doubtful))
+}
+
 #[cfg(test)]
 mod tests {
     use peerchannel_wire::{ChannelName, Epoch, Listed, NodeId, Sequence, Tier};
 
-    use super::super::source::Source;
     use super::*;
 
-    /// Whether an archive's growth calls for a listing, if the subscription began after message 3.
-    fn is_stale(before: u64, through: u64, live_since: Option<u64>) -> bool {
+    fn stream() -> StreamId {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
-        let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };
-        let (mut staleness, mut growth) = (Staleness::default(), Growth::default());
-        staleness.note_start(&[(stream.clone(), Sequence::ZERO.plus(3))].into());
+        StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() }
+    }
+
+    /// One archive holds the ranges with these bounds.
+    fn survey(held: &[u64], before: u64, through: u64, live_since: Option<u64>) -> Survey {
+        let (mut listed, mut growth) = (Listed::new(stream()), Growth::default());
+        listed.held = SequenceSet::from_bounds(held).unwrap();
         (growth.before, growth.through) = (Sequence::ZERO.plus(before), Sequence::ZERO.plus(through));
         growth.live_since = live_since.and_then(Sequence::new);
         let mut survey = Survey::new(vec![Source { member: None, tier: Tier::Archive }], |_| false);
-        survey.add(0, Listed::new(stream), Some(growth), |_| true);
-        staleness.note_survey(&survey);
+        survey.add(0, listed, Some(growth), |_| true);
+        survey
+    }
+
+    /// Whether an archive's growth calls for a listing, if the subscription began after message 3.
+    fn is_stale(before: u64, through: u64, live_since: Option<u64>) -> bool {
+        let mut staleness = Staleness::default();
+        staleness.note_start(&[(stream(), Sequence::ZERO.plus(3))].into());
+        staleness.note_survey(&survey(&[1, through], before, through, live_since));
         staleness.take() && !staleness.take()
     }
 
@@ -65,5 +119,15 @@ mod tests {
         assert!(is_stale(2, 3, Some(3)), "it is from before the start");
         assert!(is_stale(5, 6, None) && is_stale(5, 7, Some(7)), "the archive has fetched it");
         assert!(!is_stale(3, 9, Some(4)) && !is_stale(2, 2, None));
+    }
+
+    #[test]
+    fn values_are_listed_again_when_an_archive_fills_a_hole() {
+        let mut staleness = Staleness::default();
+        staleness.note_holes(&survey(&[1, 1, 3, 3], 0, 3, None));
+        staleness.note_survey(&survey(&[1, 1, 3, 4], 3, 4, Some(4)));
+        assert!(!staleness.take());
+        staleness.note_survey(&survey(&[1, 5], 4, 5, Some(5)));
+        assert!(staleness.take());
     }
 }

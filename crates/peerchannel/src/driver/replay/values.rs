@@ -70,11 +70,20 @@ impl Resumed {
         }
     }
 
-    fn baseline(&mut self, logged: &LoggedBatch, comes_later: Option<bool>) -> Baseline {
+    fn baseline(
+        &mut self,
+        host: &Host,
+        (_, key): &ValueKey,
+        logged: &LoggedBatch,
+        comes_later: Option<bool>,
+    ) -> Baseline {
         let published_ms = logged.batch.published_ms();
         // A value may outlive every trace of its stream.
         let arrived_ms = if logged.stored_ms > 0 { logged.stored_ms } else { published_ms };
-        if !comes_later.unwrap_or(arrived_ms >= self.since_ms) {
+        // An earlier run may have skipped its message, and stopped before an archive listed the value.
+        let was_missed = logged.stream.origin != host.info.node
+            && self.yielded.lacks(&logged.stream.channel, key, published_ms);
+        if !was_missed && !comes_later.unwrap_or(arrived_ms >= self.since_ms) {
             return Baseline::Read;
         }
         self.unread_ms = Some(self.unread_ms.map_or(published_ms, |earliest| earliest.min(published_ms)));
@@ -239,7 +248,7 @@ impl Latest {
             let is_deletion = logged.batch.payload_of(sequence).is_some_and(|payload| payload.is_empty());
             let comes_later = comes_later(&logged.stream, sequence);
             if let Some(resumed) = self.resumed.as_mut().filter(|resumed| !resumed.has_baseline) {
-                let baseline = Some(resumed.baseline(&logged, comes_later));
+                let baseline = Some(resumed.baseline(host, &key, &logged, comes_later));
                 if baseline == Some(Baseline::Unread)
                     && resumed.may_be_outdated(host, sources, &key, logged.batch.published_ms())
                 {

@@ -384,6 +384,26 @@ async fn a_value_is_committed_although_its_only_custodian_has_left() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_resumed_reader_gets_a_value_whose_message_the_first_run_skipped() {
+    let (mut world, time) = (World::new(), Time::new());
+    let mut join = |name| world.join(name).wall_clock(time.clock(0));
+    let archive = join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
+    let (ann, bob) = (beside(&archive, join("ann")).await, beside(&archive, join("bob")).await);
+    let mut reader = history(&bob, "v", History::Latest).await;
+    expect_nothing(&mut reader).await;
+    let mut cursor = reader.cursor().unwrap();
+    write(&ann, "1").await;
+    // As if the message had been in flight to the archive when the first run began.
+    let message = next_message(&mut reader).await;
+    cursor.positions.insert((message.from, message.epoch), message.sequence);
+
+    let mut reader = bob.channel("v").subscribe().resume_latest(cursor).await.unwrap();
+    expect(&mut reader, [1]).await;
+    let mut reader = bob.channel("v").subscribe().resume_latest(reader.cursor().unwrap()).await.unwrap();
+    expect_nothing(&mut reader).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_resumed_reader_does_not_go_back_to_the_value_of_an_outdated_archive() {
     // With 600 newer keys, the cursor no longer has the date of the first one.
     for other_keys in [0, 600] {
