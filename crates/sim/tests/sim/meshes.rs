@@ -294,8 +294,16 @@ fn two_halves_become_one_again(size: Size) {
 
 fn nodes_may_come_and_go(size: Size) {
     let outcome = &churn(size);
-    let least = outcome.samples.iter().filter(|s| s.at > 30.0).map(|s| s.giant_share).fold(1.0, f64::min);
-    assert!(least >= 0.95, "{least}: {}", outcome.replay);
+    let samples: Vec<_> = outcome.samples.iter().filter(|sample| sample.at > 30.0).collect();
+    for pair in samples.windows(2) {
+        let (now, next) = (pair[0], pair[1]);
+        // A node in its first handshake is not a member yet. It counts in the next sample.
+        let (connected, members) = (now.giant_share * now.up as f64, (now.online + now.isolated) as f64);
+        assert!(connected / members >= 0.95, "{}: {now:#?}", outcome.replay);
+        assert!(now.giant_share.max(next.giant_share) >= 0.95, "{}: {pair:#?}", outcome.replay);
+    }
+    assert!(outcome.joining_s.max <= 2.0, "{}: {:?}", outcome.replay, outcome.joining_s);
+    one_component(outcome, 180.0);
 }
 
 fn standing_still_and_losing_packets_breaks_nothing(size: Size) {
