@@ -89,6 +89,7 @@ impl Survey {
 
     pub(super) fn note_end(&mut self, source: usize, mut end: ReplayEnd) {
         end.archived &= self.is_archive(source);
+        end.store = end.store.filter(|_| self.is_archive(source));
         self.sources[source].1 = Some(end);
     }
 
@@ -123,6 +124,8 @@ impl Survey {
         }
         match end {
             Some(_) => self.answered.extend(kept),
+            // An archive that crashed with all its neighbors can stay listed as alive for minutes after its restart.
+            None if store.is_some_and(|store| self.has_listed(store)) => {}
             None => self.unanswered.add(store, kept),
         }
     }
@@ -299,5 +302,29 @@ impl Survey {
             self.sources[offer.source].0.tier == tier && (sequence <= offer.expired || holds(offer))
         };
         self.streams.get(stream).is_some_and(|offers| offers.iter().any(has))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::NodeId;
+
+    use super::*;
+
+    /// Whether a hole waits, if an archive with store 1 has answered and one with this store is silent.
+    fn awaits(silent_store: u64) -> bool {
+        let archive = |id| Source { member: Some(NodeId::from_bytes([id; 32])), tier: Tier::Archive };
+        let mut survey = Survey::new(vec![archive(1), archive(2)], |_| false);
+        survey.note_end(0, ReplayEnd { store: NonZeroU64::new(1), archived: true, ..ReplayEnd::default() });
+        survey.note_archive(archive(2), NonZeroU64::new(silent_store), None, &Channels::All);
+        survey.note_archive(archive(1), NonZeroU64::new(1), None, &Channels::All);
+        !survey.unanswered().is_empty()
+    }
+
+    #[test]
+    fn a_silent_archive_is_not_awaited_if_its_store_answered_under_another_identity() {
+        assert!(!awaits(1));
+        assert!(awaits(2));
+        assert!(awaits(0), "an archive of release 0.2.0 names no store");
     }
 }
