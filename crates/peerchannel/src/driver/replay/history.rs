@@ -9,7 +9,6 @@
 //! from the sources in the next pass. While an archive has more streams to list than fit a page, passes read only
 //! its pages, without a live queue. Once the subscription is live, a [`Follower`] takes over the position.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -243,8 +242,7 @@ impl Replay {
         loop {
             let is_thorough = recall != Recall::Nothing;
             let mut survey = self.survey(std::mem::replace(&mut recall, Recall::Nothing), &[]).await;
-            let unfinished: BTreeSet<_> = self.progress.unfinished().map(|(stream, ..)| stream).collect();
-            survey.clip(|stream| unfinished.contains(stream));
+            survey.clip(|stream| self.progress.is_pending(stream));
             let draft = self.progress.draft(&mut survey, &cut, &cut);
             if draft.doubt() == Some(Outlook::Lost) {
                 self.give_up(&draft).await;

@@ -197,18 +197,28 @@ impl Progress {
         stream.epoch.get() > self.horizon_ms() || self.position(stream).is_some()
     }
 
-    /// The predecessor of a batch, if the subscription has yet to get it. Later plans will place it.
+    /// Whether a stream may have been read although it has no position, and no survey was asked about it yet.
+    pub(super) fn needs_lookup(&self, stream: &StreamId) -> bool {
+        !self.can_place(stream) && !self.predecessors.contains(stream)
+    }
+
+    /// Whether the last plan left a stream unfinished, or another stream waits for it.
+    pub(super) fn is_pending(&self, stream: &StreamId) -> bool {
+        self.is_unfinished(stream) || self.predecessors.contains(stream)
+    }
+
+    /// The predecessor of a batch, unless the subscription is known to have got it. Later plans will place it.
     pub(super) fn await_predecessor(&mut self, logged: &LoggedBatch, now: Now) -> Option<Position> {
         let predecessor = logged.batch.follows()?;
         let stream = &predecessor.stream;
         let start_ms = self.predecessors.start_ms(logged, now.since(self.began_ms, self.has_cursor()));
         // Until an archive has answered, any stream in the window may still turn up.
         let wanted_ms = if self.is_unsurveyed { self.unread_since_ms() } else { self.began_ms };
-        let is_new = stream.epoch.get() >= start_ms.min(wanted_ms) && self.can_place(stream);
+        let is_new = stream.epoch.get() >= start_ms.min(wanted_ms);
         if self.has_read(&predecessor) || (self.position(stream).is_none() && !is_new) {
             return None;
         }
-        self.predecessors.insert(stream.clone(), start_ms);
+        self.predecessors.insert(stream.clone(), start_ms, |other| self.positions.get(other).is_some());
         Some(predecessor)
     }
 
@@ -428,7 +438,8 @@ impl Progress {
             let (read, floor_ms) = match (&self.plain, position) {
                 // Its successor has shown it to be recent, whatever its dates say.
                 (Some(plain), None) if is_awaited && hole.is_none() && has_scans(&offers, survey) => {
-                    (plain.position_at_start(&stream), None)
+                    let dropped = (!self.can_place(&stream)).then(|| placement::covered(&offers, true));
+                    (plain.position_at_start(&stream).max(dropped.unwrap_or_default()), None)
                 }
                 (Some(plain), _)
                     if hole.is_none() && position.is_none_or(|_| plain.is_approaching(&stream)) =>

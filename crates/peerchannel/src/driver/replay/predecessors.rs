@@ -37,7 +37,16 @@ impl Predecessors {
         logged.batch.published_ms().saturating_sub(age_ms).max(inherited)
     }
 
-    pub(super) fn insert(&mut self, stream: StreamId, start_ms: u64) {
+    /// At the limit, the streams that have a position are forgotten first: they need no lookup.
+    pub(super) fn insert(
+        &mut self,
+        stream: StreamId,
+        start_ms: u64,
+        has_position: impl Fn(&StreamId) -> bool,
+    ) {
+        if self.0.len() >= AWAITED_MAX {
+            self.0.retain(|other, _| !has_position(other));
+        }
         if self.0.len() >= AWAITED_MAX {
             self.0.clear();
         }

@@ -41,6 +41,8 @@ pub(super) struct Pass<'a> {
     awaited: Awaited,
     /// Streams that wait for their predecessor, with the last message that was passed over.
     deferred: HashMap<StreamId, (Position, Sequence)>,
+    /// Only another survey can tell whether one of those predecessors was read.
+    needs_survey: bool,
 }
 
 impl<'a> Pass<'a> {
@@ -57,6 +59,7 @@ impl<'a> Pass<'a> {
             verifier: Verifier::for_history(host, channels),
             awaited: Awaited::default(),
             deferred: HashMap::new(),
+            needs_survey: false,
         }
     }
 
@@ -98,7 +101,7 @@ impl<'a> Pass<'a> {
             // The last of equals wins, and the cheapest source is the first.
             let Some(best) = (0..sources.len()).rev().max_by_key(offered).filter(|_| !active.is_empty())
             else {
-                return Ok(true);
+                return Ok(!self.needs_survey);
             };
             self.output.room().await;
             let steps = self.output.steps();
@@ -156,7 +159,9 @@ impl<'a> Pass<'a> {
     /// The message of an earlier run that has to come before a batch. Only the publisher says that it exists, so it
     /// delays no other stream and never becomes a gap.
     fn awaited_predecessor(&mut self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
+        let needs_lookup = self.progress.needs_lookup(&logged.batch.follows()?.stream);
         let predecessor = self.progress.await_predecessor(logged, self.output.now())?;
+        self.needs_survey |= needs_lookup && missing == Missing::Retry;
         // This pass ends with it read or reported. The epochs rule out a cycle.
         let is_planned = predecessor.stream.epoch < logged.stream.epoch
             && self.progress.is_unfinished(&predecessor.stream);

@@ -326,3 +326,29 @@ fn a_plain_subscription_reads_from_memory_what_the_archive_has_evicted() {
     let part = progress.missed(&mut survey, &live).into_parts().0.remove(0);
     assert_eq!((part.read, part.hole()), (seq(0), None));
 }
+
+/// A resumed cursor that has dropped the positions of streams up to 600 s.
+fn compacted() -> Progress {
+    let mut cursor = Cursor { channel: stream(0).channel, since_ms: 100_000, positions: BTreeMap::new() };
+    let mut coverage = cursor.coverage();
+    coverage.horizon_ms = 600_000;
+    cursor.set_coverage(&coverage);
+    Progress::new(stream(0).channel, History::From(cursor), NOW_MS, None)
+}
+
+#[test]
+fn a_run_before_the_horizon_is_awaited_until_a_watermark_shows_it_was_read() {
+    for (before, is_unread) in [(seq(1), false), (Sequence::ZERO, true)] {
+        let mut progress = compacted();
+        assert!(awaits(&mut progress, (500_000, 900_000), NOW_MS));
+        let mut survey = survey(&[]);
+        assert_eq!(progress.wanted(&survey, &[]), [run(500_000)]);
+
+        let listed = Listed { held: SequenceSet::from_bounds(&[1, 1]).unwrap(), ..Listed::new(run(500_000)) };
+        let mut growth = Growth::default();
+        (growth.before, growth.through) = (before, seq(1));
+        survey.add(0, listed, Some(growth), |_| true);
+        progress.adopt(progress.draft(&mut survey, &Cut::new(), &Cut::new()), &Cut::new());
+        assert_eq!(awaits(&mut progress, (500_000, 900_000), NOW_MS), is_unread);
+    }
+}
