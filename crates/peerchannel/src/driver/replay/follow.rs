@@ -189,7 +189,7 @@ impl Follower {
         let mut pass = Pass::new(&self.host, self.inlet.channels(), &mut self.progress, &mut self.output)
             .awaiting(awaited);
         pass.read(&sources, parts, self.schedule.missing(Instant::now())).await?;
-        let awaits_archive = pass.awaits_archive();
+        let (awaits_archive, needs_lookup) = (pass.awaits_archive(), pass.needs_lookup());
         self.output.room().await;
         self.inlet.release(|stream| self.progress.position(stream));
         if let Some(latest) = &mut self.latest {
@@ -215,6 +215,7 @@ impl Follower {
             awaits_archive: awaits_archive || is_doubted,
             lacks_archive: survey.lacks_archive() || self.progress.misses_archive(&survey),
             has_silent_archive: survey.has_silent_archive(),
+            needs_lookup,
         })
     }
 

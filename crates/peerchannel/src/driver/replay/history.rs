@@ -42,6 +42,9 @@ const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_
 /// Passes in a row that yield nothing, after which whatever is missing is a gap.
 const IDLE_PASSES_MAX: u32 = 3;
 
+/// Extra passes that look up the earlier runs of outboxes. The [`Follower`] does any further lookups.
+const LOOKUP_PASSES_MAX: u32 = 3;
+
 /// What a subscription asked for.
 #[derive(Debug)]
 pub(crate) struct Began {
@@ -134,6 +137,7 @@ impl Replay {
         }
         self.host.settled().await?;
         let (registry, mut idle_passes, mut is_stalled) = (self.host.registry.clone(), 0, false);
+        let mut lookups = 0..LOOKUP_PASSES_MAX;
         loop {
             let (inlet, receiver) = registry.inlet(&self.channels, self.sender.largest());
             inlet.set_parks(self.host.knows_archive(&self.channels) || self.progress.relies_on_archive());
@@ -159,8 +163,9 @@ impl Replay {
             let steps = self.output.steps();
             let mut pass =
                 Pass::new(&self.host, &self.channels, &mut self.progress, &mut self.output).awaiting(awaited);
-            let (is_done, awaits_archive) =
-                (pass.read(&sources, parts, missing).await?, pass.awaits_archive());
+            let is_read = pass.read(&sources, parts, missing).await?;
+            let looks_up = pass.needs_lookup() && lookups.next().is_some();
+            let (is_done, awaits_archive) = (is_read && !looks_up, pass.awaits_archive());
             idle_passes = if self.output.steps() == steps { idle_passes + 1 } else { 0 };
             if is_done {
                 self.list_expired_values().await?;
@@ -257,9 +262,13 @@ impl Replay {
             }
             self.is_blocked = !draft.advances();
             let is_overdue = missing == Missing::Retry && unfinished_passes >= IDLE_PASSES_MAX;
+            let earlier: Vec<_> = self.progress.unfinished().map(|(stream, ..)| stream.clone()).collect();
             self.read_stored(&survey, draft, if is_overdue { Missing::Gap } else { missing }).await?;
-            unfinished_passes =
-                if self.progress.unfinished().next().is_some() { unfinished_passes + 1 } else { 0 };
+            unfinished_passes = if earlier.iter().any(|stream| self.progress.is_unfinished(stream)) {
+                unfinished_passes + 1
+            } else {
+                u32::from(self.progress.unfinished().next().is_some())
+            };
             if self.is_blocked || survey.more_since_ms().is_none() {
                 return Ok(());
             }

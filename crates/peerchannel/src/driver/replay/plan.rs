@@ -46,6 +46,8 @@ pub(super) struct Progress {
     /// Set for a subscription without history.
     plain: Option<Plain>,
     predecessors: Predecessors,
+    /// The positions that were dropped last. In a backlog, the next page names them as predecessors.
+    dropped: HashMap<StreamId, Sequence>,
     is_widened: bool,
     /// A window of the last messages that the sources could not fill, until an archive has answered.
     unfilled: Option<Window>,
@@ -77,6 +79,7 @@ impl Progress {
             positions: Positions::new(cursor),
             plain: None,
             predecessors: Predecessors::default(),
+            dropped: HashMap::new(),
             is_widened: false,
             is_unsurveyed: false,
             is_calibrated: false,
@@ -223,7 +226,7 @@ impl Progress {
     }
 
     pub(super) fn has_read(&self, Position { stream, contiguous }: &Position) -> bool {
-        self.position(stream) >= Some(*contiguous)
+        self.position(stream).or_else(|| self.dropped.get(stream).copied()) >= Some(*contiguous)
     }
 
     /// Whether the last plan has yet to be read to its end in a stream.
@@ -551,6 +554,9 @@ impl Progress {
             ..Checkpoint::default()
         };
         self.positions.apply(&checkpoint);
+        if !dropped.is_empty() {
+            self.dropped = dropped.iter().cloned().collect();
+        }
         Some((checkpoint, dropped))
     }
 

@@ -41,8 +41,7 @@ pub(super) struct Pass<'a> {
     awaited: Awaited,
     /// Streams that wait for their predecessor, with the last message that was passed over.
     deferred: HashMap<StreamId, (Position, Sequence)>,
-    /// Only another survey can tell whether one of those predecessors was read.
-    needs_survey: bool,
+    needs_lookup: bool,
 }
 
 impl<'a> Pass<'a> {
@@ -59,7 +58,7 @@ impl<'a> Pass<'a> {
             verifier: Verifier::for_history(host, channels),
             awaited: Awaited::default(),
             deferred: HashMap::new(),
-            needs_survey: false,
+            needs_lookup: false,
         }
     }
 
@@ -101,7 +100,7 @@ impl<'a> Pass<'a> {
             // The last of equals wins, and the cheapest source is the first.
             let Some(best) = (0..sources.len()).rev().max_by_key(offered).filter(|_| !active.is_empty())
             else {
-                return Ok(!self.needs_survey);
+                return Ok(true);
             };
             self.output.room().await;
             let steps = self.output.steps();
@@ -161,7 +160,7 @@ impl<'a> Pass<'a> {
     fn awaited_predecessor(&mut self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
         let needs_lookup = self.progress.needs_lookup(&logged.batch.follows()?.stream);
         let predecessor = self.progress.await_predecessor(logged, self.output.now())?;
-        self.needs_survey |= needs_lookup && missing == Missing::Retry;
+        self.needs_lookup |= needs_lookup && missing == Missing::Retry;
         // This pass ends with it read or reported. The epochs rule out a cycle.
         let is_planned = predecessor.stream.epoch < logged.stream.epoch
             && self.progress.is_unfinished(&predecessor.stream);
@@ -177,6 +176,11 @@ impl<'a> Pass<'a> {
     /// Whether an archive did not answer, or failed to send what it had listed.
     pub(super) const fn awaits_archive(&self) -> bool {
         !self.awaited.is_empty()
+    }
+
+    /// Whether a stream waits for a predecessor that the next survey may show to be read.
+    pub(super) const fn needs_lookup(&self) -> bool {
+        self.needs_lookup
     }
 
     /// Reads what one source has of the parts. Returns whether it had less than it listed.

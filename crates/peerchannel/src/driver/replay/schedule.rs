@@ -35,6 +35,8 @@ pub(super) struct Round {
     pub(super) lacks_archive: bool,
     /// A live archive did not answer.
     pub(super) has_silent_archive: bool,
+    /// A stream waits for a predecessor that no archive was asked about yet.
+    pub(super) needs_lookup: bool,
 }
 
 #[derive(Debug)]
@@ -65,7 +67,8 @@ impl Schedule {
         self.waiting_since = waits.then(|| self.waiting_since.unwrap_or(now));
         let is_open = waits || round.has_holes || round.has_silent_archive;
         let is_idle = is_open && !round.progressed;
-        let pause = PAUSE_MAX.min(PAUSE_MIN * (1 << self.idle_rounds.min(8)));
+        let doublings = if round.needs_lookup { 0 } else { self.idle_rounds.min(8) };
+        let pause = PAUSE_MAX.min(PAUSE_MIN * (1 << doublings));
         self.idle_rounds = if is_idle { self.idle_rounds.saturating_add(1) } else { 0 };
         self.fruitless_rounds =
             if is_idle && round.has_holes && !waits { self.fruitless_rounds + 1 } else { 0 };
@@ -111,6 +114,15 @@ mod tests {
         assert_eq!([(); 2].map(|()| schedule.on_round(now, down)), [Some(PAUSE_MIN), Some(2 * PAUSE_MIN)]);
         assert!(!schedule.is_overdue(now) && schedule.is_overdue(now + REPORT_AFTER));
         assert_eq!((schedule.on_round(now, Round::default()), schedule.is_waiting()), (None, false));
+    }
+
+    #[test]
+    fn a_lookup_does_not_wait_for_the_backoff_of_a_silent_archive() {
+        let (mut schedule, now) = (Schedule::new(true), Instant::now());
+        let silent = Round { has_silent_archive: true, ..Round::default() };
+        assert_eq!([(); 10].map(|()| schedule.on_round(now, silent))[9], Some(PAUSE_MAX));
+        let deferred = Round { has_holes: true, needs_lookup: true, ..silent };
+        assert_eq!(schedule.on_round(now, deferred), Some(PAUSE_MIN));
     }
 
     #[test]
