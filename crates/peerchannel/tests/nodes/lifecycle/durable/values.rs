@@ -139,17 +139,31 @@ impl Writes {
         violations
     }
 
-    /// A write that was published twice lost at first, so a reader may see the earlier value between its copies.
+    /// A write that was made without knowing of an earlier one can lose to it until its confirmation. It is then
+    /// published again, unless a concurrent write has superseded both. A reader may see the earlier value meanwhile.
     fn check_order(&self, reader: Reader, messages: &[&Message], log: &[&Message]) -> Vec<String> {
-        let write_of = |message: &&Message| {
+        let write_of = |message: &Message| {
             self.all.iter().find(|write| !write.value.is_empty() && write.value == message.text())
         };
         let is_repeated =
             |write: &Write| log.iter().filter(|message| message.text() == write.value).count() > 1;
-        let (writes, mut violations) = (messages.iter().filter_map(write_of).collect::<Vec<_>>(), Vec::new());
-        for (index, write) in writes.iter().enumerate() {
-            let mut earlier = writes[..index].iter().filter(|earlier| !is_repeated(earlier));
-            if let Some(newer) = earlier.find(|earlier| self.must_win(earlier, write)) {
+        let is_concurrent = |write: &Write, message: &Message| {
+            let mut writes =
+                self.all.iter().filter(|other| other.key == write.key && other.value == message.text());
+            message.key_text() == write.key && writes.any(|other| !self.must_win(write, other))
+        };
+        let mut violations = Vec::new();
+        for (index, message) in messages.iter().enumerate() {
+            let Some(write) = write_of(message) else { continue };
+            let newer = messages[..index].iter().find_map(|first| {
+                let newer = write_of(first).filter(|newer| self.must_win(newer, write))?;
+                let is_overtaken = first.published <= message.published
+                    && log
+                        .iter()
+                        .any(|other| other.published > message.published && is_concurrent(newer, other));
+                (!is_repeated(newer) && !is_overtaken).then_some(newer)
+            });
+            if let Some(newer) = newer {
                 violations
                     .push(format!("{reader:?} got {} after {}, which is newer", write.value, newer.value));
             }
