@@ -19,13 +19,15 @@ pub(super) struct Plain {
     floor_ms: u64,
     /// The streams in which catch-up may not have reached that time yet.
     approaching: HashSet<StreamId>,
+    /// The streams with a hole whose next message an archive got live since the start. Only one scan says so.
+    dated: HashSet<StreamId>,
     /// Where the core's streams stood at the start, if that is known. Later it may skip what it cannot date.
     start: Cut,
 }
 
 impl Plain {
     pub(super) fn new(began_ms: u64, start: Cut) -> Self {
-        Self { began_ms, floor_ms: began_ms, approaching: HashSet::new(), start }
+        Self { began_ms, floor_ms: began_ms, approaching: HashSet::new(), dated: HashSet::new(), start }
     }
 
     /// The message before the first wanted one of a stream that live delivery has not brought, by what archives
@@ -55,8 +57,8 @@ impl Plain {
     /// for new ones if its neighbors heard of them late.
     pub(super) fn skip_history(
         &self,
+        (stream, offers): (&StreamId, &[Offer]),
         read: Sequence,
-        offers: &[Offer],
         survey: &Survey,
         age_ms: u64,
     ) -> Sequence {
@@ -67,7 +69,7 @@ impl Plain {
                 survey.page(offer.source).map_or(0, |page| page.now_ms.saturating_sub(self.age_ms(age_ms)));
             offer.growth.is_some_and(|growth| growth.before <= read || growth.through_ms < floor_ms)
         };
-        if !stored().all(is_dated) {
+        if self.dated.contains(stream) || !stored().all(is_dated) {
             return read;
         }
         let stored_before = |offer: &Offer| {
@@ -117,6 +119,12 @@ impl Plain {
     }
 
     pub(super) fn note_plan(&mut self, parts: &[Part], has_position: impl Fn(&StreamId) -> bool) {
+        self.dated.retain(&has_position);
+        let is_dated = |part: &&Part| {
+            let mut arrivals = part.offers.iter().filter_map(|offer| offer.growth?.live_since);
+            part.is_blocked && arrivals.any(|first| first <= part.read.next())
+        };
+        self.dated.extend(parts.iter().filter(is_dated).map(|part| part.stream.clone()));
         self.approaching.retain(has_position);
         self.approaching
             .extend(parts.iter().filter(|part| part.floor_ms.is_some()).map(|part| part.stream.clone()));

@@ -458,7 +458,7 @@ impl Progress {
                     (start.max(placement::covered(&offers, self.horizon_ms() > 0)), floor_ms)
                 }
                 (Some(plain), Some(read)) if live.standing.undelivered.contains(&stream) && !is_awaited => {
-                    (plain.skip_history(read, &offers, survey, live.age_ms), None)
+                    (plain.skip_history((&stream, &offers), read, survey, live.age_ms), None)
                 }
                 (_, Some(read)) => (read, None),
                 (Some(_), None) => {

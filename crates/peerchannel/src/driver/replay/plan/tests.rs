@@ -302,6 +302,28 @@ fn a_hole_behind_the_watermark_is_skipped_if_it_was_stored_before_the_start() {
 }
 
 #[test]
+fn a_hole_that_a_scan_has_dated_as_new_stays_new_after_clock_steps() {
+    let (read, holes) = ([(stream(1), seq(0))].into(), [(stream(1), seq(1))].into());
+    let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
+    let mut progress = Progress::live(30_000, Cut::new());
+    let mut unread = |before, live_since, now_ms| {
+        let (mut survey, mut growth) = (survey(&[]), Growth::default());
+        (growth.before, growth.through, growth.through_ms) = (before, seq(1), 31_000);
+        (growth.stored_since, growth.live_since) = (live_since, live_since);
+        let held = [(seq(1), seq(1))].into_iter().collect();
+        survey.add(0, Listed { held, last_ms: 31_000, ..Listed::new(stream(1)) }, Some(growth), |_| true);
+        survey.note_page(0, ScanEnd::new(Watermark::new(NonZeroU64::MIN, 1, 1), now_ms));
+        survey.note_end(0, ReplayEnd::default());
+        progress.redate(now_ms, 25_000);
+        progress.follow(&standing);
+        let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 25_000 };
+        progress.pursue(progress.missed(&mut survey, &live)).len()
+    };
+    assert_eq!(unread(seq(0), Some(seq(1)), 55_000), 1);
+    assert_eq!(unread(seq(1), None, NOW_MS), 1, "the read failed, and both clocks stepped ahead");
+}
+
+#[test]
 fn a_beginning_that_the_archive_lacks_is_not_taken_for_history() {
     let (read, holes) = ([(stream(1), seq(0))].into(), [(stream(1), seq(9))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
