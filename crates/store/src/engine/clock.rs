@@ -16,6 +16,9 @@ const PROBATION_MS: u64 = 10 * 60 * 1000;
 /// How stale the stored time may be, which adds to the gap after a restart.
 const STALE_MAX_MS: u64 = 60 * 1000;
 
+/// How long a live batch may have waited for its commit. Its wall time can precede its steady time by that much.
+pub(crate) const LIVE_DELAY_MAX_MS: u64 = 2000;
+
 /// The part that is stored.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct ClockState {
@@ -38,6 +41,11 @@ pub(crate) struct ClockState {
 impl ClockState {
     pub(crate) fn at(steady_ms: u64) -> Self {
         Self { steady_ms, ..Self::default() }
+    }
+
+    /// The steady time of a wall time, if the clock has not stepped since this state.
+    pub(crate) const fn steady_of(&self, wall_ms: u64) -> u64 {
+        wall_ms.saturating_sub_signed(self.skew_ms)
     }
 
     /// Whether it should be written in place of `stored`, even if nothing else is.
@@ -91,7 +99,7 @@ impl SteadyClock {
                 Some(_) => {}
             }
         }
-        let steady_ms = wall_ms.saturating_sub_signed(self.state.skew_ms);
+        let steady_ms = self.state.steady_of(wall_ms);
         self.state.steady_ms = steady_ms;
         if steady_ms >= self.state.probation_end_ms {
             self.state.unconfirmed_ms = 0;

@@ -13,6 +13,7 @@ use std::num::NonZeroU64;
 use peerchannel_wire::limits::SCAN_STREAMS_MAX;
 use peerchannel_wire::{Growth, Scan, ScanEnd, Scanned, Sequence, Watermark, Window};
 
+use super::clock::LIVE_DELAY_MAX_MS;
 use super::index::schema::{ARRIVALS, BY_TIME, STREAM_KEYS, STREAMS, StreamRow};
 use super::index::{View, key, numbers, removed};
 use super::record::{self, LossBound, Property, sequence};
@@ -219,16 +220,27 @@ impl<'a> Scanner<'a> {
                     return sequence(live).map(Some);
                 }
             }
-        } else if self.scan.age_ms.is_some() {
+        } else if let Some(age_ms) = self.scan.age_ms {
             for entry in self.view.arrivals_back(stream, u64::MAX).take(LIVE_SEARCH_MAX) {
                 let (_, arrival) = entry?;
-                if arrival.arrived_ms < self.stored_floor_ms() {
+                if arrival.arrived_ms < self.stored_floor_ms()
+                    && self.age_before_step(stream, arrival.end)?.is_none_or(|steady_ms| steady_ms > age_ms)
+                {
                     break;
                 }
                 found = Some(arrival.live).filter(is_new).or(found);
             }
         }
         found.map(sequence).transpose()
+    }
+
+    /// The age of a message by the steady clock, if the wall clock has stepped forward since it was stored.
+    fn age_before_step(&self, stream: &StreamRow, message: u64) -> Result<Option<u64>, Fault> {
+        let Some((_, batch)) = self.view.batch_from(stream, message)? else { return Ok(None) };
+        let steady_now_ms = self.view.meta.summary.clock.steady_of(self.end.now_ms);
+        let age_ms = steady_now_ms.saturating_sub(batch.times.steady_ms);
+        let wall_age_ms = self.end.now_ms.saturating_sub(batch.times.stored_ms);
+        Ok((wall_age_ms > age_ms.saturating_add(LIVE_DELAY_MAX_MS)).then_some(age_ms))
     }
 
     /// Whether the request reaches back to before records were lost.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use peerchannel_store::{Answer, Changes, Limits, Rules, SimulatedDisk, Store};
+use peerchannel_store::{Answer, Changes, ClockReading, Limits, Rules, SimulatedDisk, Store};
 use peerchannel_wire::{Channels, ReplayQuery, ReplayReply, Scan, ScanEnd, Scanned, Watermark, Window};
 
 use crate::common::{batch, changes, everything, frames, on, stream};
@@ -84,4 +84,24 @@ fn many_streams_come_in_pages_unless_the_window_has_few() {
         assert!(streams.iter().all(|scanned| scanned.listed.start.is_some()));
         assert_eq!((streams.len(), end.watermark), (3, head(&store)), "{window:?}");
     }
+}
+
+#[test]
+fn a_clock_step_does_not_hide_recent_live_arrivals() {
+    const HOUR_MS: u64 = 3_600_000;
+    let store = on(&SimulatedDisk::default(), everything());
+    for (number, monotonic_ms, step_ms) in [(1, 10_000, 0), (2, 20_000, 0), (3, 30_000, HOUR_MS)] {
+        let mut live = Changes::default();
+        live.append_live(batch(&stream(1, "a"), number, 1, &["x"]));
+        store.commit_at(&live, ClockReading::new(HOUR_MS + monotonic_ms + step_ms, monotonic_ms)).unwrap();
+    }
+    let live_since = |age_ms| {
+        let mut scan = Scan::new(ReplayQuery::new(Channels::All), None);
+        scan.age_ms = Some(age_ms);
+        frames(&store, Answer::scan(scan, 2 * HOUR_MS + 40_000)).into_iter().find_map(|frame| match frame {
+            ReplayReply::Scanned(scanned) => scanned.growth.live_since.map(|first| first.get()),
+            _ => None,
+        })
+    };
+    assert_eq!([5000, 15_000, 25_000, 35_000].map(live_since), [None, Some(3), Some(2), Some(1)]);
 }

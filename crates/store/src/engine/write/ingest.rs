@@ -11,7 +11,7 @@ use super::eviction;
 use super::transaction::Transaction;
 use crate::changes::Changes;
 use crate::engine::Storage;
-use crate::engine::clock::Now;
+use crate::engine::clock::{LIVE_DELAY_MAX_MS, Now};
 use crate::engine::index::key;
 use crate::engine::index::schema::{BatchRow, STREAM_ARRIVALS, STREAMS, StreamRow, VALUES, with_last};
 use crate::engine::record::{
@@ -20,9 +20,6 @@ use crate::engine::record::{
 };
 use crate::error::Fault;
 use crate::log::ValueStamp;
-
-/// How long a live batch may have waited for its commit.
-const LIVE_DELAY_MAX_MS: u64 = 2000;
 
 /// How far in the future a reported value may be dated: the usual tolerance for clocks.
 const FUTURE_MAX_MS: u64 = 60_000;
