@@ -150,7 +150,8 @@ impl Writes {
         let is_concurrent = |write: &Write, message: &Message| {
             let mut writes =
                 self.all.iter().filter(|other| other.key == write.key && other.value == message.text());
-            message.key_text() == write.key && writes.any(|other| !self.must_win(write, other))
+            message.key_text() == write.key
+                && writes.any(|other| other.began <= write.ended && !self.must_win(write, other))
         };
         let mut violations = Vec::new();
         for (index, message) in messages.iter().enumerate() {
