@@ -108,6 +108,11 @@ impl Draft {
         self.is_doubted.then_some(self.outlook)
     }
 
+    /// Keeps the scans where they are, because the plan leaves out their page.
+    pub(super) fn repeat_page(&mut self) {
+        self.advance = None;
+    }
+
     /// Whether the scans move on with this plan.
     pub(super) const fn advances(&self) -> bool {
         self.advance.is_some()

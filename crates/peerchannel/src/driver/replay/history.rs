@@ -244,11 +244,16 @@ impl Replay {
     /// Reads page after page from the archives, until none has more.
     async fn read_backlog(&mut self, missing: Missing) -> Result<(), Left> {
         let (cut, mut recall, mut unfinished_passes) = (Cut::new(), Recall::Nothing, 0);
+        // The next pass only finishes the last one, so that a checkpoint can follow.
+        let mut is_finishing = false;
         loop {
             let is_thorough = recall != Recall::Nothing;
             let mut survey = self.survey(std::mem::replace(&mut recall, Recall::Nothing), &[]).await;
             survey.clip(|stream| self.progress.is_pending(stream));
-            let draft = self.progress.draft(&mut survey, &cut, &cut);
+            if is_finishing {
+                self.progress.limit_to_unfinished(&mut survey);
+            }
+            let mut draft = self.progress.draft(&mut survey, &cut, &cut);
             if draft.doubt() == Some(Outlook::Lost) {
                 self.give_up(&draft).await;
                 continue;
@@ -261,22 +266,32 @@ impl Replay {
                 continue;
             }
             self.is_blocked = !draft.advances();
-            let is_overdue = missing == Missing::Retry && unfinished_passes >= IDLE_PASSES_MAX;
+            if is_finishing {
+                draft.repeat_page();
+            }
+            let (is_overdue, has_more) =
+                (unfinished_passes >= IDLE_PASSES_MAX, survey.more_since_ms().is_some() || is_finishing);
+            let missing = match missing {
+                Missing::Retry if is_overdue => Missing::Gap,
+                Missing::Stop if has_more && !is_overdue => Missing::StopInPage,
+                other => other,
+            };
             let earlier: Vec<_> = self.progress.unfinished().map(|(stream, ..)| stream.clone()).collect();
-            self.read_stored(&survey, draft, if is_overdue { Missing::Gap } else { missing }).await?;
+            let needs_lookup = self.read_stored(&survey, draft, missing).await?;
             unfinished_passes = if earlier.iter().any(|stream| self.progress.is_unfinished(stream)) {
                 unfinished_passes + 1
             } else {
                 u32::from(self.progress.unfinished().next().is_some())
             };
-            if self.is_blocked || survey.more_since_ms().is_none() {
+            if self.is_blocked || !has_more {
                 return Ok(());
             }
+            is_finishing = needs_lookup && !is_finishing;
         }
     }
 
-    /// Makes a pass without a live queue.
-    async fn read_stored(&mut self, survey: &Survey, draft: Draft, missing: Missing) -> Result<(), Left> {
+    /// Makes a pass without a live queue. Returns whether a stream waits for the lookup of its predecessor.
+    async fn read_stored(&mut self, survey: &Survey, draft: Draft, missing: Missing) -> Result<bool, Left> {
         if survey.is_archived() {
             self.progress.rely_on_archive();
         }
@@ -290,16 +305,16 @@ impl Replay {
         }
         let sources: Vec<Source> = survey.sources.iter().map(|(source, _)| *source).collect();
         let awaited = self.progress.awaited(survey);
-        Pass::new(&self.host, &self.channels, &mut self.progress, &mut self.output)
-            .awaiting(awaited)
-            .read(&sources, parts, missing)
-            .await?;
+        let mut pass =
+            Pass::new(&self.host, &self.channels, &mut self.progress, &mut self.output).awaiting(awaited);
+        pass.read(&sources, parts, missing).await?;
+        let needs_lookup = pass.needs_lookup();
         if let Some((checkpoint, _)) =
             self.progress.checkpoint(self.host.now_ms(), |node| self.host.is_alive(node))
         {
             self.sender.send(Step::Checkpoint(checkpoint)).await;
         }
-        Ok(())
+        Ok(needs_lookup)
     }
 
     /// Plans a pass; `None` if a backlog comes first. The first one also yields the latest values and the starting

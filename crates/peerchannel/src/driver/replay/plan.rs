@@ -46,7 +46,7 @@ pub(super) struct Progress {
     /// Set for a subscription without history.
     plain: Option<Plain>,
     predecessors: Predecessors,
-    /// The positions that were dropped last. In a backlog, the next page names them as predecessors.
+    /// The positions that were dropped last, or looked up since. In a backlog, the next page names them as predecessors.
     dropped: HashMap<StreamId, Sequence>,
     is_widened: bool,
     /// A window of the last messages that the sources could not fill, until an archive has answered.
@@ -210,13 +210,23 @@ impl Progress {
         self.is_unfinished(stream) || self.predecessors.contains(stream)
     }
 
+    /// Notes how far the watermarks cover the awaited predecessors, and leaves only the unfinished streams in a survey.
+    pub(super) fn limit_to_unfinished(&mut self, survey: &mut Survey) {
+        for stream in self.predecessors.streams().filter(|stream| self.positions.get(stream).is_none()) {
+            let covered = survey.streams.get(stream).map(|offers| placement::covered(offers, true));
+            self.dropped.extend(covered.map(|read| (stream.clone(), read)));
+        }
+        survey.streams.retain(|stream, _| self.is_unfinished(stream));
+    }
+
     /// The predecessor of a batch, unless the subscription is known to have got it. Later plans will place it.
     pub(super) fn await_predecessor(&mut self, logged: &LoggedBatch, now: Now) -> Option<Position> {
         let predecessor = logged.batch.follows()?;
         let stream = &predecessor.stream;
         let start_ms = self.predecessors.start_ms(logged, now.since(self.began_ms, self.has_cursor()));
-        // Until an archive has answered, any stream in the window may still turn up.
-        let wanted_ms = if self.is_unsurveyed { self.unread_since_ms() } else { self.began_ms };
+        // Until an archive has answered, or sent its last page, any stream in the window may still turn up.
+        let is_partial = self.is_unsurveyed || self.ledger.history_ms() > 0;
+        let wanted_ms = if is_partial { self.unread_since_ms() } else { self.began_ms };
         let is_new = stream.epoch.get() >= start_ms.min(wanted_ms);
         if self.has_read(&predecessor) || (self.position(stream).is_none() && !is_new) {
             return None;

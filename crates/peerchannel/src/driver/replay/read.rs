@@ -30,6 +30,8 @@ pub(super) enum Missing {
     Abandon,
     /// The stream stops there, because no other member was asked yet.
     Stop,
+    /// Like `Stop`, while this node's archive has more pages.
+    StopInPage,
 }
 
 /// The reading of one pass.
@@ -132,7 +134,7 @@ impl<'a> Pass<'a> {
             let is_awaited = lost <= part.read;
             let last = if is_awaited { end } else { lost };
             let stops = match missing {
-                Missing::Stop => part.offers.iter().all(|offer| offer.expired < last),
+                Missing::Stop | Missing::StopInPage => part.offers.iter().all(|offer| offer.expired < last),
                 Missing::Retry | Missing::Gap => is_awaited,
                 Missing::Abandon => false,
             };
@@ -160,15 +162,14 @@ impl<'a> Pass<'a> {
     fn awaited_predecessor(&mut self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
         let needs_lookup = self.progress.needs_lookup(&logged.batch.follows()?.stream);
         let predecessor = self.progress.await_predecessor(logged, self.output.now())?;
-        self.needs_lookup |= needs_lookup && missing == Missing::Retry;
+        self.needs_lookup |= needs_lookup && matches!(missing, Missing::Retry | Missing::StopInPage);
         // This pass ends with it read or reported. The epochs rule out a cycle.
         let is_planned = predecessor.stream.epoch < logged.stream.epoch
             && self.progress.is_unfinished(&predecessor.stream);
         let waits = match missing {
-            Missing::Retry => true,
+            Missing::Retry | Missing::StopInPage => true,
             Missing::Gap => is_planned || self.awaited.contains(&logged.stream.channel),
-            Missing::Abandon => is_planned,
-            Missing::Stop => false,
+            Missing::Abandon | Missing::Stop => is_planned,
         };
         waits.then_some(predecessor)
     }

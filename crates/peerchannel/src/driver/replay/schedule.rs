@@ -46,6 +46,8 @@ pub(super) struct Schedule {
     /// This node was offline, and no archive has told it since what it missed.
     was_offline: bool,
     waiting_since: Option<Instant>,
+    /// The last round needed a lookup.
+    needed_lookup: bool,
     idle_rounds: u32,
     /// Those of them in which every archive answered.
     fruitless_rounds: u32,
@@ -53,7 +55,14 @@ pub(super) struct Schedule {
 
 impl Schedule {
     pub(super) const fn new(is_patient: bool) -> Self {
-        Self { is_patient, was_offline: false, waiting_since: None, idle_rounds: 0, fruitless_rounds: 0 }
+        Self {
+            is_patient,
+            was_offline: false,
+            waiting_since: None,
+            needed_lookup: false,
+            idle_rounds: 0,
+            fruitless_rounds: 0,
+        }
     }
 
     pub(super) const fn on_reconnect(&mut self) {
@@ -67,7 +76,8 @@ impl Schedule {
         self.waiting_since = waits.then(|| self.waiting_since.unwrap_or(now));
         let is_open = waits || round.has_holes || round.has_silent_archive;
         let is_idle = is_open && !round.progressed;
-        let doublings = if round.needs_lookup { 0 } else { self.idle_rounds.min(8) };
+        let is_repeated = std::mem::replace(&mut self.needed_lookup, round.needs_lookup);
+        let doublings = if round.needs_lookup && !is_repeated { 0 } else { self.idle_rounds.min(8) };
         let pause = PAUSE_MAX.min(PAUSE_MIN * (1 << doublings));
         self.idle_rounds = if is_idle { self.idle_rounds.saturating_add(1) } else { 0 };
         self.fruitless_rounds =
@@ -122,7 +132,7 @@ mod tests {
         let silent = Round { has_silent_archive: true, ..Round::default() };
         assert_eq!([(); 10].map(|()| schedule.on_round(now, silent))[9], Some(PAUSE_MAX));
         let deferred = Round { has_holes: true, needs_lookup: true, ..silent };
-        assert_eq!(schedule.on_round(now, deferred), Some(PAUSE_MIN));
+        assert_eq!([(); 2].map(|()| schedule.on_round(now, deferred)), [Some(PAUSE_MIN), Some(PAUSE_MAX)]);
     }
 
     #[test]

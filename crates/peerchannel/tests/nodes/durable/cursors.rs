@@ -10,7 +10,8 @@ use peerchannel::{
 };
 use peerchannel_store::{Changes, Limits, Rules, Store};
 use peerchannel_wire::{
-    ChannelName, CredentialKind, Epoch, LoggedBatch, MeshName, NodeId, Sequence, StreamId, UnsignedBatch,
+    ChannelName, CredentialKind, Epoch, LoggedBatch, MeshName, NodeId, Position, Sequence, StreamId,
+    UnsignedBatch,
 };
 use tokio::time::{sleep, timeout};
 
@@ -33,18 +34,28 @@ fn unsigned(world: &mut World, name: &str) -> Join {
 
 /// Stores each number as the only message of a publisher of its own, published that long ago.
 fn fill(disk: &SimulatedDisk, numbers: Range<u32>, age: Duration) {
+    fill_runs(disk, numbers, age, |_| None);
+}
+
+/// Like [`fill`], with some publishers as the next run of the outbox that published an earlier number.
+fn fill_runs(disk: &SimulatedDisk, numbers: Range<u32>, age: Duration, follows: fn(u32) -> Option<u32>) {
     let mesh = peerchannel_security::mesh_id(&MeshName::new("m").unwrap(), CredentialKind::Open);
     let store =
         Store::on_disk(Arc::new(disk.clone()), mesh, Rules::default().keep_all(Limits::default())).unwrap();
     let now_ms = u64::try_from((*NOW - age).duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap();
-    let mut changes = Changes::default();
+    let stream_of = |number: u32| StreamId {
+        origin: NodeId::from_bytes(*blake3::hash(&number.to_be_bytes()).as_bytes()),
+        epoch: Epoch::new(now_ms + u64::from(number)).unwrap(),
+        channel: ChannelName::new("c").unwrap(),
+    };
+    let (mut changes, first) = (Changes::default(), Sequence::ZERO.next());
     for number in numbers {
-        let (origin, at) =
-            (NodeId::from_bytes(*blake3::hash(&number.to_be_bytes()).as_bytes()), now_ms + u64::from(number));
-        let stream =
-            StreamId { origin, epoch: Epoch::new(at).unwrap(), channel: ChannelName::new("c").unwrap() };
-        let batch = UnsignedBatch::new(Sequence::ZERO.next(), at, vec![number.to_string().into()]).unwrap();
-        changes.append(LoggedBatch { stream, batch: Arc::new(batch.sign(None)), stored_ms: at });
+        let (stream, at) = (stream_of(number), now_ms + u64::from(number));
+        let predecessor =
+            follows(number).map(|earlier| Position { stream: stream_of(earlier), contiguous: first });
+        let batch = UnsignedBatch::new(first, at, vec![number.to_string().into()]).unwrap();
+        let batch = Arc::new(batch.following(predecessor.as_ref()).sign(None));
+        changes.append(LoggedBatch { stream, batch, stored_ms: at });
     }
     store.commit(&changes, now_ms + 60_000).unwrap();
 }
@@ -95,6 +106,43 @@ async fn a_backlog_of_many_publishers_is_read_once_across_runs_with_a_small_curs
     }
     let last = reader.subscribe_matching("#").unwrap().history(start).await.unwrap();
     assert!(settled(last).await.to_string().len() < 500);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_whose_runs_follow_dropped_ones_keeps_the_cursor_small() {
+    const TOTAL: u32 = 6000;
+    let (mut world, disk) = (World::new(), SimulatedDisk::default());
+    fill_runs(&disk, 0..TOTAL, DAY, |number| number.checked_sub(2100).filter(|earlier| earlier % 300 == 0));
+    let archive = unsigned(&mut world, "archive").store_with(on(&disk)).await.unwrap();
+    let reader = beside(&archive, unsigned(&mut world, "reader")).await;
+    let (mut all, mut read) = (history(&reader, "c", ALL).await, BTreeSet::new());
+    for count in 0..TOTAL {
+        assert!(read.insert(next_message(&mut all).await.text().into_owned()), "a duplicate");
+        if count % 500 == 0 {
+            assert!(all.cursor().unwrap().to_string().len() < 100_000, "after {count} messages");
+        }
+    }
+    assert!(settled(all).await.to_string().len() < 500);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_history_waits_for_an_earlier_run_in_a_later_page() {
+    const LATER: u32 = 50_000;
+    for is_alone in [true, false] {
+        let (mut world, disk) = (World::new(), SimulatedDisk::default());
+        fill_runs(&disk, LATER..LATER + MANY, DAY, |number| (number == LATER).then_some(0));
+        fill(&disk, 0..1, DAY);
+        let archive = unsigned(&mut world, "archive").store_with(on(&disk)).await.unwrap();
+        let reader =
+            if is_alone { archive.clone() } else { beside(&archive, unsigned(&mut world, "reader")).await };
+        let (mut all, mut runs) = (history(&reader, "c", ALL).await, Vec::new());
+        for _ in 0..=MANY {
+            runs.extend(
+                next_message(&mut all).await.text().parse().ok().filter(|number: &u32| *number <= LATER),
+            );
+        }
+        assert_eq!(runs, [0, LATER], "alone: {is_alone}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
