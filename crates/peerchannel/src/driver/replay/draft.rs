@@ -1,15 +1,17 @@
 //! A plan that can still be dropped for one from a later survey. No I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use peerchannel_mesh::Reader;
 use peerchannel_wire::{NodeId, Sequence, StreamId};
 
 use super::ledger::{Advance, Ledger, Outlook};
 use super::part::Part;
 use super::placement;
 use super::plan::Cut;
+use super::positions::Positions;
 use super::survey::{Offer, Survey};
-use crate::dispatch::Standing;
+use crate::dispatch::{Checkpoint, Standing};
 
 /// What a running subscription compares a survey with.
 pub(super) struct Live<'a> {
@@ -26,6 +28,25 @@ pub(super) struct Live<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Naming {
     pub(super) streams: Vec<(StreamId, Sequence, bool)>,
+}
+
+impl Naming {
+    pub(super) fn reader(&self, positions: &Positions) -> Reader {
+        let mut cursor = positions.cursor().clone();
+        cursor.positions.extend(self.streams.iter().map(|(stream, read, _)| (positions.key(stream), *read)));
+        let mut reader = Reader::wide(cursor, &BTreeMap::new());
+        for (stream, ..) in self.streams.iter().filter(|(.., is_doubted)| *is_doubted) {
+            let (author, epoch) = positions.key(stream);
+            reader.doubt(author, epoch);
+        }
+        reader
+    }
+
+    pub(super) fn checkpoint(&self, positions: &Positions) -> Checkpoint {
+        let certain = self.streams.iter().filter(|(.., is_doubted)| !is_doubted);
+        let named = certain.map(|(stream, read, _)| (positions.key(stream), *read)).collect();
+        Checkpoint { named, ..Checkpoint::default() }
+    }
 }
 
 /// A plan that is not adopted yet.

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use peerchannel_mesh::CLOCKS_DIFFER_MS;
 use peerchannel_wire::{Growth, Sequence, StreamId, Window};
 
+use super::plan::Cut;
 use super::survey::{Offer, Survey};
 
 /// The rule for a subscription with a cursor.
@@ -199,6 +200,11 @@ pub(super) fn expired(offers: &[Offer], survey: &Survey) -> Sequence {
 /// Whether every archive that offers a stream has scanned it.
 pub(super) fn has_scans(offers: &[Offer], survey: &Survey) -> bool {
     offers.iter().all(|offer| offer.growth.is_some() || !survey.is_archive(offer.source))
+}
+
+/// The last message of a stream before those that the core delivers to the subscription.
+pub(super) fn live_after(stream: &StreamId, cut: &Cut, arrivals: &Cut) -> Option<Sequence> {
+    cut.get(stream).into_iter().chain(arrivals.get(stream)).min().copied()
 }
 
 fn growths(offers: &[Offer]) -> impl Iterator<Item = Growth> {

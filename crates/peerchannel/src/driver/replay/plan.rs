@@ -17,7 +17,7 @@ use super::draft::{Draft, Live, Naming};
 use super::inquiry::{Inquiry, Recall};
 use super::ledger::{Advance, Ledger, NAMED_MAX};
 use super::part::Part;
-use super::placement::{self, Resumption, begin, choose_leader, has_scans};
+use super::placement::{self, Resumption, begin, choose_leader, has_scans, live_after};
 use super::plain::Plain;
 use super::positions::Positions;
 use super::predecessors::{Now, Predecessors};
@@ -46,8 +46,6 @@ pub(super) struct Progress {
     /// Set for a subscription without history.
     plain: Option<Plain>,
     predecessors: Predecessors,
-    /// The positions that were dropped last, or looked up since. In a backlog, the next page names them as predecessors.
-    dropped: HashMap<StreamId, Sequence>,
     is_widened: bool,
     /// A window of the last messages that the sources could not fill, until an archive has answered.
     unfilled: Option<Window>,
@@ -79,7 +77,6 @@ impl Progress {
             positions: Positions::new(cursor),
             plain: None,
             predecessors: Predecessors::default(),
-            dropped: HashMap::new(),
             is_widened: false,
             is_unsurveyed: false,
             is_calibrated: false,
@@ -210,12 +207,9 @@ impl Progress {
         self.is_unfinished(stream) || self.predecessors.contains(stream)
     }
 
-    /// Notes how far the watermarks cover the awaited predecessors, and leaves only the unfinished streams in a survey.
+    /// Leaves only the unfinished streams in a survey, after taking note of its lookups.
     pub(super) fn limit_to_unfinished(&mut self, survey: &mut Survey) {
-        for stream in self.predecessors.streams().filter(|stream| self.positions.get(stream).is_none()) {
-            let covered = survey.streams.get(stream).map(|offers| placement::covered(offers, true));
-            self.dropped.extend(covered.map(|read| (stream.clone(), read)));
-        }
+        self.predecessors.note_lookups(survey, &self.positions);
         survey.streams.retain(|stream, _| self.is_unfinished(stream));
     }
 
@@ -231,12 +225,12 @@ impl Progress {
         if self.has_read(&predecessor) || (self.position(stream).is_none() && !is_new) {
             return None;
         }
-        self.predecessors.insert(stream.clone(), start_ms, |other| self.positions.get(other).is_some());
+        self.predecessors.insert(stream.clone(), start_ms, &self.positions);
         Some(predecessor)
     }
 
     pub(super) fn has_read(&self, Position { stream, contiguous }: &Position) -> bool {
-        self.position(stream).or_else(|| self.dropped.get(stream).copied()) >= Some(*contiguous)
+        self.position(stream).or_else(|| self.predecessors.dropped(stream)) >= Some(*contiguous)
     }
 
     /// Whether the last plan has yet to be read to its end in a stream.
@@ -393,23 +387,12 @@ impl Progress {
 
     /// A reader that stands before the first plan.
     pub(super) fn reader(&self, naming: &Naming) -> Reader {
-        let mut cursor = self.positions.cursor().clone();
-        cursor
-            .positions
-            .extend(naming.streams.iter().map(|(stream, read, _)| (self.positions.key(stream), *read)));
-        let mut reader = Reader::wide(cursor, &BTreeMap::new());
-        for (stream, ..) in naming.streams.iter().filter(|(.., is_doubted)| *is_doubted) {
-            let (author, epoch) = self.positions.key(stream);
-            reader.doubt(author, epoch);
-        }
-        reader
+        naming.reader(&self.positions)
     }
 
     /// What a reader has to learn of a later plan.
     pub(super) fn named(&self, naming: &Naming) -> Checkpoint {
-        let certain = naming.streams.iter().filter(|(.., is_doubted)| !is_doubted);
-        let named = certain.map(|(stream, read, _)| (self.positions.key(stream), *read)).collect();
-        Checkpoint { named, ..Checkpoint::default() }
+        naming.checkpoint(&self.positions)
     }
 
     /// Limits the old streams of an archive that has turned up late to the number of messages that was asked for.
@@ -564,9 +547,7 @@ impl Progress {
             ..Checkpoint::default()
         };
         self.positions.apply(&checkpoint);
-        if !dropped.is_empty() {
-            self.dropped = dropped.iter().cloned().collect();
-        }
+        self.predecessors.note_dropped(&dropped);
         Some((checkpoint, dropped))
     }
 
@@ -611,11 +592,6 @@ impl Progress {
             is_compacted: self.horizon_ms() > 0,
         }
     }
-}
-
-/// The last message of a stream before those that the core delivers to the subscription.
-fn live_after(stream: &StreamId, cut: &Cut, arrivals: &Cut) -> Option<Sequence> {
-    cut.get(stream).into_iter().chain(arrivals.get(stream)).min().copied()
 }
 
 #[cfg(test)]

@@ -4,7 +4,11 @@
 
 use std::collections::HashMap;
 
-use peerchannel_wire::{LoggedBatch, StreamId};
+use peerchannel_wire::{LoggedBatch, Sequence, StreamId};
+
+use super::placement;
+use super::positions::Positions;
+use super::survey::Survey;
 
 /// Most predecessors that are awaited at once: one lookup.
 const AWAITED_MAX: usize = 1024;
@@ -25,43 +29,61 @@ impl Now {
     }
 }
 
-/// Each awaited stream, with the start of the subscription by its publisher's clock, in ms since 1970.
 #[derive(Debug, Default)]
-pub(super) struct Predecessors(HashMap<StreamId, u64>);
+pub(super) struct Predecessors {
+    /// Each awaited stream, with the start of the subscription by its publisher's clock, in ms since 1970.
+    awaited: HashMap<StreamId, u64>,
+    /// The positions that were dropped last, or looked up since. In a backlog, the next page names them.
+    dropped: HashMap<StreamId, Sequence>,
+}
 
 impl Predecessors {
     /// When a subscription of this age began, by the clock of a batch's publisher. A batch is taken to be new,
     /// unless it was itself awaited: otherwise each run would make the one before it look recent.
     pub(super) fn start_ms(&self, logged: &LoggedBatch, age_ms: u64) -> u64 {
-        let inherited = self.0.get(&logged.stream).copied().unwrap_or_default();
+        let inherited = self.awaited.get(&logged.stream).copied().unwrap_or_default();
         logged.batch.published_ms().saturating_sub(age_ms).max(inherited)
     }
 
     /// At the limit, the streams that have a position are forgotten first: they need no lookup.
-    pub(super) fn insert(
-        &mut self,
-        stream: StreamId,
-        start_ms: u64,
-        has_position: impl Fn(&StreamId) -> bool,
-    ) {
-        if self.0.len() >= AWAITED_MAX {
-            self.0.retain(|other, _| !has_position(other));
+    pub(super) fn insert(&mut self, stream: StreamId, start_ms: u64, positions: &Positions) {
+        if self.awaited.len() >= AWAITED_MAX {
+            self.awaited.retain(|other, _| positions.get(other).is_none());
         }
-        if self.0.len() >= AWAITED_MAX {
-            self.0.clear();
+        if self.awaited.len() >= AWAITED_MAX {
+            self.awaited.clear();
         }
-        self.0.insert(stream, start_ms);
+        self.awaited.insert(stream, start_ms);
+    }
+
+    pub(super) fn note_dropped(&mut self, positions: &[(StreamId, Sequence)]) {
+        if !positions.is_empty() {
+            self.dropped = positions.iter().cloned().collect();
+        }
+    }
+
+    /// Notes how far the watermarks cover the awaited streams that have no position.
+    pub(super) fn note_lookups(&mut self, survey: &Survey, positions: &Positions) {
+        for stream in self.awaited.keys().filter(|stream| positions.get(stream).is_none()) {
+            let covered = survey.streams.get(stream).map(|offers| placement::covered(offers, true));
+            self.dropped.extend(covered.map(|read| (stream.clone(), read)));
+        }
+    }
+
+    /// How far a stream without a position is known to be read.
+    pub(super) fn dropped(&self, stream: &StreamId) -> Option<Sequence> {
+        self.dropped.get(stream).copied()
     }
 
     pub(super) fn retain(&mut self, is_open: impl Fn(&StreamId) -> bool) {
-        self.0.retain(|stream, _| is_open(stream));
+        self.awaited.retain(|stream, _| is_open(stream));
     }
 
     pub(super) fn contains(&self, stream: &StreamId) -> bool {
-        self.0.contains_key(stream)
+        self.awaited.contains_key(stream)
     }
 
     pub(super) fn streams(&self) -> impl Iterator<Item = &StreamId> {
-        self.0.keys()
+        self.awaited.keys()
     }
 }
