@@ -9,6 +9,7 @@
 //! from the sources in the next pass. While an archive has more streams to list than fit a page, passes read only
 //! its pages, without a live queue. Once the subscription is live, a [`Follower`] takes over the position.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use super::part::Part;
 use super::plan::{Cut, Progress};
 use super::read::{Missing, Pass};
 use super::source::Source;
+use super::stalls::Stalls;
 use super::survey::Survey;
 use super::values::Latest;
 use crate::dispatch::{Arrivals, Beginning, Inlet, PreludeSender, Step};
@@ -236,14 +238,14 @@ impl Replay {
             self.read_backlog(Missing::Stop).await?;
         } else {
             let draft = self.progress.draft(&mut survey, &cut, &self.arrivals.beginnings());
-            self.read_stored(&survey, draft, Missing::Stop).await?;
+            self.read_stored(&survey, draft, Missing::Stop, None).await?;
         }
         self.list_expired_values().await
     }
 
     /// Reads page after page from the archives, until none has more.
     async fn read_backlog(&mut self, missing: Missing) -> Result<(), Left> {
-        let (cut, mut recall, mut unfinished_passes) = (Cut::new(), Recall::Nothing, 0);
+        let (cut, mut recall, mut stalls) = (Cut::new(), Recall::Nothing, Stalls::default());
         // The next pass only finishes the last one, so that a checkpoint can follow.
         let mut is_finishing = false;
         loop {
@@ -269,20 +271,16 @@ impl Replay {
             if is_finishing {
                 draft.repeat_page();
             }
-            let (is_overdue, has_more) =
-                (unfinished_passes >= IDLE_PASSES_MAX, survey.more_since_ms().is_some() || is_finishing);
-            let missing = match missing {
-                Missing::Retry if is_overdue => Missing::Gap,
-                Missing::Stop if has_more && !is_overdue => Missing::StopInPage,
-                other => other,
-            };
-            let earlier: Vec<_> = self.progress.unfinished().map(|(stream, ..)| stream.clone()).collect();
-            let needs_lookup = self.read_stored(&survey, draft, missing).await?;
-            unfinished_passes = if earlier.iter().any(|stream| self.progress.is_unfinished(stream)) {
-                unfinished_passes + 1
-            } else {
-                u32::from(self.progress.unfinished().next().is_some())
-            };
+            let has_more = survey.more_since_ms().is_some() || is_finishing;
+            // A finishing pass cannot read a predecessor, so it does not count as a wait for one.
+            let overdue = if is_finishing { HashSet::new() } else { stalls.overdue() };
+            let missing =
+                if missing == Missing::Retry && !overdue.is_empty() { Missing::Gap } else { missing };
+            let overdue = (has_more || missing == Missing::Gap).then_some(overdue);
+            let needs_lookup = self.read_stored(&survey, draft, missing, overdue).await?;
+            if !is_finishing {
+                stalls.count_pass(self.progress.unfinished().map(|(stream, ..)| stream));
+            }
             if self.is_blocked || !has_more {
                 return Ok(());
             }
@@ -291,7 +289,13 @@ impl Replay {
     }
 
     /// Makes a pass without a live queue. Returns whether a stream waits for the lookup of its predecessor.
-    async fn read_stored(&mut self, survey: &Survey, draft: Draft, missing: Missing) -> Result<bool, Left> {
+    async fn read_stored(
+        &mut self,
+        survey: &Survey,
+        draft: Draft,
+        missing: Missing,
+        overdue: Option<HashSet<StreamId>>,
+    ) -> Result<bool, Left> {
         if survey.is_archived() {
             self.progress.rely_on_archive();
         }
@@ -305,8 +309,9 @@ impl Replay {
         }
         let sources: Vec<Source> = survey.sources.iter().map(|(source, _)| *source).collect();
         let awaited = self.progress.awaited(survey);
-        let mut pass =
-            Pass::new(&self.host, &self.channels, &mut self.progress, &mut self.output).awaiting(awaited);
+        let mut pass = Pass::new(&self.host, &self.channels, &mut self.progress, &mut self.output)
+            .awaiting(awaited)
+            .in_backlog(overdue);
         pass.read(&sources, parts, missing).await?;
         let needs_lookup = pass.needs_lookup();
         if let Some((checkpoint, _)) =

@@ -34,6 +34,7 @@ mod serve;
 mod session;
 mod source;
 mod staleness;
+mod stalls;
 mod survey;
 mod unexpired;
 mod values;

@@ -1,6 +1,6 @@
 //! Reads the parts of a plan, each time from the source that has the most in one piece.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use peerchannel_mesh::GapReason;
@@ -30,8 +30,6 @@ pub(super) enum Missing {
     Abandon,
     /// The stream stops there, because no other member was asked yet.
     Stop,
-    /// Like `Stop`, while this node's archive has more pages.
-    StopInPage,
 }
 
 /// The reading of one pass.
@@ -44,6 +42,8 @@ pub(super) struct Pass<'a> {
     /// Streams that wait for their predecessor, with the last message that was passed over.
     deferred: HashMap<StreamId, (Position, Sequence)>,
     needs_lookup: bool,
+    /// Set if another pass follows in a backlog. Streams that are not in it wait for their predecessor.
+    overdue: Option<HashSet<StreamId>>,
 }
 
 impl<'a> Pass<'a> {
@@ -61,12 +61,18 @@ impl<'a> Pass<'a> {
             awaited: Awaited::default(),
             deferred: HashMap::new(),
             needs_lookup: false,
+            overdue: None,
         }
     }
 
     /// Makes a stream stop at the first hole that one of these archives may be able to fill.
     pub(super) fn awaiting(self, awaited: Awaited) -> Self {
         Self { awaited, ..self }
+    }
+
+    /// Makes every stream but the overdue ones wait for its predecessor, which a later pass may find.
+    pub(super) fn in_backlog(self, overdue: Option<HashSet<StreamId>>) -> Self {
+        Self { overdue, ..self }
     }
 
     /// Returns `false` if the sources must be surveyed again.
@@ -134,7 +140,7 @@ impl<'a> Pass<'a> {
             let is_awaited = lost <= part.read;
             let last = if is_awaited { end } else { lost };
             let stops = match missing {
-                Missing::Stop | Missing::StopInPage => part.offers.iter().all(|offer| offer.expired < last),
+                Missing::Stop => part.offers.iter().all(|offer| offer.expired < last),
                 Missing::Retry | Missing::Gap => is_awaited,
                 Missing::Abandon => false,
             };
@@ -162,12 +168,14 @@ impl<'a> Pass<'a> {
     fn awaited_predecessor(&mut self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
         let needs_lookup = self.progress.needs_lookup(&logged.batch.follows()?.stream);
         let predecessor = self.progress.await_predecessor(logged, self.output.now())?;
-        self.needs_lookup |= needs_lookup && matches!(missing, Missing::Retry | Missing::StopInPage);
+        let has_time = self.overdue.as_ref().is_some_and(|overdue| !overdue.contains(&logged.stream));
+        let missing = if has_time { Missing::Retry } else { missing };
+        self.needs_lookup |= needs_lookup && missing == Missing::Retry;
         // This pass ends with it read or reported. The epochs rule out a cycle.
         let is_planned = predecessor.stream.epoch < logged.stream.epoch
             && self.progress.is_unfinished(&predecessor.stream);
         let waits = match missing {
-            Missing::Retry | Missing::StopInPage => true,
+            Missing::Retry => true,
             Missing::Gap => is_planned || self.awaited.contains(&logged.stream.channel),
             Missing::Abandon | Missing::Stop => is_planned,
         };

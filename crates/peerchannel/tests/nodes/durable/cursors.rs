@@ -125,24 +125,52 @@ async fn a_backlog_whose_runs_follow_dropped_ones_keeps_the_cursor_small() {
     assert!(settled(all).await.to_string().len() < 500);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_first_history_waits_for_an_earlier_run_in_a_later_page() {
-    const LATER: u32 = 50_000;
+/// The first number of the backlog in [`check_run_order`].
+const LATER: u32 = 50_000;
+
+/// Stores a backlog of `count` runs, then the older runs `0..20`, and checks that a first history delivers each
+/// run after the stored run that it follows.
+async fn check_run_order(count: u32, follows: fn(u32) -> Option<u32>) {
     for is_alone in [true, false] {
         let (mut world, disk) = (World::new(), SimulatedDisk::default());
-        fill_runs(&disk, LATER..LATER + MANY, DAY, |number| (number == LATER).then_some(0));
-        fill(&disk, 0..1, DAY);
+        fill_runs(&disk, LATER..LATER + count, DAY, follows);
+        fill_runs(&disk, 0..20, DAY, follows);
         let archive = unsigned(&mut world, "archive").store_with(on(&disk)).await.unwrap();
         let reader =
             if is_alone { archive.clone() } else { beside(&archive, unsigned(&mut world, "reader")).await };
-        let (mut all, mut runs) = (history(&reader, "c", ALL).await, Vec::new());
-        for _ in 0..=MANY {
-            runs.extend(
-                next_message(&mut all).await.text().parse().ok().filter(|number: &u32| *number <= LATER),
-            );
+        let mut unread: BTreeSet<u32> = (0..20).chain(LATER..LATER + count).collect();
+        let mut all = history(&reader, "c", ALL).await;
+        while !unread.is_empty() {
+            let number = next_message(&mut all).await.text().parse().unwrap();
+            assert!(unread.remove(&number), "{number} is a duplicate");
+            let skipped = follows(number).filter(|earlier| unread.contains(earlier));
+            assert_eq!(skipped, None, "{number} came before its predecessor; alone: {is_alone}");
         }
-        assert_eq!(runs, [0, LATER], "alone: {is_alone}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_history_waits_for_an_earlier_run_in_a_later_page() {
+    check_run_order(MANY, |number| (number == LATER).then_some(0)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_history_waits_for_a_chain_of_runs_in_later_pages() {
+    check_run_order(7000, |number| match number {
+        1..=3 => Some(number - 1),
+        _ => (number == LATER + 1500).then_some(3),
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_without_its_predecessor_does_not_release_other_runs_early() {
+    const NOT_STORED: u32 = 99;
+    check_run_order(7000, |number| match number.checked_sub(LATER)? {
+        0 => Some(NOT_STORED),
+        offset => (offset % 500 == 0).then_some(offset / 500),
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
