@@ -1,7 +1,7 @@
-//! Admission: deciding whether the node at the other end of a connection is a member.
+//! Admission: the handshake that decides whether the peer of a connection is a member.
 //!
-//! Two sans-IO state machines, one for each end of a control stream. They have no sockets, no
-//! clock and no dice: time and seed are arguments, what they want is polled.
+//! There are two sans-IO state machines, one for each end of a control stream. They have no sockets, clock or
+//! RNG: the caller supplies the time and a seed, and polls for outputs.
 //!
 //! ```text
 //! Opener                                        Responder
@@ -13,13 +13,12 @@
 //! AwaitAdmitted ◀─────────────────── Admitted ── Done              always
 //! ```
 //!
-//! Who has a ticket in place of the password gets that as PasswordKey before Admitted.
-//! Without a password HelloReply is followed at once by what comes next.
+//! An opener that uses a ticket instead of the password receives `PasswordKey` before `Admitted`. Without a
+//! password, the responder sends its next frame directly after `HelloReply`.
 //!
-//! Any state ends in `Done` by a refusal, given or received, and by the deadline. A frame
-//! that does not belong there is answered with `Refused(Malformed)`, and nothing after it is
-//! read. Every proof covers both node ids, both roles, the mesh and the connection.
-//! docs/protocol.md section 2.
+//! A refusal, sent or received, or the deadline moves any state to `Done`. An unexpected frame is answered
+//! with `Refused(Malformed)`, and no further frames are read. Every proof covers both node ids, both roles,
+//! the mesh and the connection. See docs/protocol.md section 2.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -57,18 +56,17 @@ use passwords::Passwords;
 /// The label of the TLS exporter (RFC 8446 section 7.5) that admission is bound to.
 pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-peerchannel-admission-1";
 
-/// An admission that is not complete after this is refused: three flights of a slow satellite
-/// link take 2 s, the rest is patience with a busy machine (protocol.md section 2).
+/// Timeout for an admission. Three flights take 2 s on a slow satellite link, and the rest is margin for a
+/// busy machine (protocol.md section 2).
 pub const ADMISSION_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The credential of one mesh, as a member uses it: to join, and to let others join.
+/// The credential of one mesh, which a member uses both to join and to admit others.
 ///
-/// Made by one constructor for each kind of credential, so that the mesh id and the
-/// kind always belong together.
+/// Each kind of credential has its own constructor, so the mesh id always matches the kind.
 #[derive(Debug, Clone)]
 pub struct Admission {
     mesh: MeshId,
-    // Invariant: `mesh` is of the kind that these two make.
+    // Invariant: `mesh` is derived for the credential kind that these two fields imply.
     password: Option<Passwords>,
     certification: Option<Certification>,
     rule: Option<AdmissionRule>,
@@ -77,24 +75,23 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Anyone who knows the name may join.
+    /// Creates the admission of an open mesh, which any node that knows the name may join.
     ///
-    /// The name is not proven either way: a node that answers as a member of an open mesh
-    /// may know nothing but the tag it was shown.
+    /// Neither side proves that it knows the name: a responder may know only the tag that it received.
     #[must_use]
     pub fn open(name: &MeshName) -> Self {
         Self::of(mesh_id(name, CredentialKind::Open))
     }
 
-    /// Whoever knows the password may join the mesh that it was stretched for.
+    /// Creates an admission that requires the password, for the mesh that `password` was stretched for.
     #[must_use]
     pub fn password(password: StretchedPassword) -> Self {
         let mesh = *password.mesh();
         Self { password: Some(Passwords::new(password)), ..Self::of(mesh) }
     }
 
-    /// Whoever has a certificate of the mesh's authorities may join. The certificate in
-    /// `certification` must be delegated for this mesh: its id is [`mesh_id`] of the name and
+    /// Creates an admission that requires a certificate from the mesh's authorities. The certificate in
+    /// `certification` must be delegated for this mesh, whose id is [`mesh_id`] of the name and
     /// [`CredentialKind::Certificate`].
     #[must_use]
     pub fn certificate(name: &MeshName, certification: Certification) -> Self {
@@ -102,16 +99,17 @@ impl Admission {
         Self { certification: Some(certification), ..Self::of(mesh) }
     }
 
-    /// Whoever has such a certificate and knows the password too, which is stretched by
-    /// [`StretchedPassword::stretch_beside_certificate`]. The mesh's id is [`mesh_id`] of the name
-    /// and [`CredentialKind::PasswordAndCertificate`].
+    /// Creates an admission that requires both a certificate and the password. `password` must come from
+    /// [`StretchedPassword::stretch_beside_certificate`]. The mesh's id is [`mesh_id`] of the name and
+    /// [`CredentialKind::PasswordAndCertificate`].
     #[must_use]
     pub fn password_and_certificate(password: StretchedPassword, certification: Certification) -> Self {
         Self { certification: Some(certification), ..Self::password(password) }
     }
 
-    /// Whoever knows the password may join, which this node does not: it has a ticket that admits it.
-    /// With the first admission it learns what it needs to be a member like any other.
+    /// Creates an admission to a password mesh for a node that has an admitting ticket instead of the
+    /// password. The node receives the stretched password at its first admission, and is then an ordinary
+    /// member.
     #[must_use]
     pub fn ticket(name: &MeshName, terms: GrantTerms, secret: [u8; 32]) -> Self {
         let password = Some(Passwords::of_ticket(terms, secret));
@@ -123,53 +121,54 @@ impl Admission {
         Self { mesh, password: None, certification: None, rule: None, bans, grants }
     }
 
-    /// Lets the application decline those who have the credential: whoever asks to be admitted by
-    /// this node, and whoever this node asks. Default: nobody is declined.
+    /// Sets a rule by which the application can decline peers that have a valid credential. The rule applies
+    /// to inbound and outbound admissions. By default, no peer is declined.
     #[must_use]
     pub fn with_rule(mut self, rule: AdmissionRule) -> Self {
         self.rule = Some(rule);
         self
     }
 
-    /// The application's rule, if it has one.
+    /// Returns the application's rule, if any.
     #[must_use]
     pub const fn rule(&self) -> Option<&AdmissionRule> {
         self.rule.as_ref()
     }
 
-    /// Whom this node refuses for a while; empty at first.
+    /// Returns the nodes that this node has banned. Initially empty.
     #[must_use]
     pub const fn bans(&self) -> &Bans {
         &self.bans
     }
 
-    /// Changes the mesh's password: this node proves the new one from now on, and accepts either of
-    /// the two until [`forget_former_password`](Self::forget_former_password). All clones do. Says
-    /// whether that changed anything: not where the mesh has no password, it is the same one, or it
-    /// was stretched for another mesh.
+    /// Changes the mesh's password, for all clones too. This node then proves the new password, and accepts
+    /// both until [`forget_former_password`](Self::forget_former_password).
+    ///
+    /// Returns `false` and changes nothing if the mesh has no password, the password is unchanged, or it was
+    /// stretched for another mesh.
     #[must_use]
     pub fn replace_password(&self, password: StretchedPassword) -> bool {
         let passwords = self.password.as_ref().filter(|_| *password.mesh() == self.mesh);
         passwords.is_some_and(|passwords| passwords.replace(password))
     }
 
-    /// Accepts the newest password alone from now on.
+    /// Stops accepting the previous password.
     pub fn forget_former_password(&self) {
         if let Some(passwords) = &self.password {
             passwords.forget_former();
         }
     }
 
-    /// The same with the password of before alone, while that is accepted: for nodes that did not
-    /// change theirs yet.
+    /// Returns a copy that uses only the previous password, for peers that have not changed theirs yet.
+    /// Returns `None` if no previous password is accepted.
     #[must_use]
     pub fn with_former_password(&self) -> Option<Self> {
         let former = self.password.as_ref()?.accepted().former?;
         Some(Self { password: Some(Passwords::new(former)), ..self.clone() })
     }
 
-    /// What to try in turn if a responder cannot prove the password: the same with its
-    /// [other spelling](StretchedPassword::other_spelling), and with the former password in each of its own.
+    /// Returns the admissions to try, in order, if a responder cannot prove the password: one with the [other
+    /// spelling](StretchedPassword::other_spelling), and one for each spelling of the previous password.
     #[must_use]
     pub fn fallbacks(&self) -> Vec<Self> {
         let Some(accepted) = self.password.as_ref().map(Passwords::accepted) else { return Vec::new() };
@@ -181,8 +180,8 @@ impl Admission {
             .collect()
     }
 
-    /// If one of the [`fallbacks`](Self::fallbacks) is the password's other spelling, tries that first from
-    /// now on, and makes tickets of it.
+    /// Switches to the password's other spelling if `fallback`, one of the [`fallbacks`](Self::fallbacks),
+    /// uses it. That spelling is then tried first and used to derive tickets.
     pub fn prefer(&self, fallback: &Self) {
         let proven = fallback.password.as_ref().and_then(|passwords| passwords.accepted().newest);
         if let Some((passwords, proven)) = self.password.as_ref().zip(proven) {
@@ -190,9 +189,9 @@ impl Admission {
         }
     }
 
-    /// Makes a grant, with a random `id`: whoever has its secret is admitted until it ends, or until
-    /// it is revoked. With a number of uses this node alone admits by it, and only while it is in the
-    /// mesh. `now_ms` and `expires_ms` are milliseconds since 1970.
+    /// Issues a grant for `terms`, whose `id` must be random. Any holder of the secret is admitted until the
+    /// grant expires or is revoked. A limited-use grant is accepted only by this node, and only while it is
+    /// in the mesh. `now_ms` and `expires_ms` are milliseconds since 1970.
     ///
     /// # Errors
     /// [`GrantError`].
@@ -212,25 +211,25 @@ impl Admission {
         Ok(Grant { id: terms.id, uses: terms.uses, secret: *password.grant_secret(terms) })
     }
 
-    /// Admits nobody by a grant any more. Other members are told by the mesh.
+    /// Stops accepting a grant. The mesh, not this call, notifies the other members.
     pub fn revoke_grant(&self, revocation: &Revocation, now_ms: u64) {
         self.grants.revoke(revocation, now_ms);
     }
 
-    /// How many nodes a grant of this node with a number of uses may still admit; `None` if it is not
-    /// counted here, or was revoked.
+    /// Returns the remaining uses of a limited-use grant, or `None` if this node does not count the grant or
+    /// it was revoked.
     #[must_use]
     pub fn grant_uses_left(&self, grant: &GrantId) -> Option<u32> {
         self.grants.left(grant)
     }
 
-    /// The mesh.
+    /// Returns the mesh id.
     #[must_use]
     pub const fn mesh(&self) -> &MeshId {
         &self.mesh
     }
 
-    /// The kind of credential.
+    /// Returns the kind of credential.
     #[must_use]
     pub fn kind(&self) -> CredentialKind {
         match (&self.password, &self.certification) {
@@ -241,7 +240,7 @@ impl Admission {
         }
     }
 
-    /// This node's certificate and the authorities of the mesh, where it asks for certificates.
+    /// Returns this node's certificate and the mesh's authorities, if the mesh requires certificates.
     #[must_use]
     pub const fn certification(&self) -> Option<&Certification> {
         self.certification.as_ref()
@@ -251,32 +250,32 @@ impl Admission {
 /// The versions and features a node offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offer {
-    /// The protocol versions it speaks.
+    /// The supported protocol versions.
     pub versions: VersionRange,
-    /// Its optional features, a bit each. Both sides use those that both offer.
+    /// The optional features offered. A link uses those that both sides offer.
     pub features: Features,
 }
 
 impl Default for Offer {
-    /// What this release speaks, with every optional feature.
+    /// Returns the versions that this release supports, with every optional feature.
     fn default() -> Self {
         Self { versions: VersionRange::SUPPORTED, features: Features::SUPPORTED }
     }
 }
 
-/// What admission must know of the connection.
+/// The properties of a connection that admission needs.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
     /// Our own id.
     pub me: NodeId,
     /// The id that the other end proved in the TLS handshake.
     pub peer: NodeId,
-    /// What we offer.
+    /// The versions and features that this node offers.
     pub offer: Offer,
-    /// The time since 1970, by which certificates are judged.
+    /// The time since 1970, for checking the validity of certificates.
     pub unix_time: Duration,
-    /// The connection's TLS exporter with [`EXPORTER_LABEL`] and the context given. `None`
-    /// if the connection cannot export, as when it is lost: admission ends as busy.
+    /// Calls the connection's TLS exporter with [`EXPORTER_LABEL`] and the given context. Returns `None` if
+    /// the export fails, as on a lost connection. The admission is then refused as busy.
     pub exporter: &'a dyn Fn(&[u8]) -> Option<[u8; 32]>,
 }
 
@@ -290,18 +289,18 @@ impl fmt::Debug for Context<'_> {
     }
 }
 
-/// What an admission wants done or has to tell. Poll until there is none, after every call.
+/// An action or result of an admission. After every call, poll until no output is left.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Send this frame on the control stream.
     Send(AdmissionFrame),
-    /// The end: both are members. Link frames follow on the same stream.
+    /// Admission succeeded: both nodes are members. Link frames follow on the same stream.
     Admitted(Admitted),
-    /// The end, in vain. Finish sending, then end the stream; read nothing more from it.
+    /// Admission failed. Send the pending frames, close the stream, and read nothing more from it.
     Refused(Refused),
 }
 
-/// What was agreed on.
+/// The parameters negotiated by a successful admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Admitted {
     /// The mesh.
@@ -312,19 +311,19 @@ pub struct Admitted {
     pub features: Features,
 }
 
-/// Why an admission ended in vain.
+/// The cause of a failed admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refused {
-    /// Why.
+    /// The reason for the refusal.
     pub reason: AdmissionRefusal,
-    /// When it makes sense to try again, if whoever refused knows. The word of a stranger
-    /// when the peer refused: at most 49 days.
+    /// Suggested delay before a retry, if known. If the peer refused, the value is untrusted and can be up to
+    /// 49 days.
     pub retry_after: Option<Duration>,
-    /// Whose decision it was.
+    /// The side that refused.
     pub by: RefusedBy,
 }
 
-/// Who refused.
+/// The side that refused an admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefusedBy {
     /// This node.
@@ -333,7 +332,7 @@ pub enum RefusedBy {
     Peer,
 }
 
-/// The longest frame that may come next.
+/// Returns the maximum size of the next frame.
 const fn frame_limit(awaits_certificate: bool) -> usize {
     if awaits_certificate { CERTIFICATE_FRAME_MAX } else { ADMISSION_FRAME_MAX }
 }
@@ -341,7 +340,7 @@ const fn frame_limit(awaits_certificate: bool) -> usize {
 /// Outputs that wait to be polled.
 #[derive(Debug, Default)]
 struct Outbox {
-    // Invariant: at most 4; an end is queued once, and last.
+    // Invariant: at most 4 entries. The final result is queued once, and last.
     queue: VecDeque<Output>,
 }
 
@@ -354,13 +353,13 @@ impl Outbox {
         self.queue.push_back(Output::Admitted(admitted));
     }
 
-    /// Refuses and tells the peer.
+    /// Refuses the admission and notifies the peer.
     fn refuse(&mut self, reason: AdmissionRefusal, retry_after: Option<Duration>) {
         self.send(AdmissionFrame::Refused { reason, retry_after });
         self.end(reason, retry_after, RefusedBy::Us);
     }
 
-    /// Ends without a word to the peer: it refused itself, or never heard of the attempt.
+    /// Fails the admission without notifying the peer, which either refused or never saw the attempt.
     fn end(&mut self, reason: AdmissionRefusal, retry_after: Option<Duration>, by: RefusedBy) {
         self.queue.push_back(Output::Refused(Refused { reason, retry_after, by }));
     }

@@ -1,9 +1,9 @@
-//! Certificates: whom the authorities of a mesh call a member, and under which name.
+//! Certificate authentication: the CAs of a mesh determine its members and their names.
 //!
-//! X.509 does not appear in TLS, where a node is its key. A member shows its certificate in
-//! admission and in its member record, with a *delegation*: the certificate's key says that this
-//! node speaks for it, in this join of this mesh. TLS proves the node's key, so that a certificate
-//! that somebody copied is worth nothing to another node. docs/protocol.md section 2.6.
+//! TLS does not use X.509 here, and identifies a node by its key alone. A member presents its certificate in
+//! admission and in its member record, together with a *delegation*: a signature by the certificate's key
+//! that authorizes this node for one epoch of this mesh. Because TLS authenticates the node's key, a copied
+//! certificate is useless to another node. See docs/protocol.md section 2.6.
 
 mod authorities;
 mod chain;
@@ -33,66 +33,64 @@ pub use holder::CertificateHolder;
 pub use shared::Certification;
 pub use store::{TrustStore, TrustUpdate};
 
-/// How far the clocks of two members may be apart: a certificate is taken so much before it begins
-/// and after it ended. Kerberos' value (RFC 4120 section 8.2).
+/// Tolerated clock skew between members. A certificate is accepted for this long before and after its
+/// validity period. The value is that of Kerberos (RFC 4120 section 8.2).
 pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
-/// In a delegation this stands for a mesh where a node is a directory. No mesh has this id: theirs are
-/// hashes.
+/// The pseudo mesh id in a directory's delegation. It cannot collide with real mesh ids, which are hashes.
 const DIRECTORY: MeshId = MeshId::from_bytes(*b"peerchannel/1 directory service ");
 
-/// What a certificate that was accepted says.
+/// The name and expiry of an accepted certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certified {
     /// The member's name: its common name, or the first of its DNS names if it has none.
     pub name: MemberName,
-    /// When the first certificate of the chain ends, in time since 1970. It is accepted for
-    /// [`CLOCK_SKEW`] longer.
+    /// The earliest expiry in the chain, as time since 1970. The chain is accepted for [`CLOCK_SKEW`] longer.
     pub expires: Duration,
 }
 
-/// Why a certificate does not make its node a member.
+/// The reason that a node's certificate was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CertificateFault {
-    /// None of the authorities issued it, or one that only has the name of an authority did.
+    /// No trusted CA issued the certificate. This includes an issuer that merely has a trusted CA's name.
     #[error("the certificate was not issued by a CA of this mesh")]
     UnknownIssuer,
-    /// It, or that of an authority, has ended; or the delegation has.
+    /// The certificate, a CA certificate or the delegation has expired.
     #[error("the certificate has expired")]
     Expired,
-    /// It begins later.
+    /// The validity period has not begun.
     #[error("the certificate is not valid yet: check the clock")]
     NotYetValid,
-    /// A revocation list has it, or that of an authority.
+    /// A CRL lists the certificate or one of its CAs.
     #[error("the certificate was revoked")]
     Revoked,
-    /// It is for something else: an authority, or a usage that is not signing or authentication.
+    /// The certificate is a CA certificate, or its usages exclude signing or client authentication.
     #[error(
         "the certificate is not for members: it needs the usages digitalSignature and clientAuth, or none"
     )]
     WrongUsage,
-    /// The authority that issued it may not give out this name.
+    /// The issuer's name constraints do not permit this name.
     #[error("the CA that issued the certificate is not allowed to issue this name")]
     NameNotPermitted,
-    /// It names nobody that could be shown.
+    /// The certificate has no usable member name.
     #[error(
         "the certificate has no usable member name: it needs a common name or DNS name of up to 64 bytes"
     )]
     Nameless,
-    /// Its key did not sign for this node in this mesh.
+    /// The delegation was not signed by the certificate's key for this node and mesh.
     #[error("the certificate's key did not sign for this node in this mesh")]
     BadDelegation,
-    /// A member record without a certificate, or with one of another join.
+    /// The member record has no certificate, or one for another epoch.
     #[error("the member's record has no certificate for this join")]
     Missing,
-    /// A member record with another name than its certificate.
+    /// The name in the member record differs from the name in its certificate.
     #[error("the member's name differs from the name in its certificate")]
     OtherName,
-    /// It is valid, and the application admits nobody of that name, or not this node.
+    /// The certificate is valid, but the application declined this name or node.
     #[error("the application does not admit this member")]
     Declined,
-    /// Anything else, in words.
+    /// Any other failure, with a description.
     #[error("the certificate cannot be used: {0}")]
     Invalid(String),
     /// The configured CRLs are out of scope or unverifiable for a certificate of the chain.
@@ -101,7 +99,7 @@ pub enum CertificateFault {
 }
 
 impl CertificateFault {
-    /// What the node that showed it is told.
+    /// Returns the refusal to send to the node that presented the certificate.
     #[must_use]
     pub const fn refusal(&self) -> AdmissionRefusal {
         match self {
@@ -121,8 +119,8 @@ impl CertificateFault {
         }
     }
 
-    /// Whether every member comes to the same result, whatever its clock, its authorities and its
-    /// revocation lists: then whoever passed the certificate on should have noticed.
+    /// Returns whether every member detects this fault, regardless of its clock, CAs and CRLs. If so, the
+    /// peer that forwarded the certificate should have detected it too.
     #[must_use]
     pub const fn is_plain(&self) -> bool {
         matches!(self, Self::Nameless | Self::BadDelegation | Self::Missing | Self::OtherName)
@@ -133,7 +131,7 @@ impl From<webpki::Error> for CertificateFault {
     fn from(error: webpki::Error) -> Self {
         use webpki::Error as E;
         match error {
-            // Two authorities of one name: the signature tells them apart.
+            // A bad signature means that the issuer is another CA with the same name.
             E::UnknownIssuer | E::InvalidSignatureForPublicKey => Self::UnknownIssuer,
             E::CertExpired { .. } => Self::Expired,
             E::CertNotValidYet { .. } => Self::NotYetValid,
@@ -153,26 +151,26 @@ const REQUEST: &str = "openssl req -new -key KEY -subj /CN=NAME -addext";
 const SIGN: &str =
     "openssl x509 -req -copy_extensions copy -CA CA_CERT -CAkey CA_KEY -days 365 -out NEW_CERT";
 
-/// Why files with certificates, keys or revocation lists cannot be used.
+/// The reason that a certificate, key or CRL file cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CertificateError {
     /// A file that should hold certificates holds none.
     #[error("it contains no certificate: expected one or more in PEM, DER or PKCS#12")]
     NoCertificate,
-    /// A certificate that was given as that of an authority is of somebody else, who is named.
+    /// A certificate given as a CA is not a CA certificate. Holds its subject.
     #[error("the certificate of {0} is not a CA certificate: give the one that issued it")]
     NoAuthority(String),
-    /// The text is damaged.
+    /// The file is malformed.
     #[error("it is damaged: {0}")]
     Damaged(String),
-    /// There is no private key, or of a kind that is not known.
+    /// There is no private key, or its type is unsupported.
     #[error("it contains no usable private key: expected one in PEM, DER or PKCS#12 ({0})")]
     Key(String),
-    /// Certificate and key do not belong together.
+    /// The private key does not match the certificate.
     #[error("the private key does not match the certificate: check that the two files belong together")]
     OtherKey,
-    /// The certificate and those of its issuers take too much room.
+    /// The certificate chain is too large for a member record.
     #[error(
         "the certificate and its chain are too long for a member record ({0}): omit the issuers, and add \
          them to the trusted CAs of all members"

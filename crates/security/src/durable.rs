@@ -1,4 +1,4 @@
-//! Writing a small file so that a crash leaves the old one or the new one, never a part.
+//! Atomic, durable writes of small files: a crash leaves either the old content or the new.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -6,25 +6,25 @@ use std::path::{Path, PathBuf};
 
 use crate::text::Text;
 
-/// Replaces `path` with `content`, which is on the disk when this returns: write beside it,
-/// fsync, rename, fsync the directory. One writer at a time (the caller holds the lock).
-/// Readable by its owner only.
+/// Atomically and durably replaces `path` with `content`: writes a temporary file, fsyncs, renames, and
+/// fsyncs the directory. The caller must hold the lock that excludes other writers. The file is readable only
+/// by its owner.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = beside(path, "tmp");
-    // What a crash left there is of no use to anybody.
+    // Discard a temporary file left by a crash.
     remove_if_there(&temporary)?;
     write_new(&temporary, content)?;
     fs::rename(&temporary, path)?;
     sync_parent(path)
 }
 
-/// Creates `path` with `content`, which is on the disk when this returns. Never replaces a
-/// file, and nobody ever sees a part of it. Readable by its owner only.
+/// Atomically and durably creates `path` with `content`. Never replaces a file. The file is readable only by
+/// its owner.
 ///
 /// # Errors
-/// [`io::ErrorKind::AlreadyExists`] if there is one already, and it is untouched.
+/// [`io::ErrorKind::AlreadyExists`] if the file exists, in which case it is untouched.
 pub(crate) fn create(path: &Path, content: &[u8]) -> io::Result<()> {
-    // A random name: two processes may try at once, and neither may spoil the other's.
+    // A random name keeps concurrent processes from overwriting each other's temporary file.
     let temporary = beside(path, &format!("tmp-{:016x}", rand::random::<u64>()));
     write_new(&temporary, content)?;
     // A hard link, unlike a rename, fails where there is a file already.
@@ -40,12 +40,12 @@ pub(crate) fn create(path: &Path, content: &[u8]) -> io::Result<()> {
     sync_parent(path)
 }
 
-/// The text of a file of at most `limit` bytes.
+/// Reads a text file of at most `limit` bytes.
 pub(crate) fn read(path: &Path, limit: usize) -> io::Result<String> {
     Ok(Text::read(File::open(path)?, limit)?.as_str().to_owned())
 }
 
-/// `path` with `.suffix` appended to its name.
+/// Returns `path` with `.suffix` appended to its name.
 pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".");
@@ -74,8 +74,8 @@ fn remove_if_there(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes a rename or a new name last. Windows has no such call: there, the metadata journal
-/// of NTFS does it.
+/// Fsyncs the parent directory to persist a rename or a new name. Windows has no such call, and relies on the
+/// metadata journal of NTFS.
 fn sync_parent(path: &Path) -> io::Result<()> {
     #[cfg(unix)]
     {

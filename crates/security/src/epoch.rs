@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 use peerchannel_wire::limits::SEQUENCE_MAX;
 use peerchannel_wire::{Epoch, MeshId};
 
-/// Most meshes whose last epoch is remembered. Beyond that the mesh joined longest ago is
-/// forgotten: its next epoch is the wall clock's, which is wrong only if the clock was set
-/// back to before that join.
+/// Maximum number of meshes whose last epoch is stored. Beyond that, the least recently joined mesh is
+/// evicted. Its next epoch then comes from the wall clock, which is wrong only if the clock was set back to
+/// before that join.
 pub(crate) const MESHES_MAX: usize = 4096;
 
-/// Why there is no next epoch.
+/// The reason that no next epoch exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NoEpoch {
-    /// The last one is the largest there is.
+    /// The last epoch is the maximum.
     Exhausted,
-    /// The clock is beyond the largest.
+    /// The wall clock is past the maximum epoch.
     ClockBeyond,
 }
 
@@ -31,16 +31,16 @@ pub(crate) struct Epochs {
 }
 
 impl Epochs {
-    /// The epoch that follows; it is remembered only by [`set`](Self::set).
+    /// Returns the next epoch of `mesh`, without recording it. Use [`set`](Self::set) to record it.
     pub(crate) fn after(&self, mesh: &MeshId, wall_clock_ms: u64) -> Result<Epoch, NoEpoch> {
         let clock = Epoch::new(wall_clock_ms).ok_or(NoEpoch::ClockBeyond)?;
         let Some(last) = self.last.get(mesh) else { return Ok(clock) };
-        // Never a wrap: u64 has room above the largest epoch.
+        // Cannot overflow: the maximum epoch is below `u64::MAX`.
         let next = Epoch::new(last.get() + 1).ok_or(NoEpoch::Exhausted)?;
         Ok(clock.max(next))
     }
 
-    /// Remembers the last epoch of a mesh.
+    /// Records the last epoch of a mesh.
     pub(crate) fn set(&mut self, mesh: MeshId, epoch: Epoch) {
         self.last.insert(mesh, epoch);
         while self.last.len() > MESHES_MAX {
@@ -51,12 +51,12 @@ impl Epochs {
         }
     }
 
-    /// Notes an epoch unless a later one is known.
+    /// Records an epoch unless a later one is known.
     pub(crate) fn raise(&mut self, mesh: MeshId, epoch: Epoch) {
         self.set(mesh, self.last.get(&mesh).map_or(epoch, |last| epoch.max(*last)));
     }
 
-    /// In the order of mesh ids.
+    /// Iterates over the last epochs in the order of mesh ids.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&MeshId, Epoch)> {
         self.last.iter().map(|(mesh, epoch)| (mesh, *epoch))
     }

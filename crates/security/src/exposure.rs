@@ -1,8 +1,8 @@
-//! Whether other users of the machine can read a file that holds a secret.
+//! Detection of secret files that other users of the machine can read.
 
 use std::fs::File;
 
-/// The Unix mode of a secret file that other users can access, if its owner can and should change that.
+/// Returns the Unix mode of a secret file if other users can access it and its owner can fix that.
 ///
 /// Mode 0440 and files on a read-only mount are accepted: that is how orchestrators such as Kubernetes
 /// provide secrets. Always `None` on other systems, and for a pipe.

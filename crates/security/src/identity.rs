@@ -38,23 +38,23 @@ const KEY_FILE_MAX: usize = 32 << 10;
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum IdentityError {
-    /// The operating system does not let us read it.
+    /// The file could not be read.
     #[error("cannot read {}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The operating system does not let us write it: no such directory, no right, no room.
+    /// The file could not be written, for example because of a missing directory, permissions or a full disk.
     #[error("cannot write {} (its directory must exist and be writable)", path.display())]
     Unwritable {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// There is a file of that name, and it is never overwritten.
+    /// The file already exists, and is never overwritten.
     #[error("{} already exists: choose another name, or move it away", path.display())]
     Exists {
         /// The file.
@@ -72,38 +72,38 @@ pub enum IdentityError {
         /// Its permission bits.
         mode: u32,
     },
-    /// There is nothing in it.
+    /// The file is empty.
     #[error("{} is empty: restore it from a backup, or delete it to get a new identity", path.display())]
     Empty {
         /// The file.
         path: PathBuf,
     },
-    /// Written by a release that knows more than this one.
+    /// The file has an unknown format version, as written by a newer release.
     #[error("{} has version {found:?}, this release reads version {VERSION}: use a newer release", path.display())]
     UnknownVersion {
         /// The file.
         path: PathBuf,
-        /// The version it says.
+        /// The version in the file.
         found: String,
     },
-    /// It is not what it should be.
+    /// The file is damaged or has the wrong format.
     #[error("{} is damaged or in the wrong format, line {line}: {why}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
         /// The line, from 1.
         line: usize,
-        /// What is wrong there.
+        /// A description of the problem.
         why: &'static str,
     },
-    /// Another process (or another node of this one) uses the identity. Two nodes under one
-    /// id would cut each other off.
+    /// Another process, or another node in this process, is using the identity. Two nodes with one id would
+    /// disconnect each other.
     #[error("the identity {} is in use by another process: stop it, or use another identity", path.display())]
     InUse {
         /// The key file.
         path: PathBuf,
     },
-    /// There is no epoch left after the one that is stored.
+    /// The stored epoch is the maximum, so no next epoch exists.
     #[error(
         "the epoch stored in {} for this mesh is the maximum, because the file was edited or the clock was \
          once far in the future: delete the file if no member remembers this node, otherwise use a new \
@@ -117,7 +117,7 @@ pub enum IdentityError {
     /// The clock shows a time that no epoch can express (above 2^53 - 1 ms).
     #[error("the clock of this machine is {wall_clock_ms} ms after 1970, far in the future: correct it")]
     ClockBeyondEpochs {
-        /// What the clock shows.
+        /// The wall clock, in ms since 1970.
         wall_clock_ms: u64,
     },
     /// A PKCS#8 or OpenSSH key that is encrypted, public, damaged or not Ed25519.
@@ -139,33 +139,32 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// A fresh identity from the operating system's randomness.
+    /// Generates a new identity from the operating system's RNG.
     #[must_use]
     pub fn generate() -> Self {
         Self::from_seed(&Zeroizing::new(rand::random()))
     }
 
-    /// The identity of a 32-byte secret (RFC 8032 private key).
+    /// Creates the identity for a 32-byte secret (an RFC 8032 private key).
     #[must_use]
     pub fn from_seed(seed: &[u8; 32]) -> Self {
         Self { key: SigningKey::from_bytes(seed) }
     }
 
-    /// The identity in a key file, or in an unencrypted Ed25519 key: PKCS#8 (PEM or DER) or, with the
-    /// `key-formats` feature, OpenSSH. Does not lock it: a node that runs under the identity
-    /// uses [`IdentityFile::open`](crate::IdentityFile::open).
+    /// Loads the identity from a key file, or from an unencrypted Ed25519 key: PKCS#8 (PEM or DER) or, with
+    /// the `key-formats` feature, OpenSSH. Does not lock the file: a running node uses
+    /// [`IdentityFile::open`](crate::IdentityFile::open).
     ///
     /// # Errors
     /// [`IdentityError::Unreadable`], [`Empty`](IdentityError::Empty),
-    /// [`UnknownVersion`](IdentityError::UnknownVersion),
-    /// [`Malformed`](IdentityError::Malformed), [`UnusableKey`](IdentityError::UnusableKey), and on Unix
-    /// [`ReadableByOthers`](IdentityError::ReadableByOthers) where the permission bits of
-    /// group or others allow more than nothing.
+    /// [`UnknownVersion`](IdentityError::UnknownVersion), [`Malformed`](IdentityError::Malformed),
+    /// [`UnusableKey`](IdentityError::UnusableKey), and on Unix
+    /// [`ReadableByOthers`](IdentityError::ReadableByOthers) if the group or others have any permission.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, IdentityError> {
         let path = path.as_ref();
         let unreadable = |source| IdentityError::Unreadable { path: path.to_owned(), source };
         let file = File::open(path).map_err(unreadable)?;
-        // Growing would leave copies of the secret behind.
+        // Preallocate, because a reallocation would leave copies of the secret in memory.
         let mut bytes = Zeroizing::new(Vec::with_capacity(KEY_FILE_MAX + 64));
         (&file).take(KEY_FILE_MAX as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
         if bytes.len() > KEY_FILE_MAX {
@@ -179,23 +178,21 @@ impl Identity {
             let text = text.map_err(|error| unreadable(error.into()))?;
             SigningKey::from_bytes(&*parse(text.as_str()).map_err(|fault| fault.of(path))?)
         };
-        // Last: `chmod` is no remedy for a file that holds no secret.
+        // Check permissions last: suggesting `chmod` for a file without a secret would mislead.
         match exposed_mode(&file) {
             Some(mode) => Err(IdentityError::ReadableByOthers { path: path.to_owned(), mode }),
             None => Ok(Self { key }),
         }
     }
 
-    /// Writes the identity into a new key file, readable by its owner only, in one step:
-    /// whoever looks sees no file or a complete one. It is on the disk when this returns.
+    /// Atomically and durably writes the identity to a new key file that only its owner can read.
     ///
     /// # Errors
-    /// [`IdentityError::Exists`] (nothing is overwritten) or
-    /// [`IdentityError::Unwritable`].
+    /// [`IdentityError::Exists`] (nothing is overwritten) or [`IdentityError::Unwritable`].
     pub fn save_new(&self, path: impl AsRef<Path>) -> Result<(), IdentityError> {
         let path = path.as_ref();
         let seed = Zeroizing::new(self.key.to_bytes());
-        // Its whole length at once: growing would leave copies of the secret behind.
+        // Preallocate, because a reallocation would leave copies of the secret in memory.
         let mut text = Zeroizing::new(String::with_capacity(128));
         text.push_str(KIND);
         text.push(' ');
@@ -211,7 +208,7 @@ impl Identity {
         })
     }
 
-    /// The public half.
+    /// Returns the node id, which is the public key.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         NodeId::from_bytes(self.key.verifying_key().to_bytes())
@@ -223,14 +220,14 @@ impl Identity {
         Signature::from_bytes(self.key.sign(transcript).to_bytes())
     }
 
-    /// A secret of its own for one purpose, the same in every process that has this identity
-    /// (BLAKE3 `derive_key`). `context` is a constant that names the program and the purpose.
+    /// Derives a purpose-specific secret from the identity, deterministically (BLAKE3 `derive_key`).
+    /// `context` is a constant that names the program and the purpose.
     #[must_use]
     pub fn derive_key(&self, context: &'static str) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(blake3::derive_key(context, self.key.as_bytes()))
     }
 
-    /// The private key as PKCS#8 DER, for the TLS library.
+    /// Returns the private key as PKCS#8 DER, for the TLS library.
     pub(crate) fn to_pkcs8(&self) -> Option<Zeroizing<Vec<u8>>> {
         self.key.to_pkcs8_der().ok().map(|document| Zeroizing::new(document.as_bytes().to_vec()))
     }
@@ -242,7 +239,7 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// What is wrong with the text of a file, before its path is known.
+/// A parse error without the file's path.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     Empty,
@@ -269,13 +266,13 @@ pub(crate) fn lines<'a>(text: &'a str, kind: &str) -> Result<impl Iterator<Item 
     let (line, first) = lines.next().ok_or(Fault::Empty)?;
     match first.strip_prefix(kind).and_then(|rest| rest.strip_prefix(' ')) {
         Some(VERSION) => Ok(lines),
-        // Cut: a binary file may have one endless line.
+        // Truncate, because a binary file may be one very long line.
         Some(found) => Err(Fault::UnknownVersion(found.chars().take(20).collect())),
         None => Err(Fault::Malformed { line, why: "the first line is not the expected header" }),
     }
 }
 
-/// 64 hex digits.
+/// Decodes exactly 64 hex digits.
 pub(crate) fn unhex(text: &str) -> Option<Zeroizing<[u8; 32]>> {
     let digits = text.as_bytes();
     if digits.len() != 64 {
@@ -304,7 +301,7 @@ fn parse(text: &str) -> Result<Zeroizing<[u8; 32]>, Fault> {
     }
 }
 
-/// A path as one operand of a shell command.
+/// Quotes a path as one operand of a shell command.
 fn shell_word(path: &Path) -> String {
     let path = path.to_string_lossy();
     let path = if path.starts_with('-') { format!("./{path}") } else { path.into_owned() };

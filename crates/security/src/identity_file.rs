@@ -1,10 +1,11 @@
-//! An identity in use: locked, with its epochs stored beside it.
+//! A locked identity file and its persistent epochs.
 //!
-//! Three files: `PATH`, the key, written once; `PATH.epochs`, the last epoch of each mesh,
-//! replaced at each join; `PATH.lock`, empty, locked while a node runs and never removed (a
-//! lock on a removed file protects nothing). docs/protocol.md section 4. Whoever holds the lock
-//! may keep further small files beside them. With a state folder all but the key are there instead, named
-//! after the node id.
+//! There are three files. `PATH` is the key, written once. `PATH.epochs` holds the last epoch of each mesh,
+//! and is replaced at each join. `PATH.lock` is empty, locked while a node runs, and never removed, since a
+//! lock on a removed file protects nothing. See docs/protocol.md section 4.
+//!
+//! The lock holder may store further small files next to them. With a state folder, all files except the key
+//! are in that folder instead, named after the node id.
 
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -22,18 +23,18 @@ const KIND: &str = "peerchannel epochs";
 /// Longest epoch file that is read: a line is at most 82 bytes.
 const EPOCH_FILE_MAX: usize = 128 + MESHES_MAX * 96;
 
-/// An identity file that this process alone uses, for as long as this value lives.
+/// An identity file that is locked for exclusive use until this value is dropped.
 ///
-/// Works alike on Linux, macOS and Windows. On a network file system the lock is as good as
-/// that system's locks.
+/// Works the same on Linux, macOS and Windows. On a network file system, the lock is only as reliable as that
+/// file system's locks.
 #[derive(Debug)]
 pub struct IdentityFile {
     identity: Identity,
     key: PathBuf,
-    // What the names of the state files begin with. `None` if there is no place to write them.
+    // The path prefix of the state files. `None` if there is no writable location.
     state: Option<PathBuf>,
     epochs: Epochs,
-    // Unlocked by the system when they are closed, however the process ends.
+    // The operating system releases these locks on close, even if the process crashes.
     _locks: Vec<File>,
 }
 
@@ -89,28 +90,28 @@ impl IdentityFile {
         Ok(Self { identity, key: key.to_owned(), state, epochs, _locks: locks })
     }
 
-    /// Whether its state survives a restart. If not, because the key is in a read-only folder and there is no
-    /// state folder, epochs follow the clock and [`write_beside`](Self::write_beside) does nothing.
+    /// Returns whether state survives a restart. If not, because the key is in a read-only folder and there
+    /// is no state folder, epochs follow the clock and [`write_beside`](Self::write_beside) does nothing.
     #[must_use]
     pub const fn is_persistent(&self) -> bool {
         self.state.is_some()
     }
 
-    /// The identity.
+    /// Returns the identity.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The epoch of a new join of `mesh`: max(`wall_clock_ms`, last stored + 1). It is on the
-    /// disk before this returns, so no later join of this identity can get it again,
-    /// whatever happens to the process or the clock. `wall_clock_ms` counts from 1970.
+    /// Allocates the epoch for a new join of `mesh`: max(`wall_clock_ms`, last stored + 1). The epoch is
+    /// persisted before this returns, so it is never reused, even after a crash or a clock change.
+    /// `wall_clock_ms` counts from 1970.
     ///
     /// Blocks for two fsyncs. Call it once per join.
     ///
     /// # Errors
     /// [`IdentityError::Unwritable`], [`IdentityError::EpochsExhausted`] or
-    /// [`IdentityError::ClockBeyondEpochs`]; no epoch was used up then.
+    /// [`IdentityError::ClockBeyondEpochs`]. No epoch is consumed on an error.
     pub fn next_epoch(&mut self, mesh: &MeshId, wall_clock_ms: u64) -> Result<Epoch, IdentityError> {
         let path = durable::beside(self.state.as_ref().unwrap_or(&self.key), "epochs");
         let epoch = self.epochs.after(mesh, wall_clock_ms).map_err(|reason| match reason {
@@ -125,12 +126,12 @@ impl IdentityFile {
         Ok(epoch)
     }
 
-    /// The text of `PATH.NAME`, which [`write_beside`](Self::write_beside) wrote; `None` if there
-    /// is none. Blocks for a moment.
+    /// Reads the state file `PATH.NAME` that [`write_beside`](Self::write_beside) wrote, or returns `None` if
+    /// it does not exist. Blocks briefly.
     ///
     /// # Errors
-    /// What the system says, and [`io::ErrorKind::InvalidData`] for a file of more than `limit`
-    /// bytes or one that is not UTF-8.
+    /// Any I/O error, and [`io::ErrorKind::InvalidData`] for a file of more than `limit` bytes or one that is
+    /// not UTF-8.
     pub fn read_beside(&self, name: &str, limit: usize) -> io::Result<Option<String>> {
         for place in self.state.iter().chain([&self.key]) {
             match durable::read(&durable::beside(place, name), limit) {
@@ -141,11 +142,11 @@ impl IdentityFile {
         Ok(None)
     }
 
-    /// Replaces `PATH.NAME`, readable by its owner only: what a node remembers over a restart. A
-    /// crash leaves the old text or the new one, never a part. Blocks for two fsyncs.
+    /// Atomically replaces the state file `PATH.NAME`, which persists across restarts and is readable only by
+    /// its owner. Blocks for two fsyncs.
     ///
     /// # Errors
-    /// What the system says; the old text is then still there.
+    /// Any I/O error. The old content then remains.
     pub fn write_beside(&self, name: &str, text: &str) -> io::Result<()> {
         self.state
             .iter()
@@ -153,11 +154,11 @@ impl IdentityFile {
     }
 }
 
-/// Where a node's epochs come from: the store beside its identity, or the clock alone.
+/// The source of a node's epochs: its identity's epoch file, or only the clock.
 #[derive(Debug)]
 pub enum EpochSource {
-    /// The identity lives no longer than the process; so need its epochs. The clock gives
-    /// the first epoch of a mesh, and later joins in this process count on from there.
+    /// The identity and its epochs exist only in memory. The first epoch of a mesh comes from the clock, and
+    /// later joins in this process get higher ones.
     Ephemeral(EphemeralEpochs),
     /// The identity has a file.
     Stored(Box<IdentityFile>),
@@ -170,13 +171,13 @@ impl From<IdentityFile> for EpochSource {
 }
 
 impl EpochSource {
-    /// For an identity that is not stored.
+    /// Creates a source for an identity that is not stored.
     #[must_use]
     pub fn ephemeral() -> Self {
         Self::Ephemeral(EphemeralEpochs::default())
     }
 
-    /// The identity's file, if it has one.
+    /// Returns the identity's file, if it has one.
     #[must_use]
     pub fn file(&self) -> Option<&IdentityFile> {
         match self {
@@ -185,14 +186,14 @@ impl EpochSource {
         }
     }
 
-    /// The epoch of a new join of `mesh`; see [`IdentityFile::next_epoch`].
+    /// Allocates the epoch for a new join of `mesh`. See [`IdentityFile::next_epoch`].
     ///
     /// # Errors
-    /// As [`IdentityFile::next_epoch`]; without a store only those about the clock.
+    /// As [`IdentityFile::next_epoch`]. An ephemeral source returns only the clock error.
     pub fn next_epoch(&mut self, mesh: &MeshId, wall_clock_ms: u64) -> Result<Epoch, IdentityError> {
         match self {
             Self::Ephemeral(EphemeralEpochs(epochs)) => {
-                // Nothing was stored: only a clock at the very end leads to either error.
+                // Without stored epochs, either error can only come from a clock near the maximum epoch.
                 let epoch = epochs
                     .after(mesh, wall_clock_ms)
                     .map_err(|_| IdentityError::ClockBeyondEpochs { wall_clock_ms })?;
@@ -225,7 +226,8 @@ fn is_read_only(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
 }
 
-/// A lock needs no write access. Whoever can write beside the key locks the first of these two.
+/// Locks an identity in a read-only folder, which needs no write access. Locks the lock file, if it exists,
+/// to exclude processes with write access, and on Unix the key itself.
 fn lock_read_only(key: &Path) -> Result<Vec<File>, IdentityError> {
     // On Windows a locked key could not be read.
     let files = [Some(durable::beside(key, "lock")), cfg!(unix).then(|| key.to_owned())];

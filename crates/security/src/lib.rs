@@ -1,11 +1,10 @@
-//! Who may join a Peer Channel mesh and who said it: identity, admission, signatures, TLS.
+//! Identity, admission, signatures and TLS for Peer Channel meshes.
 //!
-//! A node *is* its Ed25519 key pair, an [`Identity`]; the public half is its node id, and TLS
-//! proves at each end of a connection that the other end has it. That says who the peer is.
-//! Whether it may be a member of a mesh is decided by *admission*, for each mesh apart, before
-//! anything else is read from the peer in that mesh. Two state machines do it, one at each
-//! end of a control stream: an [`Opener`] and a [`Responder`]. They have no sockets, no clock
-//! and no dice. Here two of them meet in memory:
+//! A node is identified by its Ed25519 key pair, an [`Identity`]. The public key is its node id, and TLS
+//! authenticates the keys at both ends of a connection. *Admission* then decides whether the peer is a
+//! member, separately for each mesh and before anything else is read from the peer in that mesh. It is run by
+//! two sans-IO state machines, one at each end of a control stream: an [`Opener`] and a [`Responder`]. They
+//! have no sockets, clock or RNG. This example connects them in memory:
 //!
 //! ```
 //! use std::time::Duration;
@@ -54,47 +53,47 @@
 //!
 //! # Identity
 //!
-//! [`Identity::generate`] makes one for the life of the process; [`IdentityFile::open`] one
-//! that lasts, locked while it is in use, with the last *epoch* of each mesh stored beside it.
-//! An epoch is one join of one mesh. [`IdentityFile::next_epoch`] is on the disk before it
-//! returns, so that a node that crashed, or whose clock went back, never speaks under an epoch
-//! again that others remember. [`EpochSource`] is the same face for both kinds of identity.
+//! [`Identity::generate`] creates an identity for the lifetime of the process. [`IdentityFile::open`] creates
+//! or loads a persistent one, locks it while in use, and stores the last *epoch* of each mesh next to it. An
+//! epoch numbers one join of one mesh. [`IdentityFile::next_epoch`] persists the epoch before it returns, so
+//! a node never reuses one, even after a crash or when its clock goes back. [`EpochSource`] is the common
+//! interface for both kinds of identity.
 //!
 //! # Admission
 //!
-//! An [`Admission`] is the credential of one mesh, for joining and for letting join:
+//! An [`Admission`] is the credential of one mesh, used both to join and to admit others:
 //!
-//! - [`Admission::open`]: anyone who knows the name. Nothing is proven, not even that.
-//! - [`Admission::password`]: CPace, a balanced PAKE. Each attempt is worth one guess, online,
-//!   and nothing that crosses the network can be attacked offline. The password is stretched
-//!   with Argon2id once per join ([`StretchedPassword::stretch`], which blocks for
-//!   0.2 to 0.6 s), and [`Password::check_strength`] refuses what could be guessed.
-//! - [`Admission::certificate`]: an X.509 certificate of the mesh's [`Authorities`], by which its
-//!   [holder](CertificateHolder) lets the node speak for it.
-//! - Both of these: [`Admission::password_and_certificate`].
+//! - [`Admission::open`]: any node that knows the name. Not even knowledge of the name is proven.
+//! - [`Admission::password`]: CPace, a balanced PAKE. Each attempt allows one online guess, and the traffic
+//!   allows no offline attack. The password is stretched with Argon2id once per join
+//!   ([`StretchedPassword::stretch`], which blocks for 0.2 to 0.6 s), and [`Password::check_strength`]
+//!   rejects guessable passwords.
+//! - [`Admission::certificate`]: an X.509 certificate from the mesh's [`Authorities`], which its
+//!   [holder](CertificateHolder) delegates to the node.
+//! - [`Admission::password_and_certificate`]: both a password and a certificate.
 //!
-//! In each the application may have a word of its own ([`Admission::with_rule`]).
+//! In every mode, the application can also decline peers ([`Admission::with_rule`]).
 //!
-//! Every proof covers the mesh, both node ids, both roles and the TLS connection, so that it
-//! cannot be relayed, reflected or replayed. The [`Gate`] slows down networks that guess and
-//! keeps room for those that do not. Limits: 10 s per attempt ([`ADMISSION_DEADLINE`]), frames
-//! of 1 KiB, 128 attempts at once.
+//! Every proof covers the mesh, both node ids, both roles and the TLS connection, so that it cannot be
+//! relayed, reflected or replayed. The [`Gate`] rate-limits networks that guess passwords and reserves
+//! capacity for the others. Limits: 10 s per attempt ([`ADMISSION_DEADLINE`]), frames of 1 KiB, 128
+//! concurrent attempts.
 //!
-//! What it does not do: the *name* of a mesh is no secret. [`mesh_tag`] and [`resolver_key`]
-//! keep it from being read in passing, but whoever sees one of them can try names offline, and
-//! finds a common word at once. Members are trusted with the password: each can let others in.
+//! The *name* of a mesh is not a secret. [`mesh_tag`] and [`resolver_key`] hide it from casual observers, but
+//! an attacker that sees either can test names offline, and finds a common word immediately. Members are
+//! trusted with the password: each of them can admit other nodes.
 //!
 //! # Signatures
 //!
-//! [`Identity::sign`] signs and [`verify`] checks the transcripts that the wire crate builds.
-//! Strict Ed25519 is the only acceptance rule, since members must never disagree about a batch.
+//! [`Identity::sign`] signs and [`verify`] checks the transcripts that the wire crate builds. Strict Ed25519
+//! is the only acceptance rule, since members must never disagree about a batch.
 //!
 //! # Secrets
 //!
-//! Key, password and everything derived from them are wiped from memory on drop, and `Debug`
-//! shows none of them. Comparisons of proofs take constant time. The arithmetic is that of
-//! `ed25519-dalek`, `curve25519-dalek`, `pakery-cpace` (checked here against the vectors of
-//! draft-irtf-cfrg-cpace-21), `argon2` and `blake3`; there is no `unsafe` in this crate.
+//! Keys, passwords and everything derived from them are wiped from memory on drop, and `Debug` shows none of
+//! them. Proofs are compared in constant time. The cryptography comes from `ed25519-dalek`,
+//! `curve25519-dalek`, `pakery-cpace` (checked here against the vectors of draft-irtf-cfrg-cpace-21),
+//! `argon2` and `blake3`. This crate has no `unsafe`.
 
 mod admission;
 mod certificate;
@@ -137,7 +136,7 @@ pub use tls::{PresentedNode, Tls, TlsError, node_id_from_spki};
 pub use token_bucket::TokenBucket;
 pub use verify::verify;
 
-/// The README's program is compiled with the documentation's.
+/// Compiles the README's example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

@@ -1,9 +1,8 @@
-//! Deriving the names of a mesh that machines use: mesh id, mesh tag, resolver key.
+//! Identifiers derived from a mesh's name: mesh id, mesh tag and resolver key.
 //!
-//! Each has its own BLAKE3 context, so that none can be taken for another. None of them is a
-//! secret: whoever sees one can try out names, and a low-entropy name ("family", "office")
-//! is found that way at once. They keep honest directories and bystanders from reading the
-//! name in passing, nothing more; what keeps strangers out is the credential.
+//! Each has its own BLAKE3 context for domain separation. None is a secret: an attacker that sees one can
+//! test names against it, and immediately finds a low-entropy name ("family", "office"). They only hide the
+//! name from honest directories and casual observers. Access control is the job of the credential. See
 //! docs/protocol.md section 2.
 
 use peerchannel_wire::{CredentialKind, MeshId, MeshName, NodeId};
@@ -11,10 +10,10 @@ use peerchannel_wire::{CredentialKind, MeshId, MeshName, NodeId};
 const MESH_ID: &str = "peerchannel 2026 mesh id v1";
 const RESOLVER_KEY: &str = "peerchannel 2026 resolver key v1";
 
-/// The mesh of this name under this kind of credential.
+/// Derives the mesh id from a name and a kind of credential.
 ///
-/// Two meshes of one name under different kinds differ, so that a node that asks for a
-/// password can never end up among nodes that do not.
+/// The same name yields a different mesh for each kind, so a node that requires a password never joins nodes
+/// that do not.
 #[must_use]
 pub fn mesh_id(name: &MeshName, kind: CredentialKind) -> MeshId {
     // One byte of kind, then the name: unambiguous because the kind has a fixed length.
@@ -24,28 +23,27 @@ pub fn mesh_id(name: &MeshName, kind: CredentialKind) -> MeshId {
     MeshId::from_bytes(hasher.finalize().into())
 }
 
-/// What an opener says instead of the mesh id: the id keyed by a secret of the connection.
+/// Derives the tag that an opener sends instead of the mesh id: a hash of the id, keyed by a secret of the
+/// connection.
 ///
-/// Only the node at the other end can check it, and only on this connection. That node can
-/// also try names against it offline: a low-entropy name does not stay unknown to the nodes
-/// one talks to.
+/// Only the peer can check the tag, and only on this connection. The peer can also test names against it
+/// offline, so a low-entropy name is not hidden from the nodes that this node dials.
 #[must_use]
 pub fn mesh_tag(mesh: &MeshId, exporter: &[u8; 32]) -> [u8; 32] {
     blake3::keyed_hash(exporter, mesh.as_bytes()).into()
 }
 
-/// The key under which a mesh is registered with directories and on the LAN.
+/// Derives the key under which a mesh is registered with directories and on the LAN.
 ///
-/// It hides the name from whoever does not guess it; it is the same every time, so a
-/// directory sees which nodes share a mesh.
+/// The key hides the name unless the name is guessed. It is constant, so a directory can see which nodes
+/// share a mesh.
 #[must_use]
 pub fn resolver_key(mesh: &MeshId) -> [u8; 32] {
     blake3::derive_key(RESOLVER_KEY, mesh.as_bytes())
 }
 
-/// The exporter context of the mesh tag: (attempt, opener). The responder must know it before
-/// it knows the mesh. The opener's id is in it, so that a tag sent back by its receiver names
-/// nothing.
+/// Returns the exporter context of the mesh tag: (attempt, opener). It omits the mesh, which the responder
+/// does not know yet. It includes the opener's id, so that a reflected tag matches no mesh.
 pub(crate) fn tag_context(attempt: u32, opener: &NodeId) -> [u8; 36] {
     let mut context = [0; 36];
     context[..4].copy_from_slice(&attempt.to_be_bytes());
@@ -53,9 +51,9 @@ pub(crate) fn tag_context(attempt: u32, opener: &NodeId) -> [u8; 36] {
     context
 }
 
-/// The exporter context of proofs: (attempt, opener, mesh id). The opener's id is in it, so
-/// that two attempts in opposite directions never share a session id. Longer than the
-/// context of the tag, so that the two never coincide.
+/// Returns the exporter context of proofs: (attempt, opener, mesh id). The opener's id keeps attempts in
+/// opposite directions from sharing a session id. It is longer than the tag's context, so the two never
+/// coincide.
 pub(crate) fn proof_context(attempt: u32, opener: &NodeId, mesh: &MeshId) -> [u8; 68] {
     let mut context = [0; 68];
     context[..36].copy_from_slice(&tag_context(attempt, opener));
@@ -69,8 +67,7 @@ fn kind_byte(kind: CredentialKind) -> u8 {
         CredentialKind::Password => 2,
         CredentialKind::Certificate => 3,
         CredentialKind::PasswordAndCertificate => 4,
-        // A kind that this crate cannot admit cannot be joined either: it gets an id that
-        // no admission carries.
+        // An unknown kind gets an id that no admission uses, so its mesh cannot be joined.
         _ => 0,
     }
 }
@@ -93,7 +90,7 @@ mod tests {
 
     #[test]
     fn ids_stay_what_they_are() {
-        // Golden: nodes of different releases must meet.
+        // Golden values: nodes of different releases must derive the same ids.
         let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
         let mesh = mesh_id(&name("kitchen"), CredentialKind::Password);
         assert_eq!(hex(mesh.as_bytes()), "b1ca40e909a0c7f5fa4a03bfc2d9d36493a2f34a090b730cf479a2e1c26b41ad");

@@ -1,12 +1,10 @@
-//! Networks: what an outsider can tell of who is behind an address, and fair shares of what is
-//! limited, so that nobody takes all of it from one place.
+//! Address prefixes, and fair sharing of a limited resource so that no single network can exhaust it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The network an address belongs to, as far as an outsider can tell: /24 of IPv4, /48 of IPv6
-/// (docs/protocol.md section 2).
+/// The presumed network of an address: /24 of IPv4, /48 of IPv6 (docs/protocol.md section 2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Prefix {
     V4([u8; 3]),
@@ -34,11 +32,11 @@ impl Prefix {
     }
 }
 
-/// How much of something that is limited each network has: /24 of IPv4, /48 of IPv6.
+/// Divides a limited resource among networks: /24 of IPv4, /48 of IPv6.
 ///
-/// A network gets at most half of what the others leave, so that something is left for one that comes
-/// later, also where somebody has two or three. Remembers only networks that have something, so its size
-/// is bounded by what is limited.
+/// A network gets at most half of what the others leave free, so capacity remains for a latecomer even if an
+/// attacker controls two or three networks. Only networks that hold a share are tracked, so memory is bounded
+/// by the resource's limit.
 ///
 /// ```
 /// use peerchannel_security::NetworkShares;
@@ -57,24 +55,25 @@ pub struct NetworkShares {
     taken: Taken,
 }
 
-// A lock, because shares are given back wherever they are dropped.
+// Shares are released wherever they are dropped, which requires a lock.
 type Taken = Arc<Mutex<Counts>>;
 
 #[derive(Debug, Default)]
 struct Counts {
     // Invariant: no zeros.
     of: BTreeMap<Prefix, usize>,
-    // Invariant: their sum.
+    // Invariant: the sum of all counts.
     all: usize,
 }
 
-/// What one network may have of `max` where the others have so much: half of the rest, and one at least.
+/// Returns one network's limit out of `max` when other networks hold `others`: half of the remainder, and at
+/// least one if any remains.
 pub(crate) fn fair_share(max: usize, others: usize) -> usize {
     let left = max.saturating_sub(others);
     (left / 2).max(1).min(left)
 }
 
-/// One share of a network; given back when it is dropped.
+/// One unit of the resource, held by a network and released on drop.
 #[derive(Debug)]
 #[must_use = "a share is given back when it is dropped"]
 pub struct NetworkShare {
@@ -83,7 +82,7 @@ pub struct NetworkShare {
 }
 
 impl NetworkShares {
-    /// Takes one more for the network of `ip`, of `max` for all; `None` if it has its share already.
+    /// Takes one of `max` units for the network of `ip`. Returns `None` if that network is at its limit.
     pub fn take(&self, ip: IpAddr, max: usize) -> Option<NetworkShare> {
         let prefix = Prefix::of(ip);
         let mut taken = lock(&self.taken);

@@ -1,4 +1,4 @@
-//! How often each network may have something done: bursts, and then a steady rate.
+//! Per-network rate limiting with token buckets.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use crate::network::Prefix;
 use crate::recent::Recent;
 use crate::token_bucket::TokenBucket;
 
-/// Most networks remembered (about 450 KB). Whoever has more gains their bursts.
+/// Maximum number of networks tracked (about 450 KB). An attacker with more networks gains their bursts.
 const NETWORKS_MAX: usize = 4096;
 
 /// A token bucket for each network: /24 of IPv4, /48 of IPv6.
@@ -26,20 +26,20 @@ const NETWORKS_MAX: usize = 4096;
 /// ```
 #[derive(Debug)]
 pub struct NetworkRates {
-    // What a network without an entry starts from.
+    // The initial bucket of a network without an entry.
     full: TokenBucket,
     buckets: Recent<Prefix, TokenBucket>,
 }
 
 impl NetworkRates {
-    /// Buckets of `burst`, at least one, that fill within `window`.
+    /// Creates a limiter whose buckets hold `burst` tokens (at least one) and refill within `window`.
     #[must_use]
     pub fn new(burst: u32, window: Duration) -> Self {
         Self { full: TokenBucket::new(burst, window), buckets: Recent::new(NETWORKS_MAX, window) }
     }
 
-    /// Takes one for the network of `ip`, and says whether there was one. `now` counts from any fixed
-    /// start.
+    /// Takes a token for the network of `ip`. Returns `false` if there is none. `now` is measured from any
+    /// fixed origin.
     pub fn take(&mut self, now: Duration, ip: IpAddr) -> bool {
         let prefix = Prefix::of(ip);
         let mut bucket = self.buckets.get(now, &prefix).unwrap_or(&self.full).clone();

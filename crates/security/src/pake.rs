@@ -50,7 +50,7 @@ pub(crate) enum Role {
     Responder,
 }
 
-/// What both sides know before the exchange and what it is bound to.
+/// The context that both sides know in advance, and to which the exchange is bound.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Binding<'a> {
     pub(crate) mesh: &'a MeshId,
@@ -65,7 +65,7 @@ impl Binding<'_> {
         [CHANNEL, self.mesh.as_bytes()].concat()
     }
 
-    /// A role label and both ids: what the party of that role says about itself.
+    /// Returns the associated data for `role`: its label and both node ids.
     fn party(&self, role: Role) -> Vec<u8> {
         let label: &[u8] = match role {
             Role::Opener => b"opener",
@@ -75,14 +75,14 @@ impl Binding<'_> {
     }
 }
 
-/// The opener between its share and the responder's.
+/// The opener's CPace state while it waits for the responder's share.
 pub(crate) struct OpenerPake {
     state: InitiatorState<Suite>,
     responder: Vec<u8>,
 }
 
 impl OpenerPake {
-    /// Starts the exchange: the share to send, and what to keep.
+    /// Starts the exchange. Returns the share to send and the state for finishing it.
     pub(crate) fn start(
         binding: &Binding<'_>,
         password: &[u8; 32],
@@ -107,7 +107,8 @@ impl OpenerPake {
     }
 }
 
-/// The responder's whole part: its share and the key, if the passwords agree.
+/// Runs the responder's side of the exchange. Returns its share and its key, which matches the opener's only
+/// if the passwords do.
 pub(crate) fn respond(
     binding: &Binding<'_>,
     password: &[u8; 32],
@@ -128,8 +129,8 @@ pub(crate) fn respond(
     Ok((to_array(&own)?, SharedKey::new(&output)))
 }
 
-/// What both sides derived. Equal only if passwords, mesh, ids, roles and connection agree;
-/// nobody knows that before a confirmation was checked.
+/// The confirmation keys from an exchange. Both sides have equal keys only if password, mesh, ids, roles and
+/// connection agree, which is unknown until a confirmation is verified.
 pub(crate) struct SharedKey {
     opener: Zeroizing<[u8; 32]>,
     responder: Zeroizing<[u8; 32]>,
@@ -141,7 +142,7 @@ impl SharedKey {
         Self { opener: derive(OPENER_CONFIRMS), responder: derive(RESPONDER_CONFIRMS) }
     }
 
-    /// The proof of the side `role` over what was said.
+    /// Computes the key confirmation of `role` over `transcript`.
     pub(crate) fn confirmation(&self, role: Role, transcript: &[u8]) -> [u8; 32] {
         let key = match role {
             Role::Opener => &self.opener,
@@ -150,7 +151,7 @@ impl SharedKey {
         blake3::keyed_hash(key, transcript).into()
     }
 
-    /// Whether the side `role` derived the same key and heard the same words. Constant time.
+    /// Verifies in constant time that the side with `role` has the same key and transcript.
     pub(crate) fn confirms(&self, role: Role, transcript: &[u8], confirmation: &[u8; 32]) -> bool {
         self.confirmation(role, transcript).ct_eq(confirmation).into()
     }

@@ -1,8 +1,8 @@
-//! A mesh's password: how strong it is, and the stretched form that admission uses.
+//! Mesh passwords: strength estimation, and the key stretching that admission uses.
 //!
-//! CPace leaves nothing to attack offline, so a stolen transcript is worth nothing whatever
-//! the password. The strength rule and the Argon2id stretch are for what remains: guessing
-//! online, one try per attempt, and a memory image of a member. docs/protocol.md section 2.
+//! CPace allows no offline attack, so a captured transcript is useless whatever the password. The strength
+//! rule and the Argon2id stretch address the remaining threats: online guessing, at one guess per attempt,
+//! and a memory dump of a member. See docs/protocol.md section 2.
 
 use std::fmt;
 
@@ -18,12 +18,12 @@ use crate::mesh_id::mesh_id;
 /// Longest password in UTF-8 bytes: far more than six words, and bounded.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 
-/// Least strength of a password in bits (log2 of the estimated guesses). Guesses go online
-/// against delays that grow per network (see [`Gate`](crate::Gate)): 2^40 of them take a
-/// botnet of 100,000 networks about 20 years (protocol.md section 2 has the number).
+/// Minimum password strength in bits (log2 of the estimated guesses). Guessing is online and subject to
+/// per-network backoff (see [`Gate`](crate::Gate)), so 2^40 guesses take a botnet of 100,000 networks about
+/// 20 years (protocol.md section 2).
 pub const PASSWORD_BITS_MIN: f64 = 40.0;
 
-/// The estimate looks at this many characters: its cost grows faster than the length.
+/// Maximum number of characters used to estimate strength, whose cost is superlinear in the length.
 const ESTIMATED_CHARS_MAX: usize = 100;
 
 /// Argon2id memory in KiB. 64 MiB and three passes cost 0.2 to 0.6 s of one core
@@ -37,11 +37,11 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 const GRANT_SECRET: &str = "peerchannel 2026 grant secret v1";
 const RESOLVER_SECRET: &str = "peerchannel 2026 resolver secret v1";
 
-/// What is wrong with a password.
+/// The reason that a password was rejected.
 #[derive(Debug, Clone, PartialEq, Error)]
 #[non_exhaustive]
 pub enum PasswordError {
-    /// Nothing was given.
+    /// The password is empty.
     #[error("the password is empty: use six random words, or explicitly join an open mesh")]
     Empty,
     /// Longer than [`PASSWORD_BYTES_MAX`].
@@ -63,25 +63,25 @@ pub enum PasswordError {
     },
 }
 
-/// The memory for the stretch (64 MiB) could not be had.
+/// The memory for key stretching (64 MiB) could not be allocated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("cannot allocate the 64 MiB needed to derive the key from the password")]
 pub struct StretchError;
 
-/// The password of a mesh as a person gave it: 1 to 1024 bytes of UTF-8.
+/// The password of a mesh as the user entered it: 1 to 1024 bytes of UTF-8.
 ///
-/// Passwords are equal if they are after the mapping of RFC 8265 section 4.2 (Unicode NFC, and every kind of
-/// space as U+0020) and without a leading byte order mark. Nothing is trimmed, and no character is rejected.
+/// Passwords are compared after the mapping of RFC 8265 section 4.2 (Unicode NFC, and every kind of space as
+/// U+0020) and without a leading byte order mark. Nothing is trimmed, and no character is rejected.
 ///
 /// Wiped from memory on drop and never shown by `Debug`.
 #[derive(Clone)]
 pub struct Password(Zeroizing<String>);
 
 impl Password {
-    /// Checks the length of a password.
+    /// Creates a password, checking only its length.
     ///
     /// # Errors
-    /// [`PasswordError::Empty`] or [`PasswordError::TooLong`]. Strength is checked apart, by
+    /// [`PasswordError::Empty`] or [`PasswordError::TooLong`]. Strength is checked separately, by
     /// [`check_strength`](Self::check_strength).
     pub fn new(text: &str) -> Result<Self, PasswordError> {
         match text.len() {
@@ -113,15 +113,15 @@ impl Password {
             |c: char| c.is_whitespace() && !c.is_control() && !matches!(c, '\u{2028}' | '\u{2029}');
         let mapped =
             self.0.trim_start_matches(BYTE_ORDER_MARK).chars().map(|c| if is_space(c) { ' ' } else { c });
-        // NFC at most triples the length. Growing would leave a copy behind.
+        // NFC at most triples the length. A reallocation would leave a copy of the password in memory.
         let mut text = Zeroizing::new(String::with_capacity(3 * self.0.len()));
         text.extend(mapped.nfc());
         text
     }
 
-    /// Its strength in bits: log2 of the guesses that zxcvbn estimates for the first 100
-    /// characters. At most 64. An estimate, not a proof: it knows common words, names,
-    /// keyboards and dates of English, not the user's dog.
+    /// Estimates the strength in bits: log2 of the guesses that zxcvbn estimates for the first 100
+    /// characters, at most 64. The estimate covers common English words, names, keyboard patterns and dates,
+    /// but not personal information.
     #[must_use]
     pub fn strength_bits(&self) -> f64 {
         let cut: Zeroizing<String> =
@@ -131,11 +131,10 @@ impl Password {
         guesses.log2()
     }
 
-    /// Refuses a password that could be guessed: the 40-bit rule of protocol.md section 2.
+    /// Rejects a guessable password, by the 40-bit rule of protocol.md section 2.
     ///
-    /// A caller that wants to let a weak password through (a demo, a closed network) makes
-    /// that an explicit choice of its user and does not call this. Takes some milliseconds,
-    /// the first time some more; call it once per join.
+    /// To allow weak passwords, as in a demo or a closed network, skip this call at the user's explicit
+    /// request. Takes a few milliseconds, and longer on first use, so call it once per join.
     ///
     /// # Errors
     /// [`PasswordError::WeakPassword`] below [`PASSWORD_BITS_MIN`].
@@ -168,32 +167,33 @@ pub struct StretchedPassword {
 }
 
 impl StretchedPassword {
-    /// Stretches a password for the mesh of this name with Argon2id (64 MiB, 3 passes, one
-    /// lane, the mesh id as salt).
+    /// Stretches a password for the mesh of this name with Argon2id (64 MiB, 3 passes, one lane, the mesh id
+    /// as salt).
     ///
-    /// **Blocks** for 0.2 to 0.6 s of one core, or twice that for a password that normalization changes:
-    /// call it once per join, off the executor.
+    /// **Blocks** for 0.2 to 0.6 s of one core, or twice that for a password that normalization changes: call
+    /// it once per join, off the executor.
     ///
     /// # Errors
-    /// [`StretchError`] if the memory cannot be had.
+    /// [`StretchError`] if the memory cannot be allocated.
     pub fn stretch(password: &Password, name: &MeshName) -> Result<Self, StretchError> {
         Self::with_cost(password, name, CredentialKind::Password, STRETCH_KIB, STRETCH_PASSES)
     }
 
-    /// The same for a mesh that asks for a certificate too: another mesh, whatever its name.
+    /// Stretches a password for a mesh that also requires a certificate. That mesh is distinct from a
+    /// password-only mesh of the same name.
     ///
     /// # Errors
-    /// [`StretchError`] if the memory cannot be had.
+    /// [`StretchError`] if the memory cannot be allocated.
     pub fn stretch_beside_certificate(password: &Password, name: &MeshName) -> Result<Self, StretchError> {
         let kind = CredentialKind::PasswordAndCertificate;
         Self::with_cost(password, name, kind, STRETCH_KIB, STRETCH_PASSES)
     }
 
-    /// Stretches with next to no cost and to a different result than
-    /// [`stretch`](Self::stretch): for tests of the layers above, never for real meshes.
+    /// Stretches at negligible cost, with a different result than [`stretch`](Self::stretch). For tests only,
+    /// never for real meshes.
     ///
     /// # Errors
-    /// [`StretchError`] if 8 KiB cannot be had.
+    /// [`StretchError`] if 8 KiB cannot be allocated.
     #[doc(hidden)]
     pub fn danger_low_cost(password: &Password, name: &MeshName) -> Result<Self, StretchError> {
         Self::with_cost(password, name, CredentialKind::Password, 8, 1)
@@ -207,8 +207,7 @@ impl StretchedPassword {
         passes: u32,
     ) -> Result<Self, StretchError> {
         let mesh = mesh_id(name, kind);
-        // Costs and lengths are within Argon2's limits by their constants: what can fail is
-        // memory.
+        // The constant costs and lengths are within Argon2's limits, so only allocation can fail.
         let params = Params::new(kib, passes, 1, Some(32)).map_err(|_| StretchError)?;
         let blocks = params.block_count();
         let mut memory = Vec::new();
@@ -233,42 +232,44 @@ impl StretchedPassword {
         Ok(Self { mesh, key: stretch(&password.0)?, other_key, strong: password.check_strength().is_ok() })
     }
 
-    /// What a member told: it does so only if the password is strong.
+    /// Wraps a key received from a member. Members send the key only if the password is strong.
     pub(crate) fn of_member(mesh: MeshId, key: &PasswordKey) -> Self {
         Self { mesh, key: Zeroizing::new(key.0), other_key: None, strong: true }
     }
 
-    /// The key of the normalized password, if normalization changes it; and of that, this one again.
+    /// Returns the password with the keys of its raw and normalized spellings swapped, or `None` if
+    /// normalization does not change it.
     #[must_use]
     pub fn other_spelling(&self) -> Option<Self> {
         Some(Self { key: self.other_key.clone()?, other_key: Some(self.key.clone()), ..*self })
     }
 
-    /// Whether the two have a key in common.
+    /// Returns whether the two passwords have a key in common.
     pub(crate) fn is_spelling_of(&self, other: &Self) -> bool {
         let keys =
             |password: &Self| [Some(password.key.clone()), password.other_key.clone()].into_iter().flatten();
         keys(self).any(|own| keys(other).any(|key| own.ct_eq(&*key).into()))
     }
 
-    /// Whether it may be tried offline: [`Password::check_strength`] allowed it.
+    /// Returns whether the password passed [`Password::check_strength`], and so may be exposed to offline
+    /// guessing.
     pub(crate) const fn is_strong(&self) -> bool {
         self.strong
     }
 
-    /// The secret of a grant with these terms.
+    /// Derives the secret of a grant with these terms.
     pub(crate) fn grant_secret(&self, terms: &GrantTerms) -> Zeroizing<[u8; 32]> {
         let key = Zeroizing::new(blake3::derive_key(GRANT_SECRET, &*self.key));
         Zeroizing::new(blake3::keyed_hash(&key, terms.transcript(&self.mesh).as_bytes()).into())
     }
 
-    /// The mesh it is for.
+    /// Returns the mesh that the password was stretched for.
     #[must_use]
     pub fn mesh(&self) -> &MeshId {
         &self.mesh
     }
 
-    /// What the members have in common and may use to find each other in public places.
+    /// Derives the shared secret with which members find each other through public resolvers.
     #[must_use]
     pub fn resolver_secret(&self) -> ResolverSecret {
         ResolverSecret(Zeroizing::new(blake3::derive_key(RESOLVER_SECRET, &*self.key)))
@@ -285,24 +286,24 @@ impl fmt::Debug for StretchedPassword {
     }
 }
 
-/// A secret of a mesh's members for resolvers that write where everybody can look.
+/// A secret shared by a mesh's members, for resolvers whose records are public.
 ///
-/// Derived from the stretched password: it admits nobody. But what is encrypted by it in public
-/// can be tried with guesses of the password, at the price of one stretch for each, which
-/// admission alone does not allow. So it is not for weak passwords.
+/// It is derived from the stretched password and does not grant admission. However, public data encrypted
+/// with it allows offline password guessing, at one stretch per guess, which admission alone does not allow.
+/// Do not use it with weak passwords.
 ///
 /// Wiped from memory on drop and never shown by `Debug`. Cloning is cheap.
 #[derive(Clone)]
 pub struct ResolverSecret(Zeroizing<[u8; 32]>);
 
 impl ResolverSecret {
-    /// Wraps 32 bytes that the members have in common.
+    /// Wraps a 32-byte secret that the members share.
     #[must_use]
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(Zeroizing::new(bytes))
     }
 
-    /// The 32 bytes.
+    /// Returns the secret's 32 bytes.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8; 32] {
         &self.0

@@ -1,11 +1,11 @@
-//! A bounded map that forgets what was touched longest ago.
+//! A bounded map with expiry, which evicts the least recently written entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Values by key with the time of their last change: at most `capacity`, none older than
-/// `lifetime`. Ordered maps: the same inputs forget the same entries.
+/// A map of at most `capacity` entries, each of which expires `lifetime` after its last `put`. Ordered maps
+/// make eviction deterministic.
 #[derive(Debug)]
 pub(crate) struct Recent<K, V> {
     capacity: usize,
@@ -20,7 +20,7 @@ impl<K: Ord + Copy, V> Recent<K, V> {
         Self { capacity, lifetime, entries: BTreeMap::new(), by_age: BTreeSet::new() }
     }
 
-    /// The value, unless it is too old by now.
+    /// Returns the value for `key`, unless it has expired.
     pub(crate) fn get(&self, now: Duration, key: &K) -> Option<&V> {
         self.entries
             .get(key)
@@ -28,7 +28,7 @@ impl<K: Ord + Copy, V> Recent<K, V> {
             .map(|(_, value)| value)
     }
 
-    /// Sets the value, and forgets what is too old or too much.
+    /// Inserts a value, and evicts entries that have expired or exceed the capacity.
     pub(crate) fn put(&mut self, now: Duration, key: K, value: V) {
         if let Some((changed, _)) = self.entries.insert(key, (now, value)) {
             self.by_age.remove(&(changed, key));
@@ -44,7 +44,7 @@ impl<K: Ord + Copy, V> Recent<K, V> {
         }
     }
 
-    /// The value, to be changed without becoming younger.
+    /// Returns the value for `key` mutably, without refreshing its age.
     pub(crate) fn get_mut(&mut self, now: Duration, key: &K) -> Option<&mut V> {
         self.entries
             .get_mut(key)
@@ -52,14 +52,13 @@ impl<K: Ord + Copy, V> Recent<K, V> {
             .map(|(_, value)| value)
     }
 
-    /// Forgets the key.
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         let (changed, value) = self.entries.remove(key)?;
         self.by_age.remove(&(changed, *key));
         Some(value)
     }
 
-    /// Whether any key in the range has a value that is not too old.
+    /// Returns whether any key in the range has an unexpired value.
     pub(crate) fn any(&self, now: Duration, range: RangeInclusive<K>) -> bool {
         self.entries.range(range).any(|(_, (changed, _))| now.saturating_sub(*changed) < self.lifetime)
     }

@@ -1,7 +1,7 @@
-//! Text as editors and shells save it: the one reader of passwords, tickets, keys and configuration.
+//! Decoding of text files as editors and shells save them, for passwords, tickets, keys and configuration.
 //!
 //! It accepts UTF-8 with or without a byte order mark, UTF-16 (what `>` writes in Windows PowerShell), and
-//! LF, CRLF or CR line ends. Other encodings cannot be told apart, so they are errors.
+//! LF, CRLF or CR line ends. Other encodings cannot be detected reliably, so they are errors.
 
 use std::io::{self, Read};
 
@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TextEncoding {
-    /// UTF-8, or bytes of unknown meaning.
+    /// No byte order mark: assumed to be UTF-8.
     Utf8,
     /// UTF-8 after a byte order mark.
     Utf8WithMark,
@@ -98,7 +98,7 @@ impl Text {
     /// # Errors
     /// The source's error, or a [`TextError`] as [`io::ErrorKind::InvalidData`].
     pub fn read(source: impl Read, limit: usize) -> io::Result<Self> {
-        // Growing would leave copies of a secret behind, so there is room for any file of a secret.
+        // Preallocate enough for any secret file, because a reallocation would leave copies in memory.
         let mut bytes = Zeroizing::new(Vec::with_capacity(limit.min(64 << 10) + 64));
         source.take((limit as u64).saturating_add(1)).read_to_end(&mut bytes)?;
         if bytes.len() > limit {
@@ -107,13 +107,13 @@ impl Text {
         Ok(Self::decode(&bytes)?)
     }
 
-    /// The text.
+    /// Returns the text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// How the file was encoded.
+    /// Returns the file's encoding.
     #[must_use]
     pub const fn encoding(&self) -> TextEncoding {
         self.encoding
@@ -142,11 +142,11 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Zeroizing<String>, Te
     for character in char::decode_utf16(units.iter().copied().map(unit)) {
         text.push(character.map_err(|_| TextError::NotUtf16)?);
     }
-    // The mark of little-endian UTF-32 is that of UTF-16 and a zero.
+    // The byte order mark of little-endian UTF-32 is that of UTF-16 followed by a zero.
     if text.starts_with('\0') { Err(TextError::ZeroBytes) } else { Ok(text) }
 }
 
-/// Where there is an LF, a CR within a line is content.
+/// Converts line ends to LF. If the text has any LF, a CR within a line is treated as content.
 fn unify_line_ends(text: &str) -> Zeroizing<String> {
     let end = if text.contains('\n') { '\n' } else { '\r' };
     let mut unified = Zeroizing::new(String::with_capacity(text.len()));

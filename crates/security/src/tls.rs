@@ -1,10 +1,10 @@
-//! TLS configurations: TLS 1.3 with Ed25519 raw public keys both ways (RFC 7250), nothing else.
+//! TLS configurations: only TLS 1.3, with Ed25519 raw public keys on both sides (RFC 7250).
 //!
-//! The node id *is* the key, so no X.509 appears in TLS and no authority is asked: each side
-//! proves that it holds the private half of the id it shows (docs/protocol.md section 1).
-//! Who may *join* is decided later, by admission. The provider is always named here and never
-//! the process-wide default, which panics when two providers are compiled in. Resumption and
-//! 0-RTT are off: every connection proves both keys afresh and nothing can be replayed.
+//! The node id *is* the public key, so TLS involves no X.509 and no CA: each side proves that it holds the
+//! private key of the id it presents (docs/protocol.md section 1). Membership is decided later, by admission.
+//! The crypto provider is always set explicitly, because the process-wide default panics when two providers
+//! are compiled in. Resumption and 0-RTT are disabled, so every connection authenticates both keys and
+//! nothing can be replayed.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -37,10 +37,10 @@ compile_error!(
 /// 32 bytes of the key follow.
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// The node id of a raw public key as TLS carries it, or `None` if it is anything but a
-/// sound Ed25519 SubjectPublicKeyInfo of 44 bytes.
+/// Returns the node id of a TLS raw public key, or `None` unless it is a valid Ed25519 `SubjectPublicKeyInfo`
+/// of 44 bytes.
 ///
-/// Keys of small order are refused: anyone can sign for them.
+/// Keys of small order are rejected, because their signatures can be forged.
 #[must_use]
 pub fn node_id_from_spki(spki: &[u8]) -> Option<NodeId> {
     let key: [u8; 32] = spki.strip_prefix(&SPKI_PREFIX)?.try_into().ok()?;
@@ -61,7 +61,7 @@ pub enum TlsError {
     Provider(#[from] Error),
 }
 
-/// Makes the TLS configurations of one node: its key is parsed once.
+/// A factory for one node's TLS configurations, which parses the node's key once.
 #[derive(Clone)]
 pub struct Tls {
     provider: Arc<CryptoProvider>,
@@ -71,7 +71,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// The configurations of `identity` for one protocol (`alpn`, as `b"peerchannel/1"`).
+    /// Creates the factory for `identity` and one ALPN protocol, such as `b"peerchannel/1"`.
     ///
     /// # Errors
     /// [`TlsError`] if the provider cannot use the key.
@@ -86,16 +86,16 @@ impl Tls {
         Ok(Self { provider, key, protocols: vec![alpn.to_vec()] })
     }
 
-    /// The same key with other protocols, in order of preference.
+    /// Returns a copy with other ALPN protocols, in order of preference.
     #[must_use]
     pub fn with_protocols(&self, protocols: Vec<Vec<u8>>) -> Self {
         Self { provider: self.provider.clone(), key: self.key.clone(), protocols }
     }
 
-    /// The configuration for accepting connections: any node that proves its key.
+    /// Returns the server configuration, which accepts any node that proves its key.
     ///
     /// # Errors
-    /// [`TlsError::Provider`] if the provider cannot do TLS 1.3.
+    /// [`TlsError::Provider`] if the provider does not support TLS 1.3.
     pub fn server(&self) -> Result<ServerConfig, TlsError> {
         let verifier = Arc::new(PeerVerifier::new(&self.provider, None, PresentedNode::default()));
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
@@ -109,11 +109,11 @@ impl Tls {
         Ok(config)
     }
 
-    /// The configuration for one dial. With `expected`, a peer with another id is refused
-    /// before our own id is shown to it; the [`PresentedNode`] then says who it was.
+    /// Returns the client configuration for one dial. If `expected` is set, a peer with another id is
+    /// rejected before it sees our id. The [`PresentedNode`] then holds the id that the peer presented.
     ///
     /// # Errors
-    /// [`TlsError::Provider`] if the provider cannot do TLS 1.3.
+    /// [`TlsError::Provider`] if the provider does not support TLS 1.3.
     pub fn client(&self, expected: Option<NodeId>) -> Result<(ClientConfig, PresentedNode), TlsError> {
         let presented = PresentedNode::default();
         let verifier = Arc::new(PeerVerifier::new(&self.provider, expected, presented.clone()));
@@ -138,19 +138,20 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// The id a dialed node presented, once it did. Claimed only: the handshake proves it.
+/// The id that a dialed node presented. It is unauthenticated until the handshake completes.
 #[derive(Debug, Clone, Default)]
 pub struct PresentedNode(Arc<OnceLock<NodeId>>);
 
 impl PresentedNode {
-    /// The id, or `None` if the handshake did not come that far.
+    /// Returns the id, or `None` if the peer has not presented one.
     #[must_use]
     pub fn get(&self) -> Option<NodeId> {
         self.0.get().copied()
     }
 }
 
-/// aws-lc-rs wins when both are compiled in: it has X25519MLKEM768, which then comes first.
+/// Returns the crypto provider. Prefers aws-lc-rs if both are compiled in, because it offers X25519MLKEM768
+/// as its first key exchange.
 pub(crate) fn provider() -> CryptoProvider {
     #[cfg(feature = "aws-lc-rs")]
     {
@@ -327,7 +328,7 @@ mod tests {
         assert!(!tls.client(None).unwrap().0.enable_early_data);
     }
 
-    /// Both sides' verdict on a handshake over memory.
+    /// Runs a handshake in memory, and returns the client's and the server's result.
     fn handshake(client: ClientConfig, server: ServerConfig) -> (Result<(), Error>, Result<(), Error>) {
         let name = ServerName::try_from("node.invalid").unwrap();
         let mut client = rustls::Connection::from(ClientConnection::new(Arc::new(client), name).unwrap());

@@ -25,7 +25,7 @@ pub struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// A full bucket of `burst` tokens (at least one) that takes `window` to refill from empty.
+    /// Creates a full bucket of `burst` tokens (at least one) that takes `window` to refill from empty.
     #[must_use]
     pub fn new(burst: u32, window: Duration) -> Self {
         Self { interval: window / burst.max(1), window, full_at: Duration::ZERO }
@@ -41,7 +41,7 @@ impl TokenBucket {
         allowed
     }
 
-    /// Whether the bucket is full, and so equivalent to a new one.
+    /// Returns whether the bucket is full, and so equivalent to a new one.
     #[must_use]
     pub fn is_full(&self, now: Duration) -> bool {
         self.full_at <= now

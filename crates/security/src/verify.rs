@@ -1,14 +1,13 @@
-//! Checking who signed something.
+//! Ed25519 signature verification.
 
 use ed25519_dalek::VerifyingKey;
 use peerchannel_wire::{NodeId, Signature};
 
-/// Whether `signature` is `node`'s over `transcript`.
+/// Returns whether `signature` is a valid signature by `node` over `transcript`.
 ///
-/// Strict Ed25519 verification (canonical encodings, no small-order keys) is the only
-/// acceptance rule of the protocol: looser rules differ from library to library in edge
-/// cases, and members must never disagree about a batch (protocol.md section 4). A node id
-/// that is no point of the curve verifies nothing.
+/// Strict Ed25519 verification (canonical encodings, no small-order keys) is the protocol's only acceptance
+/// rule. Looser rules differ between libraries in edge cases, and members must never disagree about a batch
+/// (protocol.md section 4). Verification always fails for a node id that is not a curve point.
 #[must_use]
 pub fn verify(node: &NodeId, transcript: &[u8], signature: &Signature) -> bool {
     #[cfg(feature = "aws-lc-rs")]
@@ -26,7 +25,7 @@ pub fn verify(node: &NodeId, transcript: &[u8], signature: &Signature) -> bool {
 /// differ only on these points, so the faster AWS-LC gets all others.
 #[cfg(feature = "aws-lc-rs")]
 fn is_edge_case(point: &[u8; 32]) -> bool {
-    /// Bytes 1 to 8 of the two y that points of order 8 have.
+    /// Bytes 1 to 8 of the two y-coordinates that points of order 8 have.
     const ORDER_8: [[u8; 8]; 2] =
         [[0x17, 0x6a, 0x70, 0x3d, 0x4d, 0xd8, 0x4f, 0xba], [0xe8, 0x95, 0x8f, 0xc2, 0xb2, 0x27, 0xb0, 0x45]];
     let sample = &point[1..9];
@@ -81,7 +80,7 @@ mod tests {
     fn a_signature_with_the_group_order_added_is_refused() {
         let ann = Identity::from_seed(&[1; 32]);
         let mut bytes = *ann.sign(b"hello").as_bytes();
-        // The order is -1 + 1.
+        // Add the group order as the scalar -1 plus an initial carry of 1.
         let mut carry = 1;
         for (byte, order) in bytes[32..].iter_mut().zip((-Scalar::ONE).to_bytes()) {
             let [low, high] = (u16::from(*byte) + u16::from(order) + carry).to_le_bytes();

@@ -1,4 +1,4 @@
-//! Nodes that a mesh's admission refuses for a while, whatever they prove.
+//! Temporary bans, which apply regardless of a node's credential.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -6,28 +6,28 @@ use std::time::Duration;
 
 use peerchannel_wire::NodeId;
 
-/// Nodes that are refused before anything of their credential is looked at, and that this node does
-/// not ask to be admitted by. Clones share it.
+/// The set of banned nodes. A banned node is refused before its credential is checked, and this node does not
+/// open admissions to it. Clones share the set.
 ///
-/// Times are those of admission: since any fixed start. Whoever fills it limits how many there are;
-/// those whose time is over go with the next one that comes.
+/// Times use admission's clock, which has an arbitrary fixed origin. The caller must limit the number of
+/// bans. Expired bans are removed when the next one is added.
 #[derive(Debug, Clone, Default)]
 pub struct Bans(Arc<RwLock<BTreeMap<NodeId, Duration>>>);
 
 impl Bans {
-    /// Refuses a node until then, in place of an earlier ban.
+    /// Bans `node` until `until`, replacing any earlier ban.
     pub fn add(&self, now: Duration, node: NodeId, until: Duration) {
         let mut bans = self.0.write().unwrap_or_else(PoisonError::into_inner);
         bans.retain(|_, until| *until > now);
         bans.insert(node, until);
     }
 
-    /// Refuses a node no longer.
+    /// Lifts the ban on `node`.
     pub fn remove(&self, node: &NodeId) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).remove(node);
     }
 
-    /// For how long a node is banned yet; `None` if it is not.
+    /// Returns the remaining duration of the ban on `node`, or `None` if it is not banned.
     #[must_use]
     pub fn left(&self, now: Duration, node: &NodeId) -> Option<Duration> {
         let until = *self.0.read().unwrap_or_else(PoisonError::into_inner).get(node)?;

@@ -1,18 +1,23 @@
-//! Who may try now: delays after failures, and a budget for admissions at once.
+//! Rate limiting of inbound admissions: backoff after failures, and a concurrency limit.
 //!
-//! One gate per node. It slows down guessing of passwords and keeps strangers from taking up
-//! all of a node's attention; it never touches links that are up, and never our own dials
-//! (an [`Opener`](super::Opener) does not ask it). docs/protocol.md section 2.
+//! Each node has one gate. It slows down password guessing and keeps unauthenticated peers from exhausting
+//! the node. It never affects established links or outbound dials (an [`Opener`](super::Opener) does not
+//! consult it). See docs/protocol.md section 2.
 //!
-//! What it counts as a failure, by the prefix of the address (/24 of IPv4, /48 of IPv6):
-//! a wrong confirmation; an attempt that ends after our confirmation was sent and before
-//! theirs proved right, however it ends (our confirmation is enough to check one guess); a
-//! malformed frame; silence until the deadline, or for 2 s before a hello; an admitted node that breaks
-//! the protocol. A node that proves itself afterwards, on
-//! either side of an admission, takes its spent guesses of that mesh back: it mistyped, or
-//! two nodes opened streams to each other at once and one stream was dropped half-way.
+//! Failures are counted per address prefix (/24 of IPv4, /48 of IPv6). A failure is:
 //!
-//! Everything is bounded, and what is forgotten first is what happened longest ago.
+//! - a wrong key confirmation;
+//! - an attempt that ends, for any reason, after our confirmation was sent and before the peer's was verified
+//!   (our confirmation is enough to check one guess);
+//! - a malformed frame;
+//! - silence until the deadline, or for 2 s before a hello;
+//! - a protocol violation by an admitted node.
+//!
+//! If a node later authenticates, in either role, its failed guesses for that mesh are forgiven. It had
+//! mistyped the password, or two nodes opened streams to each other simultaneously and one stream was dropped
+//! midway.
+//!
+//! All state is bounded, and the oldest entries are evicted first.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -24,70 +29,70 @@ use super::ADMISSION_DEADLINE;
 use crate::network::{Prefix, fair_share};
 use crate::recent::Recent;
 
-/// Failures of one prefix that cost nothing: a house full of people who mistype, or a room
-/// full of nodes that all have the old password. Also the guesses that a prefix may have
-/// open at once. Against 40 bits, 16 guesses are nothing.
+/// Failures per prefix before backoff starts. Allows for many users who mistype, or many nodes that have the
+/// old password. Also the limit on a prefix's concurrent guesses. 16 guesses are negligible against a 40-bit
+/// password.
 pub(super) const FREE_FAILURES: u32 = 16;
 
-/// The delay after the first failure that costs; it doubles with each further one.
+/// Initial backoff after the free failures. Doubles with each further failure.
 const DELAY_MIN: Duration = Duration::from_secs(1);
 
-/// The longest delay: 1,440 guesses a day and prefix. A longer one would not make guessing
-/// 2^40 passwords any more hopeless, but would lock out honest neighbors of a fool.
+/// Maximum backoff, which allows 1,440 guesses per day and prefix. Guessing among 2^40 passwords is already
+/// infeasible at this rate, and a longer delay would lock out honest nodes that share the prefix.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// A prefix that behaves this long is as good as new.
+/// Time without a failure after which a prefix's failure count is reset.
 const FAILURES_FORGOTTEN_AFTER: Duration = Duration::from_secs(60 * 60);
 
-/// Most prefixes with failures, and nodes to blame, remembered (about 1 MB). An attacker with more prefixes than
-/// that gains nothing by flushing them: each had its free failures anyway.
+/// Maximum number of prefixes with failures, and of blamed nodes, that are tracked (about 1 MB). An attacker
+/// with more prefixes gains nothing by evicting entries, since each prefix has its free failures anyway.
 const PREFIXES_MAX: usize = 4096;
 
-/// A node admitted to a mesh by its password is exempt from that mesh's delays for this long,
-/// or until it fails: networks heal at once after an attack (protocol.md section 2).
+/// How long a node that proved a mesh's password is exempt from backoff in that mesh, unless it fails. Lets a
+/// mesh recover immediately after an attack (protocol.md section 2).
 const ADMITTED_REMEMBERED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Most (node, mesh) pairs remembered as admitted (about 2 MB): the member table's size.
 const ADMITTED_MAX: usize = 10_000;
 
-/// Most admissions of strangers at once. Each holds a stream, a few hundred bytes and at most
-/// 0.3 ms of a core; 64 at once, done in a round trip each, is hundreds of joins a second.
+/// Maximum number of concurrent admissions of unauthenticated peers. Each takes a stream, a few hundred bytes
+/// and at most 0.3 ms of CPU time. At one round trip each, 64 slots allow hundreds of joins per second.
 pub(super) const STRANGERS_MAX: usize = 64;
 
-/// Of these, what prefixes with failures may use together: the other half is reserved for prefixes
-/// without failures (protocol.md section 2).
+/// Maximum number of the slots for unauthenticated peers that prefixes with failures may use in total. The
+/// other half is reserved for prefixes without failures (protocol.md section 2).
 const SUSPECTS_MAX: usize = STRANGERS_MAX / 2;
 
-/// Most admissions at once of nodes admitted before, apart from the strangers'.
+/// Maximum number of concurrent admissions of previously admitted nodes, which have their own slots.
 const KNOWN_MAX: usize = 64;
 
-/// When to come back if it is a question of too many at once: a few round trips.
+/// Retry delay when all admission slots are taken: a few round trips.
 const CROWDED_RETRY: Duration = Duration::from_millis(500);
 
-/// A permit that was not given back by then is taken back: its holder was dropped.
+/// Age at which an unreturned permit is reclaimed, on the assumption that its holder was dropped.
 const PERMIT_EXPIRES_AFTER: Duration = Duration::from_secs(2 * ADMISSION_DEADLINE.as_secs());
 
 const _: () = assert!(SUSPECTS_MAX >= FREE_FAILURES as usize);
 
-/// The policy of a node towards those who knock: delays after failures, and a budget for
-/// admissions at once. One per node, shared by all its [`Responder`](super::Responder)s.
+/// A node's rate limiter for inbound admissions: backoff after failures, and a concurrency limit. One per
+/// node, shared by all its [`Responder`](super::Responder)s.
 ///
-/// - **Failures** are counted by the prefix of the address (/24 of IPv4, /48 of IPv6): a spent
-///   guess, a malformed frame, silence until the deadline. The first 16 cost nothing; then
-///   password proofs from there wait 1 s, 2 s, 4 s up to a minute between attempts, until an
-///   hour passed without a failure. Guesses under way count too.
-/// - **Exempt** is who proved the password of that mesh in the last 24 hours and did not fail
-///   since. A node that proves itself takes back what it failed at before. Open meshes have
-///   no delays, and our own dials do not pass here.
-/// - **At once** there are at most 64 admissions of strangers, of which prefixes with failures
-///   get 32 together and one prefix half of what the others leave, and 64 of nodes that proved
-///   themselves lately.
-/// - **Memory** is bounded: 4,096 prefixes, 4,096 nodes to blame, 10,000 admitted. What
-///   happened longest ago is forgotten first.
+/// - **Failures** are counted per address prefix (/24 of IPv4, /48 of IPv6): a failed guess, a malformed
+///   frame, or silence until the deadline. The first 16 are free. Password proofs from the prefix then wait 1
+///   s, 2 s, 4 s and up to a minute between attempts, until an hour passes without a failure. Guesses in
+///   progress count too.
+/// - **Exemptions** apply to nodes that proved the mesh's password in the last 24 hours and have not failed
+///   since. A successful proof forgives the node's earlier failures. Open meshes have no backoff, and
+///   outbound dials bypass the gate.
+/// - **Concurrency** is limited to 64 admissions of unauthenticated peers and 64 of recently authenticated
+///   nodes. Of the former, prefixes with failures share 32, and one prefix gets at most half of the slots
+///   that other prefixes leave free.
+/// - **Memory** is bounded to 4,096 prefixes, 4,096 blamed nodes and 10,000 admitted nodes. The oldest
+///   entries are evicted first.
 #[derive(Debug)]
 pub struct Gate {
     failures: Recent<Prefix, Failures>,
-    // What to forgive if the node proves itself.
+    // Failed guesses per node, to be forgiven if the node authenticates.
     blamed: Recent<(NodeId, MeshId), Blame>,
     admitted: Recent<(NodeId, MeshId), ()>,
     // Invariant: at most STRANGERS_MAX + KNOWN_MAX.
@@ -95,7 +100,7 @@ pub struct Gate {
     next_permit: u64,
 }
 
-/// The leave to try; given back when the attempt is over.
+/// Permission for one admission attempt. Returned to the gate when the attempt ends.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Permit {
     number: u64,
@@ -106,11 +111,11 @@ pub(super) struct Permit {
 /// How an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// It proved that it knows the password of this mesh.
+    /// The peer proved that it knows the password of this mesh.
     Proven(MeshId),
     /// A guess was spent, or the peer misbehaved.
     Failed,
-    /// Nobody is to blame, and nobody proved anything.
+    /// The attempt ended with neither a proof nor a fault of the peer.
     Innocent,
 }
 
@@ -131,7 +136,7 @@ struct Blame {
 struct Inside {
     prefix: Prefix,
     known: bool,
-    /// The mesh whose password it is proving.
+    /// The mesh whose password the peer is proving.
     guess: Option<MeshId>,
     since: Duration,
 }
@@ -143,7 +148,7 @@ impl Default for Gate {
 }
 
 impl Gate {
-    /// A gate that remembers nothing yet.
+    /// Creates an empty gate.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -155,10 +160,11 @@ impl Gate {
         }
     }
 
-    /// Takes note that `peer` proved itself in `mesh` to one of our openers: it is exempt from
-    /// the delays of that mesh for 24 h, and what it failed at before is forgiven. Call it
-    /// when an [`Opener`](super::Opener) of a *password* mesh was admitted; in an open mesh
-    /// nothing was proven. ([`Responder`](super::Responder)s do so by themselves.)
+    /// Records that `peer` authenticated in `mesh`. The peer is exempt from that mesh's backoff for 24 h, and
+    /// its earlier failures are forgiven.
+    ///
+    /// Call this when an [`Opener`](super::Opener) of a *password* mesh was admitted. Admission to an open
+    /// mesh proves nothing. [`Responder`](super::Responder)s call it themselves.
     pub fn admitted(&mut self, now: Duration, peer: NodeId, mesh: MeshId) {
         self.admitted.put(now, (peer, mesh), ());
         let Some(blame) = self.blamed.remove(&(peer, mesh)) else { return };
@@ -172,8 +178,9 @@ impl Gate {
         }
     }
 
-    /// Takes note that `peer`, admitted to `mesh` and connected from `ip`, broke the protocol. It has to
-    /// prove itself like a stranger, and until it does its network is slowed down as by a wrong guess.
+    /// Records a protocol violation by `peer`, which was admitted to `mesh` and connected from `ip`. The peer
+    /// loses its exemption, and the violation counts as a wrong guess from its prefix until it authenticates
+    /// again.
     pub fn misbehaved(&mut self, now: Duration, peer: NodeId, ip: IpAddr, mesh: MeshId) {
         let prefix = Prefix::of(ip);
         self.admitted.remove(&(peer, mesh));
@@ -181,20 +188,21 @@ impl Gate {
         self.fail(now, prefix);
     }
 
-    /// Whether `peer` proved itself in any mesh of this node in the last 24 h, and did not fail since.
+    /// Returns whether `peer` authenticated in any mesh of this node in the last 24 h and has not failed
+    /// since.
     #[must_use]
     pub fn knows(&self, now: Duration, peer: NodeId) -> bool {
         let (first, last) = (MeshId::from_bytes([0; 32]), MeshId::from_bytes([0xff; 32]));
         self.admitted.any(now, (peer, first)..=(peer, last))
     }
 
-    /// How many admissions are under way.
+    /// Returns the number of admissions in progress.
     #[must_use]
     pub fn pending(&self) -> usize {
         self.inside.len()
     }
 
-    /// Lets a peer begin an attempt, or says when to come back.
+    /// Issues a permit for an attempt, or returns the delay before a retry.
     pub(super) fn enter(&mut self, now: Duration, peer: NodeId, ip: IpAddr) -> Result<Permit, Duration> {
         self.inside.retain(|_, inside| now.saturating_sub(inside.since) < PERMIT_EXPIRES_AFTER);
         let prefix = Prefix::of(ip);
@@ -220,7 +228,7 @@ impl Gate {
         Ok(Permit { number, peer, prefix })
     }
 
-    /// Lets the attempt go on to a password proof of `mesh`, or says when to come back.
+    /// Allows the attempt to proceed to a password proof for `mesh`, or returns the delay before a retry.
     pub(super) fn guess(&mut self, now: Duration, permit: &Permit, mesh: &MeshId) -> Result<(), Duration> {
         if self.admitted.get(now, &(permit.peer, *mesh)).is_none() {
             self.check_delay(now, permit.prefix)?;
@@ -239,8 +247,7 @@ impl Gate {
         if now < blocked_until {
             return Err(blocked_until - now);
         }
-        // Guesses under way may all turn out to be failures: they count as such, so that
-        // nobody gets around the delays by guessing in parallel.
+        // Guesses in progress count as failures, so that parallel guessing cannot bypass the backoff.
         let open =
             self.inside.values().filter(|inside| inside.guess.is_some() && inside.prefix == prefix).count();
         let open = u32::try_from(open).unwrap_or(u32::MAX);
@@ -250,14 +257,14 @@ impl Gate {
         Ok(())
     }
 
-    /// Takes a permit back and learns from how the attempt ended.
+    /// Releases a permit and records the outcome of its attempt.
     #[allow(clippy::needless_pass_by_value)] // A permit is used up.
     pub(super) fn leave(&mut self, now: Duration, permit: Permit, ending: Ending) {
         let inside = self.inside.remove(&permit.number);
         match ending {
             Ending::Proven(mesh) => self.admitted(now, permit.peer, mesh),
             Ending::Failed => {
-                // Who fails is no longer exempt: the password may have changed.
+                // A node that fails loses its exemption, since the password may have changed.
                 if let Some(mesh) = inside.and_then(|inside| inside.guess) {
                     self.admitted.remove(&(permit.peer, mesh));
                     self.blame(now, permit.peer, permit.prefix, mesh);
@@ -270,7 +277,7 @@ impl Gate {
 
     fn blame(&mut self, now: Duration, peer: NodeId, prefix: Prefix, mesh: MeshId) {
         let key = (peer, mesh);
-        // A node that moved is forgiven only what it failed at where it is now.
+        // A node that moved is forgiven only the failures from its current prefix.
         let before = self.blamed.get(now, &key).filter(|blame| blame.prefix == prefix);
         let guesses = before.map_or(0, |blame| blame.guesses).saturating_add(1);
         self.blamed.put(now, key, Blame { prefix, guesses });
@@ -284,7 +291,7 @@ impl Gate {
     }
 }
 
-/// How long a prefix must wait after its `count`th failure.
+/// Returns the backoff of a prefix after its `count`th failure.
 fn delay_after(count: u32) -> Duration {
     match count.checked_sub(FREE_FAILURES + 1) {
         None => Duration::ZERO,

@@ -1,9 +1,9 @@
-//! Grants: tickets that admit, as a member of a mesh with a password makes and judges them.
+//! Grants: the part of a ticket that admits its holder to a password mesh.
 //!
-//! The secret of a grant is made of the mesh's password and the grant's terms. So every member can
-//! compute it from the terms that its holder shows, and nobody else can make one or change its terms.
-//! Only what cannot be computed is kept here: which grants were revoked, and how often those with a
-//! number of uses were used, which the inviter alone counts (docs/protocol.md section 2.9).
+//! A grant's secret is derived from the mesh's password and the grant's terms. Every member can therefore
+//! compute it from the terms that the holder presents, and non-members can neither forge a grant nor change
+//! its terms. This module stores only what cannot be derived: the revocations, and the use counts of
+//! limited-use grants, which only the inviter tracks (docs/protocol.md section 2.9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,56 +13,56 @@ use peerchannel_wire::limits::GRANT_LIFETIME_MAX;
 use peerchannel_wire::{AdmissionRefusal, GrantId, GrantTerms, NodeId, Revocation};
 use thiserror::Error;
 
-/// Most grants with a number of uses that one node counts at a time (a guess).
+/// Maximum number of limited-use grants that one node tracks at a time (a guess).
 const COUNTED_MAX: usize = 1024;
 
-/// Most uses of such a grant: who invites more makes one without a number.
+/// Maximum number of uses of a limited-use grant. To invite more nodes, issue an unlimited grant.
 pub const GRANT_USES_MAX: u32 = 1000;
 
-/// Most revocations that are remembered: with those that members pass on (section 2.9).
+/// Maximum number of stored revocations, including those received from other members (section 2.9).
 const REVOKED_MAX: usize = 1024;
 
-/// How far the clocks of two members may be apart.
+/// Maximum tolerated clock skew between members.
 const CLOCKS_APART: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Why no grant was made.
+/// The reason that a grant could not be issued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum GrantError {
-    /// The mesh has no password that a grant could stand for.
+    /// The mesh's credential is not a password alone.
     #[error("only a ticket for a mesh with a password, and without certificates, can admit its holder")]
     NoPassword,
     /// This node joined by a ticket and was not admitted yet.
     #[error("this node has not been admitted yet: wait until it is online")]
     NotAdmitted,
-    /// Who has the ticket could try guesses of the password.
+    /// The password is weak enough for a ticket holder to guess it offline.
     #[error("the mesh's password is too weak: an admitting ticket would allow offline guessing")]
     WeakPassword,
-    /// It would last too long.
+    /// The requested lifetime exceeds the limit.
     #[error("an admitting ticket lasts at most 30 days")]
     TooLong,
-    /// It would admit too many.
+    /// The requested number of uses is out of range.
     #[error("a ticket admits 1 to {GRANT_USES_MAX} nodes, or any number")]
     Uses,
-    /// There are too many already.
+    /// Too many limited-use grants are outstanding.
     #[error("{COUNTED_MAX} limited-use tickets are outstanding, which is the limit: revoke some first")]
     TooMany,
 }
 
-/// What a member knows of grants beside the password. Clones share it.
+/// The use counts and revocations of grants. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Grants(Arc<Mutex<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {
-    // Invariant: at most COUNTED_MAX, each with at most as many nodes as uses.
+    // Invariant: at most `COUNTED_MAX` entries, and no entry has more nodes than uses.
     counted: BTreeMap<GrantId, Counted>,
-    // Invariant: at most REVOKED_MAX. With the time at which each is forgotten.
+    // Expiry time of each revocation. Invariant: at most `REVOKED_MAX` entries.
     revoked: BTreeMap<GrantId, u64>,
 }
 
 impl Known {
-    /// The grant that admits a node here and now; `None` for one that is good any number of times.
+    /// Checks that the grant admits `node` now, and returns its use counter, or `None` if it is unlimited.
     fn grant(
         &mut self,
         terms: &GrantTerms,
@@ -73,7 +73,7 @@ impl Known {
         if self.revoked.contains_key(&terms.id) {
             return Err(AdmissionRefusal::TicketRevoked);
         }
-        // Nobody makes one that lasts longer: its revocation would be forgotten before it ends.
+        // Members never issue longer grants, which would outlive their revocation.
         let longest = GRANT_LIFETIME_MAX + CLOCKS_APART;
         if terms.expires_ms <= now_ms || u128::from(terms.expires_ms - now_ms) > longest.as_millis() {
             return Err(AdmissionRefusal::TicketExpired);
@@ -92,7 +92,7 @@ impl Known {
 #[derive(Debug)]
 struct Counted {
     uses: u32,
-    // Who comes back after a restart is not counted again.
+    // Stored by id, so that a node that rejoins after a restart is not counted twice.
     admitted: BTreeSet<NodeId>,
     expires_ms: u64,
 }
@@ -108,7 +108,7 @@ impl Counted {
 }
 
 impl Grants {
-    /// Counts the uses of a grant from now on, if they have a number.
+    /// Starts counting the uses of a limited-use grant. Does nothing for an unlimited one.
     pub(super) fn issue(&self, terms: &GrantTerms, now_ms: u64) -> Result<(), GrantError> {
         let Some(uses) = terms.uses else { return Ok(()) };
         if uses.get() > GRANT_USES_MAX {
@@ -124,7 +124,7 @@ impl Grants {
         Ok(())
     }
 
-    /// Admits nobody by it any more.
+    /// Records a revocation, so that the grant is no longer accepted.
     pub(super) fn revoke(&self, revocation: &Revocation, now_ms: u64) {
         let mut known = self.lock();
         known.counted.remove(&revocation.grant);
@@ -138,12 +138,12 @@ impl Grants {
         }
     }
 
-    /// How many nodes a grant of this node may still admit; `None` if it is not counted here.
+    /// Returns the remaining uses of a grant, or `None` if this node does not count it.
     pub(super) fn left(&self, grant: &GrantId) -> Option<u32> {
         self.lock().counted.get(grant).map(Counted::left)
     }
 
-    /// Whether a grant with these terms would admit a node here and now.
+    /// Checks that a grant with these terms would admit `node` now, without consuming a use.
     pub(super) fn check(
         &self,
         terms: &GrantTerms,
@@ -154,7 +154,7 @@ impl Grants {
         self.lock().grant(terms, me, node, now_ms).map(drop)
     }
 
-    /// The same, and counts it.
+    /// Checks that the grant admits `node` now, and consumes a use.
     pub(super) fn redeem(
         &self,
         terms: &GrantTerms,
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(grants.left(&terms(2).id), Some(0));
         let elsewhere = Grants::default().check(&terms(2), &node(7), &node(2), 50);
         assert_eq!(elsewhere, Err(AdmissionRefusal::TicketElsewhere));
-        // After a restart the inviter does not know how many there were.
+        // A restarted inviter has lost the use count.
         let forgotten = Grants::default().check(&terms(2), &ANN, &node(2), 50);
         assert_eq!(forgotten, Err(AdmissionRefusal::TicketUsedUp));
     }

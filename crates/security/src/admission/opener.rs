@@ -1,4 +1,4 @@
-//! The side that opened the control stream and asks to be let in.
+//! The opener's side of admission: it opens the control stream and requests admission.
 
 use std::fmt;
 use std::time::Duration;
@@ -21,46 +21,45 @@ use crate::certificate::Certification;
 use crate::mesh_id::{mesh_tag, proof_context, tag_context};
 use crate::pake::{BadShare, Binding, OpenerPake, Role};
 
-/// One attempt to be admitted to one mesh.
+/// The state machine of one outbound admission to one mesh.
 ///
-/// Poll [`poll_output`](Self::poll_output) until `None` after [`new`](Self::new) and after
-/// every other call. The end is an [`Output::Admitted`] or an [`Output::Refused`]; what
-/// arrives afterwards is not looked at.
+/// Poll [`poll_output`](Self::poll_output) until `None` after [`new`](Self::new) and after every other call.
+/// The attempt ends with an [`Output::Admitted`] or an [`Output::Refused`], and later input is ignored.
 pub struct Opener {
     state: State,
     mesh: MeshId,
     offer: Offer,
     deadline: Duration,
-    // Where this node has a ticket in place of the password: who wants to know that.
+    // Set if this node uses a ticket: stores the password that the responder sends.
     passwords: Option<Passwords>,
-    // Where the mesh asks for certificates: ours, and by whom to judge the responder's.
+    // Set if the mesh requires certificates: ours, and the CAs that verify the responder's.
     certification: Option<Certification>,
-    // The application's word on who may admit this node.
+    // The application's rule for accepting the responder.
     rule: Option<AdmissionRule>,
     peer: NodeId,
-    // When the attempt began: it does not last long enough to make a difference.
+    // Start time of the attempt, which is short enough to use this time throughout.
     unix_time: Duration,
     outbox: Outbox,
 }
 
 enum State {
-    /// The hello is sent; there is no password.
+    /// `Hello` was sent, in a mesh without a password.
     AwaitReplyPlain,
-    /// The hello with our share is sent.
+    /// `Hello` was sent with our CPace share.
     AwaitReply(Box<Exchange>),
-    /// The responder shows its certificate before we show ours.
+    /// Waiting for the responder's certificate, which precedes ours.
     AwaitCertificate { version: u32, features: Features },
-    /// The responder was convinced by our ticket, and tells us the password.
+    /// Our ticket proof was sent. Waiting for the responder to send the stretched password.
     AwaitKey { version: u32, features: Features },
-    /// Everything was checked; the responder has the last word.
+    /// All checks passed. Waiting for the responder's decision.
     AwaitAdmitted { version: u32, features: Features },
-    /// Over. Nothing is read any more.
+    /// Finished. Further input is ignored.
     Done,
 }
 
-/// What the password proof needs when the responder's share comes.
+/// The state needed to finish the password proof when the responder's share arrives.
 struct Exchange {
-    // What our share was made of: each of the responder's shares is met with the same one.
+    // The inputs of our share, so that the exchange can be rerun for each share of the responder.
     secret: Zeroizing<[u8; 32]>,
     seed: Zeroizing<[u8; 32]>,
     hello: Hello,
@@ -71,11 +70,11 @@ struct Exchange {
 }
 
 impl Opener {
-    /// Starts an attempt. `now` counts from any fixed start. `attempt` must be new among the
-    /// control streams that we opened on this connection; `seed` must be fresh from the
-    /// operating system's randomness (in simulations, from theirs).
+    /// Starts an attempt. `now` is measured from any fixed origin. `attempt` must be unique among the control
+    /// streams that we opened on this connection. `seed` must be fresh from the operating system's RNG, or
+    /// from the simulator's.
     ///
-    /// A connection to ourselves ends at once as [`AdmissionRefusal::Duplicate`]. Costs one
+    /// A connection to this node itself fails immediately with [`AdmissionRefusal::Duplicate`]. Costs one
     /// scalar multiplication in password mode (about 0.1 ms).
     #[must_use]
     pub fn new(
@@ -147,7 +146,7 @@ impl Opener {
                     (None, None) => return Err(AdmissionRefusal::BadCredential),
                 };
                 let seed = Zeroizing::new(seed);
-                // Fails only for a generator that is the identity, which nobody can find.
+                // Fails only if the generator is the identity element, which is infeasible to arrange.
                 let (share, _) =
                     begin_pake(&binding, &secret, &seed).map_err(|_| AdmissionRefusal::BadCredential)?;
                 hello.credential = match terms {
@@ -163,7 +162,7 @@ impl Opener {
         Ok(())
     }
 
-    /// Takes a frame from the responder.
+    /// Handles a frame from the responder.
     pub fn handle(&mut self, frame: &AdmissionFrame) {
         let state = std::mem::replace(&mut self.state, State::Done);
         match (state, frame) {
@@ -175,7 +174,7 @@ impl Opener {
                 if reply.credential == ReplyCredential::Nothing && self.offered(reply) =>
             {
                 if self.certification.is_none() && !self.admits(None) {
-                    // In an open mesh the responder has said its last word already.
+                    // In an open mesh, the responder has already finished, so no refusal is sent.
                     return self.outbox.end(AdmissionRefusal::Declined, None, RefusedBy::Us);
                 }
                 self.state = self.after_reply(reply);
@@ -199,57 +198,58 @@ impl Opener {
         }
     }
 
-    /// The longest frame that may come next, in bytes: refuse a longer one unread, as malformed.
+    /// Returns the maximum size of the next frame in bytes. Treat a longer frame as malformed without reading
+    /// it.
     #[must_use]
     pub const fn frame_limit(&self) -> usize {
         frame_limit(matches!(self.state, State::AwaitCertificate { .. }))
     }
 
-    /// Takes note that what arrived is not an admission frame.
+    /// Handles input that is not a valid admission frame by refusing the attempt.
     pub fn handle_malformed(&mut self) {
         if !self.is_over() {
             self.refuse(AdmissionRefusal::Malformed);
         }
     }
 
-    /// Takes note of the time; ends the attempt at its deadline.
+    /// Fails the attempt if `now` has reached its deadline.
     pub fn handle_timeout(&mut self, now: Duration) {
         if !self.is_over() && now >= self.deadline {
             self.refuse(AdmissionRefusal::TimedOut);
         }
     }
 
-    /// What to do next.
+    /// Returns the next pending output.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outbox.poll()
     }
 
-    /// When to call [`handle_timeout`](Self::handle_timeout); `None` once it is over.
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout), or `None` if the attempt has ended.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         (!self.is_over()).then_some(self.deadline)
     }
 
-    /// Whether it has ended. Its last outputs may still wait to be polled.
+    /// Returns whether the attempt has ended. Its last outputs may still be pending.
     #[must_use]
     pub fn is_over(&self) -> bool {
         matches!(self.state, State::Done)
     }
 
-    /// Whether the responder chose among what was offered.
+    /// Returns whether the responder chose a version and features that we offered.
     fn offered(&self, reply: &HelloReply) -> bool {
         self.offer.versions.contains(reply.version) && self.offer.features.contains(reply.features)
     }
 
-    /// Checks the responder's proof, then gives ours. In this order: a responder that does
-    /// not know the password gets nothing to compare its guess with.
+    /// Verifies the responder's proof, then sends ours. In this order, a responder without the password
+    /// receives nothing against which to test a guess.
     fn prove(&mut self, exchange: Exchange, reply: &HelloReply) {
         let ReplyCredential::Password { share, confirmation, former } = reply.credential else {
             return self.outbox.refuse(AdmissionRefusal::Malformed, None);
         };
         let Exchange { secret, seed, hello, share: own_share, me, peer, exporter } = exchange;
         let binding = Binding { mesh: &self.mesh, opener: &me, responder: &peer, exporter: &exporter };
-        // The responder cannot know which password we have, if it has two.
+        // A responder with two passwords sends a proof for each, since it cannot know which we have.
         let proofs = [Some((share, confirmation)), former.map(|proof| (proof.share, proof.confirmation))];
         let mut proven = None;
         for (share, confirmation) in proofs.into_iter().flatten() {
@@ -275,7 +275,7 @@ impl Opener {
         self.state = self.after_reply(reply);
     }
 
-    /// Whether the application wants to be admitted by the responder.
+    /// Returns whether the application's rule accepts the responder.
     fn admits(&self, name: Option<MemberName>) -> bool {
         self.rule.as_ref().is_none_or(|rule| rule.admits(&Applicant::new(self.peer, name)))
     }
@@ -289,8 +289,7 @@ impl Opener {
         }
     }
 
-    /// Judges the responder's certificate, then shows ours. In this order: who we are is told to
-    /// members only.
+    /// Verifies the responder's certificate, then sends ours. In this order, only members learn our name.
     fn judge(&mut self, shown: &MemberCertificate, version: u32, features: Features) {
         let Some(certification) = &self.certification else {
             return self.outbox.refuse(AdmissionRefusal::Malformed, None);
@@ -316,7 +315,7 @@ impl Opener {
     }
 }
 
-/// The same for the same seed, which is used in one attempt only.
+/// Starts CPace deterministically from `seed`, which must be used in one attempt only.
 fn begin_pake(
     binding: &Binding<'_>,
     secret: &[u8; 32],

@@ -1,5 +1,5 @@
-//! What a member of a mesh with a password proves: the password, for a while after a change the one
-//! before, and until somebody has let it in by a ticket the secret of that.
+//! The secrets that a node proves in a password mesh: the current password, the previous one for some time
+//! after a change, and a ticket's secret until the first admission.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -10,12 +10,11 @@ use zeroize::Zeroizing;
 
 use crate::password::StretchedPassword;
 
-/// The password of a mesh, which can be replaced. Clones share it, so that a new one counts for every
-/// admission from then on.
+/// The replaceable password of a mesh. Clones share it, so a change applies to all later admissions.
 #[derive(Clone)]
 pub(crate) struct Passwords(Arc<RwLock<Accepted>>);
 
-/// What is accepted at a moment.
+/// A snapshot of the accepted secrets.
 #[derive(Clone)]
 pub(super) struct Accepted {
     // Invariant: both are stretched for one mesh.
@@ -50,7 +49,7 @@ impl Passwords {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Proves another one from now on, and accepts the one before beside it. `false`: it is the same.
+    /// Sets a new password and retains the current one as the previous. Returns `false` if it is unchanged.
     pub(super) fn replace(&self, password: StretchedPassword) -> bool {
         let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if accepted.newest.as_ref().is_some_and(|newest| newest.is_spelling_of(&password)) {
@@ -60,14 +59,14 @@ impl Passwords {
         true
     }
 
-    /// A member let this node in by its ticket, and told it the password. What was learned otherwise
-    /// meanwhile stands.
+    /// Stores the password that a member sent after admitting this node by ticket, unless a password is
+    /// already known.
     pub(super) fn learn(&self, mesh: &MeshId, key: &PasswordKey) {
         let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
         accepted.newest.get_or_insert_with(|| StretchedPassword::of_member(*mesh, key));
     }
 
-    /// Proves this spelling of the newest password first from now on, and makes grants of it.
+    /// Makes `proven` the primary spelling of the current password, used for proofs and grants.
     pub(super) fn prefer(&self, proven: &StretchedPassword) {
         let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let other = accepted.newest.as_ref().and_then(StretchedPassword::other_spelling);

@@ -1,4 +1,4 @@
-//! The side that was asked and decides whom to let in.
+//! The responder's side of admission: it decides whether to admit the opener.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -23,36 +23,35 @@ use crate::mesh_id::{mesh_tag, proof_context, tag_context};
 use crate::pake::{Binding, Role, SharedKey, respond};
 use crate::password::StretchedPassword;
 
-/// What a node brings to each step of letting someone in.
+/// The node state that a responder needs at each step.
 #[derive(Debug)]
 pub struct Reception<'a> {
-    /// The connection the stream belongs to; the same at each step.
+    /// The connection that the stream belongs to. Must be the same at each step.
     pub context: Context<'a>,
     /// The meshes this node is a member of.
     pub meshes: &'a [&'a Admission],
-    /// The node's one gate.
+    /// The node's admission rate limiter.
     pub gate: &'a mut Gate,
 }
 
-/// A stream is seen when its first byte comes, and a hello fits into one packet: whoever has not ended it
-/// after so long holds a place and nothing else.
+/// Time after which an incomplete hello counts as a stall. A stream becomes visible with its first byte and a
+/// hello fits in one packet, so a slower peer is only occupying a slot.
 const HELLO_TAKES: Duration = Duration::from_secs(2);
 
-/// One attempt of a peer to be admitted to one of our meshes.
+/// The state machine of one inbound admission to one of this node's meshes.
 ///
-/// Poll [`poll_output`](Self::poll_output) until `None` after [`new`](Self::new) and after
-/// every other call. The end is an [`Output::Admitted`] or an [`Output::Refused`]; what
-/// arrives afterwards is not looked at. If the connection is lost before the end, call
-/// [`close`](Self::close), so that the gate learns of it.
+/// Poll [`poll_output`](Self::poll_output) until `None` after [`new`](Self::new) and after every other call.
+/// The attempt ends with an [`Output::Admitted`] or an [`Output::Refused`], and later input is ignored. If
+/// the connection is lost before the end, call [`close`](Self::close) to release the gate's permit.
 pub struct Responder {
     state: State,
-    // `None` once it was given back, that is in `Done`.
+    // `None` in `Done`, when the permit has been returned to the gate.
     permit: Option<Permit>,
     seed: Zeroizing<[u8; 32]>,
     deadline: Duration,
-    // What the peer's ticket says, where it has one in place of the password.
+    // The terms of the peer's ticket, if it uses one instead of the password.
     grant: Option<GrantTerms>,
-    // The password that the peer proved, or of which its ticket was made.
+    // The password that the peer proved, or from which its ticket was derived.
     proven: Option<StretchedPassword>,
     // The mesh the peer asked for, once its hello named one of ours.
     mesh: Option<MeshId>,
@@ -60,18 +59,18 @@ pub struct Responder {
 }
 
 enum State {
-    /// Nothing was heard yet.
+    /// Waiting for the opener's first frame.
     AwaitHello,
     /// Our share and confirmation are sent: the peer can check one guess with them.
     AwaitConfirm(Box<Exchange>),
-    /// Our certificate is sent, and the password proven if there is one.
+    /// Our certificate was sent, after the password proof if the mesh has one.
     AwaitCertificate(Admitted),
-    /// Over. Nothing is read any more.
+    /// Finished. Further input is ignored.
     Done,
 }
 
 struct Exchange {
-    // Of each password that is accepted: the opener has one of them, or none.
+    // One proof per accepted password. The opener knows at most one of them.
     proofs: Vec<Proof>,
     admitted: Admitted,
 }
@@ -93,7 +92,7 @@ impl Proof {
     }
 }
 
-/// A refusal that this node decides on.
+/// A refusal by this node.
 struct No {
     reason: AdmissionRefusal,
     retry_after: Option<Duration>,
@@ -106,9 +105,9 @@ impl From<AdmissionRefusal> for No {
 }
 
 impl Responder {
-    /// A peer opened a control stream. `now` counts from any fixed start, `ip` is where the
-    /// peer's connection comes from, `seed` must be fresh from the operating system's
-    /// randomness (in simulations, from theirs). Ends at once as busy if the gate says so.
+    /// Starts an attempt for a control stream that `peer` opened from `ip`. `now` is measured from any fixed
+    /// origin. `seed` must be fresh from the operating system's RNG, or from the simulator's. Refuses
+    /// immediately as busy if the gate has no free slot.
     #[must_use]
     pub fn new(now: Duration, peer: NodeId, ip: IpAddr, gate: &mut Gate, seed: [u8; 32]) -> Self {
         let mut outbox = Outbox::default();
@@ -124,8 +123,8 @@ impl Responder {
         Self { state, permit, seed, deadline, grant: None, proven: None, mesh: None, outbox }
     }
 
-    /// Takes a frame from the opener. Costs three scalar multiplications in password mode
-    /// (about 0.2 ms) once the gate let the guess through.
+    /// Handles a frame from the opener. Costs three scalar multiplications in password mode (about 0.2 ms),
+    /// but only after the gate has allowed the attempt.
     pub fn handle(&mut self, now: Duration, frame: &AdmissionFrame, reception: &mut Reception<'_>) {
         match (&self.state, frame) {
             (State::Done, _) => {}
@@ -166,27 +165,28 @@ impl Responder {
         }
     }
 
-    /// The longest frame that may come next, in bytes: refuse a longer one unread, as malformed.
+    /// Returns the maximum size of the next frame in bytes. Treat a longer frame as malformed without reading
+    /// it.
     #[must_use]
     pub const fn frame_limit(&self) -> usize {
         frame_limit(matches!(self.state, State::AwaitCertificate(_)))
     }
 
-    /// Takes note that what arrived is not an admission frame.
+    /// Handles input that is not a valid admission frame by refusing the attempt.
     pub fn handle_malformed(&mut self, now: Duration, gate: &mut Gate) {
         if !self.is_over() {
             self.refuse(now, AdmissionRefusal::Malformed, None, gate);
         }
     }
 
-    /// Takes note of the time; ends the attempt at its deadline.
+    /// Fails the attempt if `now` has reached its deadline.
     pub fn handle_timeout(&mut self, now: Duration, gate: &mut Gate) {
         if !self.is_over() && now >= self.deadline {
             self.refuse(now, AdmissionRefusal::TimedOut, None, gate);
         }
     }
 
-    /// The connection or its stream is lost. Does nothing if the attempt was over.
+    /// Ends the attempt because the connection or stream was lost. Does nothing if it had already ended.
     pub fn close(mut self, now: Duration, gate: &mut Gate) {
         let stalled = matches!(self.state, State::AwaitHello)
             && now + ADMISSION_DEADLINE >= self.deadline + HELLO_TAKES;
@@ -194,30 +194,31 @@ impl Responder {
         self.finish(now, gate, ending);
     }
 
-    /// What to do next.
+    /// Returns the next pending output.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outbox.poll()
     }
 
-    /// When to call [`handle_timeout`](Self::handle_timeout); `None` once it is over.
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout), or `None` if the attempt has ended.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         (!self.is_over()).then_some(self.deadline)
     }
 
-    /// The mesh the peer wants to join, once it named one of ours: whom to tell how it ended.
+    /// Returns the mesh that the peer wants to join, once its hello has matched one of ours. The caller
+    /// reports the outcome to that mesh.
     #[must_use]
     pub const fn mesh(&self) -> Option<&MeshId> {
         self.mesh.as_ref()
     }
 
-    /// The terms of the ticket by which the peer wants to join, if it has one in place of the password.
+    /// Returns the terms of the peer's ticket, if it uses one instead of the password.
     #[must_use]
     pub const fn ticket(&self) -> Option<&GrantTerms> {
         self.grant.as_ref()
     }
 
-    /// Whether it has ended. Its last outputs may still wait to be polled.
+    /// Returns whether the attempt has ended. Its last outputs may still be pending.
     #[must_use]
     pub fn is_over(&self) -> bool {
         matches!(self.state, State::Done)
@@ -242,11 +243,11 @@ impl Responder {
         }
         let admitted = Admitted { mesh, version, features };
 
-        // The mesh id contains the kind: a tag that fits and a kind that does not is a lie.
+        // The mesh id covers the credential kind, so a matching tag with another kind is a violation.
         if hello.credential.kind() != admission.kind() {
             return Err(AdmissionRefusal::Malformed.into());
         }
-        // "Failures slow down their prefix": before any work is done for it.
+        // Apply the prefix's backoff before doing any expensive work.
         if let (Some(permit), true) = (&self.permit, hello.credential != HelloCredential::Open) {
             let wait = |after| No { reason: AdmissionRefusal::Busy, retry_after: Some(after) };
             reception.gate.guess(now, permit, &mesh).map_err(wait)?;
@@ -256,7 +257,7 @@ impl Responder {
                 let credential = ReplyCredential::Nothing;
                 self.outbox.send(AdmissionFrame::HelloReply(HelloReply { version, features, credential }));
                 if !self.ask_for_certificate(admitted, reception) {
-                    // Nothing was proven that would make it a known node.
+                    // An open mesh proves nothing, so the gate must not treat the peer as authenticated.
                     self.admit(now, admitted, Ending::Innocent, None, reception);
                 }
                 Ok(())
@@ -289,9 +290,9 @@ impl Responder {
                     })
                 };
                 let Accepted { newest, former, .. } = passwords.accepted();
-                // Who joined by a ticket and is not admitted itself can tell nobody from a stranger.
+                // A ticket holder cannot authenticate peers until it has been admitted itself.
                 let newest = newest.ok_or_else(busy)?;
-                // A reply has room for two proofs. Whoever has a third key is reached by dialing it.
+                // A reply holds at most two proofs. A peer with a third key is reached by dialing it instead.
                 let former = former.or_else(|| newest.other_spelling());
                 let (newest, former) = (prove(&newest)?, former.as_ref().map(prove).transpose()?);
                 let credential = ReplyCredential::Password {
@@ -310,7 +311,7 @@ impl Responder {
         }
     }
 
-    /// Shows our certificate and waits for the opener's, if the mesh asks for them.
+    /// Sends our certificate and waits for the opener's. Returns `false` if the mesh uses no certificates.
     fn ask_for_certificate(&mut self, admitted: Admitted, reception: &Reception<'_>) -> bool {
         let certification = admission(&admitted.mesh, reception).and_then(Admission::certification);
         let Some(certification) = certification else { return false };
@@ -319,7 +320,8 @@ impl Responder {
         true
     }
 
-    /// The opener has the credential: only the application can still say no.
+    /// Admits an opener whose credential is valid, unless the application's rule or the grant check refuses
+    /// it.
     fn admit(
         &mut self,
         now: Duration,
@@ -340,12 +342,12 @@ impl Responder {
         self.outbox.admit(admitted);
     }
 
-    /// Tells the password to who was let in by a ticket, and counts that. It is the one of which the
-    /// ticket was made: whoever knows only the former password can make one of that, and must not
-    /// learn the new one by it.
+    /// Consumes a use of the opener's grant, if any, and sends the password from which the ticket was
+    /// derived. A node that knows only the previous password can issue tickets for it, and must not learn the
+    /// new password that way.
     fn honour_grant(&mut self, mesh: &MeshId, reception: &Reception<'_>) -> Result<(), AdmissionRefusal> {
         let Some(terms) = self.grant else { return Ok(()) };
-        // The mesh was left meanwhile.
+        // This node may have left the mesh during the handshake.
         let admission = admission(mesh, reception).ok_or(AdmissionRefusal::UnknownMesh)?;
         let Context { me, peer, unix_time, .. } = reception.context;
         let password = self.proven.take().ok_or(AdmissionRefusal::Busy)?;
@@ -371,15 +373,15 @@ impl Responder {
             | AdmissionRefusal::TicketExpired
             | AdmissionRefusal::TicketRevoked
             | AdmissionRefusal::TicketUsedUp => Ending::Innocent,
-            // Who was a member once, or will be, has guessed nothing: `ending` says so.
+            // Other refusals, such as of an expired certificate, are not guesses in themselves.
             _ => self.ending(),
         };
         self.finish(now, gate, ending);
         self.outbox.refuse(reason, retry_after);
     }
 
-    /// How it ended, if it ended now by no decision of ours: our confirmation in the hands of
-    /// somebody who did not prove anything is a spent guess.
+    /// Classifies an attempt that is aborted in the current state. It counts as a failed guess if the peer
+    /// has our confirmation but has proved nothing.
     fn ending(&self) -> Ending {
         match self.state {
             State::AwaitConfirm(_) => Ending::Failed,
@@ -399,18 +401,18 @@ fn unix_ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// How one of our meshes admits.
+/// Returns the admission of `mesh`, if this node is a member.
 fn admission<'a>(mesh: &MeshId, reception: &Reception<'a>) -> Option<&'a Admission> {
     reception.meshes.iter().copied().find(|admission| admission.mesh() == mesh)
 }
 
-/// Whether the opener's certificate makes it a member, and of which name.
+/// Verifies the opener's certificate and returns the member name in it.
 fn judge(
     mesh: &MeshId,
     shown: &MemberCertificate,
     reception: &Reception<'_>,
 ) -> Result<MemberName, AdmissionRefusal> {
-    // The mesh was left meanwhile.
+    // This node may have left the mesh during the handshake.
     let certification = admission(mesh, reception).and_then(Admission::certification);
     let certification = certification.ok_or(AdmissionRefusal::UnknownMesh)?;
     let Context { peer, unix_time, .. } = reception.context;
@@ -422,8 +424,8 @@ fn judge(
     )
 }
 
-/// The mesh a tag stands for. Constant time per mesh: a peer that may try many tags on one
-/// connection must not learn ours byte by byte, and have something to guess the name with.
+/// Finds the mesh that matches `tag`. Each comparison takes constant time: a peer that tries many tags on one
+/// connection must not learn ours byte by byte and then guess the mesh name from it.
 fn find<'a>(tag: &[u8; 32], exporter: &[u8; 32], meshes: &[&'a Admission]) -> Option<&'a Admission> {
     meshes.iter().copied().find(|admission| mesh_tag(admission.mesh(), exporter).ct_eq(tag).into())
 }

@@ -1,4 +1,4 @@
-//! The application's own word on who may be a member, beside the credential.
+//! The application's admission callback, which applies in addition to the credential.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -6,39 +6,39 @@ use std::sync::Arc;
 
 use peerchannel_wire::{MemberName, NodeId};
 
-/// A node that has shown the mesh's credential.
+/// A node that has proved the mesh's credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Applicant {
-    /// The node, proved by its key.
+    /// The node's id, authenticated by its key.
     pub node: NodeId,
-    /// The name in its certificate; `None` where the mesh asks for none.
+    /// The name in the node's certificate, or `None` if the mesh uses no certificates.
     pub name: Option<MemberName>,
 }
 
 impl Applicant {
-    /// A node, with the name in its certificate.
+    /// Creates an applicant from a node id and the name in its certificate.
     #[must_use]
     pub const fn new(node: NodeId, name: Option<MemberName>) -> Self {
         Self { node, name }
     }
 }
 
-/// A function of the application that may decline who has the credential. It is asked on the way of
-/// each admission: be quick. If it panics, nobody is admitted by it.
+/// An application callback that can decline a node with a valid credential. It runs inline during each
+/// admission, so it must be fast. A panic declines the node.
 #[derive(Clone)]
 pub struct AdmissionRule(Arc<dyn Fn(&Applicant) -> bool + Send + Sync>);
 
 impl AdmissionRule {
-    /// The rule that admits those for whom the function says `true`.
+    /// Creates a rule that admits an applicant if `admits` returns `true`.
     pub fn new(admits: impl Fn(&Applicant) -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(admits))
     }
 
-    /// Whether it admits somebody.
+    /// Returns whether the rule admits `applicant`.
     #[must_use]
     pub fn admits(&self, applicant: &Applicant) -> bool {
-        // The function may be left in an odd state of its own; ours is not touched by it.
+        // A panic may leave the callback's own state inconsistent, but cannot affect ours.
         catch_unwind(AssertUnwindSafe(|| (self.0)(applicant))).unwrap_or_else(|_panic| {
             tracing::error!(node = %applicant.node.short(), "the admission rule panicked: declined");
             false

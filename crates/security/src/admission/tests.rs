@@ -1,4 +1,4 @@
-//! Two machines and whoever may sit between them.
+//! Tests of an opener against a responder, with and without an attacker between them.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -29,7 +29,7 @@ fn password(mesh: &str, word: &str) -> Admission {
     Admission::password(StretchedPassword::danger_low_cost(&word, &name(mesh)).unwrap())
 }
 
-/// The exporter of a connection: the same function at both ends, and at no other connection.
+/// Returns a fake TLS exporter that is equal at both ends of a connection and unique to it.
 fn exporter(connection: u8) -> impl Fn(&[u8]) -> Option<[u8; 32]> {
     move |context| Some(blake3::keyed_hash(&[connection; 32], context).into())
 }
@@ -109,7 +109,7 @@ fn outputs(poll: impl FnMut() -> Option<Output>) -> (Vec<AdmissionFrame>, Option
     (frames, end)
 }
 
-/// What came of it at both ends, and every frame in order.
+/// The result at each end, and all frames in order.
 struct Outcome {
     opener: Option<Output>,
     responder: Option<Output>,
@@ -185,9 +185,9 @@ fn a_wrong_password_is_refused_at_both_ends_and_neither_learns_a_proof() {
     let mut answering = Answering::new(vec![password("m", "right")]);
     let result = run(&Asking::default(), &password("m", "wrong"), &mut answering);
     result.refused(AdmissionRefusal::BadCredential);
-    // The opener, who found out, gave no confirmation that the responder could try guesses on.
+    // The opener detected the mismatch and sent no confirmation that would let the responder test guesses.
     assert!(!result.frames.iter().any(|frame| matches!(frame, AdmissionFrame::Confirm { .. })));
-    // What the responder showed is no proof under the opener's key, so it cannot be reused.
+    // The responder's confirmation is invalid under the opener's key, so it cannot be reused.
     let again = run(&Asking::default(), &password("m", "wrong"), &mut answering);
     again.refused(AdmissionRefusal::BadCredential);
 }
@@ -213,10 +213,10 @@ fn either_password_is_good_while_it_is_changed() {
         }
         result.admitted()
     };
-    // Who has changed it lets both in.
+    // A responder that changed the password accepts both.
     assert!(admits(old(), changed()) && admits(new(), changed()) && admits(changed(), changed()));
     assert!(admits(changed(), new()) && !admits(old(), new()) && !admits(new(), old()));
-    // To those who have not it proves the former one, in a second attempt.
+    // Against a responder with the old password, a second attempt proves the previous one.
     assert!(!admits(changed(), old()) && admits(changed().with_former_password().unwrap(), old()));
     assert!(new().with_former_password().is_none() && old().with_former_password().is_none());
     assert!(!open("m").replace_password(
@@ -236,7 +236,7 @@ fn who_is_banned_is_refused_for_as_long_whatever_it_knows() {
     assert!(!result.frames.iter().any(|frame| matches!(frame, AdmissionFrame::HelloReply(_))));
     mesh.bans().remove(&ANN);
     assert!(run(&Asking::default(), &password("m", "word"), &mut answering).admitted());
-    // Nor does this node ask it to be admitted.
+    // A node does not open admissions to a peer that it banned.
     mesh.bans().add(NOW, BOB, NOW + minute);
     let asking = run(&Asking::default(), &mesh, &mut Answering::new(vec![password("m", "word")]));
     assert!(matches!(
@@ -259,13 +259,13 @@ fn meshes_of_one_name_under_different_credentials_do_not_mix() {
 
 #[test]
 fn a_relay_between_two_connections_fails() {
-    // Mallory terminates both connections and passes frames on: the tag already differs.
+    // Mallory terminates both connections and forwards the frames. The mesh tag does not match.
     let asking = Asking { peer: MALLORY, connection: 1, ..Asking::default() };
     let mut answering =
         Answering { peer: MALLORY, connection: 2, ..Answering::new(vec![password("m", "word")]) };
     run(&asking, &password("m", "word"), &mut answering).refused(AdmissionRefusal::UnknownMesh);
 
-    // Knowing the name, she makes the tag fit. The proof does not.
+    // Mallory knows the mesh name and corrects the tag, but the proof still fails.
     let tag_exporter = exporter(2)(&crate::mesh_id::tag_context(0, &MALLORY)).unwrap();
     let tag = crate::mesh_tag(password("m", "word").mesh(), &tag_exporter);
     let fix = |frame| match frame {
@@ -279,7 +279,7 @@ fn a_relay_between_two_connections_fails() {
 
 #[test]
 fn a_peer_under_another_id_on_the_same_connection_fails() {
-    // As if the exporter did not cover the opener's key: the ids in the proof do.
+    // Even if the exporter did not cover the opener's key, the node ids in the proof do.
     let tag_exporter = exporter(1)(&crate::mesh_id::tag_context(0, &MALLORY)).unwrap();
     let tag = crate::mesh_tag(password("m", "word").mesh(), &tag_exporter);
     let fix = |frame| match frame {
@@ -293,19 +293,19 @@ fn a_peer_under_another_id_on_the_same_connection_fails() {
 
 #[test]
 fn our_own_frames_sent_back_prove_nothing() {
-    // Ann dials Mallory, who opens a stream to Ann on the same connection with what Ann said,
-    // and answers Ann's first stream with what Ann answered on the second.
+    // Reflection attack: Ann dials Mallory, who replays Ann's hello on a second stream of the same
+    // connection, and answers Ann's first stream with Ann's reply from the second.
     let word = password("m", "word");
     let mut ann_asks = Asking { peer: MALLORY, ..Asking::default() }.start(&word);
     let mut ann_answers = Answering { me: ANN, peer: MALLORY, ..Answering::new(vec![word.clone()]) };
     let mut responder = ann_answers.start();
     let (frames, _) = outputs(|| ann_asks.poll_output());
     let AdmissionFrame::Hello(hello) = frames[0] else { panic!() };
-    // As it is: the tag was made for Ann as the opener.
+    // An unmodified hello fails, because its tag is bound to Ann as the opener.
     ann_answers.handle(&mut responder, &AdmissionFrame::Hello(hello));
     let (_, end) = outputs(|| responder.poll_output());
     assert!(matches!(end, Some(Output::Refused(Refused { reason: AdmissionRefusal::UnknownMesh, .. }))));
-    // With a tag of her own: the roles and ids in the proof are the wrong way round.
+    // With Mallory's own tag, the roles and ids in the proof are swapped.
     let tag_exporter = exporter(1)(&crate::mesh_id::tag_context(0, &MALLORY)).unwrap();
     let mesh_tag = crate::mesh_tag(word.mesh(), &tag_exporter);
     let mut responder = ann_answers.start();
@@ -418,7 +418,7 @@ fn silence_ends_at_the_deadline_and_counts_against_the_silent() {
 
 #[test]
 fn guesses_that_are_abandoned_half_way_are_counted() {
-    // Whoever has our confirmation has had its guess, even if it hangs up then.
+    // A peer that received our confirmation has tested a guess, even if it then disconnects.
     let mut answering = Answering::new(vec![password("m", "right")]);
     let mut waits = None;
     for attempt in 0..100 {
@@ -437,7 +437,7 @@ fn guesses_that_are_abandoned_half_way_are_counted() {
     let retry_after = Some(Duration::from_secs(1));
     let frame = AdmissionFrame::Refused { reason: AdmissionRefusal::Busy, retry_after };
     assert_eq!(waits, Some((17, retry_after, frame)));
-    // The open mesh next door is not affected.
+    // An open mesh on the same node is not affected.
     answering.meshes.push(open("m"));
     assert!(run(&Asking::default(), &open("m"), &mut answering).admitted());
 }
@@ -557,7 +557,7 @@ proptest! {
         let (mut opener_ends, mut responder_ends) = (0, 0);
         for (index, frame) in frames.iter().enumerate() {
             opener.handle(frame);
-            // Somewhere in between, a hello that fits: it must not help the others.
+            // Insert one valid hello, which must not make the other frames acceptable.
             answering.handle(&mut responder, if index == honest_at { &hello[0] } else { frame });
             for output in std::iter::from_fn(|| opener.poll_output()) {
                 prop_assert!(!matches!(output, Output::Admitted(_)));
@@ -588,7 +588,7 @@ proptest! {
             let mut body = decoder.next_frame().unwrap().unwrap().to_vec();
             let bit = bit % (body.len() * 8);
             body[bit / 8] ^= 1 << (bit % 8);
-            // What is not a frame any more is handled as malformed, as the driver does.
+            // Treat undecodable bytes as malformed, as the driver does.
             AdmissionFrame::decode(body.into()).unwrap_or(AdmissionFrame::Refused {
                 reason: AdmissionRefusal::Malformed,
                 retry_after: None,

@@ -1,4 +1,4 @@
-//! What the confirmations of an admission cover: everything both sides said and are.
+//! The admission transcript: the identities and handshake fields that the key confirmations cover.
 
 use peerchannel_wire::{CredentialKind, Features, Hello};
 
@@ -14,16 +14,16 @@ pub(crate) struct Choice {
     pub(crate) share: [u8; 32],
 }
 
-/// The bytes to confirm. Every part has a fixed length, so that no two admissions share a
-/// transcript. Fields are listed one by one and not as received bytes: a later version may
-/// add fields that this one does not know.
+/// Builds the transcript to confirm. Every part has a fixed length, so no two admissions share a transcript.
+/// It is built from individual fields rather than the received bytes, because a later version may add unknown
+/// fields.
 pub(crate) fn transcript(
     binding: &Binding<'_>,
     hello: &Hello,
     opener_share: &[u8; 32],
     choice: &Choice,
 ) -> Vec<u8> {
-    // Modes with a password are the only ones with confirmations. The mesh id tells which it is.
+    // Only password modes have confirmations. The mesh id distinguishes the two modes.
     debug_assert!(matches!(
         hello.credential.kind(),
         CredentialKind::Password | CredentialKind::PasswordAndCertificate

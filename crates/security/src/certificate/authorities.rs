@@ -1,4 +1,4 @@
-//! The authorities of a mesh, and what they revoked: judging the certificates of others.
+//! Verification of peers' certificates against a mesh's CAs and CRLs.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::subject::{self, Subject};
 use super::{CLOCK_SKEW, CertificateError, CertificateFault, Certified, DIRECTORY, Revocations, X509File};
 use crate::tls::provider;
 
-/// How a delegation may be signed: what TLS 1.3 allows in a handshake (RFC 8446 section 4.2.3).
+/// The signature schemes allowed for a delegation: those of a TLS 1.3 handshake (RFC 8446 section 4.2.3).
 pub(super) const SCHEMES: &[SignatureScheme] = &[
     SignatureScheme::ED25519,
     SignatureScheme::ECDSA_NISTP256_SHA256,
@@ -27,9 +27,9 @@ pub(super) const SCHEMES: &[SignatureScheme] = &[
     SignatureScheme::RSA_PSS_SHA512,
 ];
 
-/// The authorities whose certificates make a node a member, with their revocation lists.
+/// The CAs whose certificates make a node a member, with their CRLs.
 ///
-/// The public authorities of the web are none of them: only who is named here counts.
+/// Only the configured CAs are trusted. The public web PKI is not.
 pub struct Authorities {
     roots: Vec<TrustAnchor<'static>>,
     revocations: Revocations,
@@ -48,10 +48,7 @@ impl Authorities {
         Self::new(&X509File::parse(certificates)?)
     }
 
-    /// Takes a parsed file.
-    ///
-    /// # Errors
-    /// As [`from_pem`](Self::from_pem).
+    /// Creates the authorities from a parsed file.
     pub fn new(file: &X509File) -> Result<Self, CertificateError> {
         let revocations = Revocations::from_file(file)?;
         let mut roots = Vec::new();
@@ -108,21 +105,22 @@ impl Authorities {
         self.revoke(&Revocations { crls, certificates: lists.certificates.clone() })
     }
 
-    /// The same trust anchors, with nothing revoked.
+    /// Returns a copy with the same trust anchors and no CRLs.
     pub(super) fn without_crls(&self) -> Self {
         let revocations = Revocations { crls: Vec::new(), certificates: self.anchors().to_vec() };
         let checker = RevocationChecker::new(Hierarchy::new(self.anchors(), &[], &[]), Vec::new());
         Self { roots: self.roots.clone(), revocations, checker, algorithms: self.algorithms }
     }
 
-    /// Whether one of the trust anchors itself issued one of these CRLs.
+    /// Returns whether a trust anchor directly issued any of the CRLs in `lists`.
     #[must_use]
     pub fn issued_any(&self, lists: &[u8]) -> bool {
         let crls = Revocations::read(lists).map(|lists| lists.crls).unwrap_or_default();
         crls.iter().any(|crl| self.anchors().iter().any(|anchor| crl.is_issued_by(anchor)))
     }
 
-    /// The same anchors with other CRLs. The hierarchy must be built on [`anchors`](Self::anchors).
+    /// Returns a copy with the CRLs of `checker`, whose hierarchy must be built on
+    /// [`anchors`](Self::anchors).
     pub(super) fn with_checker(&self, checker: RevocationChecker) -> Self {
         let (crls, certificates) = (checker.crls.clone(), checker.hierarchy.certificates.clone());
         let revocations = Revocations { crls, certificates };
@@ -137,11 +135,11 @@ impl Authorities {
         &self.revocations
     }
 
-    /// Judges what a node showed. `now` is the time since 1970. Costs 0.1 to 0.5 ms, most of it
-    /// for the signatures of the chain, and more with long revocation lists.
+    /// Verifies the certificate that `node` presented. `now` is the time since 1970. Costs 0.1 to 0.5 ms,
+    /// mostly for the chain's signatures, and more with long CRLs.
     ///
     /// # Errors
-    /// [`CertificateFault`] says why its node is no member.
+    /// [`CertificateFault`] if the certificate does not make the node a member.
     pub fn check(
         &self,
         mesh: &MeshId,
@@ -168,22 +166,23 @@ impl Authorities {
         }
         let mut constrained = path.anchor().name_constraints.is_some();
         let mut expires = subject.expires.min(Duration::from_secs(shown.delegation().expires));
-        // Of the path alone: what else was shown proves nothing, and may have ended long ago.
+        // Consider only the verified path. Other presented certificates prove nothing, and may have expired.
         for issuer in path.intermediate_certificates() {
             constrained |= subject::is_constrained(&issuer.der())?;
             expires = expires.min(subject::expires(&issuer.der())?);
         }
-        // Constraints are about DNS names, and would not keep anybody from a common name.
+        // Name constraints apply only to DNS names, so a common name would bypass them.
         if constrained && !subject.name_is_dns {
             return Err(CertificateFault::NameNotPermitted);
         }
         Ok(Certified { name: subject.name, expires })
     }
 
-    /// Judges what a directory showed, whose node key TLS has proved. Who asks compares the name.
+    /// Verifies the certificate of a directory whose node key TLS has authenticated. The caller must check
+    /// the returned name.
     ///
     /// # Errors
-    /// [`CertificateFault`] says why the node is no directory of these authorities.
+    /// [`CertificateFault`] if these CAs have not certified the node as a directory.
     pub fn check_directory(
         &self,
         node: &NodeId,
@@ -193,11 +192,11 @@ impl Authorities {
         self.check(&DIRECTORY, node, shown, now)
     }
 
-    /// Judges a member record whose signature was [verified](crate::verify): it must have a
-    /// certificate for its join, and the name of that.
+    /// Checks a member record whose signature was [verified](crate::verify). The record must have a valid
+    /// certificate for its epoch, and the same name as that certificate.
     ///
     /// # Errors
-    /// [`CertificateFault`] says why its node is no member.
+    /// [`CertificateFault`] if the certificate does not make the node a member.
     pub fn check_record(
         &self,
         mesh: &MeshId,
@@ -213,7 +212,7 @@ impl Authorities {
         Ok(certified)
     }
 
-    /// Finds a chain that holds at a time.
+    /// Builds a certification path that is valid at time `at`.
     fn verify<'a>(
         &'a self,
         own: &'a EndEntityCert<'a>,
@@ -236,7 +235,7 @@ impl Authorities {
         if self.checker.crls.is_empty() {
             return Ok(());
         }
-        // By address: a revoked CA certificate and its reissue are equal as anchors.
+        // Compare by address, because a revoked CA certificate and its reissue are equal as anchors.
         let anchor = self.roots.iter().position(|root| std::ptr::eq(root, path.anchor()));
         let anchor = anchor.ok_or(webpki::Error::UnknownIssuer)?;
         let issuers = path.intermediate_certificates().map(|issuer| issuer.der());
@@ -262,7 +261,7 @@ impl Authorities {
         if !SCHEMES.contains(&scheme) {
             return Err(CertificateFault::BadDelegation);
         }
-        // A provider may lack one of them: whoever passed this on has another.
+        // Our provider may lack a scheme that the forwarding peer's provider supports.
         let known = self.algorithms.mapping.iter().find(|(known, _)| *known == scheme);
         let algorithm = known
             .and_then(|(_, algorithms)| algorithms.first())

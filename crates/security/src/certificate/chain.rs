@@ -40,7 +40,7 @@ impl X509File {
                 continue;
             }
             let (parsed, certificate) = (subject::parse(&der)?, Certificate::parse(&der)?);
-            // If the provider cannot tell its public key, a mismatch shows at the first signature.
+            // If the provider cannot export the public key, a mismatch is detected at the first signature.
             if own.is_err() && key.public_key().is_none_or(|key| key.as_ref() == parsed.public_key().raw) {
                 own = (parsed.version() == X509Version::V3)
                     .then_some(rest.len())

@@ -52,7 +52,7 @@ pub(super) struct Crl {
     pub(super) signer: Option<Vec<u8>>,
     /// The file to name in errors; empty if it is unknown.
     pub(super) path: PathBuf,
-    /// Limits the log to one warning about members that it does not cover.
+    /// Limits the log to one warning about members that this CRL does not cover.
     pub(super) warned: Arc<Once>,
     authority_key_id: Option<Vec<u8>>,
     number: Option<BigUint>,
@@ -135,7 +135,7 @@ impl Crl {
         Self { path: path.to_owned(), ..self }
     }
 
-    /// The issuer's name, for messages.
+    /// Returns the issuer's name, for error messages.
     pub(super) fn issuer(&self) -> String {
         self.signed.issuer.0.clone()
     }
@@ -151,7 +151,7 @@ impl Crl {
         self.entries.get(&certificate.serial).copied()
     }
 
-    /// Whether it would list this certificate of its issuer if that were revoked (RFC 5280 section 6.3.3).
+    /// Returns whether `certificate`, from the same issuer, is in this CRL's scope (RFC 5280 section 6.3.3).
     pub(super) fn covers(&self, certificate: &Certificate) -> bool {
         self.scope.as_ref().is_none_or(|scope| {
             let excluded = if certificate.is_ca { scope.only_users } else { scope.only_cas };
@@ -159,7 +159,7 @@ impl Crl {
         })
     }
 
-    /// Whether it has the issuer of `other`, and at least its scope.
+    /// Returns whether this CRL has the same issuer as `other`, and at least its scope.
     pub(super) fn is_version_of(&self, other: &Self) -> bool {
         self.signed.issuer == other.signed.issuer
             && self.signer == other.signer
@@ -167,7 +167,7 @@ impl Crl {
             && (self.scope.is_none() || self.scope == other.scope)
     }
 
-    /// Whether `other` is redundant beside it. Every CRL supersedes itself.
+    /// Returns whether this CRL makes `other` redundant. Every CRL supersedes itself.
     pub(super) fn supersedes(&self, other: &Self) -> bool {
         let age = match (&self.number, &other.number) {
             (Some(own), Some(other)) => own.cmp(other),

@@ -23,7 +23,7 @@ const BASE64_LINE: usize = 64;
 /// The start of an X.500 object identifier, which every certificate and CRL in DER contains.
 const DER_X500_OID: &str = "\x06\x03\x55";
 
-/// More consecutive zero bytes than any Unicode encoding produces: the file has a hole.
+/// A run of zero bytes longer than any Unicode encoding produces, which indicates a hole in the file.
 const HOLE: [u8; 8] = [0; 8];
 
 /// The certificates, CRLs and private key in a file.
@@ -31,7 +31,7 @@ const HOLE: [u8; 8] = [0; 8];
 pub struct X509File {
     pub(super) certificates: Vec<CertificateDer<'static>>,
     pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
-    /// An error if it cannot be decrypted, which matters only to those who need it.
+    /// An error if the key cannot be decrypted. The error is reported only when the key is needed.
     pub(super) key: Option<Result<Zeroizing<PrivateKeyDer<'static>>, CertificateError>>,
 }
 
@@ -66,26 +66,26 @@ impl X509File {
         }
     }
 
-    /// The certificates in DER, in file order.
+    /// Returns the certificates in DER, in file order.
     pub fn certificates(&self) -> impl Iterator<Item = &[u8]> {
         self.certificates.iter().map(AsRef::as_ref)
     }
 
-    /// The CRLs in DER, in file order.
+    /// Returns the CRLs in DER, in file order.
     pub fn crls(&self) -> impl Iterator<Item = &[u8]> {
         self.crls.iter().map(AsRef::as_ref)
     }
 
-    /// The first private key, in DER.
+    /// Returns the first private key, in DER.
     #[must_use]
     pub fn private_key(&self) -> Option<&[u8]> {
         self.require_private_key().ok().map(PrivateKeyDer::secret_der)
     }
 
-    /// The first private key.
+    /// Returns the first private key.
     ///
     /// # Errors
-    /// [`CertificateError::Key`] if there is none; otherwise why it cannot be decrypted.
+    /// [`CertificateError::Key`] if there is none, or the error from decrypting it.
     pub fn require_private_key(&self) -> Result<&PrivateKeyDer<'static>, CertificateError> {
         let key = self.key.as_ref().ok_or_else(|| CertificateError::Key("none was found".to_owned()))?;
         key.as_deref().map_err(Clone::clone)
@@ -200,19 +200,19 @@ impl fmt::Debug for X509File {
     }
 }
 
-/// Whether a file starts with a SEQUENCE that text does not resemble: one with a long-form length, or a
-/// short one that starts with an INTEGER or an algorithm identifier.
+/// Returns whether a file looks like DER rather than text: it starts with a SEQUENCE that has a long-form
+/// length, or whose first element is an INTEGER or an algorithm identifier.
 pub(crate) const fn is_der(bytes: &[u8]) -> bool {
     matches!(bytes, [0x30, 0x80..=0x84, ..] | [0x30, _, 0x02, ..] | [0x30, _, 0x30, _, 0x06, ..])
 }
 
-/// Whether a file starts with a SEQUENCE of version 3 and a SEQUENCE (RFC 7292 section 4).
+/// Returns whether a file starts like PKCS#12: a SEQUENCE of version 3 and a SEQUENCE (RFC 7292 section 4).
 fn is_pkcs12(bytes: &[u8]) -> bool {
     let [0x30, length @ 0x80..=0x84, rest @ ..] = bytes else { return false };
     rest.get(usize::from(length - 0x80)..).is_some_and(|content| content.starts_with(&[0x02, 1, 3, 0x30]))
 }
 
-/// Whether an object holds an algorithm identifier and an OCTET STRING (RFC 5958 section 3).
+/// Returns whether a DER object holds an algorithm identifier and an OCTET STRING (RFC 5958 section 3).
 fn is_encrypted_key(der: &[u8]) -> bool {
     Any::from_der(der).is_ok_and(|(_, outer)| {
         outer.data.starts_with(&[0x30]) && matches!(Any::from_der(outer.data), Ok(([0x04, ..], _)))
@@ -242,7 +242,7 @@ fn ascii_text(mut bytes: &[u8]) -> Result<Zeroizing<String>, CertificateError> {
     }
 }
 
-/// Whether a line outside of all blocks is text for people, rather than the remains of a block.
+/// Returns whether a line outside of all blocks is explanatory text, rather than a fragment of a block.
 fn is_explanatory(line: &str) -> bool {
     let is_boundary = ["--BEGIN", "--END"].iter().any(|marker| line.contains(marker));
     let is_base64 = line.len() >= BASE64_LINE

@@ -101,7 +101,7 @@ impl Certificate {
         })
     }
 
-    /// Whether this is the CA that issued a certificate or CRL, by name and by signature.
+    /// Returns whether this CA issued a certificate or CRL, checking both name and signature.
     pub(super) fn issued(&self, signed: &Signed) -> bool {
         self.is_ca
             && self.subject == signed.issuer
@@ -135,12 +135,12 @@ impl PartialEq for Name {
     }
 }
 
-/// A serial number without padding, which some CAs apply inconsistently.
+/// Returns a serial number without leading zeros, which some CAs apply inconsistently.
 pub(super) fn serial(raw: &[u8]) -> Vec<u8> {
     raw.iter().copied().skip_while(|byte| *byte == 0).collect()
 }
 
-/// The full names of a distribution point, in a comparable form.
+/// Returns the full names of a distribution point, in a comparable form.
 pub(super) fn point_names(point: Option<&DistributionPointName<'_>>) -> Vec<String> {
     match point {
         Some(DistributionPointName::FullName(names)) => names.iter().map(ToString::to_string).collect(),

@@ -1,4 +1,4 @@
-//! Certificates that admit nobody, but whose stored messages stay readable.
+//! Trust for stored messages: certificates that no longer admit a node, but whose messages stay readable.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ pub struct HistoryTrust {
 }
 
 impl HistoryTrust {
-    /// Adds a file of CA certificates, to which its own CRLs and `revocations` apply. Of a file with member
-    /// certificates it adds only those, and none of their issuers.
+    /// Adds a file of retired CA certificates, to which its own CRLs and `revocations` apply. If the file has
+    /// member certificates, only those certificates are added, and their issuers do not become trusted.
     ///
     /// # Errors
     /// [`CertificateError`] if the file holds no certificate, or a damaged one.
@@ -37,7 +37,8 @@ impl HistoryTrust {
         Ok(())
     }
 
-    /// Checks the publisher of stored messages as [`Authorities::check_record`] does, with these exceptions.
+    /// Checks the publisher of stored messages like [`Authorities::check_record`], but also accepts the
+    /// retired CAs and listed member certificates.
     ///
     /// # Errors
     /// The [`CertificateFault`] that the current authorities found.

@@ -12,9 +12,9 @@ use super::hierarchy::Certificate;
 use super::subject::Subject;
 use super::{CertificateError, DIRECTORY, X509File};
 
-/// A certificate with its private key: what its holder keeps, to let a node speak for it.
+/// A certificate with its private key, which signs delegations to nodes.
 ///
-/// The key is in the hands of the TLS provider, and `Debug` does not show it.
+/// The TLS provider holds the key, and `Debug` does not show it.
 pub struct CertificateHolder {
     chain: Vec<Bytes>,
     pub(super) certificates: Vec<Certificate>,
@@ -27,8 +27,7 @@ impl CertificateHolder {
     /// PKCS#1 or SEC1), each in a form that [`X509File::parse`] accepts.
     ///
     /// # Errors
-    /// [`CertificateError`]. Whether the certificate is valid now, and for whom, is for others to
-    /// judge.
+    /// [`CertificateError`]. The validity period and the issuer are not checked here, but by peers.
     pub fn from_pem(certificates: &[u8], key: &[u8]) -> Result<Self, CertificateError> {
         let certificates = X509File::parse(certificates)?;
         let key = X509File::parse(key).map_err(|error| match error {
@@ -38,7 +37,7 @@ impl CertificateHolder {
         Self::new(certificates.with_key(key)?)
     }
 
-    /// Takes a parsed file that has both the certificates and the private key.
+    /// Creates a holder from a parsed file that has both the certificates and the private key.
     ///
     /// # Errors
     /// As [`from_pem`](Self::from_pem).
@@ -46,7 +45,7 @@ impl CertificateHolder {
         let file = file.into_chain()?;
         let certificates: Vec<_> = file.certificates().map(Certificate::parse).collect::<Result<_, _>>()?;
         let subject = Subject::read(file.certificates.first().ok_or(CertificateError::NoCertificate)?)?;
-        // A root proves nothing to a peer, and a member record has little room.
+        // Omit roots: they prove nothing to a peer, and a member record's size is limited.
         let chain = (file.certificates().zip(&certificates).enumerate())
             .filter(|(at, (_, certificate))| *at == 0 || !certificate.issued(&certificate.signed))
             .map(|(_, (der, _))| Bytes::copy_from_slice(der))
@@ -54,13 +53,14 @@ impl CertificateHolder {
         Ok(Self { chain, certificates, key: file.signing_key()?, subject })
     }
 
-    /// The name that the certificate gives its holder.
+    /// Returns the member name in the certificate.
     #[must_use]
     pub const fn name(&self) -> &MemberName {
         &self.subject.name
     }
 
-    /// Lets a node speak for this certificate in one join of one mesh, for as long as it is valid.
+    /// Signs a delegation that lets `node` use this certificate in one epoch of `mesh`, until the certificate
+    /// expires.
     ///
     /// # Errors
     /// [`CertificateError::TooLong`] or [`CertificateError::Key`].
@@ -80,9 +80,9 @@ impl CertificateHolder {
             .map_err(CertificateError::TooLong)
     }
 
-    /// Lets a node be the directory of this certificate's name, for as long as it is valid: judged by
-    /// [`Authorities::check_directory`](super::Authorities::check_directory). A member cannot pass for
-    /// one by what it shows in meshes.
+    /// Signs a delegation that lets `node` act as the directory with this certificate's name, until the
+    /// certificate expires. [`Authorities::check_directory`](super::Authorities::check_directory) verifies
+    /// it, and does not accept a member's delegation for a mesh.
     ///
     /// # Errors
     /// As [`delegate`](Self::delegate).

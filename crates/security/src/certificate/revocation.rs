@@ -17,7 +17,7 @@ pub(super) struct RevocationChecker {
     statuses: Vec<Status>,
 }
 
-/// From best to worst.
+/// The revocation status of a certificate, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Status {
     Good,
@@ -33,7 +33,7 @@ impl RevocationChecker {
         }
         let statuses = vec![Status::Good; hierarchy.certificates.len()];
         let mut checker = Self { hierarchy, crls, statuses };
-        // Each round moves a status down one level. Cross-signed CAs form cycles, so there is no recursion.
+        // Each round propagates statuses down one level. Recursion would not end on cross-signed CAs.
         for _ in 0..checker.statuses.len() {
             let next: Vec<Status> = (0..checker.statuses.len()).map(|index| checker.inherit(index)).collect();
             if std::mem::replace(&mut checker.statuses, next) == checker.statuses {
@@ -75,7 +75,8 @@ impl RevocationChecker {
         }
     }
 
-    /// Fails unless a known CA signed the CRL, or an intermediate CA that only peers present may have.
+    /// Checks that a known CA signed the CRL, or that its issuer could be an intermediate CA that only peers
+    /// present.
     pub(super) fn check_issuer(&self, crl: &Crl) -> Result<(), CertificateError> {
         let (cas, name) = (|| self.hierarchy.cas(), &crl.signed.issuer);
         if crl.signer.is_some() {
@@ -93,7 +94,7 @@ impl RevocationChecker {
         self.hierarchy.cas().all(|ca| !self.crls_of(ca).is_empty())
     }
 
-    /// The configured certificates that no CRL of their issuer covers, each with such a CRL.
+    /// Returns the configured certificates that no CRL of their issuer covers, each with one of those CRLs.
     pub(super) fn out_of_scope(&self) -> impl Iterator<Item = (&Certificate, &Crl)> {
         let statuses = self.hierarchy.certificates.iter().zip(&self.statuses);
         statuses.filter_map(|(certificate, status)| match status {
@@ -102,7 +103,7 @@ impl RevocationChecker {
         })
     }
 
-    /// The status of a configured certificate, given the current statuses of its issuers.
+    /// Returns the status of a configured certificate, given the current statuses of its issuers.
     fn inherit(&self, index: usize) -> Status {
         let certificate = &self.hierarchy.certificates[index];
         let through = |at: &usize| {
@@ -120,7 +121,7 @@ impl RevocationChecker {
         (0..self.crls.len()).filter(|index| self.crls[*index].is_issued_by(issuer)).collect()
     }
 
-    /// What the CRLs of a certificate's issuer say about it.
+    /// Returns the status of a certificate according to its issuer's CRLs, whose indexes are `issued`.
     fn status(&self, certificate: &Certificate, issued: &[usize]) -> Status {
         let crls = || issued.iter().map(|index| &self.crls[*index]);
         // Serial numbers are unique per issuer, so an entry counts whatever the scope.

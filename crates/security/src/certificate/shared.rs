@@ -1,4 +1,4 @@
-//! What admission and the member table of one mesh share, and what can be replaced meanwhile.
+//! The replaceable certificate state that a mesh's admission and member table share.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -6,8 +6,8 @@ use peerchannel_wire::MemberCertificate;
 
 use super::Authorities;
 
-/// A member's part in a mesh with certificates: what it shows, and by whom it judges what others
-/// show. Clones share it, so that what is replaced counts for every admission from then on.
+/// A member's own certificate and the CAs by which it verifies peers. Clones share the state, so a
+/// replacement applies to all later admissions.
 #[derive(Debug, Clone)]
 pub struct Certification(Arc<Shared>);
 
@@ -18,31 +18,31 @@ struct Shared {
 }
 
 impl Certification {
-    /// With a certificate that was made for this node, this mesh and this join.
+    /// Creates the state. `own` must be delegated to this node for this mesh and epoch.
     #[must_use]
     pub fn new(own: MemberCertificate, authorities: Authorities) -> Self {
         let (own, authorities) = (RwLock::new(Arc::new(own)), RwLock::new(Arc::new(authorities)));
         Self(Arc::new(Shared { own, authorities }))
     }
 
-    /// What this node shows.
+    /// Returns the certificate that this node presents.
     #[must_use]
     pub fn own(&self) -> Arc<MemberCertificate> {
         get(&self.0.own)
     }
 
-    /// By whom it judges others.
+    /// Returns the CAs by which this node verifies peers.
     #[must_use]
     pub fn authorities(&self) -> Arc<Authorities> {
         get(&self.0.authorities)
     }
 
-    /// Shows another certificate from now on.
+    /// Replaces the certificate that this node presents.
     pub fn replace_own(&self, own: MemberCertificate) {
         set(&self.0.own, own);
     }
 
-    /// Judges by others from now on. Those that were admitted before are to be judged anew.
+    /// Replaces the trusted CAs. The caller must verify already admitted members again.
     pub fn replace_authorities(&self, authorities: Authorities) {
         set(&self.0.authorities, authorities);
     }

@@ -10,7 +10,7 @@ use super::hierarchy::{Certificate, Hierarchy};
 use super::revocation::RevocationChecker;
 use super::{Authorities, CertificateError, CertificateHolder, Revocations};
 
-/// The trust anchors and the CRLs in force, which protects against CRL rollback.
+/// The trust anchors and the CRLs in force. Retains CRLs across reloads to prevent rollback.
 #[derive(Debug)]
 pub struct TrustStore {
     path: PathBuf,

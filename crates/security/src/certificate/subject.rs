@@ -1,4 +1,4 @@
-//! What a certificate says of its holder: name, end, usage.
+//! The name, expiry and key usage of a certificate.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::CertificateFault;
 
-/// What is read of a certificate beside what webpki verifies.
+/// The certificate fields that are needed in addition to webpki's verification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Subject {
     /// The common name, or the first DNS name.
     pub(super) name: MemberName,
-    /// Whether `name` is one of the DNS names: these are what name constraints are about.
+    /// Whether `name` is one of the DNS names, which are the only names that name constraints cover.
     pub(super) name_is_dns: bool,
-    /// The end, in time since 1970.
+    /// Expiry, as time since 1970.
     pub(super) expires: Duration,
-    /// It may sign: it does not say what it is for, or says that.
+    /// Whether the key may sign: the key usage is absent or includes `digitalSignature`.
     pub(super) signs: bool,
 }
 
@@ -38,12 +38,12 @@ impl Subject {
     }
 }
 
-/// When a certificate ends, in time since 1970.
+/// Returns a certificate's expiry, as time since 1970.
 pub(super) fn expires(der: &[u8]) -> Result<Duration, CertificateFault> {
     Ok(end_of(&parse(der)?))
 }
 
-/// Whether a certificate of an authority limits the names that it may give out.
+/// Returns whether a CA certificate has name constraints.
 pub(super) fn is_constrained(der: &[u8]) -> Result<bool, CertificateFault> {
     Ok(parse(der)?.name_constraints().map_err(|error| invalid(&error))?.is_some())
 }

@@ -13,7 +13,7 @@ use crate::{CertificateError, Text, X509File};
 
 const OPENSSH: &str = "-----BEGIN OPENSSH PRIVATE KEY-----";
 
-/// How the line of an OpenSSH public key, and an RFC 4716 file, begin.
+/// Prefixes of an OpenSSH public key line and of an RFC 4716 file.
 const PUBLIC_SSH: [&str; 5] = ["ssh-", "ecdsa-sha2-", "sk-ssh-", "sk-ecdsa-", "---- BEGIN SSH2 PUBLIC KEY"];
 
 /// Why a key of another tool is not usable as an identity.
@@ -27,7 +27,7 @@ pub(super) enum Unusable {
     Unreadable(String),
 }
 
-/// The key in a file, or `None` if the file has none of these formats.
+/// Parses the key in a file. Returns `None` if the file is neither PKCS#8 nor OpenSSH.
 pub(super) fn key(bytes: &[u8]) -> Option<Result<SigningKey, Unusable>> {
     if is_der(bytes) {
         return Some(pkcs8(bytes, SubjectPublicKeyInfo::from_der(bytes).is_ok()));

@@ -1,11 +1,15 @@
-//! The draft's vectors, and that every part of the binding matters.
+//! Tests against the CPace draft's vectors, and of each part of the binding.
 //!
-//! Covered of draft-irtf-cfrg-cpace-21 appendix B.3: generator string and encoded generator
-//! (B.3.1), Ya and Yb from the given scalars (B.3.2, B.3.3; the crate takes its scalar from
-//! 64 bytes of randomness reduced modulo the group order, so a scalar followed by 32 zeros is
-//! that scalar), K through `derive_isk` (B.3.4), transcript and ISK of initiator-responder
-//! mode by both parties' own code (B.3.5), and the invalid shares (B.3.11). Not covered: the
-//! symmetric mode, which this protocol does not use.
+//! Covered from draft-irtf-cfrg-cpace-21 appendix B.3:
+//!
+//! - the generator string and encoded generator (B.3.1);
+//! - Ya and Yb from the given scalars (B.3.2, B.3.3). The crate reduces 64 random bytes modulo the group
+//!   order, so a scalar followed by 32 zeros yields that scalar;
+//! - K, through `derive_isk` (B.3.4);
+//! - the transcript and ISK of initiator-responder mode, as computed by both parties (B.3.5);
+//! - the invalid shares (B.3.11).
+//!
+//! The symmetric mode is not covered, because this protocol does not use it.
 
 use std::convert::Infallible;
 
@@ -161,7 +165,7 @@ impl Side {
     }
 }
 
-/// Whether opener and responder, each with its own view, derive the same key.
+/// Returns whether opener and responder, each with its own view, derive the same key.
 fn agree(opener: &Side, responder: &Side) -> bool {
     let (share, pake) = OpenerPake::start(&opener.binding(), &opener.password, &mut rng(1)).unwrap();
     let (reply, theirs) = respond(&responder.binding(), &responder.password, &share, &mut rng(2)).unwrap();

@@ -1,4 +1,4 @@
-//! Meshes with certificates: whom the authorities make a member, and how two nodes show it.
+//! Tests of certificate verification, and of admission with certificates.
 
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
@@ -51,7 +51,7 @@ fn authority(name: &str) -> Issuer {
     CertifiedIssuer::self_signed(authority_params(name), KeyPair::generate().unwrap()).unwrap()
 }
 
-/// A certificate of this issuer with the issuers that are to be shown with it.
+/// Issues a certificate from `issuer`, with `shown` as its intermediate chain.
 fn issue(issuer: &Issuer, shown: &[&Issuer], params: &CertificateParams) -> CertificateHolder {
     let key = KeyPair::generate().unwrap();
     let own = params.signed_by(&key, issuer).unwrap();
@@ -67,7 +67,7 @@ fn for_ann(holder: &CertificateHolder) -> MemberCertificate {
     holder.delegate(&plant(CredentialKind::Certificate), &ANN, Epoch::new(7).unwrap()).unwrap()
 }
 
-/// What the authorities say to a certificate that Ann shows.
+/// Verifies the certificate as presented by Ann, and returns the member name.
 fn judge(authorities: &Authorities, holder: &CertificateHolder) -> Result<String, CertificateFault> {
     let mesh = plant(CredentialKind::Certificate);
     authorities
@@ -99,7 +99,7 @@ fn each_fault_has_its_reason() {
     check(&|p| p.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning], Fault::WrongUsage);
     check(&|p| p.key_usages = vec![KeyUsagePurpose::KeyEncipherment], Fault::WrongUsage);
     check(&|p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), Fault::WrongUsage);
-    // Whoever else calls itself so.
+    // Another CA is untrusted, even if it has the same name.
     for name in ["another authority", "plant authority"] {
         let other = authority(name);
         assert_eq!(judge(&trust(&root), &issue(&other, &[], &params("ann"))), Err(Fault::UnknownIssuer));
@@ -126,7 +126,7 @@ fn numbered(issuer: &Issuer, name: &str, number: u64) -> CertificateHolder {
     issue(issuer, &[], &params)
 }
 
-/// A list of an authority that is long out of date, and counts all the same.
+/// Returns a CRL whose `nextUpdate` has long passed, which must still apply.
 fn list(issuer: &Issuer, revoked: &[u64]) -> CertificateRevocationList {
     let revoked = revoked.iter().map(|number| RevokedCertParams {
         serial_number: SerialNumber::from(*number),
@@ -173,7 +173,7 @@ fn what_was_cut_off_or_is_of_no_authority_is_named() {
 
 #[test]
 fn each_of_several_lists_counts_for_the_authority_that_signed_it() {
-    // As `cert ca` makes them: of one name. All members trust both while one takes the other's place.
+    // Two CAs with one name, as `cert ca` creates them. Members trust both during a CA rotation.
     let (old, new) = (authority("plant authority"), authority("plant authority"));
     let lists = [list(&old, &[]), list(&new, &[7]), list(&old, &[8])];
     for order in [[0, 1, 2], [2, 1, 0], [1, 0, 2]] {
@@ -217,9 +217,9 @@ fn an_authority_with_limits_gives_out_no_other_names() {
     };
     assert_eq!(check("ann.sales.example", "ann.sales.example"), Ok("ann.sales.example".into()));
     assert_eq!(check("boss.example", "boss.example"), Err(CertificateFault::NameNotPermitted));
-    // Constraints do not know common names.
+    // Name constraints do not cover common names, so a differing common name is rejected.
     assert_eq!(check("The Boss", "ann.sales.example"), Err(CertificateFault::NameNotPermitted));
-    // Whoever trusts that authority itself need not be shown it.
+    // Without the intermediate certificate, the chain does not lead to the root.
     let direct = issue(&sales, &[], &params("ann"));
     assert_eq!(judge(&trust(&root), &direct), Err(CertificateFault::UnknownIssuer));
 }
@@ -234,7 +234,7 @@ fn a_delegation_is_for_one_node_in_one_mesh() {
     assert_eq!(check(&mesh, &ANN), Ok(()));
     assert_eq!(check(&mesh, &BOB), Err(CertificateFault::BadDelegation));
     assert_eq!(check(&other, &ANN), Err(CertificateFault::BadDelegation));
-    // Of another certificate's key.
+    // A delegation signed by another certificate's key.
     let forged = for_ann(&issue(&root, &[], &params("eve")));
     let forged = MemberCertificate::new(
         vec![shown.own().clone()],
@@ -279,7 +279,7 @@ fn files_that_do_not_fit_are_told_apart() {
 
 // ---- admission --------------------------------------------------------------
 
-/// How an admission of Ann by Bob ends for each of them.
+/// Runs an admission of Ann by Bob, and returns the result for each.
 fn meet(ann: &Admission, bob: &Admission) -> (Output, Output) {
     let exporter = |context: &[u8]| Some(blake3::hash(context).into());
     let seen_by =
@@ -352,12 +352,12 @@ fn both_sides_are_told_whose_certificate_is_at_fault() {
     let (root, foreign) = (authority("plant authority"), authority("foreign authority"));
     let holder = |issuer, name| issue(issuer, &[], &params(name));
     let reason = AdmissionRefusal::UnknownIssuer;
-    // The opener's, which trusts the right authority.
+    // The opener's certificate is foreign, although the opener trusts the right CA.
     let eve = member(ANN, &holder(&foreign, "eve"), &root, None);
     let bob = member(BOB, &holder(&root, "bob"), &root, None);
     let ends = meet(&eve, &bob);
     assert!(refused(reason, RefusedBy::Peer)(&ends.0) && refused(reason, RefusedBy::Us)(&ends.1), "{ends:?}");
-    // The responder's.
+    // The responder's certificate is foreign.
     let ann = member(ANN, &holder(&root, "ann"), &root, None);
     let eve = member(BOB, &holder(&foreign, "eve"), &root, None);
     let ends = meet(&ann, &eve);
@@ -375,7 +375,7 @@ fn a_password_and_a_certificate_are_both_needed() {
     let wrong_issuer = member(ANN, &holder(&foreign, "ann"), &root, Some("the right words"));
     let ends = meet(&wrong_issuer, &bob);
     assert!(refused(AdmissionRefusal::UnknownIssuer, RefusedBy::Us)(&ends.1), "{ends:?}");
-    // One of the two alone is the credential of another mesh.
+    // A certificate alone is the credential of a different mesh.
     let certificate_alone = member(ANN, &holder(&root, "ann"), &root, None);
     let ends = meet(&certificate_alone, &bob);
     assert!(refused(AdmissionRefusal::UnknownMesh, RefusedBy::Us)(&ends.1), "{ends:?}");
@@ -397,7 +397,7 @@ fn the_application_has_the_last_word() {
     assert!(declined(RefusedBy::Us)(&ends.0) && declined(RefusedBy::Peer)(&ends.1), "{ends:?}");
     let ends = meet(&ann.with_rule(not("eve")), &bob.with_rule(not("eve")));
     assert!(matches!(ends, (Output::Admitted(_), Output::Admitted(_))), "{ends:?}");
-    // Without certificates it is asked about the node alone; if it panics, that is a no.
+    // Without certificates, the rule sees only the node id. A panic declines the node.
     let open = || Admission::open(&MeshName::new("plant").unwrap());
     let ends = meet(&open(), &open().with_rule(AdmissionRule::new(|applicant| applicant.node != ANN)));
     assert!(declined(RefusedBy::Peer)(&ends.0), "{ends:?}");

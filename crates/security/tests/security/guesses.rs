@@ -1,4 +1,4 @@
-//! A hundred thousand guesses of a password: how many of them a node lets anyone make.
+//! Tests of how many of 100,000 password guesses a node answers.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,7 +16,7 @@ fn admission(words: &str) -> Admission {
     Admission::password(StretchedPassword::stretch(&words, &mesh).unwrap())
 }
 
-/// How many guesses are answered of those made from an address, one every 10 ms.
+/// Makes one guess every 10 ms from the addresses `ips`. Returns the number answered and the time spent.
 fn answered(ips: impl Fn(u32) -> IpAddr) -> (u32, Duration) {
     let member = admission("violet anchor tundra pickle orbit lamp");
     let exporter = |context: &[u8]| Some(blake3::hash(context).into());
@@ -28,8 +28,8 @@ fn answered(ips: impl Fn(u32) -> IpAddr) -> (u32, Duration) {
         unix_time: Duration::ZERO,
         exporter: &exporter,
     };
-    // Every guess is a node of its own: a new key costs nothing. Its frame is made once, since what
-    // counts is whether there is an answer to check it with.
+    // Keys are free, so each guess could come from a new node. One hello is reused, because only the number
+    // of replies matters.
     let eve = NodeId::from_bytes([7; 32]);
     let guess = admission("violet anchor tundra pickle orbit lump");
     let mut opener = Opener::new(Duration::ZERO, &seen_by(eve, bob), &guess, 0, [1; 32]);
@@ -55,7 +55,7 @@ fn answered(ips: impl Fn(u32) -> IpAddr) -> (u32, Duration) {
 fn of_a_hundred_thousand_guesses_from_one_network_a_few_dozen_are_answered() {
     let (one, cpu) = answered(|number| [192, 0, 2, u8::try_from(number % 256).unwrap()].into());
     println!("one network: {one} of {GUESSES} guesses in 1000 s are answered, {cpu:?} of work");
-    // 16 at once, then after 1, 2, 4, … 60 s; and one a minute from there on.
+    // 16 free guesses, then delays of 1, 2, 4, … 60 s, then one guess per minute.
     assert!((16..=40).contains(&one), "{one}");
 }
 

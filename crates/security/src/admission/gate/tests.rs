@@ -1,4 +1,4 @@
-//! Tables of what the gate lets through.
+//! Tests of the gate's backoff and concurrency limits.
 
 use std::net::Ipv4Addr;
 
@@ -20,7 +20,7 @@ fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-/// One guess from start to end.
+/// Runs one complete password attempt.
 fn attempt(gate: &mut Gate, now: Duration, peer: NodeId, from: &str, ending: Ending) -> Result<(), Duration> {
     let permit = gate.enter(now, peer, ip(from))?;
     let allowed = gate.guess(now, &permit, &MESH);
@@ -32,7 +32,7 @@ fn fail(gate: &mut Gate, now: Duration, from: &str) -> Result<(), Duration> {
     attempt(gate, now, node(99), from, Ending::Failed)
 }
 
-/// A gate where the prefix of `from` has failed so often at time 0 that it must wait.
+/// Returns a gate in which the prefix of `from` has exceeded its free failures at time 0.
 fn annoyed(from: &str) -> Gate {
     let mut gate = Gate::new();
     for _ in 0..=FREE_FAILURES {
@@ -87,7 +87,7 @@ fn a_node_admitted_in_the_last_day_does_not_wait_in_that_mesh() {
     gate.admitted(Duration::ZERO, node(2), OTHER_MESH);
     assert!(attempt(&mut gate, Duration::ZERO, node(2), "192.0.2.2", Ending::Innocent).is_err());
     assert!(attempt(&mut gate, Duration::ZERO, node(1), "192.0.2.2", Ending::Innocent).is_ok());
-    // A day later it is one of many again.
+    // The exemption expires after a day.
     let mut now = day;
     for _ in 0..=FREE_FAILURES {
         fail(&mut gate, now, "192.0.2.1").unwrap();
@@ -116,11 +116,11 @@ fn a_node_that_proves_itself_takes_its_failures_back_and_nobody_elses() {
         try_it(&mut gate, 2, Ending::Failed).unwrap();
     }
     assert!(try_it(&mut gate, 3, Ending::Failed).is_err());
-    // The same node in another mesh has proven nothing in this one.
+    // Authenticating in another mesh forgives nothing in this one.
     gate.admitted(Duration::ZERO, node(1), OTHER_MESH);
     assert!(try_it(&mut gate, 3, Ending::Failed).is_err());
     gate.admitted(Duration::ZERO, node(1), MESH);
-    // Seven are left.
+    // Seven failures remain.
     for _ in 7..=FREE_FAILURES {
         try_it(&mut gate, 3, Ending::Failed).unwrap();
     }
@@ -172,7 +172,7 @@ fn guessing_in_parallel_does_not_get_around_the_delays() {
     for permit in permits {
         gate.leave(Duration::ZERO, permit, Ending::Failed);
     }
-    // Now one after the other.
+    // Only one guess at a time is allowed now.
     assert_eq!(fail(&mut gate, Duration::ZERO, "192.0.2.1"), Ok(()));
     let first = gate.enter(SECOND, node(1), ip("192.0.2.1")).unwrap();
     assert_eq!(gate.guess(SECOND, &first, &MESH), Ok(()));
@@ -196,7 +196,7 @@ fn half_of_the_budget_is_for_prefixes_without_failures() {
         })
         .collect();
     assert_eq!(clean.len(), STRANGERS_MAX - SUSPECTS_MAX);
-    // Neither keeps a known node out.
+    // A known node still gets a slot.
     gate.admitted(SECOND, node(3), MESH);
     assert!(gate.enter(SECOND, node(3), ip("10.0.1.1")).is_ok());
 }

@@ -1,4 +1,4 @@
-//! Newcomers that have a ticket in place of the password.
+//! Tests of admission with a ticket instead of the password.
 
 use std::num::NonZeroU32;
 
@@ -6,7 +6,7 @@ use peerchannel_wire::{GrantId, PasswordKey};
 
 use super::*;
 
-/// By the clock of [`Asking`] and [`Answering`], which stands at 1970.
+/// Ticket expiry by the clock of [`Asking`] and [`Answering`], which is fixed at 1970.
 const EXPIRES_MS: u64 = 1000;
 
 const WORDS: &str = "orbit velvet cactus thunder mango quill";
@@ -16,7 +16,7 @@ fn terms(inviter: NodeId, uses: u32) -> GrantTerms {
     GrantTerms { id, inviter, expires_ms: EXPIRES_MS, uses: NonZeroU32::new(uses) }
 }
 
-/// Who has a ticket that a member made.
+/// Returns the admission of a node that holds a ticket issued by the member `of`.
 fn guest(of: &Admission, terms: GrantTerms) -> Admission {
     let grant = of.make_grant(&terms, 0).unwrap();
     Admission::ticket(&name("m"), terms, grant.secret)
@@ -25,7 +25,7 @@ fn guest(of: &Admission, terms: GrantTerms) -> Admission {
 #[test]
 fn any_member_admits_by_a_ticket_and_the_newcomer_is_a_member_then() {
     let ticket = guest(&password("m", WORDS), terms(MALLORY, 0));
-    // Before, it can tell nobody from a stranger.
+    // Before its own admission, the ticket holder cannot authenticate peers.
     let early = run(&Asking::default(), &password("m", WORDS), &mut Answering::new(vec![ticket.clone()]));
     early.refused(AdmissionRefusal::Busy);
     assert!(ticket.make_grant(&terms(ANN, 0), 0) == Err(GrantError::NotAdmitted));
@@ -35,7 +35,7 @@ fn any_member_admits_by_a_ticket_and_the_newcomer_is_a_member_then() {
     let key = |frame: &AdmissionFrame| matches!(frame, AdmissionFrame::PasswordKey(_));
     assert_eq!(result.frames.iter().filter(|frame| key(frame)).count(), 1);
 
-    // It lets others in, is let in as who knows the password, and can invite.
+    // Afterwards it admits others, is admitted by password, and can issue tickets.
     assert!(
         run(&Asking::default(), &password("m", WORDS), &mut Answering::new(vec![ticket.clone()])).admitted()
     );
@@ -52,7 +52,7 @@ fn a_ticket_is_good_for_what_it_says_and_for_its_password_alone() {
         run(&Asking::default(), ticket, &mut Answering::new(vec![by.clone()])).refused(reason);
     };
     let grant = member.make_grant(&terms(BOB, 1), 0).unwrap();
-    // More uses, a later end, or another inviter: the secret is another.
+    // Changing the uses, expiry or inviter changes the secret.
     for changed in [
         GrantTerms { uses: None, ..terms(BOB, 1) },
         GrantTerms { uses: None, expires_ms: 2 * EXPIRES_MS, ..terms(BOB, 1) },
@@ -62,7 +62,7 @@ fn a_ticket_is_good_for_what_it_says_and_for_its_password_alone() {
         refused(&forged, &member, AdmissionRefusal::BadCredential);
     }
     refused(&guest(&member, terms(ANN, 0)), &password("m", "other"), AdmissionRefusal::BadCredential);
-    // Only where it was made, and for one.
+    // A single-use ticket is accepted only by its inviter, and for one node.
     let ticket = || Admission::ticket(&name("m"), terms(BOB, 1), grant.secret);
     let elsewhere = Answering { me: MALLORY, ..Answering::new(vec![member.clone()]) };
     let asking = Asking { peer: MALLORY, ..Asking::default() };
@@ -81,12 +81,12 @@ fn a_ticket_is_good_for_what_it_says_and_for_its_password_alone() {
 
 #[test]
 fn a_stranger_learns_nothing_from_a_newcomer() {
-    // It answers as if it were a member, and does not know the password.
+    // The responder poses as a member without knowing the password.
     let ticket = guest(&password("m", WORDS), terms(BOB, 0));
     let result = run(&Asking::default(), &ticket, &mut Answering::new(vec![password("m", "a guess")]));
     result.refused(AdmissionRefusal::BadCredential);
     assert!(!result.frames.iter().any(|frame| matches!(frame, AdmissionFrame::Confirm { .. })));
-    // Nor does it take a password from who has not proved anything.
+    // The ticket holder also rejects a password from an unauthenticated responder.
     let mut opener = Asking::default().start(&ticket);
     outputs(|| opener.poll_output());
     opener.handle(&AdmissionFrame::PasswordKey(PasswordKey([7; 32])));
@@ -105,7 +105,7 @@ fn where_a_ticket_could_not_admit_none_is_made() {
     fails(&password("m", WORDS), &terms(ANN, 1001), GrantError::Uses);
 }
 
-/// Whoever is to be excluded by a new password knows the former one, and so can make tickets of it.
+/// A node that a password change should exclude knows the previous password, and can issue tickets for it.
 #[test]
 fn a_ticket_of_the_former_password_does_not_tell_the_new_one() {
     let member = password("m", WORDS);
