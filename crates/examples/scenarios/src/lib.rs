@@ -1,18 +1,18 @@
-//! What the programs have in common: who one is, and what one types.
+//! Helpers shared by the examples: configuration from environment variables, and line input.
 
 use std::env::var;
 
 use peerchannel::{Join, Mesh};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines, Stdin, stdin};
 
-/// What `main` returns.
+/// The result type of the examples, with a boxed error.
 pub type Result<T = (), E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 
-/// Joins as the environment says: `NAME`, `PASSWORD`, and where members do not find each other by
-/// themselves, `LISTEN` (an address and a port) and `RESOLVER`.
+/// Prepares a join that is configured by the environment variables `NAME` and `PASSWORD`. On networks without
+/// automatic discovery, also set `LISTEN` (`ADDRESS:PORT`) and `RESOLVER`.
 ///
 /// # Panics
-/// If `LISTEN` is something else.
+/// If `LISTEN` is not a socket address.
 pub fn join(mesh: &str) -> Join {
     let join = dressed(Mesh::join(mesh));
     match var("LISTEN") {
@@ -21,7 +21,7 @@ pub fn join(mesh: &str) -> Join {
     }
 }
 
-/// A join with what the environment says, but for `LISTEN`: that is the node's.
+/// Applies `NAME`, `PASSWORD` and `RESOLVER` to `join`. `LISTEN` is omitted because it configures the node.
 pub fn dressed(mut join: Join) -> Join {
     if let Ok(name) = var("NAME") {
         join = join.name(name);
@@ -35,7 +35,7 @@ pub fn dressed(mut join: Join) -> Join {
     join
 }
 
-/// The lines that somebody types, or a pipe brings.
+/// Returns the lines of standard input.
 pub fn typed() -> Lines<BufReader<Stdin>> {
     BufReader::new(stdin()).lines()
 }

@@ -1,5 +1,5 @@
-//! Each program by the lines of its section in `crates/examples/README.md`, as real processes on
-//! loopback. Only `peerchannel cert` is replaced: by the authority at the end.
+//! Runs each example as real processes on loopback, with the commands from `crates/examples/README.md`. Only
+//! `peerchannel cert` is replaced, by the `authority` module.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -13,23 +13,23 @@ use tempfile::TempDir;
 
 const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
-/// Five times the longest time that is stated for anything here: a dead worker's task is taken over
-/// within 15 s.
+/// Timeout for every wait: five times the longest documented duration, which is the 15 s until a dead
+/// worker's task is taken over.
 const HANG: Duration = Duration::from_secs(75);
 
 const README: &str = include_str!("../../README.md");
 
-/// A resolver that names no member: port 9 discards.
+/// A resolver that leads to no member: port 9 is the discard port.
 const NOBODY: &str = "static:127.0.0.1:9";
 
-/// Where the lines of the README are typed.
+/// The working directory and resolver with which the README's commands run.
 struct Place {
     folder: TempDir,
-    /// How its members find each other: `RESOLVER`.
+    /// The value of `RESOLVER`.
     near: String,
 }
 
-/// A program that somebody runs.
+/// A running example with piped stdin and stdout.
 struct Running {
     process: Child,
     typing: Option<ChildStdin>,
@@ -45,8 +45,7 @@ impl Place {
         self.folder.path().join(name)
     }
 
-    /// Does what the README says, as a member of this name: `run` is the rest of a line there, from the
-    /// program on.
+    /// Runs a command from the README as the member `name`. `run` is the part of the command after `--bin`.
     fn start(&self, run: &str, name: &str) -> Running {
         let said = |line: &&str| {
             let said = line.split_once("cargo run -p scenarios --bin ");
@@ -79,7 +78,7 @@ impl Running {
         writeln!(self.typing.as_mut().unwrap(), "{line}").unwrap();
     }
 
-    /// Waits for a line with this in it; others may come before it.
+    /// Waits for a line of output that contains `part`, skipping other lines, and returns it.
     fn sees(&self, part: &str) -> String {
         let (mut seen, began) = (Vec::new(), Instant::now());
         while let Ok(line) = self.screen.recv_timeout(HANG.saturating_sub(began.elapsed())) {
@@ -91,7 +90,7 @@ impl Running {
         panic!("{part:?} did not come, but {seen:#?}");
     }
 
-    /// Ends the input, as Ctrl-D does, and returns what else it printed.
+    /// Closes stdin, as Ctrl-D does, waits for a successful exit, and returns the remaining output.
     fn ends(&mut self) -> Vec<String> {
         self.typing = None;
         let mut printed = Vec::new();
@@ -114,7 +113,7 @@ impl Drop for Running {
     }
 }
 
-/// A member, and a place where the others know its address.
+/// Starts a seed node, and returns it with an environment whose resolver points to it.
 async fn host(mesh: &str) -> (Mesh, Place) {
     let host = Mesh::join(mesh).name("host").password(PASSWORD).listen("127.0.0.1:0".parse().unwrap());
     let host = host.resolver(NOBODY).await.unwrap();
@@ -192,12 +191,12 @@ async fn the_farm_finishes_the_picture_though_a_machine_dies() {
     let (host, place) = host("studio").await;
     let mut events = host.events();
     let mut machines = ["ann", "bob"].map(|name| place.start("farm", name));
-    // A machine that joins after the first attempt began cannot know of it.
+    // Wait for both workers: one that joins after the first attempt began would not learn of the attempt.
     while host.size().await.unwrap().members < 3 {
         tokio::time::timeout(HANG, events.next()).await.unwrap();
     }
     let mut customer = place.start("farm -- render", "customer");
-    // The row in the middle takes longest: whoever begins it dies before it is done.
+    // The middle row takes longest, so its worker can be killed before it finishes.
     const MIDDLE: &str = "row 12, attempt 1";
     let begun = Instant::now();
     let begins = |machine: &Running| machine.screen.try_iter().any(|line| line == MIDDLE);
@@ -208,7 +207,7 @@ async fn the_farm_finishes_the_picture_though_a_machine_dies() {
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     };
-    // A moment later the others know who has it.
+    // Let the claim reach the other members.
     tokio::time::sleep(Duration::from_millis(50)).await;
     machines[doomed].process.kill().unwrap();
     let last = machines[doomed].screen.iter().last().unwrap_or(MIDDLE.to_owned());
@@ -222,7 +221,7 @@ async fn the_farm_finishes_the_picture_though_a_machine_dies() {
 async fn all_members_of_the_pool_take_part() {
     let (_host, place) = host("pool").await;
     let (mut ann, _bob) = (place.start("pool", "ann"), place.start("pool", "bob"));
-    // One at a time each: while ann calculates, the rest is bob's.
+    // Each worker runs one task at a time, so bob gets tasks while ann is busy.
     const PRIME: u64 = 15_485_863;
     let product = PRIME * PRIME;
     let (mut anns, mut bobs) = (false, false);
@@ -331,7 +330,7 @@ async fn one_process_is_in_many_rooms() {
     assert!(matches!(item, Incoming::Message(_)));
 }
 
-/// Lines of code, without those that are empty or say something to people.
+/// Counts the lines of code in a file, excluding blank lines and comments.
 fn lines(path: &Path) -> usize {
     let text = std::fs::read_to_string(path).unwrap();
     text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
@@ -350,7 +349,7 @@ fn the_readme_tells_how_long_each_program_is() {
     }
 }
 
-/// What `peerchannel cert` does.
+/// A minimal certificate authority that stands in for `peerchannel cert`.
 mod authority {
     use std::fs::write;
     use std::path::{Path, PathBuf};

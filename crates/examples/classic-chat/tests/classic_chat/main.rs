@@ -1,4 +1,4 @@
-//! The port as real processes, and as the migration guide shows it.
+//! Runs the ported chat as real processes, and checks that the migration guide shows its source.
 #![allow(clippy::unwrap_used, clippy::unwrap_in_result, clippy::panic)]
 
 mod services;
@@ -12,10 +12,10 @@ use peerchannel::Mesh;
 
 const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
-/// Five times the longest time that is stated for anything here.
+/// Timeout for every wait: five times the longest documented duration of any step.
 const HANG: Duration = Duration::from_secs(50);
 
-/// Somebody at a terminal.
+/// A running chat process with piped stdin and stdout.
 struct Chatter {
     process: Child,
     typing: Option<ChildStdin>,
@@ -41,7 +41,7 @@ impl Chatter {
         writeln!(self.typing.as_mut().unwrap(), "{line}").unwrap();
     }
 
-    /// Waits for a line; others may come before it.
+    /// Waits for `expected` on stdout, skipping other lines.
     fn sees(&self, expected: &str) {
         let mut seen = Vec::new();
         while let Ok(line) = self.screen.recv_timeout(HANG) {
@@ -53,7 +53,7 @@ impl Chatter {
         panic!("{expected:?} did not come, but {seen:?}");
     }
 
-    /// Ends the input, as Ctrl-D does.
+    /// Closes stdin, as Ctrl-D does, and waits for a successful exit.
     fn leaves(&mut self) {
         self.typing = None;
         assert!(self.process.wait().unwrap().success());
@@ -69,7 +69,7 @@ impl Drop for Chatter {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_processes_join_chat_and_leave() {
-    // The member that the file of hosts names.
+    // The seed node that the hosts file lists.
     let host = Mesh::join("chatmesh").password(PASSWORD).listen("127.0.0.1:0".parse().unwrap());
     let host = host.resolver("static:127.0.0.1:9").await.unwrap();
     let hosts = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("hosts");
@@ -88,7 +88,7 @@ async fn two_processes_join_chat_and_leave() {
     ann.leaves();
 }
 
-/// Without the first lines, which say where the story is.
+/// Returns `file` without its leading module doc.
 fn code(file: &str) -> &str {
     file.split_once("\n\n").filter(|(head, _)| head.starts_with("//!")).map_or(file, |(_, code)| code)
 }

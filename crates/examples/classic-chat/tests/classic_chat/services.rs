@@ -1,4 +1,4 @@
-//! What the generated code does between nodes.
+//! Tests of generated service code between real nodes.
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -8,12 +8,12 @@ use chat::{ChatHandler, ChatProxy, Count, Line, Of};
 use peerchannel::service::{Caller, Failure};
 use peerchannel::{Mesh, RequestError};
 
-/// The golden text is compiled here as a program has it, under the lints of this workspace.
+/// The code generator's golden output, compiled as an application would, under this workspace's lints.
 mod chat {
     include!("../../../../build/tests/generated/chat.rs");
 }
 
-/// Tells the test what it hears, and counts it.
+/// A handler that records chat lines and reports each call to the test.
 struct Member {
     heard: Mutex<Vec<(String, String)>>,
     tell: Sender<String>,
@@ -52,7 +52,7 @@ async fn join(name: &str, near: Option<&Mesh>) -> Mesh {
     join.await.unwrap()
 }
 
-/// Waits until everybody is linked to everybody: who joins hears what is said from then on.
+/// Waits until the nodes are fully connected, since a node receives only messages published after it joins.
 async fn linked(nodes: &[&Mesh]) {
     for node in nodes {
         while node.status().await.unwrap().neighbors.len() < nodes.len() - 1 {
@@ -63,7 +63,7 @@ async fn linked(nodes: &[&Mesh]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_method_reaches_every_member_or_asks_one() {
-    // Five times the longest time that is stated for anything here.
+    // Five times the longest documented duration of any step.
     let within = Duration::from_secs(50);
     let ann = join("ann", None).await;
     let (bob, cem) = (join("bob", Some(&ann)).await, join("cem", Some(&ann)).await);

@@ -1,6 +1,7 @@
-//! A chat among holders of certificates: every name is verified, and whoever is revoked is out.
+//! A chat authenticated by certificates: names are verified, and revoked members are expelled.
 //!
-//! `council FOLDER NAME` takes what `peerchannel cert ca FOLDER` and `cert issue FOLDER NAME` made.
+//! `council FOLDER NAME` uses the files created by `peerchannel cert ca FOLDER` and
+//! `peerchannel cert issue FOLDER NAME`.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! An authentication callback: who has the password *and* is on the list comes in.
+//! An admission callback: a peer must know the password *and* be on an allowlist.
 //!
-//! `doorman KEYFILE [LIST]` prints who it is; the list has the node ids of its guests, a line for each,
-//! and is read anew for each of them. Without a list everybody is one.
+//! `doorman KEYFILE [LIST]` prints its node id and address. `LIST` is a file with one allowed node id per
+//! line, and is reread at each admission. Without it, the password is sufficient.
 
 use std::fs::read_to_string;
 

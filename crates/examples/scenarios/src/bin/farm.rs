@@ -1,6 +1,6 @@
-//! A render farm: every machine that runs `farm` computes, and `farm render` prints the picture.
+//! A render farm: `farm` runs a worker, and `farm render` submits the rows of a picture and prints it.
 //!
-//! What a machine had begun when it died is done by another one.
+//! If a worker crashes, another worker takes over its unfinished row.
 
 use peerchannel::Printable;
 use peerchannel_work::WorkQueue;
@@ -9,10 +9,10 @@ use scenarios::{Result, join, typed};
 const ROWS: usize = 24;
 const COLUMNS: usize = 72;
 
-/// How fine: points for each character. So many that a machine can die in the middle of a row.
+/// Samples per character. High enough that a worker can be killed in the middle of a row.
 const POINTS: usize = 10_000;
 
-/// A row of the Mandelbrot set, as dark as many of its points belong to it.
+/// Renders one row of the Mandelbrot set. Each character is shaded by the share of its samples in the set.
 fn render(row: usize) -> String {
     let belongs = |column: usize, point: usize| {
         let x = (column as f64 + point as f64 / POINTS as f64) / COLUMNS as f64 * 3.0 - 2.1;

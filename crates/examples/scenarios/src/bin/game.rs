@@ -1,7 +1,8 @@
-//! A game in real time: who steps on the star first? And a lobby, where the players talk.
+//! A real-time game with a lobby chat: players race to reach a star.
 //!
-//! `w`, `a`, `s` and `d` are steps, everything else is said. Where somebody stands is worth something
-//! only now, so it is never queued; the star and what is said reach everybody.
+//! `w`, `a`, `s` and `d` move the player, and any other line goes to the chat. Positions become stale
+//! quickly, so they are volatile messages, which are never queued. The star's location and the chat are
+//! reliable messages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -27,8 +27,8 @@ async fn main() -> Result {
         let mesh = join("plant").store_with(StoreOptions::new("plant-outbox").outbox_only()).await?;
         let channel = mesh.channel(format!("sensors/{}", mesh.name()));
         while let Some(value) = lines.next_line().await? {
-            // The publish time is when a message is sent, which may be days later. Offline, this returns
-            // once the reading is on disk.
+            // The reading carries its own timestamp, because the publish time is set when the message is
+            // sent, possibly days later. While offline, `publish` returns once the reading is on disk.
             channel.publish(format!("{} {value}", UNIX_EPOCH.elapsed()?.as_secs())).await?;
             println!("accepted {}", Printable(&value));
         }

@@ -1,7 +1,6 @@
-//! A resolver of one's own: members find each other by a folder that all of them can write to, as one
-//! that is synchronized.
+//! A custom resolver: members discover each other through a shared, writable folder, such as a synced one.
 //!
-//! `phonebook FOLDER` is a chat that does.
+//! `phonebook FOLDER` runs a chat that uses this resolver.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +8,7 @@ use std::path::PathBuf;
 use peerchannel::resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError};
 use scenarios::{Result, join, typed};
 
-/// A folder for each mesh, in it a file for each member, in it its addresses.
+/// A resolver that stores each member's addresses in the file `FOLDER/MESH_KEY/NODE_ID`.
 #[derive(Debug)]
 struct Phonebook(PathBuf);
 

@@ -1,6 +1,6 @@
-//! A drop for pictures: what one member drops is soon in the folder of everybody.
+//! File sharing: a picture offered by one member is copied to every other member's folder.
 //!
-//! `pictures FOLDER` takes what others drop; each line that is typed is a file to drop.
+//! `pictures FOLDER` saves received files in `FOLDER`. Each input line is the path of a file to offer.
 
 use peerchannel_content::{ContentEvent, ContentOptions, Contents};
 use scenarios::{Result, join, typed};

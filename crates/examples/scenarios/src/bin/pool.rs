@@ -1,10 +1,10 @@
-//! A pool of calculators: each number that somebody types is taken apart by whoever has time.
+//! A worker pool: an idle member factors each input number.
 
 use peerchannel::Printable;
 use peerchannel_work::WorkQueue;
 use scenarios::{Result, join, typed};
 
-/// The prime factors of a number, by trial.
+/// Returns the prime factors of `number`, found by trial division.
 fn factors(mut number: u64) -> Vec<String> {
     let mut found = Vec::new();
     let mut next = 2;

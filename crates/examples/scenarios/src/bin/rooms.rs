@@ -1,6 +1,6 @@
-//! Many meshes in one process: `rooms kitchen garden` is in both, over one port and with one identity.
+//! Several meshes in one process: `rooms kitchen garden` joins both, with one port and one identity.
 //!
-//! `kitchen: hello` says something in one of them.
+//! The input line `kitchen: hello` publishes `hello` to the mesh `kitchen`.
 
 use std::collections::HashMap;
 

@@ -1,6 +1,6 @@
-//! A ticker: prices for all who watch, and the latest of each for those who come late.
+//! A stock ticker: watchers receive price updates, and late joiners get the latest price of each symbol.
 //!
-//! `ticker` publishes lines as `ACME 42.10`; `ticker watch` prints them.
+//! `ticker` publishes input lines such as `ACME 42.10`. `ticker watch` prints the prices.
 
 use peerchannel::{History, Incoming, Printable};
 use scenarios::{Result, join, typed};

@@ -1,7 +1,7 @@
-//! A shared whiteboard: notes that everybody writes, changes and wipes, and who is at it.
+//! A shared whiteboard with editable notes and presence.
 //!
-//! `plan: buy paint` writes a note or changes it, `plan:` wipes it, and a line without a colon is what
-//! the others see beside one's name.
+//! `plan: buy paint` creates or updates the note `plan`, and `plan:` deletes it. A line without a colon sets
+//! the status that other members see beside your name.
 
 use peerchannel::{History, Incoming, MeshEvent, Printable};
 use scenarios::{Result, join, typed};
