@@ -1,4 +1,4 @@
-//! Where a node can be reached.
+//! The network addresses of a node.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -10,10 +10,10 @@ use crate::generated as proto;
 use crate::id::NodeId;
 use crate::limits::NODE_ADDRESSES_MAX;
 
-/// A node and the socket addresses it can be dialed at, best first.
+/// A node and the socket addresses at which it can be dialed, best first. Also used as a referral to a third
+/// node.
 ///
 /// Invariant: 1 to 16 addresses, none with port 0, none unspecified or multicast.
-/// This is also a referral: what one node tells another about a third.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeAddress {
     node: NodeId,
@@ -21,7 +21,8 @@ pub struct NodeAddress {
 }
 
 impl NodeAddress {
-    /// Keeps the usable addresses, at most 16 of them; `None` if none is usable.
+    /// Creates a node address from the first 16 distinct, dialable addresses. Returns `None` if there is
+    /// none.
     #[must_use]
     pub fn new(node: NodeId, addresses: impl IntoIterator<Item = SocketAddr>) -> Option<Self> {
         let mut kept: Vec<SocketAddr> = Vec::new();
@@ -33,13 +34,13 @@ impl NodeAddress {
         (!kept.is_empty()).then_some(Self { node, addresses: kept })
     }
 
-    /// The node.
+    /// Returns the node id.
     #[must_use]
     pub const fn node(&self) -> NodeId {
         self.node
     }
 
-    /// Its addresses, best first; never empty.
+    /// Returns the addresses, best first. Never empty.
     #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
@@ -66,7 +67,7 @@ impl fmt::Debug for NodeAddress {
     }
 }
 
-/// The nodes of a directory's answer. Their dozens of ids and addresses share one allocation.
+/// Encodes the nodes of a directory's reply. Their dozens of ids and addresses share one allocation.
 pub(crate) fn nodes_to_proto(nodes: &[NodeAddress]) -> Vec<proto::NodeAddress> {
     let mut bytes = BytesMut::new();
     for node in nodes {
@@ -90,7 +91,7 @@ pub(crate) fn nodes_to_proto(nodes: &[NodeAddress]) -> Vec<proto::NodeAddress> {
     nodes.iter().map(&mut to_proto).collect()
 }
 
-/// Whether a datagram could be sent there at all: a port, and a unicast host.
+/// Returns whether `address` is a valid destination: a unicast host with a nonzero port.
 #[must_use]
 pub fn is_dialable(address: &SocketAddr) -> bool {
     address.port() != 0

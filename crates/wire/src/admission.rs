@@ -1,8 +1,8 @@
-//! Admission frames: what two nodes say before one of them is a member.
+//! Admission frames: the handshake that precedes membership.
 //!
-//! Owns the shapes only; who is admitted is decided in the security crate. Modes with a password
-//! carry shares and confirmations of exactly 32 bytes, others carry none: the types
-//! have no room for anything else. docs/protocol.md section 2.
+//! This module defines only the frames, and the security crate decides admission. The types enforce that
+//! password modes carry shares and confirmations of exactly 32 bytes, and that other modes carry none. See
+//! docs/protocol.md section 2.
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub enum CredentialKind {
     PasswordAndCertificate,
 }
 
-/// The protocol versions a node speaks: a range without holes, never empty, from 1 up.
+/// A contiguous, non-empty range of supported protocol versions. Versions start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VersionRange {
     // Invariant: 1 <= min <= max.
@@ -48,34 +48,34 @@ pub struct VersionRange {
 }
 
 impl VersionRange {
-    /// What this crate speaks.
+    /// The versions that this crate supports.
     pub const SUPPORTED: Self = Self { min: PROTOCOL_VERSION, max: PROTOCOL_VERSION };
 
-    /// The versions `min` to `max`, both included; `None` if there is none or `min` is 0.
+    /// Creates the range `min..=max`. Returns `None` if it is empty or `min` is 0.
     #[must_use]
     pub const fn new(min: u32, max: u32) -> Option<Self> {
         if min >= 1 && min <= max { Some(Self { min, max }) } else { None }
     }
 
-    /// The lowest version.
+    /// Returns the lowest version.
     #[must_use]
     pub const fn min(self) -> u32 {
         self.min
     }
 
-    /// The highest version.
+    /// Returns the highest version.
     #[must_use]
     pub const fn max(self) -> u32 {
         self.max
     }
 
-    /// Whether `version` is one of them.
+    /// Returns whether `version` is in the range.
     #[must_use]
     pub const fn contains(self, version: u32) -> bool {
         self.min <= version && version <= self.max
     }
 
-    /// The highest version both ranges have.
+    /// Returns the highest version that is in both ranges.
     #[must_use]
     pub fn highest_common(self, other: Self) -> Option<u32> {
         let version = self.max.min(other.max);
@@ -83,10 +83,10 @@ impl VersionRange {
     }
 }
 
-/// What the opener shows of its credential in its [`Hello`].
+/// The credential fields of the opener's [`Hello`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HelloCredential {
-    /// Nothing: knowing the name is enough.
+    /// An open mesh, which needs no credential.
     Open,
     /// Password mode.
     Password {
