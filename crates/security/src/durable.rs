@@ -12,7 +12,7 @@ use crate::text::Text;
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = beside(path, "tmp");
     // Discard a temporary file left by a crash.
-    remove_if_there(&temporary)?;
+    remove_if_exists(&temporary)?;
     write_new(&temporary, content)?;
     fs::rename(&temporary, path)?;
     sync_parent(path)
@@ -35,7 +35,7 @@ pub(crate) fn create(path: &Path, content: &[u8]) -> io::Result<()> {
         // leaves an incomplete one, which the reader reports as such.
         Err(_) => write_new(path, content),
     };
-    remove_if_there(&temporary)?;
+    remove_if_exists(&temporary)?;
     linked?;
     sync_parent(path)
 }
@@ -67,7 +67,7 @@ fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
     written
 }
 
-fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn replace_survives_what_a_crash_left() {
+    fn replace_discards_stale_temporary_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         fs::write(beside(&path, "tmp"), "half").unwrap();
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_file_is_not_read_to_its_end() {
+    fn oversized_file_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         fs::write(&path, "12345").unwrap();
@@ -123,7 +123,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn only_the_owner_can_read_what_is_written() {
+    fn written_files_are_owner_only() {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");

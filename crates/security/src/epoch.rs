@@ -78,7 +78,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn epochs_grow_whatever_the_clock_does(clocks in proptest::collection::vec(0..SEQUENCE_MAX - 1000, 1..50)) {
+        fn epochs_increase_for_any_clock(clocks in proptest::collection::vec(0..SEQUENCE_MAX - 1000, 1..50)) {
             let mut epochs = Epochs::default();
             let mut last = None;
             for clock in clocks {
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_epoch_is_an_error_and_not_a_wrap() {
+    fn epoch_overflow_is_an_error() {
         let mut epochs = Epochs::default();
         epochs.set(mesh(1), Epoch::new(SEQUENCE_MAX - 1).unwrap());
         assert_eq!(epochs.after(&mesh(1), 5).unwrap().get(), SEQUENCE_MAX);
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mesh_joined_longest_ago_is_forgotten() {
+    fn least_recently_joined_mesh_is_evicted() {
         let mut epochs = Epochs::default();
         for number in 0..=u32::try_from(MESHES_MAX).unwrap() {
             epochs.set(mesh(number), Epoch::new(1000 + u64::from(number)).unwrap());

@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_is_loaded() {
+    fn identity_round_trips_through_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("node.key");
         let identity = Identity::generate();
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_format_stays_what_it_is() {
+    fn key_file_format_is_stable() {
         // RFC 8032 section 7.1, test 1.
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("node.key");
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_directory_is_named() {
+    fn missing_directory_error_names_path() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("nowhere").join("node.key");
         let error = Identity::generate().save_new(&path).unwrap_err();
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_files_say_what_is_wrong() {
+    fn malformed_key_file_error_names_cause() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("node.key");
         let check = |text: &str, part: &str| {
@@ -388,7 +388,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_secret_that_others_can_read_is_refused_with_the_cure() {
+    fn exposed_key_is_refused_with_chmod_hint() {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("node.key");

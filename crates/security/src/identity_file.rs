@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_created_once_and_loaded_afterwards() {
+    fn open_creates_identity_then_reloads_it() {
         let directory = tempfile::tempdir().unwrap();
         let id = IdentityFile::open(store(&directory)).unwrap().identity().node_id();
         assert_eq!(IdentityFile::open(store(&directory)).unwrap().identity().node_id(), id);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_folder_takes_over_the_epochs_and_other_state() {
+    fn state_folder_inherits_epochs_and_state_files() {
         let directory = tempfile::tempdir().unwrap();
         let (key, folder) = (store(&directory), directory.path().join("state/deep"));
         let mut beside = IdentityFile::open(&key).unwrap();
@@ -340,7 +340,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_symbolic_link_does_not_get_around_the_lock() {
+    fn symlink_does_not_bypass_lock() {
         let directory = tempfile::tempdir().unwrap();
         let _first = IdentityFile::open(store(&directory)).unwrap();
         let link = directory.path().join("link");
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_beside_it_is_replaced_as_a_whole_and_bounded_when_read() {
+    fn state_file_is_replaced_and_read_with_limit() {
         let directory = tempfile::tempdir().unwrap();
         let file = IdentityFile::open(store(&directory)).unwrap();
         assert_eq!(file.read_beside("note", 10).unwrap(), None);
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_is_stored_before_it_is_given_out() {
+    fn epoch_is_persisted_before_use() {
         let directory = tempfile::tempdir().unwrap();
         let mut file = IdentityFile::open(store(&directory)).unwrap();
         let epoch = file.next_epoch(&MESH, 5).unwrap();
@@ -384,7 +384,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn an_epoch_that_cannot_be_stored_is_not_given_out() {
+    fn failed_write_consumes_no_epoch() {
         let directory = tempfile::tempdir().unwrap();
         let mut file = IdentityFile::open(store(&directory)).unwrap();
         file.next_epoch(&MESH, 5).unwrap();
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_at_the_end_of_time_is_an_error() {
+    fn exhausted_epochs_are_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let mut epochs = Epochs::default();
         epochs.set(MESH, Epoch::new(SEQUENCE_MAX).unwrap());
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_epoch_file_is_an_error_and_not_a_fresh_start() {
+    fn damaged_epoch_file_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let path = durable::beside(&store(&directory), "epochs");
         for text in ["", "peerchannel epochs 2\n", "garbage", "peerchannel epochs 1\nabc 5\n"] {
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_directory_is_named() {
+    fn missing_directory_error_names_path() {
         let directory = tempfile::tempdir().unwrap();
         let error = IdentityFile::open(directory.path().join("nowhere").join("k")).unwrap_err();
         assert!(matches!(error, IdentityError::Unwritable { .. }));
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ephemeral_identity_follows_the_clock_but_never_twice_the_same() {
+    fn ephemeral_epochs_follow_clock_without_repeats() {
         let mut source = EpochSource::ephemeral();
         assert_eq!(source.next_epoch(&MESH, 5).unwrap().get(), 5);
         assert_eq!(source.next_epoch(&MESH, 5).unwrap().get(), 6);
@@ -439,7 +439,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_written_is_read(entries in proptest::collection::btree_map(any::<[u8; 32]>(), 0..=SEQUENCE_MAX, 0..20)) {
+        fn epoch_file_round_trips(entries in proptest::collection::btree_map(any::<[u8; 32]>(), 0..=SEQUENCE_MAX, 0..20)) {
             let mut epochs = Epochs::default();
             for (mesh, epoch) in entries {
                 epochs.set(MeshId::from_bytes(mesh), Epoch::new(epoch).unwrap());

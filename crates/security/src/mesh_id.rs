@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kind_of_credential_is_part_of_the_mesh() {
+    fn mesh_id_depends_on_name_and_credential_kind() {
         let open = mesh_id(&name("kitchen"), CredentialKind::Open);
         assert_ne!(open, mesh_id(&name("kitchen"), CredentialKind::Password));
         assert_ne!(open, mesh_id(&name("cellar"), CredentialKind::Open));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_stay_what_they_are() {
+    fn derived_ids_match_golden_values() {
         // Golden values: nodes of different releases must derive the same ids.
         let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
         let mesh = mesh_id(&name("kitchen"), CredentialKind::Password);
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_belongs_to_one_connection() {
+    fn mesh_tag_differs_per_connection() {
         let mesh = mesh_id(&name("kitchen"), CredentialKind::Open);
         assert_ne!(mesh_tag(&mesh, &[1; 32]), mesh_tag(&mesh, &[2; 32]));
         assert_ne!(&mesh_tag(&mesh, &[1; 32]), mesh.as_bytes());

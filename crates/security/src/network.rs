@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_network_gets_its_share_and_no_more() {
+    fn network_is_limited_to_its_share() {
         let shares = NetworkShares::default();
         let take = |ip: &str| shares.take(ip.parse().unwrap(), 4);
         let (_one, two) = (take("192.0.2.1").unwrap(), take("::ffff:192.0.2.9").unwrap());
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_two_networks_leaves_something_to_a_third() {
+    fn each_network_gets_half_of_remainder() {
         let shares = NetworkShares::default();
         let mut held = Vec::new();
         let counts = ["192.0.2.1", "2001:db8::1", "198.51.100.1", "203.0.113.1"].map(|ip| {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_nothing_is_not_remembered() {
+    fn network_without_shares_is_not_tracked() {
         let shares = NetworkShares::default();
         for host in 0..100 {
             let _share = shares.take(IpAddr::from([10, 0, host, 1]), 2).unwrap();

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_comes_back_one_by_one_and_no_faster() {
+    fn tokens_refill_at_steady_rate() {
         let mut rates = NetworkRates::new(100, Duration::from_secs(10));
         let ip = "2001:db8::1".parse().unwrap();
         let mut taken = |ms| {

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn spellings_that_look_alike_have_one_key_and_keep_that_of_their_bytes() {
+    fn unnormalized_password_has_raw_and_normalized_key() {
         let stretch = |text| StretchedPassword::danger_low_cost(&password(text), &name("m")).unwrap();
         let clean = stretch("caf\u{e9} noir");
         assert!(clean.other_spelling().is_none());
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn invisible_characters_are_named() {
+    fn invisible_characters_are_reported() {
         for (text, part) in [
             ("a\u{a0}", "trailing space"),
             (" a", "leading"),
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn the_real_stretch_stays_what_it_is() {
+    fn full_cost_stretch_matches_golden_value() {
         let stretched = StretchedPassword::stretch(&password("six random words"), &name("kitchen")).unwrap();
         let hex: String = stretched.key().iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(hex, "22c4a12d1d54ee1aa37a208ff6836024e314f3d1283ab7af4e634f55eb451a07");

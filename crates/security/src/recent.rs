@@ -77,7 +77,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn the_oldest_goes_when_it_is_full() {
+    fn full_map_evicts_oldest_entry() {
         let mut recent = Recent::new(2, 100 * SECOND);
         recent.put(SECOND, 'a', 1);
         recent.put(2 * SECOND, 'b', 2);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_outlives_its_time() {
+    fn entries_expire_after_lifetime() {
         let mut recent = Recent::new(10, 10 * SECOND);
         recent.put(SECOND, 'a', 1);
         assert!(recent.get(10 * SECOND, &'a').is_some());

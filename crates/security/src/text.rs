@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn every_saved_form_equals_the_clean_file() {
+    fn all_encodings_and_line_ends_decode_equally() {
         let clean = "caf\u{e9} \u{1d11e}\n\nlast\n";
         for end in ["\n", "\r\n", "\r"] {
             let marked = format!("\u{feff}{}", clean.replace('\n', end));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_are_named() {
+    fn unsupported_encodings_have_specific_errors() {
         assert_eq!(decode(b"one\ncaf\xe9\n"), Err(TextError::NotUtf8 { line: 2 }));
         assert_eq!(decode(b"\xff\xfea\0b"), Err(TextError::NotUtf16));
         assert_eq!(decode(b"\xff\xfe\0\xd8a\0"), Err(TextError::NotUtf16));

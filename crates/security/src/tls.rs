@@ -296,13 +296,13 @@ mod tests {
     }
 
     #[test]
-    fn a_raw_public_key_names_its_node() {
+    fn raw_public_key_yields_node_id() {
         let id = Identity::generate().node_id();
         assert_eq!(node_id_from_spki(&spki(id.as_bytes())), Some(id));
     }
 
     #[test]
-    fn anything_but_a_sound_ed25519_key_is_refused() {
+    fn invalid_or_weak_public_key_is_refused() {
         let good = Identity::generate().node_id();
         let mut other_algorithm = spki(good.as_bytes());
         other_algorithm[8] = 0x6e; // X25519
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_resumed_and_nothing_is_sent_early() {
+    fn resumption_and_early_data_are_disabled() {
         let tls = Tls::new(&Identity::generate(), b"test").unwrap();
         let server = tls.server().unwrap();
         assert_eq!((server.send_tls13_tickets, server.max_early_data_size), (0, 0));
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_shows_a_key_it_does_not_hold_is_refused() {
+    fn peer_without_private_key_is_refused() {
         let (mut impostor, victim) = (tls(), tls());
         let key = CertifiedKey::new(victim.key.cert.clone(), impostor.key.key.clone());
         impostor.key = Arc::new(key);
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unexpected_node_is_refused_before_it_learns_who_dials() {
+    fn unexpected_server_is_refused_before_client_auth() {
         let (dialer, answerer) = (tls(), Identity::generate());
         let expected = Identity::generate().node_id();
         let (client, presented) = dialer.client(Some(expected)).unwrap();

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_passes_then_the_rate_counts() {
+    fn bucket_allows_burst_then_steady_rate() {
         let mut now = Duration::ZERO;
         let mut bucket = TokenBucket::new(5, Duration::from_millis(500));
         assert_eq!((0..8).filter(|_| bucket.take(now)).count(), 5);

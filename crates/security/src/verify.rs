@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_signer_and_only_that_text_verify() {
+    fn wrong_signer_message_or_signature_fails() {
         let (ann, bob) = (Identity::from_seed(&[1; 32]), Identity::from_seed(&[2; 32]));
         let signature = ann.sign(b"hello");
         assert!(verify(&ann.node_id(), b"hello", &signature));

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ban_ends_by_itself_and_is_forgotten() {
+    fn ban_expires_and_is_removed() {
         let (ann, bob) = (NodeId::from_bytes([1; 32]), NodeId::from_bytes([2; 32]));
         let second = Duration::from_secs;
         let bans = Bans::default();

@@ -42,7 +42,7 @@ const DELAY_MIN: Duration = Duration::from_secs(1);
 const DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Time without a failure after which a prefix's failure count is reset.
-const FAILURES_FORGOTTEN_AFTER: Duration = Duration::from_secs(60 * 60);
+const FAILURE_LIFETIME: Duration = Duration::from_secs(60 * 60);
 
 /// Maximum number of prefixes with failures, and of blamed nodes, that are tracked (about 1 MB). An attacker
 /// with more prefixes gains nothing by evicting entries, since each prefix has its free failures anyway.
@@ -50,24 +50,24 @@ const PREFIXES_MAX: usize = 4096;
 
 /// How long a node that proved a mesh's password is exempt from backoff in that mesh, unless it fails. Lets a
 /// mesh recover immediately after an attack (protocol.md section 2).
-const ADMITTED_REMEMBERED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+const EXEMPTION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Most (node, mesh) pairs remembered as admitted (about 2 MB): the member table's size.
 const ADMITTED_MAX: usize = 10_000;
 
 /// Maximum number of concurrent admissions of unauthenticated peers. Each takes a stream, a few hundred bytes
 /// and at most 0.3 ms of CPU time. At one round trip each, 64 slots allow hundreds of joins per second.
-pub(super) const STRANGERS_MAX: usize = 64;
+pub(super) const UNAUTHENTICATED_MAX: usize = 64;
 
 /// Maximum number of the slots for unauthenticated peers that prefixes with failures may use in total. The
 /// other half is reserved for prefixes without failures (protocol.md section 2).
-const SUSPECTS_MAX: usize = STRANGERS_MAX / 2;
+const SUSPECTS_MAX: usize = UNAUTHENTICATED_MAX / 2;
 
 /// Maximum number of concurrent admissions of previously admitted nodes, which have their own slots.
 const KNOWN_MAX: usize = 64;
 
 /// Retry delay when all admission slots are taken: a few round trips.
-const CROWDED_RETRY: Duration = Duration::from_millis(500);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Age at which an unreturned permit is reclaimed, on the assumption that its holder was dropped.
 const PERMIT_EXPIRES_AFTER: Duration = Duration::from_secs(2 * ADMISSION_DEADLINE.as_secs());
@@ -96,7 +96,7 @@ pub struct Gate {
     blamed: Recent<(NodeId, MeshId), Blame>,
     admitted: Recent<(NodeId, MeshId), ()>,
     // Invariant: at most STRANGERS_MAX + KNOWN_MAX.
-    inside: BTreeMap<u64, Inside>,
+    inside: BTreeMap<u64, Attempt>,
     next_permit: u64,
 }
 
@@ -110,13 +110,13 @@ pub(super) struct Permit {
 
 /// How an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum AttemptOutcome {
     /// The peer proved that it knows the password of this mesh.
     Proven(MeshId),
     /// A guess was spent, or the peer misbehaved.
     Failed,
     /// The attempt ended with neither a proof nor a fault of the peer.
-    Innocent,
+    Neutral,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -133,7 +133,7 @@ struct Blame {
 }
 
 #[derive(Debug)]
-struct Inside {
+struct Attempt {
     prefix: Prefix,
     known: bool,
     /// The mesh whose password the peer is proving.
@@ -152,9 +152,9 @@ impl Gate {
     #[must_use]
     pub fn new() -> Self {
         Self {
-            failures: Recent::new(PREFIXES_MAX, FAILURES_FORGOTTEN_AFTER),
-            blamed: Recent::new(PREFIXES_MAX, FAILURES_FORGOTTEN_AFTER),
-            admitted: Recent::new(ADMITTED_MAX, ADMITTED_REMEMBERED_FOR),
+            failures: Recent::new(PREFIXES_MAX, FAILURE_LIFETIME),
+            blamed: Recent::new(PREFIXES_MAX, FAILURE_LIFETIME),
+            admitted: Recent::new(ADMITTED_MAX, EXEMPTION_LIFETIME),
             inside: BTreeMap::new(),
             next_permit: 0,
         }
@@ -208,23 +208,23 @@ impl Gate {
         let prefix = Prefix::of(ip);
         let known = self.knows(now, peer);
         let count =
-            |pick: &dyn Fn(&Inside) -> bool| self.inside.values().filter(|inside| pick(inside)).count();
+            |pick: &dyn Fn(&Attempt) -> bool| self.inside.values().filter(|inside| pick(inside)).count();
         let room = if known {
             count(&|inside| inside.known) < KNOWN_MAX
         } else {
             let suspect = |prefix: &Prefix| self.failures.get(now, prefix).is_some();
             let own = count(&|inside| !inside.known && inside.prefix == prefix);
             let others = count(&|inside| !inside.known) - own;
-            own < fair_share(STRANGERS_MAX, others)
+            own < fair_share(UNAUTHENTICATED_MAX, others)
                 && (!suspect(&prefix)
                     || count(&|inside| !inside.known && suspect(&inside.prefix)) < SUSPECTS_MAX)
         };
         if !room {
-            return Err(CROWDED_RETRY);
+            return Err(BUSY_RETRY_DELAY);
         }
         let number = self.next_permit;
         self.next_permit += 1;
-        self.inside.insert(number, Inside { prefix, known, guess: None, since: now });
+        self.inside.insert(number, Attempt { prefix, known, guess: None, since: now });
         Ok(Permit { number, peer, prefix })
     }
 
@@ -252,18 +252,18 @@ impl Gate {
             self.inside.values().filter(|inside| inside.guess.is_some() && inside.prefix == prefix).count();
         let open = u32::try_from(open).unwrap_or(u32::MAX);
         if open > 0 && count.saturating_add(open) >= FREE_FAILURES {
-            return Err(CROWDED_RETRY);
+            return Err(BUSY_RETRY_DELAY);
         }
         Ok(())
     }
 
     /// Releases a permit and records the outcome of its attempt.
     #[allow(clippy::needless_pass_by_value)] // A permit is used up.
-    pub(super) fn leave(&mut self, now: Duration, permit: Permit, ending: Ending) {
+    pub(super) fn leave(&mut self, now: Duration, permit: Permit, ending: AttemptOutcome) {
         let inside = self.inside.remove(&permit.number);
         match ending {
-            Ending::Proven(mesh) => self.admitted(now, permit.peer, mesh),
-            Ending::Failed => {
+            AttemptOutcome::Proven(mesh) => self.admitted(now, permit.peer, mesh),
+            AttemptOutcome::Failed => {
                 // A node that fails loses its exemption, since the password may have changed.
                 if let Some(mesh) = inside.and_then(|inside| inside.guess) {
                     self.admitted.remove(&(permit.peer, mesh));
@@ -271,7 +271,7 @@ impl Gate {
                 }
                 self.fail(now, permit.prefix);
             }
-            Ending::Innocent => {}
+            AttemptOutcome::Neutral => {}
         }
     }
 

@@ -23,7 +23,7 @@ pub const GRANT_USES_MAX: u32 = 1000;
 const REVOKED_MAX: usize = 1024;
 
 /// Maximum tolerated clock skew between members.
-const CLOCKS_APART: Duration = Duration::from_secs(24 * 60 * 60);
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The reason that a grant could not be issued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -51,17 +51,17 @@ pub enum GrantError {
 
 /// The use counts and revocations of grants. Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Grants(Arc<Mutex<Known>>);
+pub(super) struct Grants(Arc<Mutex<GrantTable>>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct GrantTable {
     // Invariant: at most `COUNTED_MAX` entries, and no entry has more nodes than uses.
     counted: BTreeMap<GrantId, Counted>,
     // Expiry time of each revocation. Invariant: at most `REVOKED_MAX` entries.
     revoked: BTreeMap<GrantId, u64>,
 }
 
-impl Known {
+impl GrantTable {
     /// Checks that the grant admits `node` now, and returns its use counter, or `None` if it is unlimited.
     fn grant(
         &mut self,
@@ -74,7 +74,7 @@ impl Known {
             return Err(AdmissionRefusal::TicketRevoked);
         }
         // Members never issue longer grants, which would outlive their revocation.
-        let longest = GRANT_LIFETIME_MAX + CLOCKS_APART;
+        let longest = GRANT_LIFETIME_MAX + CLOCK_SKEW_MAX;
         if terms.expires_ms <= now_ms || u128::from(terms.expires_ms - now_ms) > longest.as_millis() {
             return Err(AdmissionRefusal::TicketExpired);
         }
@@ -168,7 +168,7 @@ impl Grants {
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, GrantTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_is_counted_once_and_the_inviter_counts() {
+    fn inviter_counts_each_node_once() {
         let (grants, node) = (Grants::default(), |byte| NodeId::from_bytes([byte; 32]));
         grants.issue(&terms(2), 1).unwrap();
         let redeem = |byte| grants.redeem(&terms(2), &ANN, &node(byte), 50);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn one_without_a_number_is_good_anywhere_until_it_ends_or_is_revoked() {
+    fn unlimited_grant_is_valid_until_expired_or_revoked() {
         let (grants, bob) = (Grants::default(), NodeId::from_bytes([2; 32]));
         let check = |now_ms| grants.check(&terms(0), &bob, &bob, now_ms);
         assert_eq!((check(99), check(100)), (Ok(()), Err(AdmissionRefusal::TicketExpired)));

@@ -183,7 +183,7 @@ impl Opener {
                 self.prove(*exchange, reply);
             }
             (State::AwaitCertificate { version, features }, AdmissionFrame::Certificate(shown)) => {
-                self.judge(shown, version, features);
+                self.verify_certificate(shown, version, features);
             }
             (State::AwaitKey { version, features }, AdmissionFrame::PasswordKey(key)) => {
                 if let Some(passwords) = &self.passwords {
@@ -290,7 +290,7 @@ impl Opener {
     }
 
     /// Verifies the responder's certificate, then sends ours. In this order, only members learn our name.
-    fn judge(&mut self, shown: &MemberCertificate, version: u32, features: Features) {
+    fn verify_certificate(&mut self, shown: &MemberCertificate, version: u32, features: Features) {
         let Some(certification) = &self.certification else {
             return self.outbox.refuse(AdmissionRefusal::Malformed, None);
         };

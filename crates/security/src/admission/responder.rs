@@ -13,7 +13,7 @@ use rand_core::SeedableRng as _;
 use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
-use super::gate::{Ending, Gate, Permit};
+use super::gate::{AttemptOutcome, Gate, Permit};
 use super::passwords::Accepted;
 use super::transcript::{Choice, transcript};
 use super::{
@@ -36,7 +36,7 @@ pub struct Reception<'a> {
 
 /// Time after which an incomplete hello counts as a stall. A stream becomes visible with its first byte and a
 /// hello fits in one packet, so a slower peer is only occupying a slot.
-const HELLO_TAKES: Duration = Duration::from_secs(2);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state machine of one inbound admission to one of this node's meshes.
 ///
@@ -93,12 +93,12 @@ impl Proof {
 }
 
 /// A refusal by this node.
-struct No {
+struct LocalRefusal {
     reason: AdmissionRefusal,
     retry_after: Option<Duration>,
 }
 
-impl From<AdmissionRefusal> for No {
+impl From<AdmissionRefusal> for LocalRefusal {
     fn from(reason: AdmissionRefusal) -> Self {
         Self { reason, retry_after: None }
     }
@@ -133,7 +133,7 @@ impl Responder {
                 self.outbox.end(*reason, *retry_after, RefusedBy::Peer);
             }
             (State::AwaitHello, AdmissionFrame::Hello(hello)) => {
-                if let Err(No { reason, retry_after }) = self.answer(now, hello, reception) {
+                if let Err(LocalRefusal { reason, retry_after }) = self.answer(now, hello, reception) {
                     self.refuse(now, reason, retry_after, reception.gate);
                 }
             }
@@ -146,7 +146,7 @@ impl Responder {
                     passwords.inspect(|passwords| passwords.prefer(&password));
                     self.proven = Some(password);
                     if !self.ask_for_certificate(admitted, reception) {
-                        self.admit(now, admitted, Ending::Proven(admitted.mesh), None, reception);
+                        self.admit(now, admitted, AttemptOutcome::Proven(admitted.mesh), None, reception);
                     }
                 } else {
                     self.refuse(now, AdmissionRefusal::BadCredential, None, reception.gate);
@@ -154,9 +154,15 @@ impl Responder {
             }
             (State::AwaitCertificate(admitted), AdmissionFrame::Certificate(shown)) => {
                 let admitted = *admitted;
-                match judge(&admitted.mesh, shown, reception) {
+                match verify_certificate(&admitted.mesh, shown, reception) {
                     Ok(name) => {
-                        self.admit(now, admitted, Ending::Proven(admitted.mesh), Some(name), reception);
+                        self.admit(
+                            now,
+                            admitted,
+                            AttemptOutcome::Proven(admitted.mesh),
+                            Some(name),
+                            reception,
+                        );
                     }
                     Err(reason) => self.refuse(now, reason, None, reception.gate),
                 }
@@ -189,8 +195,8 @@ impl Responder {
     /// Ends the attempt because the connection or stream was lost. Does nothing if it had already ended.
     pub fn close(mut self, now: Duration, gate: &mut Gate) {
         let stalled = matches!(self.state, State::AwaitHello)
-            && now + ADMISSION_DEADLINE >= self.deadline + HELLO_TAKES;
-        let ending = if stalled { Ending::Failed } else { self.ending() };
+            && now + ADMISSION_DEADLINE >= self.deadline + HELLO_TIMEOUT;
+        let ending = if stalled { AttemptOutcome::Failed } else { self.ending() };
         self.finish(now, gate, ending);
     }
 
@@ -224,22 +230,29 @@ impl Responder {
         matches!(self.state, State::Done)
     }
 
-    fn answer(&mut self, now: Duration, hello: &Hello, reception: &mut Reception<'_>) -> Result<(), No> {
+    fn answer(
+        &mut self,
+        now: Duration,
+        hello: &Hello,
+        reception: &mut Reception<'_>,
+    ) -> Result<(), LocalRefusal> {
         let Context { me, peer, offer, unix_time, exporter } = reception.context;
-        let busy = || No::from(AdmissionRefusal::Busy);
+        let busy = || LocalRefusal::from(AdmissionRefusal::Busy);
         if me == peer {
             return Err(AdmissionRefusal::Duplicate.into());
         }
-        let version =
-            offer.versions.highest_common(hello.versions).ok_or(No::from(AdmissionRefusal::Version))?;
+        let version = offer
+            .versions
+            .highest_common(hello.versions)
+            .ok_or(LocalRefusal::from(AdmissionRefusal::Version))?;
         let features = offer.features & hello.features;
         let tag_exporter = exporter(&tag_context(hello.attempt, &peer)).ok_or_else(busy)?;
         let admission = find(&hello.mesh_tag, &tag_exporter, reception.meshes)
-            .ok_or(No::from(AdmissionRefusal::UnknownMesh))?;
+            .ok_or(LocalRefusal::from(AdmissionRefusal::UnknownMesh))?;
         let mesh = *admission.mesh();
         self.mesh = Some(mesh);
         if let Some(left) = admission.bans.left(now, &peer) {
-            return Err(No { reason: AdmissionRefusal::Banned, retry_after: Some(left) });
+            return Err(LocalRefusal { reason: AdmissionRefusal::Banned, retry_after: Some(left) });
         }
         let admitted = Admitted { mesh, version, features };
 
@@ -249,7 +262,7 @@ impl Responder {
         }
         // Apply the prefix's backoff before doing any expensive work.
         if let (Some(permit), true) = (&self.permit, hello.credential != HelloCredential::Open) {
-            let wait = |after| No { reason: AdmissionRefusal::Busy, retry_after: Some(after) };
+            let wait = |after| LocalRefusal { reason: AdmissionRefusal::Busy, retry_after: Some(after) };
             reception.gate.guess(now, permit, &mesh).map_err(wait)?;
         }
         match (&admission.password, hello.credential) {
@@ -258,7 +271,7 @@ impl Responder {
                 self.outbox.send(AdmissionFrame::HelloReply(HelloReply { version, features, credential }));
                 if !self.ask_for_certificate(admitted, reception) {
                     // An open mesh proves nothing, so the gate must not treat the peer as authenticated.
-                    self.admit(now, admitted, Ending::Innocent, None, reception);
+                    self.admit(now, admitted, AttemptOutcome::Neutral, None, reception);
                 }
                 Ok(())
             }
@@ -280,9 +293,9 @@ impl Responder {
                     let secret = grant.map(|terms| password.grant_secret(&terms));
                     let secret = secret.as_deref().unwrap_or(password.key());
                     let (share, key) = respond(&binding, secret, &peer_share, &mut rng)
-                        .map_err(|_| No::from(AdmissionRefusal::Malformed))?;
+                        .map_err(|_| LocalRefusal::from(AdmissionRefusal::Malformed))?;
                     let choice = Choice { version, features, share };
-                    Ok::<_, No>(Proof {
+                    Ok::<_, LocalRefusal>(Proof {
                         password: password.clone(),
                         share,
                         key,
@@ -326,7 +339,7 @@ impl Responder {
         &mut self,
         now: Duration,
         admitted: Admitted,
-        ending: Ending,
+        ending: AttemptOutcome,
         name: Option<MemberName>,
         reception: &mut Reception<'_>,
     ) {
@@ -334,7 +347,7 @@ impl Responder {
         if rule.is_some_and(|rule| !rule.admits(&Applicant::new(reception.context.peer, name))) {
             return self.refuse(now, AdmissionRefusal::Declined, None, reception.gate);
         }
-        if let Err(reason) = self.honour_grant(&admitted.mesh, reception) {
+        if let Err(reason) = self.redeem_grant(&admitted.mesh, reception) {
             return self.refuse(now, reason, None, reception.gate);
         }
         self.finish(now, reception.gate, ending);
@@ -345,7 +358,7 @@ impl Responder {
     /// Consumes a use of the opener's grant, if any, and sends the password from which the ticket was
     /// derived. A node that knows only the previous password can issue tickets for it, and must not learn the
     /// new password that way.
-    fn honour_grant(&mut self, mesh: &MeshId, reception: &Reception<'_>) -> Result<(), AdmissionRefusal> {
+    fn redeem_grant(&mut self, mesh: &MeshId, reception: &Reception<'_>) -> Result<(), AdmissionRefusal> {
         let Some(terms) = self.grant else { return Ok(()) };
         // This node may have left the mesh during the handshake.
         let admission = admission(mesh, reception).ok_or(AdmissionRefusal::UnknownMesh)?;
@@ -368,11 +381,11 @@ impl Responder {
             | AdmissionRefusal::TimedOut
             | AdmissionRefusal::BadCredential
             | AdmissionRefusal::UnknownIssuer
-            | AdmissionRefusal::BadCertificate => Ending::Failed,
+            | AdmissionRefusal::BadCertificate => AttemptOutcome::Failed,
             AdmissionRefusal::Declined
             | AdmissionRefusal::TicketExpired
             | AdmissionRefusal::TicketRevoked
-            | AdmissionRefusal::TicketUsedUp => Ending::Innocent,
+            | AdmissionRefusal::TicketUsedUp => AttemptOutcome::Neutral,
             // Other refusals, such as of an expired certificate, are not guesses in themselves.
             _ => self.ending(),
         };
@@ -382,14 +395,14 @@ impl Responder {
 
     /// Classifies an attempt that is aborted in the current state. It counts as a failed guess if the peer
     /// has our confirmation but has proved nothing.
-    fn ending(&self) -> Ending {
+    fn ending(&self) -> AttemptOutcome {
         match self.state {
-            State::AwaitConfirm(_) => Ending::Failed,
-            State::AwaitHello | State::AwaitCertificate(_) | State::Done => Ending::Innocent,
+            State::AwaitConfirm(_) => AttemptOutcome::Failed,
+            State::AwaitHello | State::AwaitCertificate(_) | State::Done => AttemptOutcome::Neutral,
         }
     }
 
-    fn finish(&mut self, now: Duration, gate: &mut Gate, ending: Ending) {
+    fn finish(&mut self, now: Duration, gate: &mut Gate, ending: AttemptOutcome) {
         self.state = State::Done;
         if let Some(permit) = self.permit.take() {
             gate.leave(now, permit, ending);
@@ -407,7 +420,7 @@ fn admission<'a>(mesh: &MeshId, reception: &Reception<'a>) -> Option<&'a Admissi
 }
 
 /// Verifies the opener's certificate and returns the member name in it.
-fn judge(
+fn verify_certificate(
     mesh: &MeshId,
     shown: &MemberCertificate,
     reception: &Reception<'_>,

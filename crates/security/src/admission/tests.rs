@@ -35,7 +35,7 @@ fn exporter(connection: u8) -> impl Fn(&[u8]) -> Option<[u8; 32]> {
 }
 
 /// The opener's end.
-struct Asking {
+struct OpenerSide {
     me: NodeId,
     peer: NodeId,
     connection: u8,
@@ -43,13 +43,13 @@ struct Asking {
     attempt: u32,
 }
 
-impl Default for Asking {
+impl Default for OpenerSide {
     fn default() -> Self {
         Self { me: ANN, peer: BOB, connection: 1, offer: Offer::default(), attempt: 0 }
     }
 }
 
-impl Asking {
+impl OpenerSide {
     fn start(&self, admission: &Admission) -> Opener {
         let exporter = exporter(self.connection);
         let context = Context {
@@ -64,7 +64,7 @@ impl Asking {
 }
 
 /// The responder's end, with its gate.
-struct Answering {
+struct ResponderSide {
     me: NodeId,
     peer: NodeId,
     connection: u8,
@@ -73,7 +73,7 @@ struct Answering {
     gate: Gate,
 }
 
-impl Answering {
+impl ResponderSide {
     fn new(meshes: Vec<Admission>) -> Self {
         let (me, peer, connection, offer) = (BOB, ANN, 1, Offer::default());
         Self { me, peer, connection, offer, meshes, gate: Gate::new() }
@@ -131,19 +131,19 @@ impl Outcome {
 
 /// Runs an admission; `tamper` may replace each frame on its way.
 fn run_with(
-    asking: &Asking,
+    opener_side: &OpenerSide,
     admission: &Admission,
-    answering: &mut Answering,
+    responder_side: &mut ResponderSide,
     mut tamper: impl FnMut(AdmissionFrame) -> AdmissionFrame,
 ) -> Outcome {
-    let (mut opener, mut responder) = (asking.start(admission), answering.start());
+    let (mut opener, mut responder) = (opener_side.start(admission), responder_side.start());
     let mut result = Outcome { opener: None, responder: None, frames: Vec::new() };
     for _ in 0..5 {
         let (to_responder, end) = outputs(|| opener.poll_output());
         result.opener = result.opener.or(end);
         for frame in to_responder {
             result.frames.push(frame.clone());
-            answering.handle(&mut responder, &tamper(frame));
+            responder_side.handle(&mut responder, &tamper(frame));
         }
         let (to_opener, end) = outputs(|| responder.poll_output());
         result.responder = result.responder.or(end);
@@ -155,13 +155,14 @@ fn run_with(
     result
 }
 
-fn run(asking: &Asking, admission: &Admission, answering: &mut Answering) -> Outcome {
-    run_with(asking, admission, answering, |frame| frame)
+fn run(opener_side: &OpenerSide, admission: &Admission, responder_side: &mut ResponderSide) -> Outcome {
+    run_with(opener_side, admission, responder_side, |frame| frame)
 }
 
 #[test]
-fn whoever_knows_the_name_is_admitted_to_an_open_mesh_in_one_round_trip() {
-    let result = run(&Asking::default(), &open("m"), &mut Answering::new(vec![open("other"), open("m")]));
+fn open_mesh_admits_in_one_round_trip() {
+    let result =
+        run(&OpenerSide::default(), &open("m"), &mut ResponderSide::new(vec![open("other"), open("m")]));
     assert!(result.admitted());
     let [AdmissionFrame::Hello(_), AdmissionFrame::HelloReply(_), AdmissionFrame::Admitted] =
         result.frames[..]
@@ -171,29 +172,29 @@ fn whoever_knows_the_name_is_admitted_to_an_open_mesh_in_one_round_trip() {
 }
 
 #[test]
-fn whoever_knows_the_password_is_admitted() {
-    let mut answering = Answering::new(vec![open("m"), password("m", "word")]);
-    let result = run(&Asking::default(), &password("m", "word"), &mut answering);
+fn correct_password_is_admitted() {
+    let mut responder_side = ResponderSide::new(vec![open("m"), password("m", "word")]);
+    let result = run(&OpenerSide::default(), &password("m", "word"), &mut responder_side);
     assert!(result.admitted());
     let Some(Output::Admitted(admitted)) = result.opener else { panic!() };
     assert_eq!(admitted.mesh, *password("m", "x").mesh());
-    assert_eq!(answering.gate.pending(), 0);
+    assert_eq!(responder_side.gate.pending(), 0);
 }
 
 #[test]
-fn a_wrong_password_is_refused_at_both_ends_and_neither_learns_a_proof() {
-    let mut answering = Answering::new(vec![password("m", "right")]);
-    let result = run(&Asking::default(), &password("m", "wrong"), &mut answering);
+fn wrong_password_is_refused_without_leaking_proof() {
+    let mut responder_side = ResponderSide::new(vec![password("m", "right")]);
+    let result = run(&OpenerSide::default(), &password("m", "wrong"), &mut responder_side);
     result.refused(AdmissionRefusal::BadCredential);
     // The opener detected the mismatch and sent no confirmation that would let the responder test guesses.
     assert!(!result.frames.iter().any(|frame| matches!(frame, AdmissionFrame::Confirm { .. })));
     // The responder's confirmation is invalid under the opener's key, so it cannot be reused.
-    let again = run(&Asking::default(), &password("m", "wrong"), &mut answering);
+    let again = run(&OpenerSide::default(), &password("m", "wrong"), &mut responder_side);
     again.refused(AdmissionRefusal::BadCredential);
 }
 
 #[test]
-fn either_password_is_good_while_it_is_changed() {
+fn both_passwords_are_accepted_during_change() {
     let old = || password("m", "old");
     let changed = || {
         let changed = old();
@@ -207,7 +208,7 @@ fn either_password_is_good_while_it_is_changed() {
         new
     };
     let admits = |opener: Admission, responder: Admission| {
-        let result = run(&Asking::default(), &opener, &mut Answering::new(vec![responder]));
+        let result = run(&OpenerSide::default(), &opener, &mut ResponderSide::new(vec![responder]));
         if !result.admitted() {
             result.refused(AdmissionRefusal::BadCredential);
         }
@@ -225,45 +226,48 @@ fn either_password_is_good_while_it_is_changed() {
 }
 
 #[test]
-fn who_is_banned_is_refused_for_as_long_whatever_it_knows() {
+fn banned_node_is_refused_despite_valid_password() {
     let (mesh, minute) = (password("m", "word"), Duration::from_secs(60));
-    let mut answering = Answering::new(vec![mesh.clone()]);
+    let mut responder_side = ResponderSide::new(vec![mesh.clone()]);
     mesh.bans().add(NOW, ANN, NOW + minute);
-    let result = run(&Asking::default(), &password("m", "word"), &mut answering);
+    let result = run(&OpenerSide::default(), &password("m", "word"), &mut responder_side);
     result.refused(AdmissionRefusal::Banned);
     let Some(Output::Refused(refused)) = result.opener else { panic!() };
     assert_eq!((refused.retry_after, refused.by), (Some(minute), RefusedBy::Peer));
     assert!(!result.frames.iter().any(|frame| matches!(frame, AdmissionFrame::HelloReply(_))));
     mesh.bans().remove(&ANN);
-    assert!(run(&Asking::default(), &password("m", "word"), &mut answering).admitted());
+    assert!(run(&OpenerSide::default(), &password("m", "word"), &mut responder_side).admitted());
     // A node does not open admissions to a peer that it banned.
     mesh.bans().add(NOW, BOB, NOW + minute);
-    let asking = run(&Asking::default(), &mesh, &mut Answering::new(vec![password("m", "word")]));
+    let opener_side =
+        run(&OpenerSide::default(), &mesh, &mut ResponderSide::new(vec![password("m", "word")]));
     assert!(matches!(
-        asking.opener,
+        opener_side.opener,
         Some(Output::Refused(Refused { reason: AdmissionRefusal::Banned, by: RefusedBy::Us, .. }))
     ));
-    assert!(asking.frames.is_empty());
+    assert!(opener_side.frames.is_empty());
 }
 
 #[test]
-fn meshes_of_one_name_under_different_credentials_do_not_mix() {
-    let open_asks = run(&Asking::default(), &open("m"), &mut Answering::new(vec![password("m", "word")]));
+fn same_name_with_other_credential_is_unknown_mesh() {
+    let open_asks =
+        run(&OpenerSide::default(), &open("m"), &mut ResponderSide::new(vec![password("m", "word")]));
     open_asks.refused(AdmissionRefusal::UnknownMesh);
-    let password_asks = run(&Asking::default(), &password("m", "word"), &mut Answering::new(vec![open("m")]));
+    let password_asks =
+        run(&OpenerSide::default(), &password("m", "word"), &mut ResponderSide::new(vec![open("m")]));
     password_asks.refused(AdmissionRefusal::UnknownMesh);
-    let mut other = Answering::new(vec![password("n", "word")]);
-    run(&Asking::default(), &password("m", "word"), &mut other).refused(AdmissionRefusal::UnknownMesh);
+    let mut other = ResponderSide::new(vec![password("n", "word")]);
+    run(&OpenerSide::default(), &password("m", "word"), &mut other).refused(AdmissionRefusal::UnknownMesh);
     assert!(other.gate.pending() == 0);
 }
 
 #[test]
-fn a_relay_between_two_connections_fails() {
+fn relay_attack_fails() {
     // Mallory terminates both connections and forwards the frames. The mesh tag does not match.
-    let asking = Asking { peer: MALLORY, connection: 1, ..Asking::default() };
-    let mut answering =
-        Answering { peer: MALLORY, connection: 2, ..Answering::new(vec![password("m", "word")]) };
-    run(&asking, &password("m", "word"), &mut answering).refused(AdmissionRefusal::UnknownMesh);
+    let opener_side = OpenerSide { peer: MALLORY, connection: 1, ..OpenerSide::default() };
+    let mut responder_side =
+        ResponderSide { peer: MALLORY, connection: 2, ..ResponderSide::new(vec![password("m", "word")]) };
+    run(&opener_side, &password("m", "word"), &mut responder_side).refused(AdmissionRefusal::UnknownMesh);
 
     // Mallory knows the mesh name and corrects the tag, but the proof still fails.
     let tag_exporter = exporter(2)(&crate::mesh_id::tag_context(0, &MALLORY)).unwrap();
@@ -272,13 +276,14 @@ fn a_relay_between_two_connections_fails() {
         AdmissionFrame::Hello(hello) => AdmissionFrame::Hello(Hello { mesh_tag: tag, ..hello }),
         other => other,
     };
-    let mut answering =
-        Answering { peer: MALLORY, connection: 2, ..Answering::new(vec![password("m", "word")]) };
-    run_with(&asking, &password("m", "word"), &mut answering, fix).refused(AdmissionRefusal::BadCredential);
+    let mut responder_side =
+        ResponderSide { peer: MALLORY, connection: 2, ..ResponderSide::new(vec![password("m", "word")]) };
+    run_with(&opener_side, &password("m", "word"), &mut responder_side, fix)
+        .refused(AdmissionRefusal::BadCredential);
 }
 
 #[test]
-fn a_peer_under_another_id_on_the_same_connection_fails() {
+fn proof_for_another_node_id_fails() {
     // Even if the exporter did not cover the opener's key, the node ids in the proof do.
     let tag_exporter = exporter(1)(&crate::mesh_id::tag_context(0, &MALLORY)).unwrap();
     let tag = crate::mesh_tag(password("m", "word").mesh(), &tag_exporter);
@@ -286,18 +291,19 @@ fn a_peer_under_another_id_on_the_same_connection_fails() {
         AdmissionFrame::Hello(hello) => AdmissionFrame::Hello(Hello { mesh_tag: tag, ..hello }),
         other => other,
     };
-    let mut answering = Answering { peer: MALLORY, ..Answering::new(vec![password("m", "word")]) };
-    run_with(&Asking::default(), &password("m", "word"), &mut answering, fix)
+    let mut responder_side =
+        ResponderSide { peer: MALLORY, ..ResponderSide::new(vec![password("m", "word")]) };
+    run_with(&OpenerSide::default(), &password("m", "word"), &mut responder_side, fix)
         .refused(AdmissionRefusal::BadCredential);
 }
 
 #[test]
-fn our_own_frames_sent_back_prove_nothing() {
+fn reflection_attack_fails() {
     // Reflection attack: Ann dials Mallory, who replays Ann's hello on a second stream of the same
     // connection, and answers Ann's first stream with Ann's reply from the second.
     let word = password("m", "word");
-    let mut ann_asks = Asking { peer: MALLORY, ..Asking::default() }.start(&word);
-    let mut ann_answers = Answering { me: ANN, peer: MALLORY, ..Answering::new(vec![word.clone()]) };
+    let mut ann_asks = OpenerSide { peer: MALLORY, ..OpenerSide::default() }.start(&word);
+    let mut ann_answers = ResponderSide { me: ANN, peer: MALLORY, ..ResponderSide::new(vec![word.clone()]) };
     let mut responder = ann_answers.start();
     let (frames, _) = outputs(|| ann_asks.poll_output());
     let AdmissionFrame::Hello(hello) = frames[0] else { panic!() };
@@ -318,9 +324,9 @@ fn our_own_frames_sent_back_prove_nothing() {
 }
 
 #[test]
-fn an_echo_is_not_a_responder() {
+fn echoed_hello_is_malformed() {
     for admission in [open("m"), password("m", "word")] {
-        let mut opener = Asking::default().start(&admission);
+        let mut opener = OpenerSide::default().start(&admission);
         let (frames, _) = outputs(|| opener.poll_output());
         opener.handle(&frames[0]);
         let (_, end) = outputs(|| opener.poll_output());
@@ -329,52 +335,54 @@ fn an_echo_is_not_a_responder() {
 }
 
 #[test]
-fn a_changed_offer_or_choice_is_noticed() {
+fn feature_downgrade_is_detected() {
     let features = Offer { features: Features::from_bits(0b111), ..Offer::default() };
-    let asking = Asking { offer: features, ..Asking::default() };
+    let opener_side = OpenerSide { offer: features, ..OpenerSide::default() };
     let word = || password("m", "word");
-    let mut answering = Answering { offer: features, ..Answering::new(vec![word()]) };
+    let mut responder_side = ResponderSide { offer: features, ..ResponderSide::new(vec![word()]) };
     let strip_offer = |frame| match frame {
         AdmissionFrame::Hello(hello) => {
             AdmissionFrame::Hello(Hello { features: Features::from_bits(0b1), ..hello })
         }
         other => other,
     };
-    run_with(&asking, &word(), &mut answering, strip_offer).refused(AdmissionRefusal::BadCredential);
+    run_with(&opener_side, &word(), &mut responder_side, strip_offer)
+        .refused(AdmissionRefusal::BadCredential);
     let strip_choice = |frame| match frame {
         AdmissionFrame::HelloReply(reply) => {
             AdmissionFrame::HelloReply(HelloReply { features: Features::from_bits(0), ..reply })
         }
         other => other,
     };
-    run_with(&asking, &word(), &mut answering, strip_choice).refused(AdmissionRefusal::BadCredential);
+    run_with(&opener_side, &word(), &mut responder_side, strip_choice)
+        .refused(AdmissionRefusal::BadCredential);
 }
 
 #[test]
 fn versions_and_features_are_negotiated() {
     let range = |min, max| VersionRange::new(min, max).unwrap();
     for admission in [open("m"), password("m", "word")] {
-        let asking = Asking {
+        let opener_side = OpenerSide {
             offer: Offer { versions: range(1, 4), features: Features::from_bits(0b1100) },
-            ..Asking::default()
+            ..OpenerSide::default()
         };
         let offer = Offer { versions: range(2, 3), features: Features::from_bits(0b0110) };
-        let mut answering = Answering { offer, ..Answering::new(vec![admission.clone()]) };
-        let result = run(&asking, &admission, &mut answering);
+        let mut responder_side = ResponderSide { offer, ..ResponderSide::new(vec![admission.clone()]) };
+        let result = run(&opener_side, &admission, &mut responder_side);
         let Some(Output::Admitted(admitted)) = result.opener else { panic!() };
         assert_eq!((admitted.version, admitted.features), (3, Features::from_bits(0b0100)));
         assert_eq!(result.opener, result.responder);
 
         let offer = Offer { versions: range(5, 6), features: Features::from_bits(0) };
-        let mut answering = Answering { offer, ..Answering::new(vec![admission.clone()]) };
-        run(&asking, &admission, &mut answering).refused(AdmissionRefusal::Version);
+        let mut responder_side = ResponderSide { offer, ..ResponderSide::new(vec![admission.clone()]) };
+        run(&opener_side, &admission, &mut responder_side).refused(AdmissionRefusal::Version);
     }
 }
 
 #[test]
-fn a_responder_cannot_choose_what_was_not_offered() {
+fn unoffered_version_or_feature_is_malformed() {
     for (version, features) in [(2, Features::NONE), (1, Features::from_bits(1 << 60))] {
-        let mut opener = Asking::default().start(&open("m"));
+        let mut opener = OpenerSide::default().start(&open("m"));
         let _ = outputs(|| opener.poll_output());
         let credential = ReplyCredential::Nothing;
         opener.handle(&AdmissionFrame::HelloReply(HelloReply { version, features, credential }));
@@ -384,19 +392,19 @@ fn a_responder_cannot_choose_what_was_not_offered() {
 }
 
 #[test]
-fn a_node_does_not_admit_itself() {
-    let mut opener = Asking { peer: ANN, ..Asking::default() }.start(&open("m"));
+fn node_does_not_admit_itself() {
+    let mut opener = OpenerSide { peer: ANN, ..OpenerSide::default() }.start(&open("m"));
     let (frames, end) = outputs(|| opener.poll_output());
     assert!(frames.is_empty());
     assert!(matches!(end, Some(Output::Refused(Refused { reason: AdmissionRefusal::Duplicate, .. }))));
-    let mut answering = Answering { peer: BOB, ..Answering::new(vec![open("m")]) };
-    let asking = Asking { me: BOB, peer: ANN, ..Asking::default() };
-    run(&asking, &open("m"), &mut answering).refused(AdmissionRefusal::Duplicate);
+    let mut responder_side = ResponderSide { peer: BOB, ..ResponderSide::new(vec![open("m")]) };
+    let opener_side = OpenerSide { me: BOB, peer: ANN, ..OpenerSide::default() };
+    run(&opener_side, &open("m"), &mut responder_side).refused(AdmissionRefusal::Duplicate);
 }
 
 #[test]
-fn silence_ends_at_the_deadline_and_counts_against_the_silent() {
-    let mut opener = Asking::default().start(&open("m"));
+fn silent_peer_times_out_at_deadline() {
+    let mut opener = OpenerSide::default().start(&open("m"));
     let _ = outputs(|| opener.poll_output());
     let deadline = opener.poll_timeout().unwrap();
     assert_eq!(deadline, NOW + ADMISSION_DEADLINE);
@@ -417,29 +425,29 @@ fn silence_ends_at_the_deadline_and_counts_against_the_silent() {
 }
 
 #[test]
-fn guesses_that_are_abandoned_half_way_are_counted() {
+fn abandoned_guesses_count_as_failures() {
     // A peer that received our confirmation has tested a guess, even if it then disconnects.
-    let mut answering = Answering::new(vec![password("m", "right")]);
+    let mut responder_side = ResponderSide::new(vec![password("m", "right")]);
     let mut waits = None;
     for attempt in 0..100 {
-        let mut opener = Asking { attempt, ..Asking::default() }.start(&password("m", "guess"));
-        let mut responder = answering.start();
+        let mut opener = OpenerSide { attempt, ..OpenerSide::default() }.start(&password("m", "guess"));
+        let mut responder = responder_side.start();
         let (frames, _) = outputs(|| opener.poll_output());
-        answering.handle(&mut responder, &frames[0]);
+        responder_side.handle(&mut responder, &frames[0]);
         let (frames, end) = outputs(|| responder.poll_output());
         if let Some(Output::Refused(refused)) = end {
             assert_eq!(refused.reason, AdmissionRefusal::Busy);
             waits = Some((attempt, refused.retry_after, frames[0].clone()));
             break;
         }
-        responder.close(NOW, &mut answering.gate);
+        responder.close(NOW, &mut responder_side.gate);
     }
     let retry_after = Some(Duration::from_secs(1));
     let frame = AdmissionFrame::Refused { reason: AdmissionRefusal::Busy, retry_after };
     assert_eq!(waits, Some((17, retry_after, frame)));
     // An open mesh on the same node is not affected.
-    answering.meshes.push(open("m"));
-    assert!(run(&Asking::default(), &open("m"), &mut answering).admitted());
+    responder_side.meshes.push(open("m"));
+    assert!(run(&OpenerSide::default(), &open("m"), &mut responder_side).admitted());
 }
 
 #[test]
@@ -449,25 +457,26 @@ fn silence_and_garbage_count_as_failures() {
         |responder, gate| responder.handle_malformed(NOW, gate),
     ];
     for misbehave in misbehave {
-        let mut answering = Answering::new(vec![password("m", "word")]);
+        let mut responder_side = ResponderSide::new(vec![password("m", "word")]);
         for _ in 0..17 {
-            misbehave(&mut answering.start(), &mut answering.gate);
+            misbehave(&mut responder_side.start(), &mut responder_side.gate);
         }
-        run(&Asking::default(), &password("m", "word"), &mut answering).refused(AdmissionRefusal::Busy);
+        run(&OpenerSide::default(), &password("m", "word"), &mut responder_side)
+            .refused(AdmissionRefusal::Busy);
     }
 }
 
 #[test]
-fn losing_the_connection_before_the_hello_is_nobodys_fault() {
-    let mut answering = Answering::new(vec![password("m", "word")]);
+fn disconnect_before_hello_is_not_a_failure() {
+    let mut responder_side = ResponderSide::new(vec![password("m", "word")]);
     for _ in 0..100 {
-        answering.start().close(NOW, &mut answering.gate);
+        responder_side.start().close(NOW, &mut responder_side.gate);
     }
-    assert!(run(&Asking::default(), &password("m", "word"), &mut answering).admitted());
+    assert!(run(&OpenerSide::default(), &password("m", "word"), &mut responder_side).admitted());
 }
 
 #[test]
-fn a_full_house_says_when_to_come_back() {
+fn full_gate_refuses_with_retry_delay() {
     let mut gate = Gate::new();
     let held: Vec<_> = (0..200).map(|_| Responder::new(NOW, ANN, LOCALHOST, &mut gate, [1; 32])).collect();
     assert_eq!(held.iter().filter(|responder| !responder.is_over()).count(), 32);
@@ -481,7 +490,7 @@ fn a_full_house_says_when_to_come_back() {
 }
 
 #[test]
-fn a_connection_that_cannot_export_ends_as_busy() {
+fn exporter_failure_refuses_admission() {
     let none = |_: &[u8]| None;
     let context =
         Context { me: ANN, peer: BOB, offer: Offer::default(), unix_time: Duration::ZERO, exporter: &none };
@@ -493,10 +502,10 @@ fn a_connection_that_cannot_export_ends_as_busy() {
 }
 
 #[test]
-fn the_same_seeds_replay_the_same_admission() {
+fn admission_is_deterministic_for_equal_seeds() {
     let frames = || {
-        let mut answering = Answering::new(vec![password("m", "word")]);
-        run(&Asking::default(), &password("m", "word"), &mut answering).frames
+        let mut responder_side = ResponderSide::new(vec![password("m", "word")]);
+        run(&OpenerSide::default(), &password("m", "word"), &mut responder_side).frames
     };
     assert_eq!(frames(), frames());
 }
@@ -504,8 +513,9 @@ fn the_same_seeds_replay_the_same_admission() {
 #[test]
 fn debug_shows_no_secret() {
     let word = password("m", "word");
-    let (opener, mut answering) = (Asking::default().start(&word), Answering::new(vec![word.clone()]));
-    let responder = answering.start();
+    let (opener, mut responder_side) =
+        (OpenerSide::default().start(&word), ResponderSide::new(vec![word.clone()]));
+    let responder = responder_side.start();
     let text = format!("{word:?} {opener:?} {responder:?}");
     assert!(text.contains("AwaitReply") && text.contains("AwaitHello") && !text.contains("[2, 2"), "{text}");
 }
@@ -545,20 +555,20 @@ fn any_frame() -> impl Strategy<Value = AdmissionFrame> {
 
 proptest! {
     #[test]
-    fn frames_out_of_nowhere_never_admit_anyone_with_a_password(
+    fn arbitrary_frames_never_pass_password_admission(
         frames in proptest::collection::vec(any_frame(), 0..8),
         honest_at in 0usize..8,
     ) {
         let word = password("m", "word");
-        let mut opener = Asking::default().start(&word);
-        let mut answering = Answering::new(vec![word]);
-        let mut responder = answering.start();
+        let mut opener = OpenerSide::default().start(&word);
+        let mut responder_side = ResponderSide::new(vec![word]);
+        let mut responder = responder_side.start();
         let (hello, _) = outputs(|| opener.poll_output());
         let (mut opener_ends, mut responder_ends) = (0, 0);
         for (index, frame) in frames.iter().enumerate() {
             opener.handle(frame);
             // Insert one valid hello, which must not make the other frames acceptable.
-            answering.handle(&mut responder, if index == honest_at { &hello[0] } else { frame });
+            responder_side.handle(&mut responder, if index == honest_at { &hello[0] } else { frame });
             for output in std::iter::from_fn(|| opener.poll_output()) {
                 prop_assert!(!matches!(output, Output::Admitted(_)));
                 opener_ends += u32::from(matches!(output, Output::Refused(_)));
@@ -570,11 +580,11 @@ proptest! {
         }
         prop_assert!(opener_ends <= 1 && responder_ends <= 1);
         prop_assert_eq!(opener_ends == 1, opener.is_over());
-        prop_assert_eq!(responder.is_over(), answering.gate.pending() == 0);
+        prop_assert_eq!(responder.is_over(), responder_side.gate.pending() == 0);
     }
 
     #[test]
-    fn any_flipped_bit_of_any_frame_prevents_admission_with_a_password(which in 0usize..3, bit in any::<usize>()) {
+    fn any_bit_flip_fails_password_admission(which in 0usize..3, bit in any::<usize>()) {
         let word = password("m", "word");
         let mut count = 0;
         let tamper = |frame: AdmissionFrame| {
@@ -594,7 +604,7 @@ proptest! {
                 retry_after: None,
             })
         };
-        let result = run_with(&Asking::default(), &word, &mut Answering::new(vec![word.clone()]), tamper);
+        let result = run_with(&OpenerSide::default(), &word, &mut ResponderSide::new(vec![word.clone()]), tamper);
         prop_assert!(!matches!(result.responder, Some(Output::Admitted(_))), "{:?}", result.frames);
     }
 }

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_said_is_in_it_once() {
+    fn transcript_matches_golden_layout() {
         // Golden: the order and width of every part is part of the protocol (2.3).
         let (mesh, opener, responder) =
             (MeshId::from_bytes([1; 32]), NodeId::from_bytes([2; 32]), NodeId::from_bytes([3; 32]));

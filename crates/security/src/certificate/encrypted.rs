@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_with_an_absurd_cost_is_not_decrypted() {
+    fn key_with_excessive_kdf_cost_is_rejected() {
         for cost_parameter in [0, 1 << 40] {
             let salt = pkcs5::pbes2::Salt::new([1; 16]).unwrap();
             let kdf = pkcs5::pbes2::ScryptParams {

@@ -34,13 +34,13 @@ impl Subject {
         let name_is_dns = dns.iter().any(|dns| dns.eq_ignore_ascii_case(name.as_str()));
         let usage = certificate.key_usage().map_err(|error| invalid(&error))?;
         let signs = usage.is_none_or(|usage| usage.value.digital_signature());
-        Ok(Self { name, name_is_dns, expires: end_of(&certificate), signs })
+        Ok(Self { name, name_is_dns, expires: expiry_of(&certificate), signs })
     }
 }
 
 /// Returns a certificate's expiry, as time since 1970.
 pub(super) fn expires(der: &[u8]) -> Result<Duration, CertificateFault> {
-    Ok(end_of(&parse(der)?))
+    Ok(expiry_of(&parse(der)?))
 }
 
 /// Returns whether a CA certificate has name constraints.
@@ -57,7 +57,7 @@ fn invalid(error: &dyn std::fmt::Display) -> CertificateFault {
     CertificateFault::Invalid(error.to_string())
 }
 
-fn end_of(certificate: &X509Certificate<'_>) -> Duration {
+fn expiry_of(certificate: &X509Certificate<'_>) -> Duration {
     Duration::from_secs(certificate.validity().not_after.timestamp().try_into().unwrap_or(0))
 }
 

@@ -69,7 +69,7 @@ impl TryRng for Scalar {
 impl TryCryptoRng for Scalar {}
 
 #[test]
-fn the_generator_is_the_drafts() {
+fn generator_matches_draft_vector() {
     let string = generator_string::<Suite>(PRS, CI, &unhex(SID));
     let mut expected = unhex("11435061636552697374726574746f3235350850617373776f726464");
     expected.resize(expected.len() + 100, 0);
@@ -86,7 +86,7 @@ fn the_generator_is_the_drafts() {
 }
 
 #[test]
-fn both_parties_compute_the_drafts_shares_and_isk() {
+fn shares_and_isk_match_draft_vectors() {
     let (ya, opener) =
         CpaceInitiator::<Suite>::start(PRS, CI, &unhex(SID), b"ADa", &mut Scalar::new(SCALAR_A)).unwrap();
     assert_eq!(ya, unhex(SHARE_A));
@@ -108,7 +108,7 @@ fn both_parties_compute_the_drafts_shares_and_isk() {
 }
 
 #[test]
-fn the_isk_of_the_drafts_secret_point_is_the_drafts() {
+fn isk_from_secret_point_matches_draft_vector() {
     let (ya, yb) = (unhex(SHARE_A), unhex(SHARE_B));
     let transcript = transcript_ir(&ya, b"ADa", &yb, b"ADb");
     assert_eq!(transcript.len(), 74);
@@ -177,12 +177,12 @@ fn agree(opener: &Side, responder: &Side) -> bool {
 }
 
 #[test]
-fn equal_views_agree() {
+fn equal_inputs_derive_equal_keys() {
     assert!(agree(&Side::default(), &Side::default()));
 }
 
 #[test]
-fn every_part_of_the_binding_matters() {
+fn any_binding_mismatch_derives_different_keys() {
     let side = Side::default;
     for (what, other) in [
         ("password", Side { password: [9; 32], ..side() }),
@@ -197,7 +197,7 @@ fn every_part_of_the_binding_matters() {
 }
 
 #[test]
-fn a_confirmation_is_of_one_role_and_one_transcript() {
+fn confirmation_is_bound_to_role_and_transcript() {
     let (side, mut rng_a, mut rng_b) = (Side::default(), rng(1), rng(2));
     let (share, _) = OpenerPake::start(&side.binding(), &side.password, &mut rng_a).unwrap();
     let (_, key) = respond(&side.binding(), &side.password, &share, &mut rng_b).unwrap();

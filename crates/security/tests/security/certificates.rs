@@ -68,7 +68,7 @@ fn for_ann(holder: &CertificateHolder) -> MemberCertificate {
 }
 
 /// Verifies the certificate as presented by Ann, and returns the member name.
-fn judge(authorities: &Authorities, holder: &CertificateHolder) -> Result<String, CertificateFault> {
+fn verify_as_ann(authorities: &Authorities, holder: &CertificateHolder) -> Result<String, CertificateFault> {
     let mesh = plant(CredentialKind::Certificate);
     authorities
         .check(&mesh, &ANN, &for_ann(holder), now())
@@ -76,23 +76,29 @@ fn judge(authorities: &Authorities, holder: &CertificateHolder) -> Result<String
 }
 
 #[test]
-fn the_name_is_that_of_the_certificate() {
+fn member_name_comes_from_certificate() {
     let root = authority("plant authority");
-    assert_eq!(judge(&trust(&root), &issue(&root, &[], &params("Ann Müller"))), Ok("Ann Müller".into()));
+    assert_eq!(
+        verify_as_ann(&trust(&root), &issue(&root, &[], &params("Ann Müller"))),
+        Ok("Ann Müller".into())
+    );
     let mut machine = params("");
     machine.distinguished_name.remove(DnType::CommonName);
     machine.subject_alt_names = vec![rcgen::SanType::DnsName("press-7.plant.example".try_into().unwrap())];
-    assert_eq!(judge(&trust(&root), &issue(&root, &[], &machine)), Ok("press-7.plant.example".into()));
+    assert_eq!(
+        verify_as_ann(&trust(&root), &issue(&root, &[], &machine)),
+        Ok("press-7.plant.example".into())
+    );
 }
 
 #[test]
-fn each_fault_has_its_reason() {
+fn invalid_certificates_report_specific_faults() {
     use CertificateFault as Fault;
     let root = authority("plant authority");
     let check = |change: &dyn Fn(&mut CertificateParams), expected: Fault| {
         let mut params = params("ann");
         change(&mut params);
-        assert_eq!(judge(&trust(&root), &issue(&root, &[], &params)), Err(expected));
+        assert_eq!(verify_as_ann(&trust(&root), &issue(&root, &[], &params)), Err(expected));
     };
     check(&|p| p.not_after = (SystemTime::now() - DAY).into(), Fault::Expired);
     check(&|p| p.not_before = (SystemTime::now() + DAY).into(), Fault::NotYetValid);
@@ -102,12 +108,15 @@ fn each_fault_has_its_reason() {
     // Another CA is untrusted, even if it has the same name.
     for name in ["another authority", "plant authority"] {
         let other = authority(name);
-        assert_eq!(judge(&trust(&root), &issue(&other, &[], &params("ann"))), Err(Fault::UnknownIssuer));
+        assert_eq!(
+            verify_as_ann(&trust(&root), &issue(&other, &[], &params("ann"))),
+            Err(Fault::UnknownIssuer)
+        );
     }
 }
 
 #[test]
-fn clocks_may_differ_by_minutes() {
+fn validity_check_tolerates_clock_skew() {
     let root = authority("plant authority");
     let holder = issue(&root, &[], &params("ann"));
     let mesh = plant(CredentialKind::Certificate);
@@ -146,14 +155,14 @@ fn list(issuer: &Issuer, revoked: &[u64]) -> CertificateRevocationList {
 }
 
 #[test]
-fn what_was_revoked_is_refused_and_nothing_else() {
+fn only_revoked_certificate_is_refused() {
     let root = authority("plant authority");
     let (ann, bob) = (numbered(&root, "ann", 7), numbered(&root, "bob", 8));
     let list = list(&root, &[7]);
     for bytes in [list.pem().unwrap().as_bytes(), list.der().as_ref()] {
         let authorities = trust(&root).with_revocations(bytes).unwrap();
-        assert_eq!(judge(&authorities, &ann), Err(CertificateFault::Revoked));
-        assert_eq!(judge(&authorities, &bob), Ok("bob".into()));
+        assert_eq!(verify_as_ann(&authorities, &ann), Err(CertificateFault::Revoked));
+        assert_eq!(verify_as_ann(&authorities, &bob), Ok("bob".into()));
         assert!(authorities.issued_any(bytes));
         assert!(!trust(&authority("plant authority")).issued_any(bytes), "another one of that name");
     }
@@ -161,7 +170,7 @@ fn what_was_revoked_is_refused_and_nothing_else() {
 }
 
 #[test]
-fn what_was_cut_off_or_is_of_no_authority_is_named() {
+fn truncated_or_non_ca_file_error_names_cause() {
     let root = authority("plant authority");
     let ann = params("ann").signed_by(&KeyPair::generate().unwrap(), &root).unwrap().pem();
     let cut = &ann[..ann.len() / 2];
@@ -172,7 +181,7 @@ fn what_was_cut_off_or_is_of_no_authority_is_named() {
 }
 
 #[test]
-fn each_of_several_lists_counts_for_the_authority_that_signed_it() {
+fn each_crl_applies_only_to_its_signer() {
     // Two CAs with one name, as `cert ca` creates them. Members trust both during a CA rotation.
     let (old, new) = (authority("plant authority"), authority("plant authority"));
     let lists = [list(&old, &[]), list(&new, &[7]), list(&old, &[8])];
@@ -181,16 +190,16 @@ fn each_of_several_lists_counts_for_the_authority_that_signed_it() {
         for index in order {
             authorities = authorities.with_revocations(lists[index].pem().unwrap().as_bytes()).unwrap();
         }
-        let judge = |issuer, number| judge(&authorities, &numbered(issuer, "ann", number));
-        assert_eq!(judge(&old, 7), Ok("ann".into()), "{order:?}");
-        assert_eq!(judge(&old, 8), Err(CertificateFault::Revoked), "{order:?}");
-        assert_eq!(judge(&new, 7), Err(CertificateFault::Revoked), "{order:?}");
-        assert_eq!(judge(&new, 8), Ok("ann".into()), "{order:?}");
+        let verify_as_ann = |issuer, number| verify_as_ann(&authorities, &numbered(issuer, "ann", number));
+        assert_eq!(verify_as_ann(&old, 7), Ok("ann".into()), "{order:?}");
+        assert_eq!(verify_as_ann(&old, 8), Err(CertificateFault::Revoked), "{order:?}");
+        assert_eq!(verify_as_ann(&new, 7), Err(CertificateFault::Revoked), "{order:?}");
+        assert_eq!(verify_as_ann(&new, 8), Ok("ann".into()), "{order:?}");
     }
 }
 
 #[test]
-fn what_is_shown_beside_the_chain_does_not_end_it() {
+fn unrelated_expired_certificate_is_ignored() {
     let (root, other) = (authority("plant authority"), authority("another authority"));
     let mut ended = authority_params("old authority");
     ended.not_after = (SystemTime::now() - DAY).into();
@@ -202,7 +211,7 @@ fn what_is_shown_beside_the_chain_does_not_end_it() {
 }
 
 #[test]
-fn an_authority_with_limits_gives_out_no_other_names() {
+fn name_constraints_are_enforced() {
     let root = authority("plant authority");
     let mut limited = authority_params("sales authority");
     limited.name_constraints = Some(NameConstraints {
@@ -213,7 +222,7 @@ fn an_authority_with_limits_gives_out_no_other_names() {
     let check = |common: &str, dns: &str| {
         let mut params = params(common);
         params.subject_alt_names = vec![rcgen::SanType::DnsName(dns.try_into().unwrap())];
-        judge(&trust(&root), &issue(&sales, &[&sales], &params))
+        verify_as_ann(&trust(&root), &issue(&sales, &[&sales], &params))
     };
     assert_eq!(check("ann.sales.example", "ann.sales.example"), Ok("ann.sales.example".into()));
     assert_eq!(check("boss.example", "boss.example"), Err(CertificateFault::NameNotPermitted));
@@ -221,11 +230,11 @@ fn an_authority_with_limits_gives_out_no_other_names() {
     assert_eq!(check("The Boss", "ann.sales.example"), Err(CertificateFault::NameNotPermitted));
     // Without the intermediate certificate, the chain does not lead to the root.
     let direct = issue(&sales, &[], &params("ann"));
-    assert_eq!(judge(&trust(&root), &direct), Err(CertificateFault::UnknownIssuer));
+    assert_eq!(verify_as_ann(&trust(&root), &direct), Err(CertificateFault::UnknownIssuer));
 }
 
 #[test]
-fn a_delegation_is_for_one_node_in_one_mesh() {
+fn delegation_is_bound_to_node_and_mesh() {
     let root = authority("plant authority");
     let holder = issue(&root, &[], &params("ann"));
     let shown = for_ann(&holder);
@@ -247,7 +256,7 @@ fn a_delegation_is_for_one_node_in_one_mesh() {
 }
 
 #[test]
-fn a_record_has_the_name_and_the_join_of_its_certificate() {
+fn record_must_match_certificate_name_and_epoch() {
     let root = authority("plant authority");
     let shown = std::sync::Arc::new(for_ann(&issue(&root, &[], &params("ann"))));
     let check = |name: &str, epoch, certificate| {
@@ -263,7 +272,7 @@ fn a_record_has_the_name_and_the_join_of_its_certificate() {
 }
 
 #[test]
-fn files_that_do_not_fit_are_told_apart() {
+fn mismatched_files_have_distinct_errors() {
     let root = authority("plant authority");
     let (key, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let pem = params("ann").signed_by(&key, &root).unwrap().pem();
@@ -280,7 +289,7 @@ fn files_that_do_not_fit_are_told_apart() {
 // ---- admission --------------------------------------------------------------
 
 /// Runs an admission of Ann by Bob, and returns the result for each.
-fn meet(ann: &Admission, bob: &Admission) -> (Output, Output) {
+fn run_admission(ann: &Admission, bob: &Admission) -> (Output, Output) {
     let exporter = |context: &[u8]| Some(blake3::hash(context).into());
     let seen_by =
         |me, peer| Context { me, peer, offer: Offer::default(), unix_time: now(), exporter: &exporter };
@@ -337,30 +346,32 @@ fn refused(reason: AdmissionRefusal, by: RefusedBy) -> impl Fn(&Output) -> bool 
 }
 
 #[test]
-fn two_holders_admit_each_other() {
+fn valid_certificates_are_mutually_admitted() {
     let root = authority("plant authority");
     let holder = |name| issue(&root, &[], &params(name));
     for words in [None, Some("the same words")] {
-        let ends =
-            meet(&member(ANN, &holder("ann"), &root, words), &member(BOB, &holder("bob"), &root, words));
+        let ends = run_admission(
+            &member(ANN, &holder("ann"), &root, words),
+            &member(BOB, &holder("bob"), &root, words),
+        );
         assert!(matches!(ends, (Output::Admitted(_), Output::Admitted(_))), "{ends:?}");
     }
 }
 
 #[test]
-fn both_sides_are_told_whose_certificate_is_at_fault() {
+fn refusal_identifies_side_with_bad_certificate() {
     let (root, foreign) = (authority("plant authority"), authority("foreign authority"));
     let holder = |issuer, name| issue(issuer, &[], &params(name));
     let reason = AdmissionRefusal::UnknownIssuer;
     // The opener's certificate is foreign, although the opener trusts the right CA.
     let eve = member(ANN, &holder(&foreign, "eve"), &root, None);
     let bob = member(BOB, &holder(&root, "bob"), &root, None);
-    let ends = meet(&eve, &bob);
+    let ends = run_admission(&eve, &bob);
     assert!(refused(reason, RefusedBy::Peer)(&ends.0) && refused(reason, RefusedBy::Us)(&ends.1), "{ends:?}");
     // The responder's certificate is foreign.
     let ann = member(ANN, &holder(&root, "ann"), &root, None);
     let eve = member(BOB, &holder(&foreign, "eve"), &root, None);
-    let ends = meet(&ann, &eve);
+    let ends = run_admission(&ann, &eve);
     assert!(refused(reason, RefusedBy::Us)(&ends.0) && refused(reason, RefusedBy::Peer)(&ends.1), "{ends:?}");
 }
 
@@ -370,19 +381,19 @@ fn a_password_and_a_certificate_are_both_needed() {
     let holder = |issuer, name| issue(issuer, &[], &params(name));
     let bob = member(BOB, &holder(&root, "bob"), &root, Some("the right words"));
     let wrong_words = member(ANN, &holder(&root, "ann"), &root, Some("other words"));
-    let ends = meet(&wrong_words, &bob);
+    let ends = run_admission(&wrong_words, &bob);
     assert!(refused(AdmissionRefusal::BadCredential, RefusedBy::Us)(&ends.0), "{ends:?}");
     let wrong_issuer = member(ANN, &holder(&foreign, "ann"), &root, Some("the right words"));
-    let ends = meet(&wrong_issuer, &bob);
+    let ends = run_admission(&wrong_issuer, &bob);
     assert!(refused(AdmissionRefusal::UnknownIssuer, RefusedBy::Us)(&ends.1), "{ends:?}");
     // A certificate alone is the credential of a different mesh.
     let certificate_alone = member(ANN, &holder(&root, "ann"), &root, None);
-    let ends = meet(&certificate_alone, &bob);
+    let ends = run_admission(&certificate_alone, &bob);
     assert!(refused(AdmissionRefusal::UnknownMesh, RefusedBy::Us)(&ends.1), "{ends:?}");
 }
 
 #[test]
-fn the_application_has_the_last_word() {
+fn admission_rule_can_decline_valid_credential() {
     let root = authority("plant authority");
     let holder = |name| issue(&root, &[], &params(name));
     let not = |name: &'static str| {
@@ -391,28 +402,29 @@ fn the_application_has_the_last_word() {
     let ann = member(ANN, &holder("ann"), &root, None);
     let bob = member(BOB, &holder("bob"), &root, None);
     let declined = |by| refused(AdmissionRefusal::Declined, by);
-    let ends = meet(&ann, &bob.clone().with_rule(not("ann")));
+    let ends = run_admission(&ann, &bob.clone().with_rule(not("ann")));
     assert!(declined(RefusedBy::Peer)(&ends.0) && declined(RefusedBy::Us)(&ends.1), "{ends:?}");
-    let ends = meet(&ann.clone().with_rule(not("bob")), &bob);
+    let ends = run_admission(&ann.clone().with_rule(not("bob")), &bob);
     assert!(declined(RefusedBy::Us)(&ends.0) && declined(RefusedBy::Peer)(&ends.1), "{ends:?}");
-    let ends = meet(&ann.with_rule(not("eve")), &bob.with_rule(not("eve")));
+    let ends = run_admission(&ann.with_rule(not("eve")), &bob.with_rule(not("eve")));
     assert!(matches!(ends, (Output::Admitted(_), Output::Admitted(_))), "{ends:?}");
     // Without certificates, the rule sees only the node id. A panic declines the node.
     let open = || Admission::open(&MeshName::new("plant").unwrap());
-    let ends = meet(&open(), &open().with_rule(AdmissionRule::new(|applicant| applicant.node != ANN)));
+    let ends =
+        run_admission(&open(), &open().with_rule(AdmissionRule::new(|applicant| applicant.node != ANN)));
     assert!(declined(RefusedBy::Peer)(&ends.0), "{ends:?}");
-    let ends = meet(&open().with_rule(AdmissionRule::new(|_| panic!("a bug"))), &open());
+    let ends = run_admission(&open().with_rule(AdmissionRule::new(|_| panic!("a bug"))), &open());
     assert!(declined(RefusedBy::Us)(&ends.0), "{ends:?}");
 }
 
 #[test]
-fn what_is_replaced_counts_at_the_next_admission() {
+fn replaced_authorities_apply_to_next_admission() {
     let (old, new) = (authority("old authority"), authority("new authority"));
     let ann = member(ANN, &issue(&new, &[], &params("ann")), &new, None);
     let bob = member(BOB, &issue(&new, &[], &params("bob")), &old, None);
-    assert!(matches!(meet(&ann, &bob), (Output::Refused(_), Output::Refused(_))));
+    assert!(matches!(run_admission(&ann, &bob), (Output::Refused(_), Output::Refused(_))));
     bob.certification().unwrap().replace_authorities(trust(&new));
-    assert!(matches!(meet(&ann, &bob), (Output::Admitted(_), Output::Admitted(_))));
+    assert!(matches!(run_admission(&ann, &bob), (Output::Admitted(_), Output::Admitted(_))));
     let frame = AdmissionFrame::Certificate(ann.certification().unwrap().own());
     assert!(frame.encode().len() < 800, "a plain certificate is small: {}", frame.encode().len());
 }

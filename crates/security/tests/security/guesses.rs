@@ -52,7 +52,7 @@ fn answered(ips: impl Fn(u32) -> IpAddr) -> (u32, Duration) {
 }
 
 #[test]
-fn of_a_hundred_thousand_guesses_from_one_network_a_few_dozen_are_answered() {
+fn guesses_from_one_network_are_rate_limited() {
     let (one, cpu) = answered(|number| [192, 0, 2, u8::try_from(number % 256).unwrap()].into());
     println!("one network: {one} of {GUESSES} guesses in 1000 s are answered, {cpu:?} of work");
     // 16 free guesses, then delays of 1, 2, 4, … 60 s, then one guess per minute.
@@ -60,7 +60,7 @@ fn of_a_hundred_thousand_guesses_from_one_network_a_few_dozen_are_answered() {
 }
 
 #[test]
-fn a_hundred_networks_get_a_hundred_times_as_many_and_no_more() {
+fn answered_guesses_scale_linearly_with_networks() {
     let (all, cpu) = answered(|number| {
         let [.., low] = (number % 100).to_be_bytes();
         [10, 0, low, 1].into()

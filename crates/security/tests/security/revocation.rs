@@ -155,7 +155,7 @@ fn unsupported_crls_are_errors() {
 }
 
 #[test]
-fn unverifiable_crl_admits_nobody() {
+fn unverifiable_crl_fails_closed() {
     let pki = Pki::new();
     for issuer in ["root", "mid"] {
         let mut der = pki.run(&format!("crl -in {issuer}.crl -outform DER"));

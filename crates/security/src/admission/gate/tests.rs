@@ -21,19 +21,25 @@ fn ip(text: &str) -> IpAddr {
 }
 
 /// Runs one complete password attempt.
-fn attempt(gate: &mut Gate, now: Duration, peer: NodeId, from: &str, ending: Ending) -> Result<(), Duration> {
+fn attempt(
+    gate: &mut Gate,
+    now: Duration,
+    peer: NodeId,
+    from: &str,
+    ending: AttemptOutcome,
+) -> Result<(), Duration> {
     let permit = gate.enter(now, peer, ip(from))?;
     let allowed = gate.guess(now, &permit, &MESH);
-    gate.leave(now, permit, if allowed.is_ok() { ending } else { Ending::Innocent });
+    gate.leave(now, permit, if allowed.is_ok() { ending } else { AttemptOutcome::Neutral });
     allowed
 }
 
 fn fail(gate: &mut Gate, now: Duration, from: &str) -> Result<(), Duration> {
-    attempt(gate, now, node(99), from, Ending::Failed)
+    attempt(gate, now, node(99), from, AttemptOutcome::Failed)
 }
 
 /// Returns a gate in which the prefix of `from` has exceeded its free failures at time 0.
-fn annoyed(from: &str) -> Gate {
+fn gate_with_backoff(from: &str) -> Gate {
     let mut gate = Gate::new();
     for _ in 0..=FREE_FAILURES {
         fail(&mut gate, Duration::ZERO, from).unwrap();
@@ -51,8 +57,8 @@ fn delays_double_up_to_a_minute() {
 }
 
 #[test]
-fn after_its_free_failures_a_prefix_must_wait_as_long_as_it_is_told() {
-    let mut gate = annoyed("192.0.2.1");
+fn prefix_backs_off_after_free_failures() {
+    let mut gate = gate_with_backoff("192.0.2.1");
     let mut now = Duration::ZERO;
     for expected in [1, 2, 4, 8, 16, 32, 60, 60] {
         let wait = fail(&mut gate, now, "192.0.2.1").unwrap_err();
@@ -64,7 +70,7 @@ fn after_its_free_failures_a_prefix_must_wait_as_long_as_it_is_told() {
 }
 
 #[test]
-fn a_delay_is_for_the_whole_prefix_and_for_no_other() {
+fn backoff_applies_per_prefix() {
     let table = [
         ("192.0.2.1", "192.0.2.200", true),
         ("192.0.2.1", "192.0.3.1", false),
@@ -74,73 +80,73 @@ fn a_delay_is_for_the_whole_prefix_and_for_no_other() {
         ("127.0.0.1", "::1", false),
     ];
     for (bad, from, waits) in table {
-        let mut gate = annoyed(bad);
+        let mut gate = gate_with_backoff(bad);
         assert_eq!(fail(&mut gate, Duration::ZERO, from).is_err(), waits, "{bad} failed, {from} tries");
     }
 }
 
 #[test]
-fn a_node_admitted_in_the_last_day_does_not_wait_in_that_mesh() {
+fn recently_admitted_node_is_exempt_in_its_mesh() {
     let day = Duration::from_secs(24 * 60 * 60);
-    let mut gate = annoyed("192.0.2.1");
+    let mut gate = gate_with_backoff("192.0.2.1");
     gate.admitted(Duration::ZERO, node(1), MESH);
     gate.admitted(Duration::ZERO, node(2), OTHER_MESH);
-    assert!(attempt(&mut gate, Duration::ZERO, node(2), "192.0.2.2", Ending::Innocent).is_err());
-    assert!(attempt(&mut gate, Duration::ZERO, node(1), "192.0.2.2", Ending::Innocent).is_ok());
+    assert!(attempt(&mut gate, Duration::ZERO, node(2), "192.0.2.2", AttemptOutcome::Neutral).is_err());
+    assert!(attempt(&mut gate, Duration::ZERO, node(1), "192.0.2.2", AttemptOutcome::Neutral).is_ok());
     // The exemption expires after a day.
     let mut now = day;
     for _ in 0..=FREE_FAILURES {
         fail(&mut gate, now, "192.0.2.1").unwrap();
         now += Duration::from_nanos(1);
     }
-    assert!(attempt(&mut gate, now, node(1), "192.0.2.2", Ending::Innocent).is_err());
+    assert!(attempt(&mut gate, now, node(1), "192.0.2.2", AttemptOutcome::Neutral).is_err());
 }
 
 #[test]
-fn a_node_that_fails_is_no_longer_exempt() {
-    let mut gate = annoyed("192.0.2.1");
+fn failure_revokes_exemption() {
+    let mut gate = gate_with_backoff("192.0.2.1");
     gate.admitted(Duration::ZERO, node(1), MESH);
-    assert!(attempt(&mut gate, Duration::ZERO, node(1), "192.0.2.1", Ending::Failed).is_ok());
-    assert!(attempt(&mut gate, Duration::ZERO, node(1), "192.0.2.1", Ending::Failed).is_err());
+    assert!(attempt(&mut gate, Duration::ZERO, node(1), "192.0.2.1", AttemptOutcome::Failed).is_ok());
+    assert!(attempt(&mut gate, Duration::ZERO, node(1), "192.0.2.1", AttemptOutcome::Failed).is_err());
 }
 
 #[test]
-fn a_node_that_proves_itself_takes_its_failures_back_and_nobody_elses() {
+fn success_forgives_only_own_failures() {
     let try_it =
         |gate: &mut Gate, peer, ending| attempt(gate, Duration::ZERO, node(peer), "192.0.2.1", ending);
     let mut gate = Gate::new();
     for _ in 0..10 {
-        try_it(&mut gate, 1, Ending::Failed).unwrap();
+        try_it(&mut gate, 1, AttemptOutcome::Failed).unwrap();
     }
     for _ in 0..7 {
-        try_it(&mut gate, 2, Ending::Failed).unwrap();
+        try_it(&mut gate, 2, AttemptOutcome::Failed).unwrap();
     }
-    assert!(try_it(&mut gate, 3, Ending::Failed).is_err());
+    assert!(try_it(&mut gate, 3, AttemptOutcome::Failed).is_err());
     // Authenticating in another mesh forgives nothing in this one.
     gate.admitted(Duration::ZERO, node(1), OTHER_MESH);
-    assert!(try_it(&mut gate, 3, Ending::Failed).is_err());
+    assert!(try_it(&mut gate, 3, AttemptOutcome::Failed).is_err());
     gate.admitted(Duration::ZERO, node(1), MESH);
     // Seven failures remain.
     for _ in 7..=FREE_FAILURES {
-        try_it(&mut gate, 3, Ending::Failed).unwrap();
+        try_it(&mut gate, 3, AttemptOutcome::Failed).unwrap();
     }
-    assert!(try_it(&mut gate, 3, Ending::Failed).is_err());
+    assert!(try_it(&mut gate, 3, AttemptOutcome::Failed).is_err());
 }
 
 #[test]
-fn two_nodes_that_dial_each_other_at_once_do_not_slow_down_their_network() {
+fn simultaneous_dials_cause_no_backoff() {
     let mut gate = Gate::new();
     for number in 0..100 {
         // The surplus stream is dropped half-way, the other one is admitted.
-        attempt(&mut gate, Duration::ZERO, node(number), "192.0.2.1", Ending::Failed).unwrap();
+        attempt(&mut gate, Duration::ZERO, node(number), "192.0.2.1", AttemptOutcome::Failed).unwrap();
         gate.admitted(Duration::ZERO, node(number), MESH);
     }
     assert_eq!(gate.failures.len(), 0);
 }
 
 #[test]
-fn an_hour_of_peace_wipes_the_slate() {
-    let mut gate = annoyed("192.0.2.1");
+fn failures_expire_after_an_hour() {
+    let mut gate = gate_with_backoff("192.0.2.1");
     let later = Duration::from_secs(60 * 60);
     for _ in 0..FREE_FAILURES {
         assert_eq!(fail(&mut gate, later, "192.0.2.1"), Ok(()));
@@ -148,17 +154,17 @@ fn an_hour_of_peace_wipes_the_slate() {
 }
 
 #[test]
-fn innocent_endings_and_successes_cost_nothing() {
+fn neutral_and_successful_attempts_cause_no_backoff() {
     let mut gate = Gate::new();
     for number in 0..100 {
-        for ending in [Ending::Innocent, Ending::Proven(MESH)] {
+        for ending in [AttemptOutcome::Neutral, AttemptOutcome::Proven(MESH)] {
             assert_eq!(attempt(&mut gate, Duration::ZERO, node(number), "192.0.2.1", ending), Ok(()));
         }
     }
 }
 
 #[test]
-fn guessing_in_parallel_does_not_get_around_the_delays() {
+fn parallel_guesses_cannot_bypass_backoff() {
     let mut gate = Gate::new();
     let mut permits = Vec::new();
     for number in 0..SUSPECTS_MAX {
@@ -170,48 +176,48 @@ fn guessing_in_parallel_does_not_get_around_the_delays() {
     }
     assert_eq!(permits.len(), FREE_FAILURES as usize);
     for permit in permits {
-        gate.leave(Duration::ZERO, permit, Ending::Failed);
+        gate.leave(Duration::ZERO, permit, AttemptOutcome::Failed);
     }
     // Only one guess at a time is allowed now.
     assert_eq!(fail(&mut gate, Duration::ZERO, "192.0.2.1"), Ok(()));
     let first = gate.enter(SECOND, node(1), ip("192.0.2.1")).unwrap();
     assert_eq!(gate.guess(SECOND, &first, &MESH), Ok(()));
     let second = gate.enter(SECOND, node(2), ip("192.0.2.1")).unwrap();
-    assert_eq!(gate.guess(SECOND, &second, &MESH), Err(CROWDED_RETRY));
+    assert_eq!(gate.guess(SECOND, &second, &MESH), Err(BUSY_RETRY_DELAY));
 }
 
 #[test]
-fn half_of_the_budget_is_for_prefixes_without_failures() {
+fn half_of_slots_are_reserved_for_clean_prefixes() {
     let mut gate = Gate::new();
-    let suspects: Vec<String> = (0..STRANGERS_MAX).map(|net| format!("10.0.{net}.1")).collect();
+    let suspects: Vec<String> = (0..UNAUTHENTICATED_MAX).map(|net| format!("10.0.{net}.1")).collect();
     for from in &suspects {
         fail(&mut gate, Duration::ZERO, from).unwrap();
     }
     let inside: Vec<_> =
         suspects.iter().filter_map(|from| gate.enter(SECOND, node(1), ip(from)).ok()).collect();
     assert_eq!(inside.len(), SUSPECTS_MAX);
-    let clean: Vec<_> = (0..STRANGERS_MAX)
+    let clean: Vec<_> = (0..UNAUTHENTICATED_MAX)
         .filter_map(|net| {
             gate.enter(SECOND, node(2), Ipv4Addr::new(172, 16, u8::try_from(net).unwrap(), 1).into()).ok()
         })
         .collect();
-    assert_eq!(clean.len(), STRANGERS_MAX - SUSPECTS_MAX);
+    assert_eq!(clean.len(), UNAUTHENTICATED_MAX - SUSPECTS_MAX);
     // A known node still gets a slot.
     gate.admitted(SECOND, node(3), MESH);
     assert!(gate.enter(SECOND, node(3), ip("10.0.1.1")).is_ok());
 }
 
 #[test]
-fn one_prefix_cannot_take_the_whole_budget() {
+fn one_prefix_cannot_take_all_slots() {
     let mut gate = Gate::new();
     let inside: Vec<_> =
-        (0..STRANGERS_MAX).filter_map(|_| gate.enter(SECOND, node(1), ip("10.0.0.1")).ok()).collect();
+        (0..UNAUTHENTICATED_MAX).filter_map(|_| gate.enter(SECOND, node(1), ip("10.0.0.1")).ok()).collect();
     assert_eq!(inside.len(), SUSPECTS_MAX);
     assert!(gate.enter(SECOND, node(1), ip("10.0.1.1")).is_ok());
 }
 
 #[test]
-fn who_has_an_address_of_each_kind_leaves_room_for_others() {
+fn each_prefix_gets_half_of_remaining_slots() {
     let mut gate = Gate::new();
     let mut enter =
         |from: &str| std::iter::from_fn(|| gate.enter(SECOND, node(1), ip(from)).ok()).take(99).count();
@@ -219,18 +225,18 @@ fn who_has_an_address_of_each_kind_leaves_room_for_others() {
 }
 
 #[test]
-fn a_member_that_breaks_the_protocol_is_a_stranger_again() {
-    let mut gate = annoyed("192.0.2.1");
+fn protocol_violation_revokes_exemption() {
+    let mut gate = gate_with_backoff("192.0.2.1");
     gate.admitted(Duration::ZERO, node(1), MESH);
     assert!(gate.knows(Duration::ZERO, node(1)));
     gate.misbehaved(Duration::ZERO, node(1), ip("192.0.2.1"), MESH);
     assert!(!gate.knows(Duration::ZERO, node(1)));
-    let wait = attempt(&mut gate, Duration::ZERO, node(1), "192.0.2.1", Ending::Innocent);
+    let wait = attempt(&mut gate, Duration::ZERO, node(1), "192.0.2.1", AttemptOutcome::Neutral);
     assert_eq!(wait, Err(Duration::from_secs(2)), "and its network waits longer");
 }
 
 #[test]
-fn a_permit_that_is_never_given_back_is_taken_back() {
+fn leaked_permit_expires() {
     let mut gate = Gate::new();
     let lost: Vec<_> =
         (0..SUSPECTS_MAX).map(|_| gate.enter(SECOND, node(1), ip("10.0.0.1")).unwrap()).collect();
@@ -241,7 +247,7 @@ fn a_permit_that_is_never_given_back_is_taken_back() {
 }
 
 #[test]
-fn the_budget_of_known_nodes_is_bounded_too() {
+fn slots_for_known_nodes_are_bounded() {
     let mut gate = Gate::new();
     gate.admitted(SECOND, node(1), MESH);
     let inside: Vec<_> = (0..1000).filter_map(|_| gate.enter(SECOND, node(1), ip("10.0.0.1")).ok()).collect();
@@ -249,7 +255,7 @@ fn the_budget_of_known_nodes_is_bounded_too() {
 }
 
 #[test]
-fn what_it_remembers_is_bounded() {
+fn gate_state_is_bounded() {
     let mut gate = Gate::new();
     for number in 0..20_000u32 {
         let [_, a, b, c] = number.to_be_bytes();
@@ -257,7 +263,7 @@ fn what_it_remembers_is_bounded() {
         let from = IpAddr::from([10 + a, b, c, 1]);
         let permit = gate.enter(now, node(number), from).unwrap();
         gate.guess(now, &permit, &MESH).unwrap();
-        gate.leave(now, permit, Ending::Failed);
+        gate.leave(now, permit, AttemptOutcome::Failed);
         gate.admitted(now, node(number), OTHER_MESH);
     }
     assert_eq!(gate.failures.len(), PREFIXES_MAX);
@@ -283,10 +289,10 @@ proptest! {
                     }
                 }
                 _ if permits.is_empty() => {}
-                2 => gate.leave(now, permits.remove(0), Ending::Failed),
-                _ => gate.leave(now, permits.remove(0), Ending::Proven(MESH)),
+                2 => gate.leave(now, permits.remove(0), AttemptOutcome::Failed),
+                _ => gate.leave(now, permits.remove(0), AttemptOutcome::Proven(MESH)),
             }
-            prop_assert!(gate.pending() <= STRANGERS_MAX + KNOWN_MAX);
+            prop_assert!(gate.pending() <= UNAUTHENTICATED_MAX + KNOWN_MAX);
             prop_assert!(gate.pending() <= permits.len());
         }
     }

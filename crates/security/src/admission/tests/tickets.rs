@@ -6,7 +6,7 @@ use peerchannel_wire::{GrantId, PasswordKey};
 
 use super::*;
 
-/// Ticket expiry by the clock of [`Asking`] and [`Answering`], which is fixed at 1970.
+/// Ticket expiry by the clock of [`OpenerSide`] and [`ResponderSide`], which is fixed at 1970.
 const EXPIRES_MS: u64 = 1000;
 
 const WORDS: &str = "orbit velvet cactus thunder mango quill";
@@ -23,33 +23,37 @@ fn guest(of: &Admission, terms: GrantTerms) -> Admission {
 }
 
 #[test]
-fn any_member_admits_by_a_ticket_and_the_newcomer_is_a_member_then() {
+fn ticket_holder_becomes_full_member() {
     let ticket = guest(&password("m", WORDS), terms(MALLORY, 0));
     // Before its own admission, the ticket holder cannot authenticate peers.
-    let early = run(&Asking::default(), &password("m", WORDS), &mut Answering::new(vec![ticket.clone()]));
+    let early =
+        run(&OpenerSide::default(), &password("m", WORDS), &mut ResponderSide::new(vec![ticket.clone()]));
     early.refused(AdmissionRefusal::Busy);
     assert!(ticket.make_grant(&terms(ANN, 0), 0) == Err(GrantError::NotAdmitted));
 
-    let result = run(&Asking::default(), &ticket, &mut Answering::new(vec![password("m", WORDS)]));
+    let result = run(&OpenerSide::default(), &ticket, &mut ResponderSide::new(vec![password("m", WORDS)]));
     assert!(result.admitted());
     let key = |frame: &AdmissionFrame| matches!(frame, AdmissionFrame::PasswordKey(_));
     assert_eq!(result.frames.iter().filter(|frame| key(frame)).count(), 1);
 
     // Afterwards it admits others, is admitted by password, and can issue tickets.
     assert!(
-        run(&Asking::default(), &password("m", WORDS), &mut Answering::new(vec![ticket.clone()])).admitted()
+        run(&OpenerSide::default(), &password("m", WORDS), &mut ResponderSide::new(vec![ticket.clone()]))
+            .admitted()
     );
-    let again = run(&Asking::default(), &ticket, &mut Answering::new(vec![password("m", WORDS)]));
+    let again = run(&OpenerSide::default(), &ticket, &mut ResponderSide::new(vec![password("m", WORDS)]));
     assert!(again.admitted() && !again.frames.iter().any(key));
     let friend = guest(&ticket, terms(ANN, 0));
-    assert!(run(&Asking::default(), &friend, &mut Answering::new(vec![password("m", WORDS)])).admitted());
+    assert!(
+        run(&OpenerSide::default(), &friend, &mut ResponderSide::new(vec![password("m", WORDS)])).admitted()
+    );
 }
 
 #[test]
-fn a_ticket_is_good_for_what_it_says_and_for_its_password_alone() {
+fn ticket_is_bound_to_its_terms_and_password() {
     let member = password("m", WORDS);
     let refused = |ticket: &Admission, by: &Admission, reason| {
-        run(&Asking::default(), ticket, &mut Answering::new(vec![by.clone()])).refused(reason);
+        run(&OpenerSide::default(), ticket, &mut ResponderSide::new(vec![by.clone()])).refused(reason);
     };
     let grant = member.make_grant(&terms(BOB, 1), 0).unwrap();
     // Changing the uses, expiry or inviter changes the secret.
@@ -64,15 +68,15 @@ fn a_ticket_is_good_for_what_it_says_and_for_its_password_alone() {
     refused(&guest(&member, terms(ANN, 0)), &password("m", "other"), AdmissionRefusal::BadCredential);
     // A single-use ticket is accepted only by its inviter, and for one node.
     let ticket = || Admission::ticket(&name("m"), terms(BOB, 1), grant.secret);
-    let elsewhere = Answering { me: MALLORY, ..Answering::new(vec![member.clone()]) };
-    let asking = Asking { peer: MALLORY, ..Asking::default() };
-    run(&asking, &ticket(), &mut { elsewhere }).refused(AdmissionRefusal::TicketElsewhere);
-    assert!(run(&Asking::default(), &ticket(), &mut Answering::new(vec![member.clone()])).admitted());
+    let elsewhere = ResponderSide { me: MALLORY, ..ResponderSide::new(vec![member.clone()]) };
+    let opener_side = OpenerSide { peer: MALLORY, ..OpenerSide::default() };
+    run(&opener_side, &ticket(), &mut { elsewhere }).refused(AdmissionRefusal::TicketElsewhere);
+    assert!(run(&OpenerSide::default(), &ticket(), &mut ResponderSide::new(vec![member.clone()])).admitted());
     assert_eq!(member.grant_uses_left(&grant.id), Some(0));
-    let other = Asking { me: MALLORY, ..Asking::default() };
-    let mut answering = Answering { peer: MALLORY, ..Answering::new(vec![member.clone()]) };
-    run(&other, &ticket(), &mut answering).refused(AdmissionRefusal::TicketUsedUp);
-    assert!(run(&Asking::default(), &ticket(), &mut Answering::new(vec![member.clone()])).admitted());
+    let other = OpenerSide { me: MALLORY, ..OpenerSide::default() };
+    let mut responder_side = ResponderSide { peer: MALLORY, ..ResponderSide::new(vec![member.clone()]) };
+    run(&other, &ticket(), &mut responder_side).refused(AdmissionRefusal::TicketUsedUp);
+    assert!(run(&OpenerSide::default(), &ticket(), &mut ResponderSide::new(vec![member.clone()])).admitted());
 
     let open_ended = guest(&member, terms(ANN, 0));
     member.revoke_grant(&Revocation { grant: grant.id, expires_ms: EXPIRES_MS }, 0);
@@ -80,14 +84,15 @@ fn a_ticket_is_good_for_what_it_says_and_for_its_password_alone() {
 }
 
 #[test]
-fn a_stranger_learns_nothing_from_a_newcomer() {
+fn impostor_learns_nothing_from_ticket_holder() {
     // The responder poses as a member without knowing the password.
     let ticket = guest(&password("m", WORDS), terms(BOB, 0));
-    let result = run(&Asking::default(), &ticket, &mut Answering::new(vec![password("m", "a guess")]));
+    let result =
+        run(&OpenerSide::default(), &ticket, &mut ResponderSide::new(vec![password("m", "a guess")]));
     result.refused(AdmissionRefusal::BadCredential);
     assert!(!result.frames.iter().any(|frame| matches!(frame, AdmissionFrame::Confirm { .. })));
     // The ticket holder also rejects a password from an unauthenticated responder.
-    let mut opener = Asking::default().start(&ticket);
+    let mut opener = OpenerSide::default().start(&ticket);
     outputs(|| opener.poll_output());
     opener.handle(&AdmissionFrame::PasswordKey(PasswordKey([7; 32])));
     let (_, end) = outputs(|| opener.poll_output());
@@ -96,7 +101,7 @@ fn a_stranger_learns_nothing_from_a_newcomer() {
 }
 
 #[test]
-fn where_a_ticket_could_not_admit_none_is_made() {
+fn unusable_grant_is_not_issued() {
     let fails = |by: &Admission, terms: &GrantTerms, error| assert_eq!(by.make_grant(terms, 0), Err(error));
     fails(&open("m"), &terms(ANN, 0), GrantError::NoPassword);
     fails(&password("m", "weak"), &terms(ANN, 0), GrantError::WeakPassword);
@@ -107,13 +112,13 @@ fn where_a_ticket_could_not_admit_none_is_made() {
 
 /// A node that a password change should exclude knows the previous password, and can issue tickets for it.
 #[test]
-fn a_ticket_of_the_former_password_does_not_tell_the_new_one() {
+fn old_password_ticket_does_not_leak_new_password() {
     let member = password("m", WORDS);
     let ticket = guest(&password("m", WORDS), terms(MALLORY, 0));
     let new = StretchedPassword::danger_low_cost(&Password::new("new").unwrap(), &name("m")).unwrap();
     assert!(member.replace_password(new));
-    assert!(run(&Asking::default(), &ticket, &mut Answering::new(vec![member.clone()])).admitted());
+    assert!(run(&OpenerSide::default(), &ticket, &mut ResponderSide::new(vec![member.clone()])).admitted());
     member.forget_former_password();
-    run(&Asking::default(), &ticket, &mut Answering::new(vec![member]))
+    run(&OpenerSide::default(), &ticket, &mut ResponderSide::new(vec![member]))
         .refused(AdmissionRefusal::BadCredential);
 }
