@@ -13,11 +13,11 @@ async fn main() -> Result<()> {
         tokio::select! {
             line = lines.next_line() => match line {
                 Ok(Some(line)) => drop(chat.publish(line).await?),
-                _ => break, // the end of the input
+                _ => break, // end of input
             },
             Some(event) = inbox.next() => println!("{event}"),
         }
     }
-    mesh.leave().await; // says goodbye
+    mesh.leave().await; // notifies the other members
     Ok(())
 }

@@ -14,15 +14,15 @@ pub type Result<T = (), E = Box<dyn std::error::Error + Send + Sync>> = std::res
 /// # Panics
 /// If `LISTEN` is not a socket address.
 pub fn join(mesh: &str) -> Join {
-    let join = dressed(Mesh::join(mesh));
+    let join = configure(Mesh::join(mesh));
     match var("LISTEN") {
-        Ok(address) => join.listen(address.parse().expect("LISTEN is ADDRESS:PORT")),
+        Ok(address) => join.listen(address.parse().expect("LISTEN must be ADDRESS:PORT")),
         Err(_) => join,
     }
 }
 
 /// Applies `NAME`, `PASSWORD` and `RESOLVER` to `join`. `LISTEN` is omitted because it configures the node.
-pub fn dressed(mut join: Join) -> Join {
+pub fn configure(mut join: Join) -> Join {
     if let Ok(name) = var("NAME") {
         join = join.name(name);
     }
@@ -36,7 +36,7 @@ pub fn dressed(mut join: Join) -> Join {
 }
 
 /// Returns the lines of standard input.
-pub fn typed() -> Lines<BufReader<Stdin>> {
+pub fn stdin_lines() -> Lines<BufReader<Stdin>> {
     BufReader::new(stdin()).lines()
 }
 

@@ -13,16 +13,16 @@ use peerchannel::Mesh;
 const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
 /// Timeout for every wait: five times the longest documented duration of any step.
-const HANG: Duration = Duration::from_secs(50);
+const TIMEOUT: Duration = Duration::from_secs(50);
 
 /// A running chat process with piped stdin and stdout.
-struct Chatter {
+struct ChatProcess {
     process: Child,
-    typing: Option<ChildStdin>,
-    screen: Receiver<String>,
+    stdin: Option<ChildStdin>,
+    stdout: Receiver<String>,
 }
 
-impl Chatter {
+impl ChatProcess {
     fn start(name: &str, hosts: &std::path::Path) -> Self {
         let mut process = Command::new(env!("CARGO_BIN_EXE_classic-chat"))
             .envs([("NAME", name), ("PASSWORD", PASSWORD), ("LISTEN", "127.0.0.1:0")])
@@ -31,36 +31,38 @@ impl Chatter {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (show, screen) = channel();
+        let (sender, stdout) = channel();
         let output = BufReader::new(process.stdout.take().unwrap());
-        std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| show.send(line)));
-        Self { typing: process.stdin.take(), process, screen }
+        std::thread::spawn(move || {
+            output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        Self { stdin: process.stdin.take(), process, stdout }
     }
 
-    fn types(&mut self, line: &str) {
-        writeln!(self.typing.as_mut().unwrap(), "{line}").unwrap();
+    fn send_line(&mut self, line: &str) {
+        writeln!(self.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
     /// Waits for `expected` on stdout, skipping other lines.
-    fn sees(&self, expected: &str) {
+    fn expect_line(&self, expected: &str) {
         let mut seen = Vec::new();
-        while let Ok(line) = self.screen.recv_timeout(HANG) {
+        while let Ok(line) = self.stdout.recv_timeout(TIMEOUT) {
             if line == expected {
                 return;
             }
             seen.push(line);
         }
-        panic!("{expected:?} did not come, but {seen:?}");
+        panic!("{expected:?} was not printed, got {seen:?}");
     }
 
     /// Closes stdin, as Ctrl-D does, and waits for a successful exit.
-    fn leaves(&mut self) {
-        self.typing = None;
+    fn finish(&mut self) {
+        self.stdin = None;
         assert!(self.process.wait().unwrap().success());
     }
 }
 
-impl Drop for Chatter {
+impl Drop for ChatProcess {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -75,17 +77,17 @@ async fn two_processes_join_chat_and_leave() {
     let hosts = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("hosts");
     std::fs::write(&hosts, host.local_address().to_string()).unwrap();
 
-    let mut ann = Chatter::start("ann", &hosts);
-    tokio::time::timeout(HANG, host.wait_online()).await.expect("ann does not come").unwrap();
-    let mut bob = Chatter::start("bob", &hosts);
-    ann.sees("[bob joined]");
-    ann.types("hello bob");
-    bob.sees("[ann] hello bob");
-    bob.types("hello ann");
-    ann.sees("[bob] hello ann");
-    bob.leaves();
-    ann.sees("[bob left]");
-    ann.leaves();
+    let mut ann = ChatProcess::start("ann", &hosts);
+    tokio::time::timeout(TIMEOUT, host.wait_online()).await.expect("ann did not join").unwrap();
+    let mut bob = ChatProcess::start("bob", &hosts);
+    ann.expect_line("[bob joined]");
+    ann.send_line("hello bob");
+    bob.expect_line("[ann] hello bob");
+    bob.send_line("hello ann");
+    ann.expect_line("[bob] hello ann");
+    bob.finish();
+    ann.expect_line("[bob left]");
+    ann.finish();
 }
 
 /// Returns `file` without its leading module doc.
@@ -94,7 +96,7 @@ fn code(file: &str) -> &str {
 }
 
 #[test]
-fn the_guide_shows_this_program_and_it_has_less_than_sixty_lines() {
+fn guide_shows_this_program_in_under_sixty_lines() {
     let guide = include_str!("../../../../../docs/migrating-from-wcf.md");
     let parts = [
         ("protobuf", include_str!("../../chat.proto")),
@@ -108,5 +110,5 @@ fn the_guide_shows_this_program_and_it_has_less_than_sixty_lines() {
         lines += code.lines().filter(|line| !line.trim().is_empty()).count();
     }
     assert!(lines < 60, "{lines} lines");
-    assert!(guide.contains(&format!("{lines} lines")), "the guide says another number than {lines}");
+    assert!(guide.contains(&format!("{lines} lines")), "the guide does not state {lines} lines");
 }

@@ -6,20 +6,20 @@
 use std::path::Path;
 
 use peerchannel::{CertificateFiles, MeshEvent};
-use scenarios::{Result, join, typed};
+use scenarios::{Result, join, stdin_lines};
 
 #[tokio::main]
 async fn main() -> Result {
     let mut arguments = std::env::args().skip(1);
     let (Some(folder), Some(name)) = (arguments.next(), arguments.next()) else {
-        return Err("say FOLDER NAME".into());
+        return Err("usage: council FOLDER NAME".into());
     };
     let file = |name: &str| Path::new(&folder).join(name);
     let (certificate, key) = (file(&format!("{name}.pem")), file(&format!("{name}.key")));
     let files = CertificateFiles::new(file("ca.pem"), certificate, key).revocations(file("crl.pem"));
     let mesh = join("council").certificate(files).await?;
     let chat = mesh.channel("chat");
-    let (mut inbox, mut events, mut lines) = (chat.subscribe(), mesh.events(), typed());
+    let (mut inbox, mut events, mut lines) = (chat.subscribe(), mesh.events(), stdin_lines());
     loop {
         tokio::select! {
             Some(item) = inbox.next() => println!("{item}"),

@@ -6,23 +6,23 @@
 use std::fs::read_to_string;
 
 use peerchannel::MeshEvent;
-use scenarios::{Result, join, typed};
+use scenarios::{Result, join, stdin_lines};
 
 #[tokio::main]
 async fn main() -> Result {
     let mut arguments = std::env::args().skip(1);
-    let (key, list) = (arguments.next().ok_or("KEYFILE [LIST]")?, arguments.next());
-    let door = join("club").identity(key).admit_if(move |guest| match &list {
-        Some(list) => read_to_string(list).is_ok_and(|ids| ids.contains(&guest.node.to_string())),
+    let (key, allowlist) = (arguments.next().ok_or("usage: doorman KEYFILE [LIST]")?, arguments.next());
+    let builder = join("club").identity(key).admit_if(move |peer| match &allowlist {
+        Some(allowlist) => read_to_string(allowlist).is_ok_and(|ids| ids.contains(&peer.node.to_string())),
         None => true,
     });
-    let mesh = door.await?;
+    let mesh = builder.await?;
     println!("{} at {}", mesh.node_id(), mesh.local_address());
-    let (mut events, mut lines) = (mesh.events(), typed());
+    let (mut events, mut lines) = (mesh.events(), stdin_lines());
     loop {
         tokio::select! {
             Some(event) = events.next() => match event {
-                MeshEvent::NeighborUp { node, .. } => println!("welcome {node}"),
+                MeshEvent::NeighborUp { node, .. } => println!("admitted {node}"),
                 MeshEvent::TurnedAway { .. } | MeshEvent::Refused { .. } => println!("{event}"),
                 _ => {}
             },

@@ -4,27 +4,27 @@
 
 use peerchannel::Printable;
 use peerchannel_work::WorkQueue;
-use scenarios::{Result, join, typed};
+use scenarios::{Result, join, stdin_lines};
 
 const ROWS: usize = 24;
 const COLUMNS: usize = 72;
 
 /// Samples per character. High enough that a worker can be killed in the middle of a row.
-const POINTS: usize = 10_000;
+const SAMPLES: usize = 10_000;
 
 /// Renders one row of the Mandelbrot set. Each character is shaded by the share of its samples in the set.
 fn render(row: usize) -> String {
-    let belongs = |column: usize, point: usize| {
-        let x = (column as f64 + point as f64 / POINTS as f64) / COLUMNS as f64 * 3.0 - 2.1;
-        let y = (row as f64 + (point as f64 * 0.618).fract()) / ROWS as f64 * 2.4 - 1.2;
+    let in_set = |column: usize, sample: usize| {
+        let x = (column as f64 + sample as f64 / SAMPLES as f64) / COLUMNS as f64 * 3.0 - 2.1;
+        let y = (row as f64 + (sample as f64 * 0.618).fract()) / ROWS as f64 * 2.4 - 1.2;
         let (mut a, mut b) = (0.0, 0.0);
         (0..60).all(|_| {
             (a, b) = (a * a - b * b + x, 2.0 * a * b + y);
             a * a + b * b < 4.0
         })
     };
-    let share = |column| (0..POINTS).filter(|point| belongs(column, *point)).count() * 4 / (POINTS + 1);
-    (0..COLUMNS).map(|column| [' ', '.', 'o', '#'][share(column)]).collect()
+    let shade = |column| (0..SAMPLES).filter(|sample| in_set(column, *sample)).count() * 4 / (SAMPLES + 1);
+    (0..COLUMNS).map(|column| [' ', '.', 'o', '#'][shade(column)]).collect()
 }
 
 #[tokio::main]
@@ -40,13 +40,13 @@ async fn main() -> Result {
             println!("{}", Printable(&String::from_utf8_lossy(&row.await??)));
         }
     } else {
-        let work = farm.serve(1, |task| async move {
+        let worker = farm.serve(1, |task| async move {
             println!("row {}, attempt {}", Printable(&task.text()), task.attempt);
             let row = task.text().parse()?;
             Ok(tokio::task::spawn_blocking(move || render(row)).await?.into())
         });
-        work.await?;
-        typed().next_line().await?; // until Enter
+        worker.await?;
+        stdin_lines().next_line().await?; // run until Enter is pressed
     }
     mesh.leave().await;
     Ok(())

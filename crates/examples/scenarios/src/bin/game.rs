@@ -8,31 +8,31 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peerchannel::{History, Incoming, Printable};
-use scenarios::{Result, join, typed};
+use scenarios::{Result, join, stdin_lines};
 
 #[tokio::main]
 async fn main() -> Result {
     let mesh = join("arena").await?;
-    let (lobby, places) = (mesh.channel("lobby"), mesh.channel("places"));
-    let mut news = lobby.subscribe().history(History::Latest).await?;
-    let (mut seen, mut lines) = (places.subscribe(), typed());
+    let (lobby, positions) = (mesh.channel("lobby"), mesh.channel("positions"));
+    let mut inbox = lobby.subscribe().history(History::Latest).await?;
+    let (mut moves, mut lines) = (positions.subscribe(), stdin_lines());
     let mut ticks = tokio::time::interval(Duration::from_millis(50));
     let (mut me, mut star, mut players) = ((0, 0), (2, 1), BTreeMap::new());
     loop {
         tokio::select! {
-            _ = ticks.tick() => drop(places.publish_volatile("at", format!("{} {}", me.0, me.1)).await?),
-            Some(Incoming::Message(place)) = seen.next() => {
-                let line = format!("{} is at {}", place.name, place.text());
-                if players.insert(place.from, line.clone()).as_ref() != Some(&line) {
+            _ = ticks.tick() => drop(positions.publish_volatile("at", format!("{} {}", me.0, me.1)).await?),
+            Some(Incoming::Message(position)) = moves.next() => {
+                let line = format!("{} is at {}", position.name, position.text());
+                if players.insert(position.from, line.clone()).as_ref() != Some(&line) {
                     println!("{}", Printable(&line));
                 }
             }
-            Some(item) = news.next() => match item {
+            Some(item) = inbox.next() => match item {
                 Incoming::Message(found) if !found.key.is_empty() => {
                     star = parse(&found.text()).unwrap_or(star);
-                    println!("{} found the star! The next is at {} {}", Printable(found.name.as_str()), star.0, star.1);
+                    println!("{} found the star! Next star: {} {}", Printable(found.name.as_str()), star.0, star.1);
                 }
-                said => println!("{said}"),
+                other => println!("{other}"),
             },
             line = lines.next_line() => {
                 match line?.as_deref() {
@@ -46,7 +46,7 @@ async fn main() -> Result {
                 if me == star {
                     star = ((me.0 * 7 + 3) % 20, (me.1 * 5 + 2) % 10);
                     lobby.publish_keyed("star", format!("{} {}", star.0, star.1)).await?;
-                    println!("you found the star! The next is at {} {}", star.0, star.1);
+                    println!("you found the star! Next star: {} {}", star.0, star.1);
                 }
             }
         }
@@ -55,7 +55,7 @@ async fn main() -> Result {
     Ok(())
 }
 
-fn parse(place: &str) -> Option<(i32, i32)> {
-    let (x, y) = place.split_once(' ')?;
+fn parse(position: &str) -> Option<(i32, i32)> {
+    let (x, y) = position.split_once(' ')?;
     Some((x.parse().ok()?, y.parse().ok()?))
 }

@@ -5,11 +5,11 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use peerchannel::{History, Incoming, Printable, StoreOptions};
-use scenarios::{Result, join, typed};
+use scenarios::{Result, join, stdin_lines};
 
 #[tokio::main]
 async fn main() -> Result {
-    let mut lines = typed();
+    let mut lines = stdin_lines();
     if std::env::args().any(|argument| argument == "collect") {
         let mesh = join("plant").store("plant-archive").await?;
         let mut readings = mesh.subscribe_matching("sensors/+")?.history(History::Last(1000)).await?;
@@ -17,7 +17,7 @@ async fn main() -> Result {
             tokio::select! {
                 Some(item) = readings.next() => match item {
                     Incoming::Message(reading) => println!("{} {}", reading.channel, Printable(&reading.text())),
-                    missed => println!("{missed}"),
+                    gap => println!("{gap}"),
                 },
                 line = lines.next_line() => if line?.is_none() { break },
             }

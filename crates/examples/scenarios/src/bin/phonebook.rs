@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use peerchannel::resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Resolver, ResolverError};
-use scenarios::{Result, join, typed};
+use scenarios::{Result, join, stdin_lines};
 
 /// A resolver that stores each member's addresses in the file `FOLDER/MESH_KEY/NODE_ID`.
 #[derive(Debug)]
@@ -49,10 +49,10 @@ impl Resolver for Phonebook {
 
 #[tokio::main]
 async fn main() -> Result {
-    let folder = std::env::args().nth(1).ok_or("say in which folder")?;
+    let folder = std::env::args().nth(1).ok_or("usage: phonebook FOLDER")?;
     let mesh = join("neighbors").custom_resolver(Phonebook(folder.into())).await?;
     let chat = mesh.channel("chat");
-    let (mut inbox, mut lines) = (chat.subscribe(), typed());
+    let (mut inbox, mut lines) = (chat.subscribe(), stdin_lines());
     loop {
         tokio::select! {
             Some(item) = inbox.next() => println!("{item}"),

@@ -3,14 +3,14 @@
 //! `pictures FOLDER` saves received files in `FOLDER`. Each input line is the path of a file to offer.
 
 use peerchannel_content::{ContentEvent, ContentOptions, Contents};
-use scenarios::{Result, join, typed};
+use scenarios::{Result, join, stdin_lines};
 
 #[tokio::main]
 async fn main() -> Result {
-    let folder = std::env::args().nth(1).ok_or("say into which folder")?;
+    let folder = std::env::args().nth(1).ok_or("usage: pictures FOLDER")?;
     let mesh = join("pictures").await?;
     let mut pictures = Contents::new(mesh.channel("drop"), ContentOptions::receive_into(folder));
-    let mut lines = typed();
+    let mut lines = stdin_lines();
     loop {
         tokio::select! {
             Some(event) = pictures.next() => match event {

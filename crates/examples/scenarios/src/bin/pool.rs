@@ -2,18 +2,18 @@
 
 use peerchannel::Printable;
 use peerchannel_work::WorkQueue;
-use scenarios::{Result, join, typed};
+use scenarios::{Result, join, stdin_lines};
 
 /// Returns the prime factors of `number`, found by trial division.
 fn factors(mut number: u64) -> Vec<String> {
     let mut found = Vec::new();
-    let mut next = 2;
-    while next * next <= number {
-        if number.is_multiple_of(next) {
-            number /= next;
-            found.push(next.to_string());
+    let mut divisor = 2;
+    while divisor * divisor <= number {
+        if number.is_multiple_of(divisor) {
+            number /= divisor;
+            found.push(divisor.to_string());
         } else {
-            next += 1;
+            divisor += 1;
         }
     }
     found.push(number.to_string());
@@ -24,16 +24,16 @@ fn factors(mut number: u64) -> Vec<String> {
 async fn main() -> Result {
     let mesh = join("pool").await?;
     let (pool, me) = (WorkQueue::new(&mesh, "numbers"), mesh.name().to_string());
-    let work = pool.serve(1, move |task| {
+    let worker = pool.serve(1, move |task| {
         let me = me.clone();
         async move {
             let number = task.text().parse()?;
             let factors = tokio::task::spawn_blocking(move || factors(number)).await?;
-            Ok(format!("{number} = {}, says {me}", factors.join(" x ")).into())
+            Ok(format!("{number} = {}, computed by {me}", factors.join(" x ")).into())
         }
     });
-    work.await?;
-    let (mut lines, mut answers) = (typed(), tokio::task::JoinSet::new());
+    worker.await?;
+    let (mut lines, mut answers) = (stdin_lines(), tokio::task::JoinSet::new());
     while let Some(number) = lines.next_line().await? {
         let pool = pool.clone();
         answers.spawn(async move {

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use peerchannel::Node;
-use scenarios::{Result, dressed, typed};
+use scenarios::{Result, configure, stdin_lines};
 
 #[tokio::main]
 async fn main() -> Result {
@@ -13,7 +13,7 @@ async fn main() -> Result {
     let node = Node::options().listen(listen).start().await?;
     let mut rooms = HashMap::new();
     for room in std::env::args().skip(1) {
-        let mesh = dressed(node.join(&room)).await?;
+        let mesh = configure(node.join(&room)).await?;
         let mut inbox = mesh.channel("chat").subscribe();
         rooms.insert(room.clone(), mesh);
         tokio::spawn(async move {
@@ -22,11 +22,11 @@ async fn main() -> Result {
             }
         });
     }
-    let mut lines = typed();
+    let mut lines = stdin_lines();
     while let Some(line) = lines.next_line().await? {
         match line.split_once(": ").and_then(|(room, text)| Some((rooms.get(room)?, text))) {
             Some((mesh, text)) => drop(mesh.channel("chat").publish(text.to_owned()).await?),
-            None => println!("write ROOM: TEXT"),
+            None => println!("expected ROOM: TEXT"),
         }
     }
     for mesh in rooms.values() {

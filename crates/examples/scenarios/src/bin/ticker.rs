@@ -3,21 +3,21 @@
 //! `ticker` publishes input lines such as `ACME 42.10`. `ticker watch` prints the prices.
 
 use peerchannel::{History, Incoming, Printable};
-use scenarios::{Result, join, typed};
+use scenarios::{Result, join, stdin_lines};
 
 #[tokio::main]
 async fn main() -> Result {
     let mesh = join("market").await?;
-    let (prices, mut lines) = (mesh.channel("prices"), typed());
+    let (prices, mut lines) = (mesh.channel("prices"), stdin_lines());
     if std::env::args().any(|argument| argument == "watch") {
-        let mut news = prices.subscribe().history(History::Latest).await?;
+        let mut updates = prices.subscribe().history(History::Latest).await?;
         loop {
             tokio::select! {
-                Some(item) = news.next() => match item {
+                Some(item) = updates.next() => match item {
                     Incoming::Message(price) => {
                         println!("{} {}", Printable(&price.key_text()), Printable(&price.text()));
                     }
-                    missed => println!("{missed}"),
+                    gap => println!("{gap}"),
                 },
                 line = lines.next_line() => if line?.is_none() { break },
             }
@@ -25,7 +25,7 @@ async fn main() -> Result {
     } else {
         mesh.wait_online().await?;
         while let Some(line) = lines.next_line().await? {
-            let (symbol, price) = line.split_once(' ').ok_or("write SYMBOL PRICE")?;
+            let (symbol, price) = line.split_once(' ').ok_or("expected SYMBOL PRICE")?;
             prices.publish_keyed(symbol.to_owned(), price.to_owned()).await?;
         }
     }

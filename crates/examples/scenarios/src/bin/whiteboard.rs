@@ -4,14 +4,14 @@
 //! the status that other members see beside your name.
 
 use peerchannel::{History, Incoming, MeshEvent, Printable};
-use scenarios::{Result, join, typed};
+use scenarios::{Result, join, stdin_lines};
 
 #[tokio::main]
 async fn main() -> Result {
     let mesh = join("whiteboard").await?;
     let board = mesh.channel("notes");
     let mut notes = board.subscribe().history(History::Latest).await?;
-    let (mut people, mut lines) = (mesh.events(), typed());
+    let (mut events, mut lines) = (mesh.events(), stdin_lines());
     loop {
         tokio::select! {
             Some(item) = notes.next() => match item {
@@ -19,9 +19,9 @@ async fn main() -> Result {
                     let line = format!("{}: {} ({})", note.key_text(), note.text(), note.name);
                     println!("{}", Printable(&line));
                 }
-                missed => println!("{missed}"),
+                gap => println!("{gap}"),
             },
-            Some(event) = people.next() => match event {
+            Some(event) = events.next() => match event {
                 MeshEvent::MemberUp { .. } | MeshEvent::MemberChanged { .. } | MeshEvent::MemberDown { .. } => {
                     println!("[{event}]");
                 }
