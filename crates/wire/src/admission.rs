@@ -93,16 +93,16 @@ pub enum HelloCredential {
         /// The opener's CPace share.
         share: [u8; 32],
     },
-    /// Nothing yet: certificates are shown after the [`HelloReply`].
+    /// Certificate mode. The certificates follow the [`HelloReply`].
     Certificate,
-    /// Password mode, by a ticket in place of the password.
+    /// Password mode, with a ticket instead of the password.
     Ticket {
-        /// The opener's CPace share, made of the grant's secret.
+        /// The opener's CPace share, derived from the grant's secret.
         share: [u8; 32],
-        /// What the responder needs to compute that secret.
+        /// The terms from which the responder derives the grant's secret.
         grant: GrantTerms,
     },
-    /// Both: the password first.
+    /// Password and certificate mode. The password is proved first.
     PasswordAndCertificate {
         /// The opener's CPace share.
         share: [u8; 32],
@@ -110,7 +110,7 @@ pub enum HelloCredential {
 }
 
 impl HelloCredential {
-    /// The kind of mesh the opener means.
+    /// Returns the credential kind of the requested mesh.
     #[must_use]
     pub const fn kind(&self) -> CredentialKind {
         match self {
@@ -131,38 +131,38 @@ impl HelloCredential {
     }
 }
 
-/// Opener to responder: which mesh, which versions.
+/// The opener's first frame, which names the mesh and offers versions and features.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hello {
-    /// The versions the opener speaks.
+    /// The protocol versions that the opener supports.
     pub versions: VersionRange,
-    /// Optional features the opener offers, a bit each.
+    /// The optional features that the opener offers.
     pub features: Features,
     /// The mesh id keyed by the TLS exporter.
     pub mesh_tag: [u8; 32],
     /// Distinguishes the attempts of one opener on one connection.
     pub attempt: u32,
-    /// What it shows of its credential.
+    /// The opener's credential fields.
     pub credential: HelloCredential,
 }
 
-/// What the responder shows of its credential in its [`HelloReply`].
+/// The credential fields of the responder's [`HelloReply`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplyCredential {
-    /// Nothing: there is no password.
+    /// The mesh has no password.
     Nothing,
-    /// In modes with a password.
+    /// The mesh has a password.
     Password {
         /// The responder's CPace share.
         share: [u8; 32],
         /// The responder's proof that it derived the same key.
         confirmation: [u8; 32],
-        /// The same for the password that was changed a while ago: the opener may have either.
+        /// A proof for the previous password after a recent change, since the opener may have either.
         former: Option<FormerProof>,
     },
 }
 
-/// What a responder shows of a password that was changed a while ago.
+/// A responder's share and confirmation for the mesh's previous password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FormerProof {
     /// The responder's CPace share.
@@ -174,33 +174,33 @@ pub struct FormerProof {
 /// Responder to opener: the negotiated version and features.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HelloReply {
-    /// The version from here on; one the opener offered, at least 1.
+    /// The negotiated version: one that the opener offered, and at least 1.
     pub version: u32,
-    /// The features from here on; a subset of those offered.
+    /// The negotiated features: a subset of those offered.
     pub features: Features,
-    /// What it shows of its credential.
+    /// The responder's credential fields.
     pub credential: ReplyCredential,
 }
 
-/// Why an admission ended in vain.
+/// The reason that an admission failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum AdmissionRefusal {
     /// The responder is not a member of that mesh (or knows it under another credential).
     UnknownMesh,
-    /// The password is wrong, or someone sits between the two nodes.
+    /// The password is wrong, or there is a man in the middle.
     BadCredential,
-    /// Too many admissions at once, or too many failures from that network.
+    /// Too many concurrent admissions, or too many failures from the opener's network.
     Busy,
     /// The two nodes have no protocol version in common.
     Version,
-    /// A frame that does not belong there.
+    /// A frame was invalid or unexpected.
     Malformed,
-    /// Admission was not complete in time.
+    /// Admission did not complete in time.
     TimedOut,
     /// The two nodes have the same id: a node dialed itself, or a key was copied.
     Duplicate,
-    /// No authority of the mesh issued the certificate that the other side showed.
+    /// The refused node's certificate was not issued by an authority of the mesh.
     UnknownIssuer,
     /// The certificate has expired.
     Expired,
@@ -208,24 +208,24 @@ pub enum AdmissionRefusal {
     NotYetValid,
     /// The certificate was revoked.
     Revoked,
-    /// The certificate is not for this use, this name or this node, or is malformed.
+    /// The certificate is malformed, or is not valid for this purpose, name or node.
     BadCertificate,
-    /// The credential is right, and the application of the refusing side said no.
+    /// The credential is valid, but the refusing side's application declined the node.
     Declined,
-    /// The refusing side has banned the other for a while, whatever its credential.
+    /// The refusing side has temporarily banned the node, regardless of its credential.
     Banned,
-    /// The ticket that the other side showed has ended.
+    /// The ticket has expired.
     TicketExpired,
-    /// A member took the ticket back.
+    /// A member revoked the ticket.
     TicketRevoked,
-    /// The ticket has admitted as many nodes as it was for, or its inviter does not know it any more.
+    /// The ticket has no uses left, or its inviter no longer has a record of it.
     TicketUsedUp,
-    /// Only the member that made the ticket admits by it.
+    /// The ticket is accepted only by the member that issued it.
     TicketElsewhere,
 }
 
 impl AdmissionRefusal {
-    /// Whether it is about the certificate of the side that was refused.
+    /// Returns whether the refusal concerns the refused node's certificate.
     #[must_use]
     pub const fn is_of_certificate(self) -> bool {
         matches!(
@@ -235,7 +235,7 @@ impl AdmissionRefusal {
     }
 }
 
-/// A mesh's password as members keep it: stretched. `Debug` does not show it.
+/// A mesh's password after key stretching. `Debug` does not show it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct PasswordKey(pub [u8; 32]);
 
@@ -245,7 +245,7 @@ impl fmt::Debug for PasswordKey {
     }
 }
 
-/// Everything that travels on a control stream before its opener is a member.
+/// A frame of the admission handshake on a control stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdmissionFrame {
     /// Opener to responder, first.
@@ -257,34 +257,34 @@ pub enum AdmissionFrame {
         /// The opener's proof that it derived the same key.
         confirmation: [u8; 32],
     },
-    /// Either way, the responder first, in modes with certificates only.
+    /// Sent by both sides, the responder first, in modes with certificates only.
     Certificate(Arc<MemberCertificate>),
-    /// Responder to opener, before [`Admitted`](Self::Admitted), to who had a ticket in place of the
-    /// password: with this key it is a member like any other.
+    /// Responder to opener, before [`Admitted`](Self::Admitted), if the opener used a ticket instead of the
+    /// password. The key makes the opener an ordinary member.
     PasswordKey(PasswordKey),
     /// Responder to opener: the opener is a member; link frames follow.
     Admitted,
-    /// Either way: admission is over, in vain.
+    /// Sent by either side: admission failed.
     Refused {
-        /// Why.
+        /// The reason for the refusal.
         reason: AdmissionRefusal,
-        /// When it makes sense to try again, if the sender knows. Whole milliseconds on
-        /// the wire, rounded up, at most `u32::MAX` of them (49 days); zero is "unknown".
+        /// Suggested delay before a retry, if known. Encoded in whole milliseconds, rounded up and capped at
+        /// `u32::MAX` (49 days). Zero means unknown.
         retry_after: Option<Duration>,
     },
 }
 
 impl AdmissionFrame {
-    /// The frame with its length prefix, ready to send.
+    /// Encodes the frame with its length prefix.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode_framed(&proto::AdmissionFrame { kind: Some(self.to_kind()) })
     }
 
-    /// The frame from the body of a length-prefixed frame.
+    /// Decodes a frame from its body, without the length prefix.
     ///
     /// # Errors
-    /// [`DecodeError`] if it is not a valid admission frame, an unknown kind included.
+    /// [`DecodeError`] if it is not a valid admission frame, or its kind is unknown.
     #[allow(clippy::needless_pass_by_value)] // As the other decoders: the body is consumed.
     pub fn decode(body: Bytes) -> Result<Self, DecodeError> {
         let kind =
@@ -441,7 +441,7 @@ fn bytes_of(array: &[u8; 32]) -> Bytes {
     Bytes::copy_from_slice(array)
 }
 
-/// Rounded up, so that nobody comes back a moment too early.
+/// Converts to milliseconds, rounding up so that a peer never retries too early.
 fn whole_ms(duration: Duration) -> u32 {
     u32::try_from(duration.as_micros().div_ceil(1000)).unwrap_or(u32::MAX)
 }

@@ -7,27 +7,28 @@ use prost::Message as _;
 use crate::generated as proto;
 use crate::pattern::{ChannelPattern, Channels};
 
-/// The store of an archive, and the channels that it keeps.
+/// The id of an archive's store, and the channels that it stores.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ArchiveScope {
     /// Identifies the archive across restarts.
     pub store: NonZeroU64,
-    /// Empty if they are not stated, because they do not fit into a member record.
+    /// The archived channels. Empty if the list is too large for a member record.
     pub channels: Vec<Channels>,
 }
 
 impl ArchiveScope {
-    /// Most selections in a member record. It bounds what a decoded record takes in every member table.
+    /// Maximum number of channel selections in a member record. Bounds the memory that a decoded record takes
+    /// in every member table.
     pub(crate) const ADVERTISED_MAX: usize = 64;
 
-    /// The scope of a store that keeps these channels.
+    /// Creates the scope of a store that archives `channels`.
     #[must_use]
     pub const fn new(store: NonZeroU64, channels: Vec<Channels>) -> Self {
         Self { store, channels }
     }
 
-    /// The scope as bytes, for a file.
+    /// Encodes the scope for storage in a file.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         self.to_proto().encode_to_vec()

@@ -18,12 +18,12 @@ use crate::transcript::Transcript;
 const LOCAL_CONTEXT: &str = "peerchannel/1 local";
 const VOLATILE_CONTEXT: &str = "peerchannel/1 volatile";
 
-/// Which kind of message outside the reliable sequence.
+/// The kind of a message outside the reliable sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AsideKind {
-    /// Reaches only nodes within a number of links.
+    /// Hop-limited: reaches only nodes within a given number of links.
     Local,
-    /// Worth something only for a moment; travels in datagrams.
+    /// Short-lived and best-effort: sent in datagrams.
     Volatile,
 }
 
@@ -36,13 +36,14 @@ pub struct AsideContent {
     pub number: Sequence,
     /// The origin's wall clock in ms since 1970: advisory.
     pub published_ms: u64,
-    /// Volatile: of one key only the highest number is delivered. Always empty for local ones.
+    /// For volatile messages, only the highest number of each key is delivered. Always empty for local
+    /// messages.
     pub key: Bytes,
     /// The message.
     pub payload: Bytes,
 }
 
-/// Content whose bytes are fixed but which is not signed yet.
+/// An encoded local or volatile message that is not signed yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsignedAside {
     kind: AsideKind,
@@ -51,7 +52,7 @@ pub struct UnsignedAside {
 }
 
 impl UnsignedAside {
-    /// Encodes the content. A local message has no key: one given is dropped.
+    /// Encodes the content. The key of a local message is discarded.
     #[must_use]
     pub fn new(kind: AsideKind, mut content: AsideContent) -> Self {
         if kind == AsideKind::Local {
@@ -70,21 +71,21 @@ impl UnsignedAside {
         Self { kind, content, encoded: encoded.into() }
     }
 
-    /// What the origin signs.
+    /// Returns the transcript for the origin to sign.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId) -> Transcript {
         transcript(self.kind, mesh, &self.encoded)
     }
 
-    /// Completes the message; `None` where the mesh runs without origin authentication.
+    /// Attaches the signature, which is `None` if the mesh runs without origin authentication.
     #[must_use]
     pub fn sign(self, signature: Option<Signature>) -> Aside {
         Aside(Arc::new(Signed { unsigned: self, signature }))
     }
 }
 
-/// A message outside the reliable sequence, as it is passed on: verbatim. Cheap to clone: it
-/// never changes, and all frames that carry it share it.
+/// A signed local or volatile message, which is forwarded verbatim. Immutable and cheap to clone: all frames
+/// that carry it share one allocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Aside(Arc<Signed>);
 
@@ -95,25 +96,25 @@ struct Signed {
 }
 
 impl Aside {
-    /// Its kind.
+    /// Returns the kind of message.
     #[must_use]
     pub fn kind(&self) -> AsideKind {
         self.0.unsigned.kind
     }
 
-    /// The content; to be believed once the signature verified.
+    /// Returns the content, which is untrusted until the signature is verified.
     #[must_use]
     pub fn content(&self) -> &AsideContent {
         &self.0.unsigned.content
     }
 
-    /// The signature; `None` where the mesh runs without origin authentication.
+    /// Returns the signature, or `None` if the mesh runs without origin authentication.
     #[must_use]
     pub fn signature(&self) -> Option<&Signature> {
         self.0.signature.as_ref()
     }
 
-    /// What the signature must cover.
+    /// Returns the transcript that the signature must cover.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId) -> Transcript {
         self.0.unsigned.transcript(mesh)

@@ -1,8 +1,8 @@
 //! Batches: consecutive messages of one stream under one signature.
 //!
-//! A batch is encoded once, by its origin, and passed on verbatim: relays never re-encode it.
-//! The signature covers the header as it was encoded and the *hash* of each body, so that a
-//! body may be replaced by its hash and the rest still verifies (docs/protocol.md section 4).
+//! A batch is encoded once, by its origin, and forwarded verbatim. The signature covers the encoded header
+//! and the *hash* of each body, so a body can be replaced by its hash without invalidating the signature
+//! (docs/protocol.md section 4).
 
 use std::sync::{Arc, OnceLock};
 
@@ -25,17 +25,17 @@ use crate::stream::{Position, StreamId};
 use crate::transcript::Transcript;
 
 const CONTEXT: &str = "peerchannel/1 batch";
-/// `Batch.bodies`
+/// Field number of `Batch.bodies`.
 const BODIES_FIELD: u32 = 3;
-/// `BatchKeys.keys`
+/// Field number of `BatchKeys.keys`.
 const KEYS_FIELD: u32 = 1;
 
-/// A body, or the hash that stands for it.
+/// A message body, or its hash if it was withheld.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
     /// The message as published.
     Payload(Bytes),
-    /// BLAKE3 of a body that was left out on the way.
+    /// The BLAKE3 hash of a body that a forwarder withheld.
     Withheld([u8; 32]),
 }
 
@@ -91,12 +91,12 @@ impl Header {
 }
 
 impl Header {
-    /// Read on demand, because few batches have it.
+    /// Decodes the `follows` field on demand, because few batches have it.
     fn follows(&self) -> Bytes {
         proto::BatchHeader::decode(self.encoded.clone()).map(|header| header.follows).unwrap_or_default()
     }
 
-    /// The same with the encoded form of what it says now.
+    /// Re-encodes the header from its current fields.
     fn encode(mut self) -> Self {
         let listed = |(index, key): &(u32, Bytes)| proto::BatchKey { index: *index, key: key.clone() };
         let listed = proto::BatchKeys { keys: self.keys.iter().map(listed).collect() };
@@ -114,10 +114,10 @@ impl Header {
 }
 
 impl UnsignedBatch {
-    /// A batch of the messages `first`, `first + 1`, … in the order given.
+    /// Creates a batch of the messages `first`, `first + 1`, … in the order given.
     ///
-    /// Returns `None` if there is no payload, more than [`BATCH_MESSAGES_MAX`], more than
-    /// [`MESSAGE_MAX`] bytes of them, or `first` is zero: callers gather within those limits.
+    /// Returns `None` if `first` is zero, or if there are no payloads, more than [`BATCH_MESSAGES_MAX`], or
+    /// more than [`MESSAGE_MAX`] bytes in total.
     #[must_use]
     pub fn new(first: Sequence, published_ms: u64, payloads: Vec<Bytes>) -> Option<Self> {
         let count = u32::try_from(payloads.len()).ok()?;
@@ -132,9 +132,9 @@ impl UnsignedBatch {
         Some(Self { header: header.encode(), bodies })
     }
 
-    /// The same with a key for some of its messages, by their place in the batch from 0, ascending.
+    /// Sets the keys of some messages, as pairs of zero-based index and key in ascending order.
     ///
-    /// Receivers read keys of 1 to [`KEY_MAX`] bytes in batches of at most [`KEYED_BATCH_MAX`].
+    /// Receivers accept keys of 1 to [`KEY_MAX`] bytes in batches of at most [`KEYED_BATCH_MAX`].
     #[must_use]
     pub fn with_keys(mut self, keys: Vec<(u32, Bytes)>) -> Self {
         if !keys.is_empty() {
@@ -143,7 +143,7 @@ impl UnsignedBatch {
         self
     }
 
-    /// The same as a batch that waits for all others: see [`Batch::is_bulk`].
+    /// Sets whether the batch has background priority. See [`Batch::is_bulk`].
     #[must_use]
     pub fn in_background(mut self, background: bool) -> Self {
         if background != self.header.background {
@@ -152,7 +152,7 @@ impl UnsignedBatch {
         self
     }
 
-    /// The same with a predecessor: see [`Batch::follows`].
+    /// Sets the batch's predecessor. See [`Batch::follows`].
     #[must_use]
     pub fn following(mut self, predecessor: Option<&Position>) -> Self {
         if let Some(predecessor) = predecessor {
@@ -163,13 +163,13 @@ impl UnsignedBatch {
         self
     }
 
-    /// What the origin signs.
+    /// Returns the transcript for the origin to sign.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId, stream: &StreamId) -> Transcript {
         transcript(mesh, stream, &self.header.encoded, self.bodies.iter().map(Body::hash))
     }
 
-    /// Completes the batch; `None` where the mesh runs without origin authentication.
+    /// Attaches the signature, which is `None` if the mesh runs without origin authentication.
     #[must_use]
     pub fn sign(self, signature: Option<Signature>) -> Batch {
         let Self { header, mut bodies } = self;
@@ -189,7 +189,7 @@ impl UnsignedBatch {
             encoded.extend_from_slice(body.as_slice());
         }
         let encoded = Bytes::from(encoded);
-        // Whoever retains the batch must not retain the publisher's memory too.
+        // Point the bodies into the encoding, so that retaining the batch does not pin the caller's buffers.
         for body in &mut bodies {
             end += field(body);
             if let Body::Payload(payload) = body {
@@ -200,10 +200,10 @@ impl UnsignedBatch {
     }
 }
 
-/// A batch as it travels and is retained.
+/// A signed batch, as it is sent and retained.
 ///
-/// Invariant: at least one message; the last sequence does not exceed the largest; the
-/// encoded form is exactly what the origin (or the relay that withheld bodies) produced.
+/// Invariant: there is at least one message, the last sequence does not exceed the maximum, and the encoding
+/// is exactly what the origin (or the forwarder that withheld bodies) produced.
 #[derive(Clone)]
 pub struct Batch {
     header: Header,
@@ -211,11 +211,11 @@ pub struct Batch {
     totals: Totals,
     signature: Option<Signature>,
     encoded: Bytes,
-    // Made when it is first asked for.
+    // Computed on first use.
     manifest: OnceLock<Arc<Manifest>>,
 }
 
-/// Sums over the bodies, which every hop asks for several times.
+/// Cached statistics of the bodies, which every hop reads several times.
 #[derive(Clone, Copy, Default)]
 struct Totals {
     bytes: u32,
@@ -252,37 +252,37 @@ impl Batch {
         Self { header, totals: Totals::of(&bodies), bodies, signature, encoded, manifest: OnceLock::new() }
     }
 
-    /// The sequence of the first message.
+    /// Returns the sequence of the first message.
     #[must_use]
     pub const fn first(&self) -> Sequence {
         self.header.first
     }
 
-    /// The sequence of the last message.
+    /// Returns the sequence of the last message.
     #[must_use]
     pub fn last(&self) -> Sequence {
         self.header.first.plus(self.bodies.len() as u64 - 1)
     }
 
-    /// How many messages it holds; at least one.
+    /// Returns the number of messages, at least one.
     #[must_use]
     pub fn count(&self) -> usize {
         self.bodies.len()
     }
 
-    /// The origin's wall clock in ms since 1970: advisory, never used for order.
+    /// Returns the origin's wall clock in ms since 1970. It is advisory, and never orders a stream.
     #[must_use]
     pub const fn published_ms(&self) -> u64 {
         self.header.published_ms
     }
 
-    /// The bodies with their sequences, in order.
+    /// Iterates over the bodies with their sequences, in order.
     pub fn messages(&self) -> impl Iterator<Item = (Sequence, &Body)> {
         let first = self.header.first;
         self.bodies.iter().enumerate().map(move |(index, body)| (first.plus(index as u64), body))
     }
 
-    /// The key of a message, if it has one.
+    /// Returns the key of a message, if it has one.
     #[must_use]
     pub fn key(&self, sequence: Sequence) -> Option<&Bytes> {
         let index = u32::try_from(sequence.get().checked_sub(self.header.first.get())?).ok()?;
@@ -290,7 +290,7 @@ impl Batch {
         Some(&self.header.keys[place].1)
     }
 
-    /// The payload of a message, if it is in the batch and was not left out on the way.
+    /// Returns the payload of a message, if it is in the batch and was not withheld.
     #[must_use]
     pub fn payload_of(&self, sequence: Sequence) -> Option<&Bytes> {
         let index = usize::try_from(sequence.get().checked_sub(self.header.first.get())?).ok()?;
@@ -300,34 +300,34 @@ impl Batch {
         }
     }
 
-    /// The messages that have a key, in order.
+    /// Iterates over the sequences and keys of the keyed messages, in order.
     pub fn keys(&self) -> impl Iterator<Item = (Sequence, &Bytes)> {
         let first = self.header.first;
         self.header.keys.iter().map(move |(index, key)| (first.plus(u64::from(*index)), key))
     }
 
-    /// One message with the hashes of the others, in memory of its own. `None` if its payload is
-    /// not there.
+    /// Returns a copy, in its own allocation, in which all bodies except that of `sequence` are replaced by
+    /// their hashes. Returns `None` if that payload is absent.
     #[must_use]
     pub fn alone(&self, sequence: Sequence) -> Option<Self> {
         Self::decode(self.withhold(|other| other != sequence)?.encoded).ok()
     }
 
-    /// In the first batch of a stream from an outbox: the last message that an earlier run sent in the channel.
-    /// It is only the publisher's claim.
+    /// Returns the last message that an earlier run sent in the channel, as claimed by the publisher. Only
+    /// the first batch of a stream from an outbox has one.
     #[must_use]
     pub fn follows(&self) -> Option<Position> {
         let encoded = (self.first().get() == 1).then(|| self.header.follows())?;
         Position::from_proto(&proto::Position::decode(encoded).ok()?).ok()
     }
 
-    /// The signature; `None` where the mesh runs without origin authentication.
+    /// Returns the signature, or `None` if the mesh runs without origin authentication.
     #[must_use]
     pub const fn signature(&self) -> Option<&Signature> {
         self.signature.as_ref()
     }
 
-    /// What the signature must cover.
+    /// Returns the transcript that the signature must cover.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId, stream: &StreamId) -> Transcript {
         match self.manifest.get() {
@@ -336,8 +336,8 @@ impl Batch {
         }
     }
 
-    /// What the chunks of a large message are checked against; `None` if it holds anything else
-    /// than one message above 32 KiB.
+    /// Returns the manifest that verifies the chunks of a large message. Returns `None` unless the batch
+    /// holds exactly one message above 32 KiB.
     #[must_use]
     pub fn manifest(&self) -> Option<&Arc<Manifest>> {
         match &self.bodies[..] {
@@ -349,15 +349,15 @@ impl Batch {
         }
     }
 
-    /// A large message that was put together: its encoded form ends with the body.
+    /// Creates the batch of a reassembled large message, whose body is the end of `encoded`.
     pub(crate) fn assembled(manifest: Arc<Manifest>, encoded: Bytes, body_at: usize) -> Self {
         let (header, signature) = (manifest.header.clone(), manifest.signature().copied());
         let bodies = vec![Body::Payload(encoded.slice(body_at..))];
         Self { manifest: manifest.into(), ..Self::new(header, bodies, signature, encoded) }
     }
 
-    /// The memory it occupies: the encoded bytes and the decoded index of bodies and keys, which
-    /// is the larger part for small messages. Allocator overhead is not included.
+    /// Returns the memory used: the encoded bytes and the decoded index of bodies and keys, which dominates
+    /// for small messages. Allocator overhead is not included.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>()
@@ -366,14 +366,14 @@ impl Batch {
             + size_of_val(&self.header.keys[..])
     }
 
-    /// The verbatim bytes: what is passed on.
+    /// Returns the encoded bytes, which are forwarded verbatim.
     #[must_use]
     pub const fn encoded(&self) -> &Bytes {
         &self.encoded
     }
 
-    /// Whether the batch belongs on the bulk lane: a body is that large, or its origin gave it a
-    /// channel of the background.
+    /// Returns whether the batch belongs on the bulk lane, because it is too large for the interactive lane
+    /// or its channel has background priority.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
         self.header.background
@@ -381,32 +381,32 @@ impl Batch {
             || self.largest_payload() > INTERACTIVE_BODY_MAX
     }
 
-    /// Whether it can travel in one frame. One that cannot goes in chunks.
+    /// Returns whether the batch fits in one frame. Otherwise it is sent in chunks.
     #[must_use]
     pub const fn fits_frame(&self) -> bool {
         self.encoded.len() <= FRAMED_BODY_MAX + BATCH_OVERHEAD_MAX / 2
     }
 
-    /// Bytes of the payloads it holds.
+    /// Returns the total size of the payloads in bytes.
     #[must_use]
     pub const fn payload_bytes(&self) -> usize {
         self.totals.bytes as usize
     }
 
-    /// Bytes of the largest payload it holds.
+    /// Returns the size of the largest payload in bytes.
     #[must_use]
     pub const fn largest_payload(&self) -> usize {
         self.totals.largest as usize
     }
 
-    /// Whether it holds the payload of every message: none was withheld on the way.
+    /// Returns whether every payload is present, with none withheld.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
         !self.totals.withheld
     }
 
-    /// The batch with the bodies of some messages replaced by their hashes; the signature
-    /// still verifies. `None` if no payload would be left.
+    /// Returns a copy in which the selected bodies are replaced by their hashes. The signature still
+    /// verifies. Returns `None` if no payload would remain.
     #[must_use]
     pub fn withhold(&self, withheld: impl Fn(Sequence) -> bool) -> Option<Self> {
         let bodies: Vec<Body> = self
@@ -481,10 +481,10 @@ impl std::fmt::Debug for Batch {
     }
 }
 
-/// Decodes a batch, with its bodies apart from the other fields. Unlike the generated decoder, this
-/// allocates their list once and touches each body's reference count once.
+/// Decodes a batch, and returns its bodies separately from the other fields. Unlike the generated decoder,
+/// this allocates their list once and touches each body's reference count once.
 fn split_bodies(encoded: &Bytes, body_max: usize) -> Result<(proto::Batch, Vec<Body>), DecodeError> {
-    // Counted first: an empty body is 2 bytes here, 40 in memory.
+    // Count before allocating: an empty body takes 2 bytes on the wire but 40 in memory.
     let count = count_field(encoded, BODIES_FIELD)?;
     limit("batch", count, BATCH_MESSAGES_MAX)?;
     let (mut message, mut bodies) = (proto::Batch::default(), Vec::with_capacity(count));
@@ -508,8 +508,8 @@ fn split_bodies(encoded: &Bytes, body_max: usize) -> Result<(proto::Batch, Vec<B
     Ok((message, bodies))
 }
 
-/// The keys of a batch. What an origin wrote there wrongly is not the fault of those who pass it
-/// on, perhaps unread: such keys are none.
+/// Decodes the keys of a batch. Invalid keys are ignored rather than rejected, because they are the origin's
+/// fault and forwarders may not have read them.
 fn keys_of(encoded: &Bytes, count: usize) -> Vec<(u32, Bytes)> {
     let few = |listed: usize| listed <= count && count <= KEYED_BATCH_MAX;
     if encoded.is_empty() || !count_field(encoded, KEYS_FIELD).is_ok_and(few) {

@@ -1,6 +1,6 @@
-//! Certificates of members: an X.509 chain, and the delegation that binds a node to it.
+//! Member certificates: an X.509 chain, and the delegation that binds a node to it.
 //!
-//! Owns the shape and the limits; what a certificate is worth is judged in the security crate.
+//! This module defines the format and its limits, and the security crate verifies certificates. See
 //! docs/protocol.md section 2.6.
 
 use bytes::Bytes;
@@ -14,9 +14,9 @@ use crate::transcript::Transcript;
 
 const CONTEXT: &str = "peerchannel/1 delegation";
 
-/// An X.509 certificate, and its holder's word that a node speaks for it in one join of one mesh.
+/// An X.509 certificate chain, and its holder's signed delegation to a node for one epoch of one mesh.
 ///
-/// It has 1 to 4 certificates and fits into a member record: both are checked when it is made.
+/// Construction checks that it has 1 to 4 certificates and fits in a member record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberCertificate {
     // Invariant: 1 to CERTIFICATE_CHAIN_MAX.
@@ -26,18 +26,18 @@ pub struct MemberCertificate {
     signature: Bytes,
 }
 
-/// What the key of a certificate says about a node. The node and the mesh are known where it is
-/// checked: TLS proves the one, admission the other.
+/// The terms under which a certificate's key authorizes a node. The node and the mesh are implicit: the
+/// verifier knows the node from TLS and the mesh from admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Delegation {
-    /// The join it is for.
+    /// The epoch for which the delegation is valid.
     pub epoch: Epoch,
-    /// Until when it holds, in seconds since 1970.
+    /// Expiry time, in seconds since 1970.
     pub expires: u64,
 }
 
 impl Delegation {
-    /// What the certificate's key signs.
+    /// Returns the transcript that the certificate's key signs.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId, node: &NodeId) -> Transcript {
         let mut transcript = Transcript::new(CONTEXT, Some(mesh));
@@ -49,12 +49,12 @@ impl Delegation {
 }
 
 impl MemberCertificate {
-    /// Puts a chain (DER, the member's own certificate first) and a signed delegation together.
-    /// `scheme` is the TLS signature scheme of the signature.
+    /// Combines a chain (DER, the member's own certificate first) with a signed delegation. `scheme` is the
+    /// TLS signature scheme of the signature.
     ///
     /// # Errors
-    /// [`DecodeError`] if the chain is empty, has more than 4 certificates, or all of it together
-    /// is longer than [`MEMBER_CERTIFICATE_MAX`].
+    /// [`DecodeError`] if the chain is empty or has more than 4 certificates, or if the encoding exceeds
+    /// [`MEMBER_CERTIFICATE_MAX`].
     pub fn new(
         chain: Vec<Bytes>,
         delegation: Delegation,
@@ -70,31 +70,31 @@ impl MemberCertificate {
         Ok(certificate)
     }
 
-    /// The member's own certificate in DER.
+    /// Returns the member's own certificate in DER.
     #[must_use]
     pub fn own(&self) -> &Bytes {
         &self.chain[0]
     }
 
-    /// Certificates of authorities between the member's own and a root, in DER.
+    /// Returns the intermediate CA certificates in DER.
     #[must_use]
     pub fn intermediates(&self) -> &[Bytes] {
         &self.chain[1..]
     }
 
-    /// What the certificate's key says about the node.
+    /// Returns the terms of the delegation.
     #[must_use]
     pub const fn delegation(&self) -> &Delegation {
         &self.delegation
     }
 
-    /// The code of the TLS signature scheme by which the delegation is signed (RFC 8446 section 4.2.3).
+    /// Returns the TLS signature scheme of the delegation's signature (RFC 8446 section 4.2.3).
     #[must_use]
     pub const fn scheme(&self) -> u16 {
         self.scheme
     }
 
-    /// The signature of the delegation.
+    /// Returns the signature of the delegation.
     #[must_use]
     pub const fn signature(&self) -> &Bytes {
         &self.signature

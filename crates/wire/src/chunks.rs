@@ -1,7 +1,7 @@
-//! Which chunks of a large message: sets of them, and the control frames that ask for them.
+//! Sets of chunks of a large message, and the control frames that request them.
 //!
-//! The frames belong to [`Features::LARGE_MESSAGES`](crate::Features::LARGE_MESSAGES). Who is
-//! asked, and who is served first, is the mesh crate's affair (docs/protocol.md section 4.14).
+//! The frames belong to [`Features::LARGE_MESSAGES`](crate::Features::LARGE_MESSAGES). The mesh crate
+//! schedules requests and replies (docs/protocol.md section 4.14).
 
 use bit_set::BitSet;
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use crate::id::Sequence;
 use crate::limits::CHUNKS_MAX;
 use crate::stream::StreamId;
 
-/// Some of the chunks of one message, by their index from 0.
+/// A set of zero-based chunk indexes of one message.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ChunkSet {
     bits: BitSet,
@@ -21,7 +21,7 @@ pub struct ChunkSet {
 }
 
 impl ChunkSet {
-    /// The first so many chunks.
+    /// Returns the set of the indexes `0..count`.
     #[must_use]
     pub fn first_of(count: usize) -> Self {
         let mut bits = BitSet::from_bytes(&vec![0xff; count.div_ceil(8)]);
@@ -29,51 +29,51 @@ impl ChunkSet {
         Self::from_bits(bits)
     }
 
-    /// Whether it holds none.
+    /// Returns whether the set is empty.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// How many chunks it holds.
+    /// Returns the number of chunks in the set.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether it holds this one.
+    /// Returns whether the set contains `index`.
     #[must_use]
     pub fn contains(&self, index: usize) -> bool {
         self.bits.contains(index)
     }
 
-    /// Adds the chunk with this index. Whether it was not in it.
+    /// Adds `index`, and returns whether it was newly inserted.
     pub fn insert(&mut self, index: usize) -> bool {
         let inserted = self.bits.insert(index);
         self.len += usize::from(inserted);
         inserted
     }
 
-    /// Takes out the chunk with this index. Whether it was in it.
+    /// Removes `index`, and returns whether it was present.
     pub fn remove(&mut self, index: usize) -> bool {
         let removed = self.bits.remove(index);
         self.len -= usize::from(removed);
         removed
     }
 
-    /// The lowest that is not in `other`.
+    /// Returns the lowest index that is not in `other`.
     #[must_use]
     pub fn first_outside(&self, other: &Self) -> Option<usize> {
         self.bits.difference(&other.bits).next()
     }
 
-    /// Takes out what is beyond the first so many chunks.
+    /// Removes all indexes from `count` up.
     pub fn truncate(&mut self, count: usize) {
         self.bits.truncate(count);
         self.len = self.bits.len();
     }
 
-    /// What is not in `other`.
+    /// Returns the indexes that are not in `other`.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
         let mut bits = self.bits.clone();
@@ -81,12 +81,12 @@ impl ChunkSet {
         Self::from_bits(bits)
     }
 
-    /// Its members in order.
+    /// Iterates over the indexes in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> {
         self.bits.iter()
     }
 
-    /// So many sets of about the same size, in order; fewer if there are fewer chunks.
+    /// Splits the set into at most `parts` non-empty sets of similar size, in ascending order.
     #[must_use]
     pub fn split(&self, parts: usize) -> Vec<Self> {
         let all: Vec<usize> = self.iter().collect();
@@ -121,14 +121,14 @@ impl FromIterator<usize> for ChunkSet {
     }
 }
 
-/// "Send me these chunks, as you get them, and no others of this message."
+/// Requests chunks of a large message as they become available. Replaces any earlier request for the message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChunkPull {
     /// The message's stream.
     pub stream: StreamId,
-    /// Its number.
+    /// The message's sequence.
     pub sequence: Sequence,
-    /// Which of its chunks; none: the sender wants nothing more of it.
+    /// The requested chunks. An empty set cancels the request.
     pub chunks: ChunkSet,
 }
 
@@ -147,12 +147,12 @@ impl ChunkPull {
     }
 }
 
-/// "They will come, but others are served first": the answer to a [`ChunkPull`] at a busy node.
+/// A busy node's reply to a [`ChunkPull`]: the chunks will be sent after other neighbors are served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChunksLater {
     /// The message's stream.
     pub stream: StreamId,
-    /// Its number.
+    /// The message's sequence.
     pub sequence: Sequence,
 }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     proptest! {
-        /// The naive one is a set of numbers.
+        /// Compares `ChunkSet` with `BTreeSet` as the model.
         #[test]
         fn it_does_what_a_set_does(
             some in prop::collection::btree_set(0..200usize, 0..40),

@@ -1,4 +1,4 @@
-//! Control frames: what two neighbors say to each other, apart from the messages.
+//! Control frames: all traffic between the ends of a link, except broadcast messages.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -25,36 +25,36 @@ use crate::stream::{
 };
 use crate::tree::{Tree, TreeProbe, trees_from_proto, trees_to_proto};
 
-/// What a link is for.
+/// The purpose of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkPurpose {
-    /// It carries floods and counts towards the neighbor limits.
+    /// The link carries broadcasts and counts towards the neighbor limits.
     Neighbor,
-    /// It carries direct messages only and closes when idle.
+    /// The link carries only direct messages and closes when idle.
     Direct,
 }
 
-/// The first frame of the side that opened the control stream, once admitted.
+/// Requests a link. The opener's first frame after admission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Connect {
-    /// The sender's join.
+    /// The sender's epoch.
     pub epoch: Epoch,
-    /// What the link is for.
+    /// The purpose of the link.
     pub purpose: LinkPurpose,
     /// The sender never had a link in this epoch and wants a baseline.
     pub joining: bool,
-    /// The sender has no neighbor at all: a full receiver drops another for it, so that
-    /// nobody is locked out (HyParView section 4.2, high priority).
+    /// The sender has no neighbors. A full receiver drops another neighbor to accept it, so that no node is
+    /// locked out (HyParView section 4.2, high priority).
     pub urgent: bool,
     /// Why the sender wants this neighbor.
     pub kind: LinkKind,
-    /// Where the sender believes to be.
+    /// Reserved in effect: nodes do not send this field, and ignore it on receipt.
     pub coordinate: Option<Coordinate>,
-    /// The sender believes that the mesh fell apart and that the receiver is of another part:
-    /// a full receiver that does not know the sender as alive takes it in all the same.
+    /// The sender suspects a partition, with the receiver on the other side. A full receiver accepts the link
+    /// unless it lists the sender as alive.
     pub healing: bool,
-    /// The sender has had fewer links than its low limit for a while: a receiver that has as
-    /// many as its high limit, but room, takes it in.
+    /// The sender has been below its low limit of neighbors for some time. A receiver at its high limit
+    /// accepts the link if it still has capacity.
     pub lacking: bool,
     /// The sender's own record.
     pub member: MemberRecord,
@@ -63,28 +63,28 @@ pub struct Connect {
 /// Accepts a [`Connect`]: the link is up, data lanes may be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Welcome {
-    /// The sender's join.
+    /// The sender's epoch.
     pub epoch: Epoch,
     /// The sender never had a link in this epoch and wants a baseline.
     pub joining: bool,
     /// The sender's own record.
     pub member: MemberRecord,
-    /// Every uni stream and datagram of this link begins with it.
+    /// The number that prefixes every unidirectional stream and datagram of this link.
     pub link_number: LinkNumber,
     /// Nodes the receiver may try next; at most 10.
     pub referrals: Vec<NodeAddress>,
-    /// Where the sender believes to be.
+    /// Reserved in effect: nodes do not send this field, and ignore it on receipt.
     pub coordinate: Option<Coordinate>,
 }
 
 /// Why a [`Connect`] was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RefuseReason {
-    /// As many neighbors as it may have.
+    /// The node has reached its limit of neighbors.
     NodeBusy,
-    /// There is a link between the two nodes already, and that one is kept.
+    /// The two nodes already have a link, which is kept.
     DuplicateNeighbor,
-    /// The sender's id is the receiver's own: it dialed itself, or a key was copied.
+    /// Both nodes have the same id: a node dialed itself, or a key was copied.
     DuplicateNodeId,
     /// A later join of the same node is known.
     StaleEpoch,
@@ -95,24 +95,24 @@ pub enum RefuseReason {
 /// Why a link ends. [`Disconnect`] takes effect after the data lanes' FIN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DisconnectReason {
-    /// The node leaves the mesh.
+    /// The sender is leaving the mesh.
     LeavingMesh,
-    /// Too many neighbors, and this one was the least useful.
+    /// The sender has too many neighbors, and the receiver was the least useful.
     NotUsefulNeighbor,
     /// Another link between the two nodes is kept.
     DuplicateNeighbor,
-    /// The receiver takes too long to take what is sent.
+    /// The receiver reads too slowly.
     NodeTooSlow,
     /// The receiver sent something the protocol does not allow.
     ProtocolViolation,
-    /// A link for direct messages that nobody used.
+    /// A link for direct messages was idle.
     Idle,
-    /// The node takes a break and stays a member. Sent only where both ends offered
+    /// The sender is suspending, and remains a member. Sent only if both ends offered
     /// [`Features::MEMBERSHIP`](crate::Features::MEMBERSHIP).
     Suspended,
-    /// The receiver's certificate is not accepted any more: it was revoked, or has expired.
+    /// The receiver's certificate was revoked or has expired.
     Expelled,
-    /// The sender has banned the receiver for a while, which is its own affair.
+    /// The sender has temporarily banned the receiver. The ban is local to the sender.
     Banned,
     /// The mesh's password was changed, and the receiver did not prove the new one.
     OldPassword,
@@ -121,29 +121,29 @@ pub enum DisconnectReason {
 /// Rejects a [`Connect`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refuse {
-    /// Why.
+    /// The reason for the refusal.
     pub reason: RefuseReason,
     /// Nodes the receiver may try next; at most 10.
     pub referrals: Vec<NodeAddress>,
 }
 
-/// Ends a link that was up.
+/// Closes an established link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disconnect {
-    /// Why.
+    /// The reason for closing the link.
     pub reason: DisconnectReason,
     /// Nodes the receiver may try next; at most 10.
     pub referrals: Vec<NodeAddress>,
 }
 
-/// Everything that travels on the control lane of a link.
+/// A frame on the control lane of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ControlFrame {
     /// Asks to become a neighbor.
     Connect(Connect),
-    /// Accepts.
+    /// Accepts a `Connect`.
     Welcome(Welcome),
-    /// Rejects.
+    /// Rejects a `Connect`.
     Refuse(Refuse),
     /// Ends the link.
     Disconnect(Disconnect),
@@ -153,53 +153,52 @@ pub enum ControlFrame {
     Pong(Pong),
     /// Asks whether a third node, a neighbor of the receiver, still answers.
     Probe {
-        /// The node in question.
+        /// The node to probe.
         node: NodeId,
         /// Echoed by the result.
         nonce: u64,
-        /// Everybody is asked: a receiver without a link to the node asks its other neighbors,
-        /// and only a positive result travels back.
+        /// Widens the probe: a receiver without a link to the node forwards it to its other neighbors, and
+        /// only a positive result is returned.
         spread: bool,
     },
     /// Answers a [`ControlFrame::Probe`].
     ProbeResult {
-        /// The probe's.
+        /// The nonce of the probe.
         nonce: u64,
         /// Whether the node answered.
         answers: bool,
     },
-    /// Where the streams stand at the admitting side: what lies before is history.
+    /// The sender's stream positions for a joining receiver, which treats earlier messages as history.
     Baseline {
-        /// At most 256.
+        /// The positions; at most 256.
         positions: Vec<Position>,
-        /// Nothing follows.
+        /// Whether this is the final frame of the baseline.
         last: bool,
     },
     /// Compares positions over ranges of the ordered list of streams; at most 256.
     Digest(Vec<DigestRange>),
-    /// "I have these"; at most 256.
+    /// Advertises messages that the sender holds; at most 256 ranges.
     Announce(Vec<StreamRange>),
-    /// "Send me these"; at most 256.
+    /// Requests messages; at most 256 ranges.
     Pull(Vec<StreamRange>),
-    /// "I had these and no longer retain them"; at most 256.
+    /// Reports messages that the sender no longer retains; at most 256 ranges.
     Gone(Vec<StreamRange>),
-    /// "Ask your other announcers for these"; at most 256.
+    /// Reports messages that the receiver must pull from another neighbor; at most 256 ranges.
     NotFromMe(Vec<StreamRange>),
     /// Acknowledged positions; at most 256.
     Ack(Vec<Position>),
-    /// The sender's queue to the receiver is full, or free again.
+    /// Reports that the sender's queue to the receiver is full, or has drained.
     Congestion {
-        /// Full.
+        /// Whether the queue is full.
         congested: bool,
     },
-    /// What the sender knows of members; at most 256.
+    /// Member records with their status; at most 256.
     Members(Vec<Member>),
     /// Compares member tables.
     MemberDigest(MemberDigest),
-    /// "Send me the records of these"; at most 256.
+    /// Requests the member records of the given nodes; at most 256.
     MemberPull(Vec<NodeId>),
-    /// "Somebody says that these failed, I know them as alive: if you are one of them, say so";
-    /// at most 256.
+    /// Asks members that the sender lists as alive to refute a report that they failed; at most 256.
     MemberDoubt(Vec<MemberMark>),
     /// A message to the receiver alone; at most 32 KiB.
     Direct {
@@ -208,50 +207,46 @@ pub enum ControlFrame {
         /// The message.
         payload: Bytes,
     },
-    /// The receiver's node has the direct message.
+    /// Acknowledges receipt of a direct message.
     DirectAck {
-        /// The message's.
+        /// The nonce of the message.
         nonce: u64,
     },
-    /// Tells of a few nodes: only on links with
-    /// [`Features::NEIGHBORHOOD`](crate::Features::NEIGHBORHOOD).
+    /// Advertises a sample of nodes. Requires [`Features::NEIGHBORHOOD`](crate::Features::NEIGHBORHOOD).
     Shuffle(Shuffle),
-    /// Grows trees; at most 64. This and the next two only on links with
-    /// [`Features::TREES`](crate::Features::TREES).
+    /// Probes that build broadcast trees; at most 64. Requires [`Features::TREES`](crate::Features::TREES).
     TreeProbes(Vec<TreeProbe>),
-    /// "Push me the messages of these trees"; at most 256.
+    /// Asks the receiver to push the messages of the given trees; at most 256. Requires `Features::TREES`.
     Graft(Vec<Tree>),
-    /// "This link is none of these trees"; at most 256.
+    /// Prunes this link from the given trees; at most 256. Requires `Features::TREES`.
     Cut(Vec<Tree>),
-    /// "What do you retain of this channel?" This and the next three only on links with
+    /// Asks which messages of a channel the receiver retains. All history frames require
     /// [`Features::HISTORY`](crate::Features::HISTORY).
     HistoryAsk(HistoryAsk),
-    /// "These."
+    /// Answers a `HistoryAsk` with the retained ranges.
     HistoryList(HistoryList),
-    /// "Send me these of them."
+    /// Requests ranges from a `HistoryList`.
     HistoryPull(HistoryPull),
-    /// What of a pull is not on its way.
+    /// Lists the parts of a `HistoryPull` that will not be sent.
     HistoryAnswer(HistoryAnswer),
-    /// Asks how far all members are with an origin's messages. This and the next one only on
-    /// links with [`Features::RECEIPTS`](crate::Features::RECEIPTS).
+    /// Requests receipts for an origin's messages from all members. Requests and receipts require
+    /// [`Features::RECEIPTS`](crate::Features::RECEIPTS).
     RollCall(RollCall),
     /// Answers a [`ControlFrame::RollCall`].
     Receipt(Receipt),
-    /// Asks for chunks of a large message. This and the next one only on links with
+    /// Requests chunks of a large message. Requires
     /// [`Features::LARGE_MESSAGES`](crate::Features::LARGE_MESSAGES).
     ChunkPull(ChunkPull),
-    /// They come later.
+    /// Reports that the requested chunks are delayed. Requires `Features::LARGE_MESSAGES`.
     ChunksLater(ChunksLater),
-    /// "Nobody here or behind me has a use for these: tell me how far they are, and keep the
-    /// messages"; at most 256. This and the next one only on links with
-    /// [`Features::INTEREST`](crate::Features::INTEREST).
+    /// Asks for only the positions of streams that neither the sender nor any node downstream needs; at most
+    /// 256. Requires [`Features::INTEREST`](crate::Features::INTEREST).
     Unwanted(Vec<StreamId>),
-    /// Takes it back; at most 256.
+    /// Cancels `Unwanted` for the given streams; at most 256. Requires `Features::INTEREST`.
     Wanted(Vec<StreamId>),
-    /// Grants that admit nobody any more; at most 256. Only on links with
-    /// [`Features::GRANTS`](crate::Features::GRANTS).
+    /// Revoked grants; at most 256. Requires [`Features::GRANTS`](crate::Features::GRANTS).
     Revocations(Vec<Revocation>),
-    /// Asks that a member dials another. This and the next one only on links with
+    /// Requests an introduction to a member that the caller cannot dial. Requests and answers require
     /// [`Features::INTRODUCTIONS`](crate::Features::INTRODUCTIONS).
     Introduce(Introduce),
     /// Answers a [`ControlFrame::Introduce`].
@@ -265,46 +260,46 @@ const WELCOME_TAG: u8 = 2 << 3 | 2;
 const DISCONNECT_TAG: u8 = 4 << 3 | 2;
 
 impl ControlFrame {
-    /// The frame with its length prefix, ready to send.
+    /// Encodes the frame with its length prefix.
     ///
-    /// Referrals beyond the 10th are left out. A longer list of anything else, or a frame beyond
-    /// [`CONTROL_FRAME_MAX`](crate::limits::CONTROL_FRAME_MAX), is encoded as it is and refused
-    /// by the receiver: callers split what must all arrive into several frames.
+    /// Referrals beyond the 10th are dropped. Any other oversized list, or a frame above
+    /// [`CONTROL_FRAME_MAX`](crate::limits::CONTROL_FRAME_MAX), is encoded as it is and rejected by the
+    /// receiver, so callers must split long lists over several frames.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode_framed(&proto::ControlFrame { kind: Some(self.to_kind()) })
     }
 
-    /// Bytes that [`encode`](Self::encode) would make, without making them: for whoever models
-    /// a network.
+    /// Returns the length that [`encode`](Self::encode) would produce, without encoding. For network
+    /// simulation.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         if let Self::Members(members) = self {
-            // By far the most of what a joining node is sent: counted without a copy. The key of
-            // the field `ControlFrame.members`, 17, has two bytes, that of `Members.members` one.
+            // Member lists dominate a joining node's traffic, so they are measured without a copy. The key of
+            // `ControlFrame.members` (field 17) takes two bytes, and that of `Members.members` one.
             let list: usize = members.iter().map(|member| 1 + framed_len(member.message_len())).sum();
             return framed_len(2 + framed_len(list));
         }
         framed_len(proto::ControlFrame { kind: Some(self.to_kind()) }.encoded_len())
     }
 
-    /// The frame from the body of a length-prefixed frame. Payloads share its memory.
+    /// Decodes a frame from its body, without the length prefix. Payloads share the memory of `body`.
     ///
     /// # Errors
-    /// [`DecodeError`] if it is not a valid control frame, an unknown kind included.
+    /// [`DecodeError`] if it is not a valid control frame, or its kind is unknown.
     pub fn decode(body: Bytes) -> Result<Self, DecodeError> {
         let kind = proto::ControlFrame::decode(body)?.kind.ok_or(DecodeError::Missing("control frame"))?;
         Self::from_kind(kind)
     }
 
-    /// Whether the body of a frame is a [`Welcome`], without decoding it: data lanes follow.
+    /// Returns whether a frame's body is a [`Welcome`], after which data lanes may open. Does not decode it.
     #[must_use]
     pub fn is_welcome(body: &[u8]) -> bool {
         body.first() == Some(&WELCOME_TAG)
     }
 
-    /// Whether the body of a frame is a [`Disconnect`], without decoding it: the link holds it
-    /// back until the data lanes ended.
+    /// Returns whether a frame's body is a [`Disconnect`], which a link defers until its data lanes have
+    /// ended. Does not decode it.
     #[must_use]
     pub fn is_disconnect(body: &[u8]) -> bool {
         body.first() == Some(&DISCONNECT_TAG)

@@ -1,7 +1,8 @@
-//! The part of a cursor that stands for the streams that it does not name (docs/protocol.md section 9.6).
+//! Archive coverage: the part of a cursor that accounts for streams it does not list (docs/protocol.md
+//! section 9.6).
 //!
-//! [`Cursor`] is a released struct with public fields, so this is kept among its positions, in entries with the
-//! highest epoch. No stream has that epoch, and releases that do not know the entries carry them along.
+//! [`Cursor`] is a released struct with public fields, so coverage is stored among its positions, in entries
+//! with the highest epoch. No stream has that epoch, and older releases preserve the entries.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -16,7 +17,7 @@ const RESERVED: Epoch = Epoch::new(SEQUENCE_MAX).expect("the limit itself");
 /// Present if the cursor was used with an archive. Its position is the horizon plus one.
 pub(crate) const ARCHIVE_MARK: (NodeId, Epoch) = key([0; 32]);
 
-/// The first word of an entry's node id.
+/// Entry types, stored in the first word of an entry's node id.
 const HISTORY_END: u64 = 1;
 const WATERMARK: u64 = 2;
 const BACKFILL: u64 = 3;
@@ -27,12 +28,12 @@ const FORGOTTEN_DATE: u64 = 5;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Coverage {
-    /// Everything before each watermark was read. With it comes the newest time, in ms since 1970, of a stream that
-    /// left the cursor although this archive lacked it.
+    /// The watermark up to which each archive was read. Each is paired with the newest time, in ms since
+    /// 1970, of a stream that was dropped from the cursor although this archive lacked it.
     pub archives: Vec<(Watermark, u64)>,
-    /// The newest time of a stream that left the cursor; zero if none has.
+    /// The newest time of a stream that was dropped from the cursor, or zero if none was.
     pub horizon_ms: u64,
-    /// When a history began that is read page by page; otherwise zero. What had expired by then is no gap.
+    /// Start time of a paged history read, or zero. Messages that had expired by then are not gaps.
     pub history_ms: u64,
 }
 
@@ -40,20 +41,20 @@ pub struct Coverage {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ValueDates {
-    /// By a hash of channel and key: the time in ms, and a hash of the value's stream.
+    /// Maps a hash of channel and key to the publish time in ms and a hash of the value's stream.
     pub keys: BTreeMap<u64, (u64, u64)>,
     /// The newest time of a key that is not listed, in ms.
     pub forgotten_ms: u64,
 }
 
 impl Cursor {
-    /// Whether a key of [`positions`](Self::positions) is a stream.
+    /// Returns whether a key of [`positions`](Self::positions) is a stream rather than a coverage entry.
     #[must_use]
     pub fn is_stream(key: &(NodeId, Epoch)) -> bool {
         key.1 != RESERVED
     }
 
-    /// How far the archives were read.
+    /// Returns how far the archives were read.
     #[must_use]
     pub fn coverage(&self) -> Coverage {
         let mut coverage = Coverage::default();
@@ -86,7 +87,7 @@ impl Cursor {
         }
     }
 
-    /// Removes and returns the dates of values, which are kept apart while a subscription runs.
+    /// Removes and returns the value dates, which a running subscription stores separately.
     pub fn take_value_dates(&mut self) -> ValueDates {
         let mut dates = ValueDates::default();
         self.positions.retain(|key, position| {
@@ -101,7 +102,7 @@ impl Cursor {
         dates
     }
 
-    /// Replaces the dates of values. Those that do not fit count as forgotten.
+    /// Replaces the value dates. Those that do not fit are folded into `forgotten_ms`.
     pub fn set_value_dates(&mut self, dates: &ValueDates) {
         self.take_value_dates();
         let mut forgotten_ms = dates.forgotten_ms;

@@ -19,50 +19,51 @@ use crate::stream::channel;
 
 const PREFIX: &str = "pcc";
 const VERSION: u32 = 1;
-/// The same encoding with more streams than version 1 allows.
+/// Format version of a cursor with more streams than version 1 allows. The encoding is unchanged.
 const WIDE_VERSION: u32 = 2;
-/// The same encoding, from which streams were dropped that only its [`Coverage`](crate::Coverage) accounts for.
+/// Format version of a cursor that has dropped streams, for which only its [`Coverage`](crate::Coverage)
+/// accounts. The encoding is unchanged.
 const COMPACT_VERSION: u32 = 3;
 const CHECKSUM_LEN: usize = 4;
 
-/// How far the messages of a channel, or of the channels that match a pattern, were read.
+/// The read position in a channel, or in the channels that match a pattern.
 ///
-/// Opaque to applications: store [`to_bytes`](Self::to_bytes), or the text that `Display` gives
-/// and `FromStr` reads. It takes some 50 bytes for each archive, and for each stream that it names. Where there
-/// are archives, those are the streams that were read last.
+/// Opaque to applications: store [`to_bytes`](Self::to_bytes), or the text of `Display`, which `FromStr`
+/// parses. It takes about 50 bytes per archive and per listed stream. With archives, only the most recently
+/// read streams are listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
-    /// The channel it is of, or the text of the pattern.
+    /// The channel's name, or the text of the pattern.
     pub channel: ChannelName,
-    /// When the subscription began, by its node's clock, in ms since 1970. What was published
-    /// before in streams that are not named was read, or is none of its business.
+    /// Start time of the subscription by the local clock, in ms since 1970. In unlisted streams, messages
+    /// published before this time count as read.
     pub since_ms: u64,
-    /// The last message that was read of each stream, by its [`author`](Self::author) and epoch; zero is
-    /// none. At most [`WIDE_CURSOR_STREAMS_MAX`].
+    /// The last message read in each stream, keyed by [`author`](Self::author) and epoch. Zero means none. At
+    /// most [`WIDE_CURSOR_STREAMS_MAX`] entries.
     pub positions: BTreeMap<(NodeId, Epoch), Sequence>,
 }
 
-/// Bytes or a text that is no cursor.
+/// The reason that bytes or text could not be parsed as a cursor.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ParseCursorError {
-    /// It does not begin as a cursor does.
+    /// The text lacks the cursor prefix.
     #[error("this is not a cursor: those begin with \"pcc\"")]
     Prefix,
-    /// Cut off or changed.
+    /// The cursor is truncated or corrupted.
     #[error("the cursor is damaged: its checksum does not match")]
     Checksum,
-    /// Made by a later release, with this version.
+    /// The cursor has this unsupported version, from a later release.
     #[error("the cursor has version {0}, this release reads versions 1 to 3: use the release that made it")]
     Version(u32),
-    /// Intact, but what it says is not valid: a fault of the program that made it.
+    /// The checksum matches, but the content is invalid: a bug in the program that wrote it.
     #[error("the cursor is intact but not valid: {0}")]
     Invalid(#[from] DecodeError),
 }
 
 impl Cursor {
-    /// What stands for a publisher in [`positions`](Self::positions): its node id, or in the cursor of a
-    /// pattern a hash of that and the channel.
+    /// Returns a publisher's key in [`positions`](Self::positions): its node id or, in the cursor of a
+    /// pattern, a hash of its node id and the channel.
     #[must_use]
     pub fn author(&self, origin: NodeId, channel: &ChannelName) -> NodeId {
         if *channel == self.channel {
@@ -71,7 +72,8 @@ impl Cursor {
         NodeId::from_bytes(blake3::keyed_hash(origin.as_bytes(), channel.as_str().as_bytes()).into())
     }
 
-    /// Whether it was last used with an archive, which may then be the only one to know what it missed.
+    /// Returns whether the cursor was last used with an archive, so that only an archive may know which
+    /// messages it missed.
     #[must_use]
     pub fn relies_on_archive(&self) -> bool {
         self.positions.contains_key(&ARCHIVE_MARK)
@@ -82,7 +84,7 @@ impl Cursor {
         self.positions.entry(ARCHIVE_MARK).or_insert(Sequence::ZERO.next());
     }
 
-    /// The cursor as bytes, for a database or a file.
+    /// Encodes the cursor for storage in a database or file.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let stream = |((origin, epoch), sequence): (&(NodeId, Epoch), &Sequence)| proto::CursorStream {
@@ -105,7 +107,7 @@ impl Cursor {
         bytes
     }
 
-    /// The cursor from its bytes.
+    /// Decodes a cursor from its bytes.
     ///
     /// # Errors
     /// [`ParseCursorError`].
@@ -141,7 +143,7 @@ impl fmt::Display for Cursor {
 impl FromStr for Cursor {
     type Err = ParseCursorError;
 
-    /// White space around it is ignored.
+    /// Parses the text form, ignoring surrounding whitespace.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let coded = text.trim().strip_prefix(PREFIX).ok_or(ParseCursorError::Prefix)?;
         let bytes = BASE64URL_NOPAD.decode(coded.as_bytes()).map_err(|_| ParseCursorError::Checksum)?;

@@ -11,13 +11,13 @@ use crate::id::Sequence;
 use crate::limits::{BATCH_MESSAGES_MAX, DAMAGED_STORES_MAX, KEY_MAX};
 use crate::stream::{StreamId, StreamRange};
 
-/// What is known of a batch that was lost to damage. None of it is signed.
+/// An unsigned report of a batch that was lost to damage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DamagedBatch {
-    /// Its messages: at most [`BATCH_MESSAGES_MAX`].
+    /// The batch's messages: at most [`BATCH_MESSAGES_MAX`].
     pub range: StreamRange,
-    /// The stores that are known to lack it. At most [`DAMAGED_STORES_MAX`] are sent.
+    /// The stores that are known to lack the batch. At most [`DAMAGED_STORES_MAX`] are sent.
     pub stores: BTreeSet<NonZeroU64>,
     /// Its publish time, in ms since 1970; zero if unknown.
     pub published_ms: u64,
@@ -26,7 +26,7 @@ pub struct DamagedBatch {
 }
 
 impl DamagedBatch {
-    /// A report without stores or dates.
+    /// Creates a report without stores or dates.
     #[must_use]
     pub const fn new(range: StreamRange) -> Self {
         Self { range, stores: BTreeSet::new(), published_ms: 0, stored_ms: 0 }
@@ -59,13 +59,13 @@ impl DamagedBatch {
     }
 }
 
-/// What is known of a latest value that was lost to damage. None of it is signed.
+/// An unsigned report of a latest value that was lost to damage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DamagedValue {
     /// The stream of its message.
     pub stream: StreamId,
-    /// The number of its message.
+    /// The sequence of the value's message.
     pub sequence: Sequence,
     /// Its key: 1 to [`KEY_MAX`] bytes.
     pub key: Bytes,
@@ -76,7 +76,7 @@ pub struct DamagedValue {
 }
 
 impl DamagedValue {
-    /// A report without a storage time. `published_ms` is in ms since 1970.
+    /// Creates a report without a storage time. `published_ms` is in ms since 1970.
     #[must_use]
     pub const fn new(stream: StreamId, sequence: Sequence, key: Bytes, published_ms: u64) -> Self {
         Self { stream, sequence, key, published_ms, stored_ms: 0 }

@@ -30,20 +30,21 @@ pub enum DataLane {
     Bulk,
 }
 
-/// The first frame of a uni stream: whose lane it is.
+/// The first frame of a unidirectional stream, which identifies its link and lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LaneHeader {
-    /// The link, as its Welcome numbered it.
+    /// The link number from the link's `Welcome`.
     pub link: LinkNumber,
     /// The lane.
     pub lane: DataLane,
 }
 
 impl LaneHeader {
-    /// Longest encoded header in bytes, its length prefix apart: two small numbers and their tags.
+    /// Maximum size of an encoded header in bytes, excluding the length prefix: two small numbers and their
+    /// tags.
     pub const LIMIT: usize = 16;
 
-    /// The header as a complete frame.
+    /// Encodes the header with its length prefix.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let lane = match self.lane {
@@ -53,7 +54,7 @@ impl LaneHeader {
         encode_framed(&proto::LaneHeader { link_number: self.link.0, lane: lane.into() })
     }
 
-    /// The header from the body of a frame.
+    /// Decodes the header from the body of a frame.
     ///
     /// # Errors
     /// [`DecodeError`] if it is not a valid header.
@@ -70,68 +71,68 @@ impl LaneHeader {
     }
 }
 
-/// A batch on its way over one link.
+/// A batch in transit on one link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Flood {
     /// Origin, epoch and channel.
     pub stream: StreamId,
-    /// Links travelled before this one; what arrives is at most 65,535.
+    /// Number of links traversed before this one. Capped at 65,535 when decoded.
     pub hops: u32,
-    /// Along which links it goes on.
+    /// The route along which the batch is forwarded.
     pub route: Route,
-    /// The batch, passed on verbatim and shared by every link it goes to.
+    /// The batch, forwarded verbatim and shared by all outgoing links.
     pub batch: Arc<Batch>,
 }
 
 impl Flood {
-    /// Whether it belongs on the bulk lane, where nothing that is said now waits behind it: a
-    /// large body, or history.
+    /// Returns whether the frame is bulk data or history, which uses the bulk lane so as not to delay live
+    /// messages.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
         self.batch.is_bulk() || self.route == Route::History
     }
 }
 
-/// A hop-limited message on its way over one link.
+/// A hop-limited message in transit on one link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Local {
-    /// Links it may still travel after this one; at most 64.
+    /// Number of further links that the message may traverse; at most 64.
     pub hops_left: u32,
-    /// Links travelled before this one; what arrives is at most 65,535.
+    /// Number of links traversed before this one. Capped at 65,535 when decoded.
     pub hops: u32,
-    /// The message, passed on verbatim.
+    /// The message, forwarded verbatim.
     pub message: Aside,
 }
 
-/// A volatile message on its way over one link.
+/// A volatile message in transit on one link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Volatile {
-    /// How long it is still worth forwarding, in ms.
+    /// Remaining time to live, in ms.
     pub remaining_ms: u32,
-    /// Links travelled before this one; what arrives is at most 65,535.
+    /// Number of links traversed before this one. Capped at 65,535 when decoded.
     pub hops: u32,
-    /// The message, passed on verbatim.
+    /// The message, forwarded verbatim.
     pub message: Aside,
 }
 
-/// What travels on a data lane or in a datagram.
+/// A frame on a data lane or in a datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DataFrame {
-    /// On a data lane.
+    /// A batch, on either data lane.
     Flood(Flood),
-    /// On the interactive lane.
+    /// A hop-limited message, on the interactive lane.
     Local(Local),
-    /// In a datagram.
+    /// A volatile message, in a datagram.
     Volatile(Volatile),
-    /// On the bulk lane. This and the next one only on links with
+    /// The manifest of a large message, on the bulk lane. Requires
     /// [`Features::LARGE_MESSAGES`](crate::Features::LARGE_MESSAGES).
     Large(Large),
-    /// On the bulk lane.
+    /// A chunk of a large message, on the bulk lane. Requires `Features::LARGE_MESSAGES`.
     Chunk(Chunk),
 }
 
 impl DataFrame {
-    /// The lane it belongs on; a volatile message travels in a datagram instead.
+    /// Returns the frame's lane. A volatile message is sent in a datagram regardless.
     #[must_use]
     pub fn lane(&self) -> DataLane {
         match self {
@@ -141,9 +142,8 @@ impl DataFrame {
         }
     }
 
-    /// Bytes of the encoded frame, without encoding it: for whoever models a network. A flood
-    /// is counted as on a lane that has carried its stream before, under a one-byte index; a
-    /// datagram without its link number.
+    /// Returns the encoded length without encoding, for network simulation. Assumes that the stream is
+    /// already in the lane's dictionary with a one-byte index. Excludes the link number of a datagram.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         match self {
@@ -181,20 +181,20 @@ impl DataFrame {
 /// An encoded frame in two pieces, so that the large one is shared by all links.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedFrame {
-    /// Length, hop fields, stream index: this link's own.
+    /// The per-link part: length, hop fields and stream index.
     pub head: Bytes,
     /// The verbatim batch or content: shared, never copied.
     pub body: Bytes,
 }
 
 impl EncodedFrame {
-    /// Bytes on the wire.
+    /// Returns the size on the wire, in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.head.len() + self.body.len()
     }
 
-    /// Whether there is nothing in it.
+    /// Returns whether the frame has no bytes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.head.is_empty() && self.body.is_empty()
@@ -218,13 +218,13 @@ pub struct LaneEncoder {
 }
 
 impl LaneEncoder {
-    /// An encoder for a lane on which nothing was sent yet.
+    /// Creates an encoder for a new lane.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Any frame of a data lane; `None` for a volatile message, which travels in a datagram.
+    /// Encodes a frame. Returns `None` for a volatile message, which is sent in a datagram.
     pub fn encode(&mut self, frame: &DataFrame) -> Option<EncodedFrame> {
         match frame {
             DataFrame::Flood(flood) => Some(self.flood(flood)),
@@ -235,7 +235,7 @@ impl LaneEncoder {
         }
     }
 
-    /// A flood frame. The batch is not copied.
+    /// Encodes a flood frame without copying the batch.
     pub fn flood(&mut self, flood: &Flood) -> EncodedFrame {
         let (index, define) = self.index(&flood.stream);
         let route = flood.route.to_proto();
@@ -243,20 +243,20 @@ impl LaneEncoder {
         around(DATA_FLOOD_TAG, &fields, flood.batch.encoded())
     }
 
-    /// A frame with a large message, without its body.
+    /// Encodes the manifest frame of a large message.
     pub fn large(&mut self, large: &Large) -> EncodedFrame {
         let (index, define) = self.index(&large.stream);
         let large = proto::data_frame::Kind::Large(large.to_proto(index, define));
         encode_framed(&proto::DataFrame { kind: Some(large) }).into()
     }
 
-    /// A frame with a chunk. Its bytes are not copied.
+    /// Encodes a chunk frame without copying its data.
     pub fn chunk(&mut self, chunk: &Chunk) -> EncodedFrame {
         let (index, define) = self.index(&chunk.stream);
         around(DATA_CHUNK_TAG, &chunk.head(index, define), &chunk.data)
     }
 
-    /// A frame with a hop-limited message.
+    /// Encodes a hop-limited message.
     #[must_use]
     pub fn local(&self, local: &Local) -> EncodedFrame {
         let (content, signature) = local.message.encoded();
@@ -287,11 +287,11 @@ const DATA_FLOOD_TAG: u32 = 1 << 3 | 2;
 /// Field 21, length-delimited: `DataFrame.chunk`.
 const DATA_CHUNK_TAG: u32 = 21 << 3 | 2;
 
-/// A data frame of this kind, built by hand around shared bytes, which must be the last field.
+/// Encodes a data frame by hand so that `body`, which must be the last field, is shared instead of copied.
 fn around(kind: u32, fields: &impl prost::Message, body: &Bytes) -> EncodedFrame {
     let inner = fields.encoded_len() + encoded_len_varint(u64::from(BODY_TAG)) + framed_len(body.len());
     let frame = encoded_len_varint(u64::from(kind)) + framed_len(inner);
-    // Of its exact size, so that it becomes `Bytes` without a second allocation.
+    // An exact capacity lets it convert to `Bytes` without a second allocation.
     let mut head = Vec::with_capacity(framed_len(frame) - body.len());
     for number in [frame as u64, u64::from(kind), inner as u64] {
         encode_varint(number, &mut head);
@@ -312,16 +312,16 @@ pub struct LaneDecoder {
 }
 
 impl LaneDecoder {
-    /// A decoder for a lane on which nothing arrived yet.
+    /// Creates a decoder for a new lane.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The frame from the body of a length-prefixed frame. Payloads share its memory.
+    /// Decodes a frame from its body, without the length prefix. Payloads share the memory of `body`.
     ///
     /// # Errors
-    /// [`DecodeError`] if it is not valid on a data lane; the lane cannot go on then.
+    /// [`DecodeError`] if it is not valid on a data lane. The lane is then unusable.
     pub fn decode(&mut self, body: Bytes) -> Result<DataFrame, DecodeError> {
         match proto::DataFrame::decode(body)?.kind.ok_or(DecodeError::Missing("data frame"))? {
             proto::data_frame::Kind::Flood(flood) => {
@@ -369,7 +369,7 @@ impl LaneDecoder {
     }
 }
 
-/// A datagram: the link's number, then one volatile message.
+/// Encodes a datagram: the link number, then one volatile message.
 #[must_use]
 pub fn encode_datagram(link: LinkNumber, volatile: &Volatile) -> Bytes {
     let (content, signature) = volatile.message.encoded();
@@ -394,10 +394,10 @@ pub fn split_datagram(mut datagram: Bytes) -> Result<(LinkNumber, Bytes), Decode
     Ok((LinkNumber(number), rest))
 }
 
-/// The volatile message from a datagram without its link number.
+/// Decodes the volatile message in a datagram, after its link number was removed.
 ///
 /// # Errors
-/// [`DecodeError`] if it is anything else.
+/// [`DecodeError`] if it is not a valid volatile message.
 pub fn decode_volatile(body: Bytes) -> Result<Volatile, DecodeError> {
     match proto::DataFrame::decode(body)?.kind {
         Some(proto::data_frame::Kind::Volatile(v)) => Ok(Volatile {

@@ -1,5 +1,4 @@
-//! What members of a mesh leave in the DHT, so that others find them (docs/protocol.md
-//! section 6.4).
+//! The records that members of a mesh publish in the DHT for discovery (docs/protocol.md section 6.4).
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -8,26 +7,26 @@ use crate::address::NodeAddress;
 use crate::error::DecodeError;
 use crate::generated as proto;
 
-/// The content of one of a mesh's slots in the DHT: some of its nodes.
+/// The plaintext of one of a mesh's DHT slots: the addresses of some of its nodes.
 ///
-/// Encrypting, signing and finding it is for the resolver.
+/// The resolver encrypts, signs and looks up slots.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DhtSlot {
-    /// As many as fit into a slot; those that matter most first.
+    /// The nodes, in order of priority. Encoding drops those that do not fit.
     pub entries: Vec<DhtEntry>,
 }
 
 /// A node in a slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DhtEntry {
-    /// Where it can be dialed.
+    /// The node's id and addresses.
     pub node: NodeAddress,
-    /// When it last wrote this, by its own clock, in minutes since 1970 UTC.
+    /// Time of the node's last write by its own clock, in minutes since 1970 UTC.
     pub written_min: u32,
 }
 
 impl DhtSlot {
-    /// How many entries, from the first on, fit into `length` bytes.
+    /// Returns the number of leading entries that fit in `length` bytes.
     #[must_use]
     pub fn fitting(&self, length: usize) -> usize {
         let mut message = proto::DhtSlot::default();
@@ -41,8 +40,8 @@ impl DhtSlot {
         self.entries.len()
     }
 
-    /// Exactly `length` bytes, whatever is in it: entries that do not [fit](Self::fitting) are
-    /// left out.
+    /// Encodes the slot, padded to exactly `length` bytes. Entries that do not [fit](Self::fitting) are
+    /// dropped.
     #[must_use]
     pub fn encode(&self, length: usize) -> Vec<u8> {
         let entries = self.entries.iter().take(self.fitting(length)).map(DhtEntry::to_proto).collect();
@@ -51,11 +50,10 @@ impl DhtSlot {
         bytes
     }
 
-    /// Reads what [`encode`](Self::encode) wrote. Entries that make no sense to this release are
-    /// left out.
+    /// Decodes the output of [`encode`](Self::encode), skipping invalid entries.
     ///
     /// # Errors
-    /// [`DecodeError`] if it is not a slot at all.
+    /// [`DecodeError`] if the bytes are not a slot.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let message = proto::DhtSlot::decode_length_delimited(Bytes::copy_from_slice(bytes))?;
         Ok(Self { entries: message.entries.iter().filter_map(DhtEntry::from_proto).collect() })
@@ -100,7 +98,7 @@ mod tests {
 
     #[test]
     fn its_bytes_stay_what_they_are() {
-        // Golden: nodes of different releases must meet.
+        // Golden value: nodes of different releases must read each other's slots.
         let bytes = DhtSlot { entries: vec![entry(2)] }.encode(60);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let node = "02".repeat(32);

@@ -24,11 +24,11 @@ pub enum DiagnosticsReply {
     Report(Diagnostics),
     /// The member has diagnostics turned off.
     Disabled,
-    /// The member serves too many sessions.
+    /// The member has reached its limit of diagnostics sessions.
     Busy,
 }
 
-/// A member's report about itself. Counters run from its join, and nothing in it can be verified.
+/// A member's report about itself. Counters start at its join. The content cannot be verified.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Diagnostics {
@@ -44,7 +44,7 @@ pub struct Diagnostics {
     pub gaps: u64,
     /// Messages that its open subscriptions dropped because they were read too slowly.
     pub dropped: u64,
-    /// Bytes that wait in its subscriptions.
+    /// Bytes queued in the member's subscriptions.
     pub backlog_bytes: u64,
     /// Whether a subscription's queue is more than half full.
     pub backlogged: bool,
@@ -56,11 +56,11 @@ pub struct Diagnostics {
     pub bytes_out: u64,
     /// Its links to neighbors.
     pub links: Vec<LinkDiagnostics>,
-    /// The state of its store, if it is an archive of a release that reports it.
+    /// The state of the member's store, if it is an archive and its release reports this.
     pub archive: Option<Box<ArchiveDiagnostics>>,
 }
 
-/// One link as the reporting member sees it. Counters run from the opening of the link.
+/// One link as the reporting member sees it. Counters start when the link opens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LinkDiagnostics {
@@ -68,19 +68,19 @@ pub struct LinkDiagnostics {
     pub neighbor: NodeId,
     /// The round-trip time.
     pub rtt: Duration,
-    /// How packets travel.
+    /// The kind of network path.
     pub path: PathKind,
     /// Bytes received.
     pub bytes_in: u64,
     /// Bytes sent.
     pub bytes_out: u64,
-    /// Bytes that wait to be sent.
+    /// Bytes queued for sending.
     pub queue_bytes: u64,
     /// Whether a send queue is above its high-water mark.
     pub congested: bool,
 }
 
-/// How the packets of a link travel.
+/// The kind of network path that a link uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PathKind {
     /// To an address that one side dialed.
@@ -92,7 +92,7 @@ pub enum PathKind {
 }
 
 impl DiagnosticsReply {
-    /// The frame with its length prefix. A version and lists that exceed their limits are cut.
+    /// Encodes the frame with its length prefix. Truncates a version or list that exceeds its limit.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let kind = match self {
@@ -157,7 +157,7 @@ impl Diagnostics {
 }
 
 impl LinkDiagnostics {
-    /// A link that has carried nothing.
+    /// Creates an entry with all counters at zero.
     #[must_use]
     pub const fn new(neighbor: NodeId, rtt: Duration, path: PathKind) -> Self {
         Self { neighbor, rtt, path, bytes_in: 0, bytes_out: 0, queue_bytes: 0, congested: false }
@@ -198,7 +198,7 @@ impl LinkDiagnostics {
 }
 
 impl PathKind {
-    /// `direct`, `punched` or `relayed`.
+    /// Returns `direct`, `punched` or `relayed`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

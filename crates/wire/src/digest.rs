@@ -11,12 +11,12 @@ use crate::id::array;
 use crate::limits::POSITIONS_MAX;
 use crate::stream::{Position, StreamId, positions_from_proto, positions_to_proto};
 
-/// 16 bytes that agree exactly when two lists of positions do.
+/// A 16-byte hash of a list of positions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fingerprint([u8; 16]);
 
 impl Fingerprint {
-    /// The fingerprint of positions given in the order of their streams.
+    /// Computes the fingerprint of `positions`, which must be in stream order.
     pub fn of<'a>(positions: impl IntoIterator<Item = (&'a StreamId, crate::id::Sequence)>) -> Self {
         let mut hasher = blake3::Hasher::new();
         for (stream, contiguous) in positions {
@@ -32,16 +32,16 @@ impl Fingerprint {
     }
 }
 
-/// What a digest says of one range of streams.
+/// The sender's positions in one range of streams, either summarized or listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DigestContent {
-    /// "Mine have this fingerprint."
+    /// The fingerprint of the sender's positions.
     Fingerprint(Fingerprint),
-    /// "Mine are these", at most 256.
+    /// The sender's positions; at most 256.
     Positions {
         /// The positions.
         positions: Vec<Position>,
-        /// The sender wants the receiver's own of this range.
+        /// Whether the sender requests the receiver's positions for this range.
         reply: bool,
     },
 }
@@ -49,11 +49,11 @@ pub enum DigestContent {
 /// One range of a digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DigestRange {
-    /// Inclusive; `None` = from the first stream.
+    /// First stream of the range, inclusive. `None`: no lower bound.
     pub from: Option<StreamId>,
-    /// Exclusive; `None` = to the last stream.
+    /// End of the range, exclusive. `None`: no upper bound.
     pub until: Option<StreamId>,
-    /// What the sender says of it.
+    /// The sender's positions in the range, or their fingerprint.
     pub content: DigestContent,
 }
 

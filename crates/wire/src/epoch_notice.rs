@@ -1,4 +1,4 @@
-//! Epoch notices tell a node about another join of its identity (docs/protocol.md section 3.12).
+//! Epoch notices, which notify a node of another join with its identity (docs/protocol.md section 3.12).
 
 use bytes::Bytes;
 
@@ -7,15 +7,15 @@ use crate::generated as proto;
 use crate::id::{Epoch, NodeId};
 use crate::member::MemberRecord;
 
-/// What the sender of an [`EpochNotice`] believes about the join. It is not signed.
+/// The state of a join according to the sender of an [`EpochNotice`]. It is not signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum JoinState {
-    /// It left or failed, or only its messages are remembered.
+    /// The join left or failed, or is known only from its messages.
     Ended,
-    /// It is listed as alive, but may have crashed unnoticed.
+    /// The join is listed as alive, but may have crashed unnoticed.
     Listed,
-    /// It has just performed a handshake.
+    /// The join has just performed a handshake.
     Running,
 }
 
@@ -30,37 +30,37 @@ pub struct EpochNotice {
 }
 
 impl EpochNotice {
-    /// A join that is proven by its signed record.
+    /// Creates a notice that is backed by the join's signed record.
     #[must_use]
     pub fn signed(record: MemberRecord, state: JoinState) -> Self {
         Self { node: record.facts().node, epoch: record.facts().epoch, state, record: Some(record) }
     }
 
-    /// A join whose record has expired.
+    /// Creates a notice for an ended join whose record has expired.
     #[must_use]
     pub const fn unsigned(node: NodeId, epoch: Epoch) -> Self {
         Self { node, epoch, state: JoinState::Ended, record: None }
     }
 
-    /// The identity.
+    /// Returns the node id.
     #[must_use]
     pub const fn node(&self) -> NodeId {
         self.node
     }
 
-    /// The epoch of the join.
+    /// Returns the epoch of the join.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// What the sender believes about it.
+    /// Returns the state of the join according to the sender.
     #[must_use]
     pub const fn state(&self) -> JoinState {
         self.state
     }
 
-    /// Its record, which the receiver must verify.
+    /// Returns the join's record, which the receiver must verify.
     #[must_use]
     pub const fn record(&self) -> Option<&MemberRecord> {
         self.record.as_ref()

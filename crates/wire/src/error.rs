@@ -1,4 +1,4 @@
-//! Why received bytes were not a valid frame.
+//! Decoding errors.
 
 use thiserror::Error;
 
@@ -9,10 +9,10 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DecodeError {
-    /// The frame says it is longer than its lane allows.
+    /// The length prefix exceeds the lane's limit.
     #[error("frame of {length} bytes, the limit here is {limit}")]
     FrameTooLong {
-        /// What the length prefix says.
+        /// The declared length in bytes.
         length: u64,
         /// The limit of this lane.
         limit: usize,
@@ -20,7 +20,7 @@ pub enum DecodeError {
     /// The length prefix is not a varint of at most four bytes.
     #[error("frame length is not a valid varint")]
     BadLength,
-    /// The bytes are not the protobuf message that belongs here.
+    /// The bytes are not the expected protobuf message.
     #[error("not a valid protobuf message: {0}")]
     Protobuf(String),
     /// A field that must be there is absent, or an unknown frame kind was sent.
@@ -31,7 +31,7 @@ pub enum DecodeError {
     Invalid {
         /// The field.
         field: &'static str,
-        /// What is wrong with it.
+        /// A description of the problem.
         why: &'static str,
     },
     /// A list or field is longer than its limit.

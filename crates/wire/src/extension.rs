@@ -28,7 +28,7 @@ use crate::stream::{
 pub enum Extension {
     /// The sender's role and uptime.
     Status(PeerStatus),
-    /// Where streams stand at the sender, and since when.
+    /// The sender's stream positions, with age checkpoints.
     Timelines {
         /// The streams.
         streams: Vec<StreamTimeline>,
@@ -39,24 +39,24 @@ pub enum Extension {
     TimelineRequest(StreamId),
     /// Asks for a custodian.
     CustodyRequest(CustodyRequest),
-    /// A custodian took the requested messages.
+    /// Confirms that a custodian holds the requested messages.
     CustodyReply {
         /// The request's nonce.
         nonce: u64,
-        /// The last message taken of each range.
+        /// The last message in custody for each range.
         positions: Vec<Position>,
     },
     /// The [`HistoryList`](crate::HistoryList) with this nonce, which follows, omits entries.
     HistoryTruncated(u64),
-    /// A partition healed, and its other side has forgotten messages, the newest of this age.
+    /// A partition healed after its other side had evicted messages. Holds the age of the newest of them.
     PartitionLoss(Duration),
-    /// Another join of an identity.
+    /// Notifies the receiver of another join of an identity.
     EpochNotice(EpochNotice),
-    /// The sender's own batch goes to one neighbor only, which passes it on to the others.
+    /// The sender sends one of its own batches to a single neighbor, which forwards it to the others.
     Stripe {
         /// The messages of the batch.
         messages: StreamRange,
-        /// That neighbor.
+        /// The neighbor that forwards the batch.
         forwarder: NodeId,
     },
 }
@@ -65,46 +65,46 @@ pub enum Extension {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct PeerStatus {
-    /// Its acknowledgements commit.
+    /// Whether the neighbor is a custodian: its acknowledgements commit messages and take them into custody.
     pub custodian: bool,
-    /// It is leaving the mesh.
+    /// Whether the neighbor is leaving the mesh.
     pub leaving: bool,
-    /// It had no neighbor before this link.
+    /// Whether the neighbor had no neighbors before this link.
     pub was_offline: bool,
-    /// Time since it joined.
+    /// Time since the neighbor joined.
     pub uptime: Duration,
-    /// Age of the newest message of any stream that it has forgotten.
+    /// Age of the newest message, of any stream, that the neighbor has evicted.
     pub forgotten_age: Option<Duration>,
 }
 
 /// The position of a stream, with the age of some of its messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamTimeline {
-    /// Where the stream stands at the sender.
+    /// The sender's position in the stream.
     pub position: Position,
-    /// At most [`CHECKPOINTS_MAX`], none beyond the position.
+    /// The age checkpoints: at most [`CHECKPOINTS_MAX`], and none beyond the position.
     pub checkpoints: Vec<Checkpoint>,
 }
 
 /// A lower bound on the age of messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The last message that it covers.
+    /// The last message that the checkpoint covers.
     pub through: Sequence,
-    /// Their least age when the frame was sent, in whole microseconds.
+    /// The minimum age of the covered messages when the frame was sent, in whole microseconds.
     pub age: Duration,
 }
 
-/// Asks for a custodian that holds some messages. Other nodes forward it.
+/// Searches for a custodian that holds the given messages. Nodes that are not custodians forward it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CustodyRequest {
-    /// Chosen at random; replies follow it back.
+    /// A random id, by which replies follow the reverse path.
     pub nonce: u64,
     /// The messages.
     pub ranges: Vec<StreamRange>,
-    /// How often it may still be forwarded.
+    /// Number of times that the request may still be forwarded.
     pub hops_left: u32,
-    /// The receiver should pull what it lacks from the sender.
+    /// Whether the receiver should pull any missing messages from the sender.
     pub transfer: bool,
 }
 
@@ -112,7 +112,7 @@ impl Extension {
     /// The nonce that marks a [`ControlFrame::Direct`] as an extension.
     pub const NONCE: u64 = u64::MAX;
 
-    /// The feature that a link needs to carry this frame.
+    /// Returns the feature that a link needs to carry this frame.
     #[must_use]
     pub const fn feature(&self) -> Features {
         match self {
@@ -128,7 +128,7 @@ impl Extension {
         }
     }
 
-    /// The control frame that carries it.
+    /// Wraps the extension in a control frame.
     #[must_use]
     pub fn to_frame(&self) -> ControlFrame {
         let kind = match self {

@@ -1,70 +1,70 @@
-//! Optional features of the protocol: what two nodes agree on at admission.
+//! Optional protocol features, which two nodes negotiate at admission.
 //!
-//! A feature adds frames or meanings that an older node would refuse. Each side offers what it
-//! knows ([`Hello`](crate::Hello)), and on a link both use what both offered, so a mesh can be
-//! upgraded one node at a time (docs/protocol.md section 2.1). A feature never takes away a
-//! guarantee from a link that lacks it.
+//! A feature adds frames or semantics that an older node would reject. Each side offers the features it
+//! supports ([`Hello`](crate::Hello)), and a link uses those that both offered, so a mesh can be upgraded one
+//! node at a time (docs/protocol.md section 2.1). A feature never removes a guarantee from a link that lacks
+//! it.
 
 use std::fmt;
 use std::ops::{BitAnd, BitOr, Not};
 
-/// A set of optional features, a bit each. Unknown bits are kept: an offer is passed on and
-/// authenticated as it was made.
+/// A bit set of optional features. Unknown bits are preserved, so that an offer is authenticated exactly as
+/// it was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Features(u64);
 
 impl Features {
-    /// None: what the first release spoke.
+    /// No optional features: the base protocol.
     pub const NONE: Self = Self(0);
 
-    /// Neighbor maintenance: shuffles, coordinates, and what pongs tell beside their nonce
-    /// (docs/protocol.md section 3).
+    /// Neighbor maintenance: shuffles, and the fields of a pong other than its nonce (docs/protocol.md
+    /// section 3).
     pub const NEIGHBORHOOD: Self = Self(1);
 
-    /// Membership by digest: member tables are compared and merged, those of a large mesh hold
-    /// one sample for all, by which its size is estimated (docs/protocol.md section 5).
+    /// Membership by digest: member tables are compared and merged. In a large mesh, all tables hold the same
+    /// sample, from which the size is estimated (docs/protocol.md section 5).
     pub const MEMBERSHIP: Self = Self(1 << 1);
 
     /// Trees: messages are pushed along trees instead of over every link (docs/protocol.md
     /// section 4.4).
     pub const TREES: Self = Self(1 << 2);
 
-    /// History: neighbors tell what they retain of a channel, and send it to whoever came late
+    /// History: neighbors list the retained messages of a channel and send them to late joiners
     /// (docs/protocol.md section 4.11).
     pub const HISTORY: Self = Self(1 << 3);
 
-    /// Receipts: an origin learns how far all members are with its messages, and how many have
-    /// one (docs/protocol.md section 4.6).
+    /// Receipts: an origin learns the positions of all members in its streams, and how many hold a message
+    /// (docs/protocol.md section 4.6).
     pub const RECEIPTS: Self = Self(1 << 4);
 
-    /// Byte streams: a control stream on which this is the only feature offered carries an
-    /// application's bytes and is no link (docs/protocol.md section 5.7).
+    /// Byte streams: a control stream that offers only this feature carries application bytes instead of a
+    /// link (docs/protocol.md section 5.7).
     pub const BYTE_STREAMS: Self = Self(1 << 5);
 
-    /// Large messages travel in chunks that are checked and passed on one by one
-    /// (docs/protocol.md section 4.14).
+    /// Large messages are sent in chunks that are verified and forwarded individually (docs/protocol.md
+    /// section 4.14).
     pub const LARGE_MESSAGES: Self = Self(1 << 6);
 
-    /// Interest: neighbors tell which streams nobody behind them has a use for, and get the
-    /// positions of these alone (docs/protocol.md section 4.12).
+    /// Interest: neighbors report streams that no downstream node needs, and receive only their positions
+    /// (docs/protocol.md section 4.12).
     pub const INTEREST: Self = Self(1 << 7);
 
-    /// Grants: neighbors tell which tickets admit nobody any more (docs/protocol.md section 2.9).
+    /// Grants: neighbors exchange ticket revocations (docs/protocol.md section 2.9).
     pub const GRANTS: Self = Self(1 << 8);
 
-    /// Introductions: members that cannot dial each other are brought together by others
-    /// (docs/protocol.md section 5.11).
+    /// Introductions: neighbors help connect members that cannot dial each other (docs/protocol.md section
+    /// 5.11).
     pub const INTRODUCTIONS: Self = Self(1 << 9);
 
-    /// Custody: only members that stay commit a message, and a joining node learns the age of
-    /// messages (docs/protocol.md sections 4.15 and 4.16).
+    /// Custody: only acknowledgements from members that stay in the mesh commit a message, and a joining node
+    /// learns the age of messages (docs/protocol.md sections 4.15 and 4.16).
     pub const CUSTODY: Self = Self(1 << 10);
 
-    /// Stripes: members forward the batches of a publisher whose uplink is the limit
-    /// (docs/protocol.md section 4.17).
+    /// Stripes: members forward the batches of a publisher whose uplink is the bottleneck (docs/protocol.md
+    /// section 4.17).
     pub const STRIPES: Self = Self(1 << 11);
 
-    /// Epoch recovery: members tell a restored or cloned node about other joins of its identity
+    /// Epoch recovery: members notify a restored or cloned node of other joins with its identity
     /// (docs/protocol.md section 3.12).
     pub const EPOCH_RECOVERY: Self = Self(1 << 20);
 
@@ -85,19 +85,19 @@ impl Features {
             | Self::STRIPES.0,
     );
 
-    /// The set with these bits.
+    /// Creates a set from its bits.
     #[must_use]
     pub const fn from_bits(bits: u64) -> Self {
         Self(bits)
     }
 
-    /// Its bits.
+    /// Returns the bits.
     #[must_use]
     pub const fn bits(self) -> u64 {
         self.0
     }
 
-    /// Whether all of `other` are in it.
+    /// Returns whether the set contains all features of `other`.
     #[must_use]
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0

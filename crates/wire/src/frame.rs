@@ -1,33 +1,32 @@
-//! Framing of byte streams: a varint length, then that many bytes.
+//! Framing of byte streams: each frame is a varint length followed by its body.
 //!
-//! The decoder is incremental. Beyond a batch's worth it takes memory only for bytes that arrived:
-//! a peer that announces a long frame and sends nothing costs little. docs/protocol.md section 1.
+//! The decoder is incremental. It preallocates at most the size of a batch, so a peer that announces a long
+//! frame and sends nothing costs little memory. See docs/protocol.md section 1.
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::encoding::{DecodeContext, encode_varint};
 
 use crate::error::DecodeError;
 
-/// Most bytes of a length prefix: enough for every limit of this protocol.
+/// Maximum size of a length prefix, which suffices for every limit of this protocol.
 const LENGTH_BYTES_MAX: usize = 4;
 
-/// Most memory that is taken for a frame before its bytes arrived: a batch's worth.
+/// Maximum memory preallocated for a frame before its bytes arrive: enough for a batch.
 const RESERVED_MAX: usize = 128 * 1024;
 
-/// Cuts a byte stream into frames.
+/// Splits a byte stream into frames.
 ///
-/// Feed it with [`push`](Self::push), then take frames with [`next_frame`](Self::next_frame)
-/// until it returns `None`. After an error the stream cannot be resynchronised: every later
-/// call returns the same error.
+/// Feed it with [`push`](Self::push), then take frames with [`next_frame`](Self::next_frame) until it returns
+/// `None`. After an error the stream cannot be resynchronised: every later call returns the same error.
 ///
-/// Each frame has memory of its own, as much as it needs: who keeps it keeps nothing else.
+/// Each frame has its own exact-size allocation, so retaining a frame pins no other memory.
 ///
 /// # Limits
-/// Holds at most one incomplete frame (no longer than the limit given, and up to 128 KiB of memory
-/// for it from its first bytes on) plus what was pushed since the last call that returned `None`.
+/// Holds at most one incomplete frame (no longer than the given limit, with up to 128 KiB preallocated) plus
+/// the bytes pushed since the last call that returned `None`.
 #[derive(Debug)]
 pub struct FrameDecoder {
-    // What belongs to no frame yet.
+    // Bytes not yet assigned to a frame.
     buffer: BytesMut,
     partial: Option<Partial>,
     limit: usize,
@@ -37,14 +36,14 @@ pub struct FrameDecoder {
 /// A frame whose length is known.
 #[derive(Debug)]
 struct Partial {
-    // Bytes that told the length.
+    // Size of the length prefix.
     prefix: usize,
     length: usize,
     body: BytesMut,
 }
 
 impl FrameDecoder {
-    /// A decoder that refuses frames longer than `limit` bytes.
+    /// Creates a decoder that rejects frames longer than `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self { buffer: BytesMut::new(), partial: None, limit, failed: None }
@@ -58,11 +57,11 @@ impl FrameDecoder {
         }
     }
 
-    /// The next complete frame without its length, or `None` if more bytes are needed.
+    /// Returns the body of the next complete frame, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// [`DecodeError::FrameTooLong`] or [`DecodeError::BadLength`], as soon as the length
-    /// prefix is known and before its body arrived.
+    /// [`DecodeError::FrameTooLong`] or [`DecodeError::BadLength`], as soon as the length prefix is known and
+    /// before the body arrives.
     pub fn next_frame(&mut self) -> Result<Option<Bytes>, DecodeError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -88,14 +87,14 @@ impl FrameDecoder {
         Ok(complete.map(|partial| partial.body.freeze()))
     }
 
-    /// Bytes that wait for the rest of their frame.
+    /// Returns the number of buffered bytes that have not been returned as a frame.
     #[must_use]
     pub fn pending(&self) -> usize {
         self.buffer.len() + self.partial.as_ref().map_or(0, |partial| partial.prefix + partial.body.len())
     }
 
-    /// What arrived after the last complete frame: for a stream that changes its protocol
-    /// (admission, then bytes of the application's own). The decoder is empty afterwards.
+    /// Takes the bytes after the last returned frame, and leaves the decoder empty. For a stream that
+    /// switches protocols, such as from admission to application bytes.
     #[must_use]
     pub fn take_rest(&mut self) -> Bytes {
         let buffer = std::mem::take(&mut self.buffer);
@@ -118,11 +117,11 @@ impl Partial {
         Self { prefix, length, body: BytesMut::with_capacity(length.min(RESERVED_MAX)) }
     }
 
-    /// Takes what belongs to the frame, and tells how much.
+    /// Appends the bytes that belong to this frame, and returns their number.
     fn take(&mut self, bytes: &[u8]) -> usize {
         let own = &bytes[..bytes.len().min(self.length - self.body.len())];
         if self.body.len() + own.len() > self.body.capacity() {
-            // A good part is here: whoever sent that may have the rest.
+            // The peer has filled the preallocated part, so allocate the full length.
             let mut whole = BytesMut::with_capacity(self.length);
             whole.extend_from_slice(&self.body);
             self.body = whole;
@@ -132,7 +131,7 @@ impl Partial {
     }
 }
 
-/// (bytes of the prefix, length of the body), or `None` if the prefix is incomplete.
+/// Parses a length prefix into (prefix size, body length). Returns `None` if it is incomplete.
 fn split_length(buffer: &[u8], limit: usize) -> Result<Option<(usize, usize)>, DecodeError> {
     let mut length = 0u64;
     for (index, byte) in buffer.iter().enumerate().take(LENGTH_BYTES_MAX) {
@@ -147,12 +146,12 @@ fn split_length(buffer: &[u8], limit: usize) -> Result<Option<(usize, usize)>, D
     if buffer.len() < LENGTH_BYTES_MAX { Ok(None) } else { Err(DecodeError::BadLength) }
 }
 
-/// Bytes of a length-prefixed message of this length.
+/// Returns the size of a message of `length` bytes including its length prefix.
 pub(crate) fn framed_len(length: usize) -> usize {
     prost::length_delimiter_len(length) + length
 }
 
-/// How often a field occurs at the top of a protobuf message, without taking memory for it.
+/// Counts the top-level occurrences of a field in a protobuf message, without allocating.
 pub(crate) fn count_field(mut message: &[u8], field: u32) -> Result<usize, DecodeError> {
     let mut count = 0;
     while !message.is_empty() {

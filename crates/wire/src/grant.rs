@@ -1,8 +1,8 @@
-//! Grants: what lets the holder of a ticket into a mesh whose password it does not know.
+//! Grants, which admit a ticket's holder to a mesh whose password it does not know.
 //!
-//! A grant is a secret that every member can compute from the mesh's password and the grant's
-//! [terms](GrantTerms), and nobody else: so nobody can change the terms, and any member can check who
-//! has it. Owns the shapes only; secrets are made in the security crate (docs/protocol.md section
+//! A grant's secret is derived from the mesh's password and the grant's [terms](GrantTerms), so only members
+//! can compute it. The holder cannot change the terms, and any member can authenticate the holder. This
+//! module defines only the formats, and the security crate derives the secrets (docs/protocol.md section
 //! 2.9).
 
 use std::fmt;
@@ -17,7 +17,7 @@ use crate::transcript::Transcript;
 
 const CONTEXT: &str = "peerchannel/1 grant";
 
-/// What a grant is called: 16 random bytes. Who knows it can revoke the grant.
+/// The id of a grant: 16 random bytes. Knowing it is enough to revoke the grant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GrantId([u8; 16]);
 
@@ -28,35 +28,35 @@ impl GrantId {
         Self(bytes)
     }
 
-    /// The 16 bytes.
+    /// Returns the 16 bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
 }
 
-/// The first digits: enough to tell one from another in a log.
+/// Shows the first digits, which suffice to distinguish grants in a log.
 impl fmt::Debug for GrantId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "GrantId({:02x}{:02x}{:02x}{:02x})", self.0[0], self.0[1], self.0[2], self.0[3])
     }
 }
 
-/// Whom a grant admits, and until when.
+/// The public terms of a grant: its issuer, expiry and number of uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GrantTerms {
-    /// Its name.
+    /// The grant's id.
     pub id: GrantId,
-    /// The member that made it.
+    /// The member that issued the grant.
     pub inviter: NodeId,
-    /// When it ends, in milliseconds since 1970 UTC.
+    /// Expiry time, in milliseconds since 1970 UTC.
     pub expires_ms: u64,
-    /// How many nodes it admits, each of them by the inviter alone; `None`: any number, by any member.
+    /// Maximum number of nodes admitted, and only by the inviter. `None`: unlimited, by any member.
     pub uses: Option<NonZeroU32>,
 }
 
 impl GrantTerms {
-    /// What the grant's secret is made of, beside the password.
+    /// Returns the transcript from which, together with the password, the grant's secret is derived.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId) -> Transcript {
         let mut transcript = Transcript::new(CONTEXT, Some(mesh));
@@ -86,16 +86,16 @@ impl GrantTerms {
     }
 }
 
-/// What a ticket has of its grant: the rest of the [terms](GrantTerms) is the ticket's own.
+/// A grant as stored in a ticket. The remaining [terms](GrantTerms) come from the ticket itself.
 ///
-/// Whoever has the ticket has the secret, which `Debug` does not show.
+/// Any holder of the ticket has the secret, which `Debug` does not show.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Grant {
-    /// Its name.
+    /// The grant's id.
     pub id: GrantId,
-    /// How many nodes it admits; `None`: any number.
+    /// Maximum number of nodes admitted. `None`: unlimited.
     pub uses: Option<NonZeroU32>,
-    /// What its holder proves to know.
+    /// The secret that the holder proves at admission.
     pub secret: [u8; 32],
 }
 
@@ -123,12 +123,12 @@ impl fmt::Debug for Grant {
     }
 }
 
-/// A grant that admits nobody any more.
+/// The revocation of a grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Revocation {
     /// The grant.
     pub grant: GrantId,
-    /// When it would have ended, in milliseconds since 1970 UTC: until then it is remembered.
+    /// Expiry time of the grant, in milliseconds since 1970 UTC. The revocation is stored until then.
     pub expires_ms: u64,
 }
 

@@ -1,7 +1,7 @@
-//! History: what a neighbor retains of a channel, asked for by whoever came late.
+//! History frames, by which a late joiner fetches the messages that a neighbor retains.
 //!
-//! All of it belongs to [`Features::HISTORY`](crate::Features::HISTORY). The messages themselves
-//! come as floods of [`Route::History`](crate::Route::History) (docs/protocol.md section 4.11).
+//! They belong to [`Features::HISTORY`](crate::Features::HISTORY). The messages themselves are sent as floods
+//! with [`Route::History`](crate::Route::History) (docs/protocol.md section 4.11).
 
 use crate::error::{DecodeError, limit};
 use crate::generated as proto;
@@ -12,16 +12,16 @@ use crate::stream::{
     ranges_to_proto,
 };
 
-/// Which messages of a channel.
+/// The messages of a channel that a history request selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HistoryPart {
-    /// The last so many messages, by (publish time, origin, sequence). Invariant: not 0.
+    /// The given number of most recent messages, by (publish time, origin, sequence). Invariant: not 0.
     Last(u32),
-    /// Those published since.
+    /// The messages published since a given time.
     Since {
-        /// Ms since 1970, by the clocks of their origins.
+        /// The time in ms since 1970, by the origins' clocks.
         ms: u64,
-        /// Whether to tell also how far the other retained streams of the channel go.
+        /// Whether to also report the last sequence of the channel's other retained streams.
         ends: bool,
     },
     /// The latest value of each key. Only on links with
@@ -29,31 +29,32 @@ pub enum HistoryPart {
     Latest,
 }
 
-/// "What do you retain of this channel?"
+/// Asks which messages of a channel the receiver retains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryAsk {
     /// Echoed by the answers.
     pub nonce: u64,
     /// The channel.
     pub channel: ChannelName,
-    /// What of it.
+    /// The requested messages.
     pub part: HistoryPart,
 }
 
 /// Answers a [`HistoryAsk`], in several frames if need be.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryList {
-    /// The question's.
+    /// The nonce of the request.
     pub nonce: u64,
-    /// What was asked for; parts of it may be missing.
+    /// The ranges that match the request. The sender may lack some messages within them.
     pub ranges: Vec<StreamRange>,
-    /// The last retained message of streams without a range. With the ranges at most 256.
+    /// The last retained message of each stream that is not in `ranges`. Both lists together have at most 256
+    /// entries.
     pub ends: Vec<Position>,
-    /// Nothing follows.
+    /// Whether this is the final frame of the answer.
     pub last: bool,
 }
 
-/// "Send me these"; at most 256.
+/// Requests history messages; at most 256 ranges.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryPull {
     /// Echoed by the answer.
@@ -62,16 +63,16 @@ pub struct HistoryPull {
     pub ranges: Vec<StreamRange>,
 }
 
-/// What of a [`HistoryPull`] is not on its way. All lists together have at most 256 entries.
+/// The parts of a [`HistoryPull`] that will not be sent. All lists together have at most 256 entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HistoryAnswer {
-    /// The pull's.
+    /// The nonce of the pull.
     pub nonce: u64,
-    /// Too much for one answer, or not here yet: worth asking again.
+    /// Ranges to request again: they exceed the limit of one answer, or have not been received yet.
     pub later: Vec<StreamRange>,
-    /// Not retained.
+    /// Ranges that the sender does not retain.
     pub gone: Vec<StreamRange>,
-    /// A propagation filter bars serving them.
+    /// Ranges that the sender's propagation filter forbids serving.
     pub barred: Vec<StreamRange>,
 }
 
@@ -131,13 +132,13 @@ impl HistoryPull {
 }
 
 impl HistoryAnswer {
-    /// How many ranges it names.
+    /// Returns the total number of ranges.
     #[must_use]
     pub fn len(&self) -> usize {
         self.later.len() + self.gone.len() + self.barred.len()
     }
 
-    /// Whether everything is on its way.
+    /// Returns whether no range is listed, which means that all requested messages will be sent.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

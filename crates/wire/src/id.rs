@@ -1,4 +1,4 @@
-//! The small numbers and keys that name things: nodes, meshes, epochs, messages.
+//! Identifiers of nodes, meshes, epochs and messages.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,27 +9,27 @@ use thiserror::Error;
 use crate::error::DecodeError;
 use crate::limits::SEQUENCE_MAX;
 
-/// A node's name for life: its Ed25519 public key (32 bytes, RFC 8032).
+/// A node's permanent id: its Ed25519 public key (32 bytes, RFC 8032).
 ///
-/// Displayed as 64 lower-case hex digits; [`NodeId::short`] is for people.
+/// Displayed as 64 lower-case hex digits. [`NodeId::short`] abbreviates it for users.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId([u8; 32]);
 
 impl NodeId {
-    /// Wraps the bytes of a public key. Whether they are a point of the curve is for the
-    /// verifier to find out: TLS and signatures both fail on a key that is none.
+    /// Wraps the bytes of a public key without validating them. TLS and signature verification both fail for
+    /// a key that is not a curve point.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// The 32 bytes of the public key.
+    /// Returns the 32 bytes of the public key.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// The first ten hex digits: enough for a person to tell members apart.
+    /// Returns the first ten hex digits, which suffice for a user to distinguish members.
     #[must_use]
     pub fn short(&self) -> String {
         let mut text = self.to_string();
@@ -54,7 +54,7 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// A text that is not a node id.
+/// The error for text that is not a valid node id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("a node id is 64 hex digits")]
 pub struct ParseNodeIdError;
@@ -76,8 +76,8 @@ impl FromStr for NodeId {
     }
 }
 
-/// A mesh, as the protocol sees it: derived from its name and the kind of credential,
-/// so that two meshes of one name under different credentials differ (protocol.md section 2).
+/// The id of a mesh. It is derived from the name and the kind of credential, so meshes of one name with
+/// different kinds are distinct (protocol.md section 2).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MeshId([u8; 32]);
 
@@ -88,7 +88,7 @@ impl MeshId {
         Self(bytes)
     }
 
-    /// The 32 bytes.
+    /// Returns the 32 bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
@@ -106,14 +106,14 @@ impl fmt::Debug for MeshId {
 pub struct Epoch(u64);
 
 impl Epoch {
-    /// An epoch from its number; `None` above 2^53 - 1, which no wall clock in
-    /// milliseconds reaches and no JSON number holds.
+    /// Creates an epoch. Returns `None` above 2^53 - 1, which is beyond any wall clock in milliseconds and
+    /// the exact range of JSON numbers.
     #[must_use]
     pub const fn new(number: u64) -> Option<Self> {
         if number <= SEQUENCE_MAX { Some(Self(number)) } else { None }
     }
 
-    /// The number.
+    /// Returns the number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
@@ -133,32 +133,32 @@ impl Sequence {
     /// The position before the first message.
     pub const ZERO: Self = Self(0);
 
-    /// A sequence from its number; `None` above 2^53 - 1.
+    /// Creates a sequence. Returns `None` above 2^53 - 1.
     #[must_use]
     pub const fn new(number: u64) -> Option<Self> {
         if number <= SEQUENCE_MAX { Some(Self(number)) } else { None }
     }
 
-    /// The number.
+    /// Returns the number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The next one. Saturates at the largest, which no stream reaches.
+    /// Returns the next sequence, saturating at the maximum, which no stream reaches.
     #[must_use]
     pub const fn next(self) -> Self {
         self.plus(1)
     }
 
-    /// `count` further on; saturates at the largest.
+    /// Adds `count`, saturating at the maximum.
     #[must_use]
     pub const fn plus(self, count: u64) -> Self {
         let sum = self.0.saturating_add(count);
         if sum > SEQUENCE_MAX { Self(SEQUENCE_MAX) } else { Self(sum) }
     }
 
-    /// The one before; zero stays zero.
+    /// Returns the previous sequence, saturating at zero.
     #[must_use]
     pub const fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
@@ -175,7 +175,7 @@ impl fmt::Display for Sequence {
     }
 }
 
-/// An Ed25519 signature (64 bytes, RFC 8032). Whether it is valid, the security crate says.
+/// An Ed25519 signature (64 bytes, RFC 8032). The security crate verifies it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Signature([u8; 64]);
 
@@ -186,7 +186,7 @@ impl Signature {
         Self(bytes)
     }
 
-    /// The 64 bytes.
+    /// Returns the 64 bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 64] {
         &self.0
@@ -196,7 +196,7 @@ impl Signature {
         Ok(Self(array("signature", bytes)?))
     }
 
-    /// Empty bytes mean "not signed": a mesh without origin authentication.
+    /// Decodes a signature. Empty bytes mean unsigned, as in a mesh without origin authentication.
     pub(crate) fn decode_optional(bytes: &Bytes) -> Result<Option<Self>, DecodeError> {
         if bytes.is_empty() { Ok(None) } else { Self::decode(bytes).map(Some) }
     }
@@ -216,7 +216,7 @@ impl fmt::Debug for Signature {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkNumber(pub u32);
 
-/// Exactly `N` bytes, or an error that names the field.
+/// Converts exactly `N` bytes to an array, or returns an error that names the field.
 pub(crate) fn array<const N: usize>(field: &'static str, bytes: &[u8]) -> Result<[u8; N], DecodeError> {
     bytes.try_into().map_err(|_| DecodeError::Invalid { field, why: "wrong number of bytes" })
 }

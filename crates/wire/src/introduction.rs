@@ -1,4 +1,4 @@
-//! How two members that cannot dial each other are brought together.
+//! Introduction frames, which connect two members that cannot dial each other.
 
 use std::net::SocketAddr;
 
@@ -9,19 +9,19 @@ use crate::error::DecodeError;
 use crate::generated as proto;
 use crate::id::NodeId;
 
-/// Somebody wants to talk to a member that nobody can dial: that one is asked to let it in
+/// Asks a member that cannot be dialed, such as one behind a NAT, to open a path for the caller
 /// (docs/protocol.md section 5.11).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Introduce {
     /// Echoed by the answer.
     pub nonce: u64,
-    /// Who is wanted.
+    /// The target of the introduction.
     pub node: NodeId,
-    /// Who asks.
+    /// The node that requests the introduction.
     pub caller: NodeId,
-    /// Where its neighbor sees it, which says so.
+    /// The caller's address as observed and filled in by the caller's neighbor.
     pub seen: Option<SocketAddr>,
-    /// Whether others have dialed it: it says so.
+    /// Whether the caller claims to have accepted inbound connections.
     pub dialable: bool,
 }
 
@@ -51,9 +51,9 @@ impl Introduce {
 /// Answers an [`Introduce`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Introduced {
-    /// The question's.
+    /// The nonce of the request.
     pub nonce: u64,
-    /// Who was wanted, and where its neighbor sees it.
+    /// The target, with its address as observed by one of its neighbors.
     pub node: NodeAddress,
 }
 

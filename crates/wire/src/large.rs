@@ -1,9 +1,9 @@
-//! Large messages: a batch of one message whose body travels in chunks.
+//! Large messages: a batch of one message whose body is sent in chunks.
 //!
-//! The origin signs the BLAKE3 hash of a body, as of every other. BLAKE3 is a tree: the hash
-//! follows from the chaining values of the body's chunks, so that a [`Manifest`], which has these
-//! and not the body, verifies with the same signature, and then each chunk by itself
-//! (docs/protocol.md section 4.14).
+//! The origin signs the body's BLAKE3 hash, as for any message. BLAKE3 is a tree hash, so that hash can be
+//! computed from the chaining values of the chunks. A [`Manifest`] holds these values instead of the body. It
+//! verifies with the batch's signature, and then verifies each chunk individually (docs/protocol.md section
+//! 4.14).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use crate::stream::StreamId;
 use crate::transcript::Transcript;
 use crate::tree::Route;
 
-/// BLAKE3 of a part of the input: 32 bytes.
+/// Size of a BLAKE3 hash or chaining value: 32 bytes.
 const HASH_BYTES: usize = 32;
 
 /// Field 3, length-delimited: `Batch.bodies`.
 const BODIES_TAG: u64 = 3 << 3 | 2;
 
-/// A batch of one large message without its body: what the chunks are checked against.
+/// The header, signature and chunk hashes of a large message, which verify its chunks.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Manifest {
     pub(crate) header: Header,
@@ -41,7 +41,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// That of a body above 32 KiB.
+    /// Computes the manifest of a body above 32 KiB.
     pub(crate) fn of(header: Header, signature: Option<Signature>, body: &[u8]) -> Self {
         let mut hashes = BytesMut::with_capacity(body.len().div_ceil(CHUNK_BYTES) * HASH_BYTES);
         for (index, chunk) in body.chunks(CHUNK_BYTES).enumerate() {
@@ -52,57 +52,57 @@ impl Manifest {
         Self { header, signature, size: body.len(), hashes, body_hash }
     }
 
-    /// The number of the message.
+    /// Returns the message's sequence.
     #[must_use]
     pub const fn sequence(&self) -> Sequence {
         self.header.first
     }
 
-    /// The origin's wall clock in ms since 1970: advisory, never used for order.
+    /// Returns the origin's wall clock in ms since 1970. It is advisory, and never orders a stream.
     #[must_use]
     pub const fn published_ms(&self) -> u64 {
         self.header.published_ms
     }
 
-    /// Bytes of the body.
+    /// Returns the size of the body in bytes.
     #[must_use]
     pub const fn size(&self) -> usize {
         self.size
     }
 
-    /// Chunks of the body.
+    /// Returns the number of chunks.
     #[must_use]
     pub const fn chunks(&self) -> usize {
         self.size.div_ceil(CHUNK_BYTES)
     }
 
-    /// Where the chunk with this index is in the body, in bytes.
+    /// Returns the byte range of chunk `index` within the body.
     #[must_use]
     pub fn place(&self, index: usize) -> Range<usize> {
         let start = (index * CHUNK_BYTES).min(self.size);
         start..(start + CHUNK_BYTES).min(self.size)
     }
 
-    /// The signature; `None` where the mesh runs without origin authentication.
+    /// Returns the signature, or `None` if the mesh runs without origin authentication.
     #[must_use]
     pub const fn signature(&self) -> Option<&Signature> {
         self.signature.as_ref()
     }
 
-    /// What the signature must cover: the same as that of the whole batch.
+    /// Returns the transcript that the signature must cover, which equals that of the whole batch.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId, stream: &StreamId) -> Transcript {
         crate::batch::transcript(mesh, stream, &self.header.encoded, [self.body_hash])
     }
 
-    /// Whether these bytes are that chunk.
+    /// Returns whether `data` is chunk `index` of the body.
     fn verifies(&self, index: usize, data: &[u8]) -> bool {
         index < self.chunks()
             && data.len() == self.place(index).len()
             && self.hashes[index * HASH_BYTES..][..HASH_BYTES] == chaining_value(index, data)
     }
 
-    /// Bytes of memory it takes, beside a few.
+    /// Returns the approximate size in bytes.
     #[must_use]
     pub const fn encoded_len(&self) -> usize {
         self.hashes.len() + self.header.encoded.len() + HASH_BYTES * 3
@@ -119,7 +119,7 @@ fn chaining_value(index: usize, chunk: &[u8]) -> [u8; HASH_BYTES] {
     blake3::Hasher::new().set_input_offset((index * CHUNK_BYTES) as u64).update(chunk).finalize_non_root()
 }
 
-/// The hash of an input of more than one chunk, from the chaining values of its chunks.
+/// Computes the hash of a multi-chunk input from the chaining values of its chunks.
 fn root(hashes: &[u8], size: usize) -> [u8; HASH_BYTES] {
     let (left, right) = halves(hashes, size);
     *merge_subtrees_root(&left, &right, Mode::Hash).as_bytes()
@@ -131,7 +131,7 @@ fn halves(hashes: &[u8], size: usize) -> ([u8; HASH_BYTES], [u8; HASH_BYTES]) {
     (subtree(first, left), subtree(second, size - left))
 }
 
-/// At most 12 levels deep: there are 4096 chunks.
+/// Computes a subtree's chaining value. Recurses at most 12 levels, for 4096 chunks.
 fn subtree(hashes: &[u8], size: usize) -> [u8; HASH_BYTES] {
     if let Ok(one) = hashes.try_into() {
         return one;
@@ -140,34 +140,34 @@ fn subtree(hashes: &[u8], size: usize) -> [u8; HASH_BYTES] {
     merge_subtrees_non_root(&left, &right, Mode::Hash)
 }
 
-/// How the chunks of a large message come.
+/// How the sender delivers the chunks of a large message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Supply {
-    /// To whom asks for them.
+    /// Chunks are sent only on request.
     Asked,
-    /// At once, all of them.
+    /// All chunks follow immediately.
     Follows,
-    /// All of them, but others are served first: somebody else may have them sooner.
+    /// All chunks follow, but other neighbors are served first. Another peer may supply them sooner.
     Later,
 }
 
-/// A large message on its way over one link: its chunks come apart.
+/// The manifest of a large message in transit on one link. Its chunks are sent separately.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Large {
     /// Origin, epoch and channel.
     pub stream: StreamId,
-    /// Links travelled before this one; what arrives is at most 65,535.
+    /// Number of links traversed before this one. Capped at 65,535 when decoded.
     pub hops: u32,
-    /// Along which links it goes on.
+    /// The route along which the message is forwarded.
     pub route: Route,
-    /// How its chunks come.
+    /// How the sender delivers the chunks.
     pub supply: Supply,
-    /// The message without its body, shared by every link it goes to.
+    /// The message without its body, shared by all outgoing links.
     pub manifest: Arc<Manifest>,
 }
 
 impl Large {
-    /// The frame with an index for the stream, and what defines that.
+    /// Converts to protobuf, with the stream's dictionary index and its definition if needed.
     pub(crate) fn to_proto(&self, stream: u32, define: Option<proto::Stream>) -> proto::Large {
         let supply = match self.supply {
             Supply::Asked => proto::Supply::Asked,
@@ -201,7 +201,7 @@ impl Large {
         let supply = match proto::Supply::try_from(message.supply) {
             Ok(proto::Supply::Follows) => Supply::Follows,
             Ok(proto::Supply::Later) => Supply::Later,
-            // To ask is never wrong.
+            // Requesting the chunks is a safe default for unknown values.
             Ok(proto::Supply::Asked) | Err(_) => Supply::Asked,
         };
         let signature = Signature::decode_optional(&message.signature)?;
@@ -221,16 +221,16 @@ impl Large {
 pub struct Chunk {
     /// The message's stream.
     pub stream: StreamId,
-    /// Its number.
+    /// The message's sequence.
     pub sequence: Sequence,
-    /// Which part, from 0.
+    /// Index of the chunk, from 0.
     pub index: u32,
-    /// 16 KiB, less at the end of the body.
+    /// The chunk's bytes: 16 KiB, or less for the last chunk.
     pub data: Bytes,
 }
 
 impl Chunk {
-    /// The fields before its bytes, which are the last.
+    /// Returns the protobuf fields that precede `data`, which is the last field.
     pub(crate) fn head(&self, stream: u32, define: Option<proto::Stream>) -> proto::Chunk {
         let (sequence, index) = (self.sequence.get(), self.index);
         proto::Chunk { stream, define, sequence, index, data: Bytes::new() }
@@ -243,20 +243,20 @@ impl Chunk {
     }
 }
 
-/// What became of a chunk.
+/// The result of adding a chunk to an assembly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Put {
-    /// It was missing.
+    /// The chunk was missing, and is now stored.
     New,
-    /// It is here already.
+    /// The chunk was already present.
     Had,
-    /// It is no part of the body.
+    /// The chunk does not match the manifest.
     Wrong,
 }
 
-/// A large message that is being put together.
+/// The reassembly buffer of a large message.
 ///
-/// It takes its memory with the first chunk, and the system grants that as chunks come.
+/// The buffer is allocated at the first chunk, and the operating system commits its pages as chunks arrive.
 #[derive(Debug)]
 pub struct Assembly {
     manifest: Arc<Manifest>,
@@ -267,26 +267,26 @@ pub struct Assembly {
 }
 
 impl Assembly {
-    /// Nothing of it is here.
+    /// Creates an assembly with all chunks missing.
     #[must_use]
     pub fn new(manifest: Arc<Manifest>) -> Self {
         let missing = ChunkSet::first_of(manifest.chunks());
         Self { manifest, encoded: BytesMut::new(), body_at: 0, missing }
     }
 
-    /// What its chunks are checked against.
+    /// Returns the manifest that verifies the chunks.
     #[must_use]
     pub const fn manifest(&self) -> &Arc<Manifest> {
         &self.manifest
     }
 
-    /// The chunks that are not here.
+    /// Returns the missing chunks.
     #[must_use]
     pub const fn missing(&self) -> &ChunkSet {
         &self.missing
     }
 
-    /// Takes the chunk with this index, if it is that.
+    /// Verifies `data` as chunk `index` and stores it.
     pub fn put(&mut self, index: usize, data: &[u8]) -> Put {
         if index < self.manifest.chunks() && !self.missing.contains(index) {
             return Put::Had;
@@ -297,8 +297,8 @@ impl Assembly {
         if self.encoded.is_empty() {
             self.begin();
         }
-        // Zeros are there already: a sparse body takes no memory, nor do ten thousand of them in a
-        // simulation.
+        // The buffer is already zeroed. Skipping zero chunks keeps sparse bodies from committing memory, even
+        // with ten thousand of them in a simulation.
         if data.iter().any(|byte| *byte != 0) {
             let place = self.manifest.place(index);
             self.encoded[self.body_at..][place].copy_from_slice(data);
@@ -321,14 +321,14 @@ impl Assembly {
         self.encoded[..head.len()].copy_from_slice(&head);
     }
 
-    /// A copy of the chunk with this index, if it is here.
+    /// Returns a copy of chunk `index`, if it is present.
     #[must_use]
     pub fn chunk(&self, index: usize) -> Option<Bytes> {
         let here = index < self.manifest.chunks() && !self.missing.contains(index);
         here.then(|| Bytes::copy_from_slice(&self.encoded[self.body_at..][self.manifest.place(index)]))
     }
 
-    /// The batch, byte for byte as its origin made it; `None` while chunks are missing.
+    /// Returns the batch exactly as its origin encoded it, or `None` if chunks are missing.
     #[must_use]
     pub fn finish(self) -> Option<Batch> {
         let Self { manifest, encoded, body_at, missing } = self;

@@ -1,37 +1,34 @@
-//! The Peer Channel wire protocol: bytes to valid domain types and back.
+//! The Peer Channel wire protocol: encoding and validating decoding of its frames.
 //!
-//! Everything two nodes say to each other passes through here, in both directions, and nothing
-//! else does. The layout is written down in `proto/`, which can be read without Rust, and in
-//! `docs/protocol.md`, which says what the frames mean.
+//! All traffic between nodes passes through this crate, in both directions. `proto/` defines the layout and
+//! can be read without Rust, and `docs/protocol.md` defines what the frames mean.
 //!
-//! # Bytes become values once
-//! A decoder returns a value of a type that cannot be wrong ([`StreamRange`] is never empty,
-//! [`NodeAddress`] always has an address that can be dialed, [`ChannelName`] has no control
-//! characters), or a [`DecodeError`]. Nobody checks again further in. The generated protobuf
-//! types are private to this crate.
+//! # Validation at the boundary
+//! A decoder returns either a [`DecodeError`] or a type that is valid by construction: a [`StreamRange`] is
+//! never empty, a [`NodeAddress`] always has a dialable address, and a [`ChannelName`] has no control
+//! characters. Other crates need not check again. The generated protobuf types are private to this crate.
 //!
-//! # Limits come before memory
-//! [`FrameDecoder`] refuses a frame as soon as its length is known, and holds only bytes that
-//! arrived. The messages of a batch are counted before they are taken apart. Payloads share the
-//! memory of the frame they came in.
+//! # Limits before allocation
+//! [`FrameDecoder`] rejects an oversized frame as soon as its length is known, and holds only bytes that
+//! arrived. The messages of a batch are counted before they are decoded. Payloads share the memory of their
+//! frame.
 //!
-//! # What is signed is passed on verbatim
-//! A [`Batch`], an [`Aside`] and a [`MemberRecord`] keep the bytes their origin made. A relay
-//! sends those bytes, never a new encoding, so that a signature survives relays that know fewer
-//! fields than the origin. What belongs to one hop (hop counts, stream indexes) stands outside.
-//! The bytes a signature covers are a [`Transcript`]; making and checking signatures is the
-//! security crate's.
+//! # Signed data is forwarded verbatim
+//! A [`Batch`], an [`Aside`] and a [`MemberRecord`] retain their origin's encoding. Forwarders send those
+//! bytes and never re-encode them, so a signature survives forwarders that know fewer fields than the origin.
+//! Per-hop fields (hop counts, stream indexes) are outside the signed part. The bytes that a signature covers
+//! are a [`Transcript`], and the security crate signs and verifies them.
 //!
 //! # The frames
 //! | where | frames |
 //! |---|---|
 //! | control stream, before admission | [`AdmissionFrame`] |
-//! | control stream, after | [`ControlFrame`] |
+//! | control stream, after admission | [`ControlFrame`] |
 //! | a uni stream per data lane | [`LaneHeader`], then [`DataFrame`] by [`LaneEncoder`] and [`LaneDecoder`] |
 //! | datagrams | [`encode_datagram`], [`split_datagram`], [`decode_volatile`] |
 //! | the directory service | [`ResolverRequest`], [`ResolverReply`] |
-//! | left in the DHT | [`DhtSlot`] |
-//! | pasted by people | [`Ticket`] |
+//! | stored in the DHT | [`DhtSlot`] |
+//! | pasted by users | [`Ticket`] |
 //! | stored by applications | [`Cursor`] |
 //!
 //! # Example
@@ -40,7 +37,7 @@
 //!
 //! let sent = ControlFrame::Ping(7).encode();
 //! let mut stream = FrameDecoder::new(limits::CONTROL_FRAME_MAX);
-//! stream.push(&sent[..2]); // bytes arrive as they please
+//! stream.push(&sent[..2]); // a partial frame
 //! assert_eq!(stream.next_frame()?, None);
 //! stream.push(&sent[2..]);
 //! let body = stream.next_frame()?.expect("the frame is complete");
@@ -48,9 +45,9 @@
 //! # Ok::<(), peerchannel_wire::DecodeError>(())
 //! ```
 //!
-//! # What is not here
-//! No sockets, no clock, no randomness, no tasks, no policy: whether a frame is *welcome* is for
-//! the mesh crate to say, whether a signature is *good* for the security crate.
+//! # Scope
+//! This crate has no sockets, clock, randomness, tasks or policy. The mesh crate decides whether a frame is
+//! acceptable, and the security crate whether a signature is valid.
 
 mod address;
 mod admission;

@@ -1,4 +1,4 @@
-//! Member records: what a node says of itself, signed, and what others say of its state.
+//! Member records: a node's signed self-description, and its status as reported by others.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -20,35 +20,34 @@ use crate::transcript::Transcript;
 
 const CONTEXT: &str = "peerchannel/1 member";
 
-/// What a node says of itself in one mesh.
+/// A node's self-description in one mesh.
 ///
-/// Of two records of one node the one with the higher (epoch, incarnation) is newer. Only
-/// the node itself raises its incarnation: to announce a change, or to refute a report that
-/// it failed (SWIM section 4.2).
+/// Of two records of one node, the one with the higher (epoch, incarnation) is newer. Only the node itself
+/// increments its incarnation, to announce a change or to refute a report that it failed (SWIM section 4.2).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberFacts {
     /// The node.
     pub node: NodeId,
-    /// Its join.
+    /// The node's epoch.
     pub epoch: Epoch,
-    /// The number of its changes within a join.
+    /// The version of the record within the epoch.
     pub incarnation: u32,
-    /// The name it shows.
+    /// The node's display name.
     pub name: MemberName,
-    /// Where it can be dialed, best first; may be empty (at most 16).
+    /// The addresses at which the node can be dialed, best first. May be empty; at most 16.
     pub addresses: Vec<SocketAddr>,
-    /// What its application says of it: at most 512 bytes, empty if nothing.
+    /// Application-defined metadata: at most 512 bytes, and possibly empty.
     pub metadata: Bytes,
-    /// Somebody has dialed it and reached it in this join.
+    /// Whether the node has accepted an inbound connection in this epoch.
     pub dialable: bool,
-    /// It takes a break: it has no links, and does not count as failed.
+    /// Whether the node is suspended: it has no links, but does not count as failed.
     pub suspended: bool,
-    /// In meshes with certificates: why it is a member, and under which name.
+    /// In meshes with certificates: the proof of membership and of the name.
     pub certificate: Option<Arc<MemberCertificate>>,
 }
 
 impl MemberFacts {
-    /// Facts of a node of which nothing but its name is known: no addresses, no metadata.
+    /// Creates facts with a name, but without addresses or metadata.
     #[must_use]
     pub const fn new(node: NodeId, epoch: Epoch, incarnation: u32, name: MemberName) -> Self {
         Self {
@@ -64,8 +63,8 @@ impl MemberFacts {
         }
     }
 
-    /// Encodes the facts: what the node signs and others pass on verbatim. Addresses beyond
-    /// the 16th and metadata beyond the 512th byte are left out.
+    /// Encodes the facts for signing. Addresses beyond the 16th and metadata beyond the 512th byte are
+    /// dropped.
     #[must_use]
     pub fn unsigned(self) -> UnsignedMember {
         self.unsigned_with_instance(None)
@@ -117,7 +116,7 @@ pub struct UnsignedMember {
 }
 
 impl UnsignedMember {
-    /// Adds as much of an archive's scope as fits into a record, unless it has one.
+    /// Adds an archive's scope, unless the record already has one. Omits the channel list if it does not fit.
     #[must_use]
     pub fn with_scope(self, scope: &ArchiveScope) -> Self {
         for scope in [scope.clone(), ArchiveScope::new(scope.store, Vec::new())] {
@@ -133,13 +132,13 @@ impl UnsignedMember {
         self
     }
 
-    /// What the node signs.
+    /// Returns the transcript for the node to sign.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId) -> Transcript {
         transcript(mesh, &self.encoded)
     }
 
-    /// Completes the record.
+    /// Attaches the signature.
     #[must_use]
     pub fn sign(self, signature: Signature) -> MemberRecord {
         MemberRecord(Arc::new(Signed {
@@ -153,13 +152,13 @@ impl UnsignedMember {
     }
 }
 
-/// Facts with the signature of the node they are about. Cheap to clone: it never changes, and
-/// every table and frame that holds it shares it.
+/// A node's facts with its signature. Immutable and cheap to clone: all tables and frames share one
+/// allocation.
 #[derive(Debug, Clone)]
 pub struct MemberRecord(Arc<Signed>);
 
 impl PartialEq for MemberRecord {
-    /// Word for word: the facts say no more than the bytes they were read from.
+    /// Compares the signature and the encoded bytes, which determine the facts.
     fn eq(&self, other: &Self) -> bool {
         let same = || self.0.signature == other.0.signature && self.0.encoded == other.0.encoded;
         Arc::ptr_eq(&self.0, &other.0) || same()
@@ -179,32 +178,32 @@ struct Signed {
 }
 
 impl MemberRecord {
-    /// What the node says of itself; to be believed once the signature verified.
+    /// Returns the facts, which are untrusted until the signature is verified.
     #[must_use]
     pub fn facts(&self) -> &MemberFacts {
         &self.0.facts
     }
 
-    /// A random number that identifies the process that signed it. Copies of an identity may share
-    /// an epoch, but not this. `None` in records of older releases.
+    /// Returns the random id of the process that signed the record. It distinguishes copies of an identity
+    /// that share an epoch. `None` in records of older releases.
     #[must_use]
     pub fn instance(&self) -> Option<NonZeroU32> {
         self.0.instance
     }
 
-    /// Whether the node keeps messages on disk and serves them.
+    /// Returns whether the node stores messages on disk and serves them.
     #[must_use]
     pub fn is_archive(&self) -> bool {
         self.0.archive
     }
 
-    /// What an archive keeps. `None` in records of release 0.2.0.
+    /// Returns an archive's store id and channels. `None` in records of release 0.2.0.
     #[must_use]
     pub fn archive_scope(&self) -> Option<&ArchiveScope> {
         self.0.scope.as_deref()
     }
 
-    /// The record as bytes, for a file.
+    /// Encodes the record for storage in a file.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         self.to_proto().encode_to_vec()
@@ -218,25 +217,25 @@ impl MemberRecord {
         Self::from_field(Some(&proto::MemberRecord::decode(bytes)?))
     }
 
-    /// The signature by the node's key.
+    /// Returns the node's signature.
     #[must_use]
     pub fn signature(&self) -> &Signature {
         &self.0.signature
     }
 
-    /// What the signature must cover.
+    /// Returns the transcript that the signature must cover.
     #[must_use]
     pub fn transcript(&self, mesh: &MeshId) -> Transcript {
         transcript(mesh, &self.0.encoded)
     }
 
-    /// The node with the addresses it gave; `None` if it gave none that can be dialed.
+    /// Returns the node's id and advertised addresses, or `None` if none of them is dialable.
     #[must_use]
     pub fn address(&self) -> Option<NodeAddress> {
         NodeAddress::new(self.0.facts.node, self.0.facts.addresses.iter().copied())
     }
 
-    /// Bytes the record takes on the wire.
+    /// Returns the size of the encoded facts and the signature, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         self.0.encoded.len() + 64
@@ -279,28 +278,28 @@ fn facts_from(facts: proto::MemberFacts) -> Result<MemberFacts, DecodeError> {
     })
 }
 
-/// What is known of a member's state.
+/// The status of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberStatus {
-    /// It takes part.
+    /// The member is in the mesh.
     Alive,
-    /// It said goodbye.
+    /// The member left gracefully.
     Left,
-    /// It stopped answering. Refuted by a record with a higher incarnation.
+    /// The member stopped responding. A record with a higher incarnation refutes this.
     Failed,
 }
 
-/// A member record and the state its sender believes it to be in.
+/// A member record and the member's status according to the sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// The state.
+    /// The member's status.
     pub status: MemberStatus,
-    /// The record it is about.
+    /// The member's record.
     pub record: MemberRecord,
 }
 
 impl Member {
-    /// Bytes of the protobuf message: a status and a record, all keys of one byte.
+    /// Returns the size of the protobuf message: a status and a record, with one-byte field keys.
     pub(crate) fn message_len(&self) -> usize {
         let Signed { encoded, signature, .. } = &*self.record.0;
         let record = 1 + framed_len(encoded.len()) + 1 + framed_len(signature.as_bytes().len());
@@ -311,9 +310,8 @@ impl Member {
         proto::Member { status: status_to_proto(self.status).into(), record: Some(self.record.to_proto()) }
     }
 
-    /// What a neighbor passes on; `None` if the facts are not valid. Whom they are about wrote
-    /// and signed them. The neighbor may be of a release that takes them for valid, and is not
-    /// at fault.
+    /// Decodes an entry that a neighbor forwarded. Invalid facts yield `None` rather than an error: the
+    /// member wrote and signed them, and the neighbor may run a release that considers them valid.
     pub(crate) fn from_proto(message: &proto::Member) -> Result<Option<Self>, DecodeError> {
         let status = status_from_proto(message.status)?;
         let record = message.record.as_ref().ok_or(DecodeError::Missing("member"))?;
@@ -357,13 +355,13 @@ mod tests {
         proto::Member { status: proto::MemberStatus::Alive.into(), record: Some(record) }
     }
 
-    /// Valid facts, followed by a field of this many bytes that this release does not know.
+    /// Returns valid facts followed by an unknown field of `size` bytes.
     fn facts_with_unknown(size: usize) -> Vec<u8> {
         let node = NodeId::from_bytes([1; 32]);
         let facts = MemberFacts::new(node, Epoch::new(1).unwrap(), 0, MemberName::default());
         let mut encoded = facts.unsigned().encoded.to_vec();
         let room = u16::try_from(size).unwrap();
-        // Field 100, of bytes, with a length of two bytes.
+        // Field 100, length-delimited, with a two-byte length.
         encoded.extend([0xa2, 0x06, room.to_le_bytes()[0] | 0x80, u8::try_from(room >> 7).unwrap()]);
         encoded.resize(encoded.len() + size, 0);
         encoded
@@ -385,7 +383,7 @@ mod tests {
         for facts in [facts_with_unknown(MEMBER_FACTS_MAX), too_much, vec![], vec![0xff; 9]] {
             assert_eq!(Member::from_proto(&statement(&facts)), Ok(None));
         }
-        // These the neighbor writes itself.
+        // The forwarder writes these fields itself, so they are errors.
         let mut unsigned = statement(&facts_with_unknown(0));
         unsigned.record.as_mut().unwrap().signature = Bytes::new();
         assert!(Member::from_proto(&unsigned).is_err());

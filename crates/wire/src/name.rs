@@ -1,4 +1,4 @@
-//! Names that people give: of meshes, channels and members.
+//! User-chosen names of meshes, channels and members.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,40 +8,40 @@ use unicode_normalization::UnicodeNormalization as _;
 
 use crate::limits::{CHANNEL_NAME_MAX, MEMBER_NAME_MAX, MESH_NAME_MAX};
 
-/// A text that cannot be the name it was meant to be.
+/// The reason that a text is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum NameError {
-    /// Nothing, or nothing but white space.
+    /// The name is empty or only whitespace.
     #[error("a {kind} name must not be empty")]
     Empty {
-        /// What it was to name: "mesh", "channel" or "member".
+        /// The kind of name: "mesh", "channel" or "member".
         kind: &'static str,
     },
     /// Longer than the limit.
     #[error("the {kind} name has {length} bytes, the limit is {limit}: choose a shorter one")]
     TooLong {
-        /// What it was to name.
+        /// The kind of name.
         kind: &'static str,
         /// Its length in UTF-8 bytes.
         length: usize,
         /// The limit in bytes.
         limit: usize,
     },
-    /// Holds a character that cannot be seen or would break a line.
+    /// The name contains a control character.
     #[error("the {kind} name {name:?} contains the control character {character:?}: remove it")]
     Control {
-        /// What it was to name.
+        /// The kind of name.
         kind: &'static str,
         /// The name.
         name: String,
         /// The character.
         character: char,
     },
-    /// Begins or ends with white space, which nobody would see when typing it elsewhere.
+    /// The name begins or ends with whitespace, which a user who retypes it would miss.
     #[error("the {kind} name {name:?} begins or ends with white space: remove it")]
     Padded {
-        /// What it was to name.
+        /// The kind of name.
         kind: &'static str,
         /// The name.
         name: String,
@@ -64,23 +64,23 @@ fn check(kind: &'static str, name: &str, limit: usize) -> Result<(), NameError> 
     Ok(())
 }
 
-/// Whether two texts are canonically equivalent, as an accented letter is to its base letter and accent.
+/// Returns whether two texts are canonically equivalent in Unicode, like a composed and a decomposed accent.
 pub(crate) fn is_equivalent(a: &str, b: &str) -> bool {
     a == b || (!(a.is_ascii() && b.is_ascii()) && a.nfd().eq(b.nfd()))
 }
 
-/// The name of a mesh: what people tell each other to meet.
+/// The human-readable name of a mesh.
 ///
-/// 1 to 190 bytes of UTF-8, no control characters, no white space at the ends. Names that
-/// differ only in case are the same mesh, as in Peer Channel: the lower-case form is kept.
+/// 1 to 190 bytes of UTF-8, without control characters or surrounding whitespace. As in Peer Channel, names
+/// are case-insensitive, and are stored in lower case.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MeshName(Arc<str>);
 
 impl MeshName {
-    /// Checks a name and puts it into lower case.
+    /// Validates a name and converts it to lower case.
     ///
     /// # Errors
-    /// [`NameError`] says what is wrong with it and what to do.
+    /// [`NameError`] if the name is invalid.
     pub fn new(name: &str) -> Result<Self, NameError> {
         check("mesh", name, MESH_NAME_MAX)?;
         let lower = name.to_lowercase();
@@ -89,7 +89,7 @@ impl MeshName {
         Ok(Self(lower.into()))
     }
 
-    /// The name in Unicode NFC, and without the `net.p2p://` and the final `/` of a WCF address.
+    /// Returns the name in Unicode NFC, without the `net.p2p://` and the final `/` of a WCF address.
     ///
     /// ```
     /// use peerchannel_wire::MeshName;
@@ -103,7 +103,7 @@ impl MeshName {
         Self::new(&name.nfc().collect::<String>()).unwrap_or_else(|_| self.clone())
     }
 
-    /// The name in lower case.
+    /// Returns the name in lower case.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -116,16 +116,16 @@ impl MeshName {
 pub struct ChannelName(Arc<str>);
 
 impl ChannelName {
-    /// Checks a name.
+    /// Validates a channel name.
     ///
     /// # Errors
-    /// [`NameError`] says what is wrong with it and what to do.
+    /// [`NameError`] if the name is invalid.
     pub fn new(name: &str) -> Result<Self, NameError> {
         check("channel", name, CHANNEL_NAME_MAX)?;
         Ok(Self(name.into()))
     }
 
-    /// The name in Unicode NFC, which is the same for all of its spellings that look alike.
+    /// Returns the name in Unicode NFC, which is equal for all canonically equivalent spellings.
     #[must_use]
     pub fn normalized(&self) -> Self {
         if self.0.is_ascii() {
@@ -134,27 +134,27 @@ impl ChannelName {
         Self::new(&self.0.nfc().collect::<String>()).unwrap_or_else(|_| self.clone())
     }
 
-    /// Whether its Unicode NFC and NFD forms differ, or it is in neither.
+    /// Returns whether the name differs from its Unicode NFC or NFD form.
     pub(crate) fn has_other_spellings(&self) -> bool {
         !(self.0.nfc().eq(self.0.chars()) && self.0.nfd().eq(self.0.chars()))
     }
 
-    /// The name.
+    /// Returns the name.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// The name a member shows to people: at most 64 bytes of UTF-8, not unique, may be empty.
+/// A member's display name: at most 64 bytes of UTF-8. It need not be unique, and may be empty.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct MemberName(Arc<str>);
 
 impl MemberName {
-    /// Checks a name; the empty name means "none given".
+    /// Validates a member name. The empty name means that none was given.
     ///
     /// # Errors
-    /// [`NameError`] says what is wrong with it and what to do.
+    /// [`NameError`] if the name is invalid.
     pub fn new(name: &str) -> Result<Self, NameError> {
         if !name.is_empty() {
             check("member", name, MEMBER_NAME_MAX)?;
@@ -162,19 +162,19 @@ impl MemberName {
         Ok(Self(name.into()))
     }
 
-    /// The name in Unicode NFC.
+    /// Returns the name in Unicode NFC.
     #[must_use]
     pub fn normalized(&self) -> Self {
         Self::new(&self.0.nfc().collect::<String>()).unwrap_or_else(|_| self.clone())
     }
 
-    /// Whether a text is this name, in any Unicode normalization form.
+    /// Returns whether `text` equals this name, in any Unicode normalization form.
     #[must_use]
     pub fn matches(&self, text: &str) -> bool {
         is_equivalent(&self.0, text)
     }
 
-    /// The name; empty if none was given.
+    /// Returns the name, which is empty if none was given.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -1,8 +1,6 @@
-//! What neighbors tell each other so that both find better ones: coordinates, spare links, shuffles.
+//! Frames for neighbor selection: spare link counts, shuffles, and the unused coordinates.
 //!
-//! All of it belongs to [`Features::NEIGHBORHOOD`](crate::Features::NEIGHBORHOOD). A coordinate
-//! is a claim: it may help to choose whom to dial, and never proves anything
-//! (docs/protocol.md section 3).
+//! They belong to [`Features::NEIGHBORHOOD`](crate::Features::NEIGHBORHOOD) (docs/protocol.md section 3).
 
 use std::time::Duration;
 
@@ -11,10 +9,12 @@ use crate::error::{DecodeError, limit};
 use crate::generated as proto;
 use crate::limits::{COORDINATE_MAX_US, SHUFFLE_HOPS_MAX, SHUFFLED_NODES_MAX};
 
-/// A place in a space in which distances are round-trip times: a plane, and a height for the
-/// last mile that every path of the node crosses (Vivaldi, SIGCOMM 2004).
+/// A network coordinate. Reserved in effect: nodes do not send coordinates, and ignore them on receipt.
 ///
-/// Invariant: no part is beyond 10 s, the error is at most 1000 per mille.
+/// It is a point in a plane plus a height for the last mile, such that distances approximate round-trip times
+/// (Vivaldi, SIGCOMM 2004).
+///
+/// Invariant: no component exceeds 10 s, and the error is at most 1000 per mille.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Coordinate {
     x: i32,
@@ -23,12 +23,12 @@ pub struct Coordinate {
     error: u32,
 }
 
-/// The error of a node that knows nothing of its place.
+/// The error of a completely unknown coordinate, per mille.
 const ERROR_MAX: u32 = 1000;
 
 impl Coordinate {
-    /// A place given in microseconds, with its error in per mille. What is out of range is
-    /// brought to the nearest value that is not.
+    /// Creates a coordinate from components in microseconds and an error in per mille. Values are clamped to
+    /// their range.
     #[must_use]
     pub fn new(x: i32, y: i32, height: u32, error: u32) -> Self {
         let most = COORDINATE_MAX_US.cast_signed();
@@ -40,31 +40,31 @@ impl Coordinate {
         }
     }
 
-    /// The first axis of the plane, in microseconds.
+    /// Returns the first axis of the plane, in microseconds.
     #[must_use]
     pub const fn x(&self) -> i32 {
         self.x
     }
 
-    /// The second axis, in microseconds.
+    /// Returns the second axis of the plane, in microseconds.
     #[must_use]
     pub const fn y(&self) -> i32 {
         self.y
     }
 
-    /// The last mile, there and back, in microseconds.
+    /// Returns the round-trip time of the last mile, in microseconds.
     #[must_use]
     pub const fn height(&self) -> u32 {
         self.height
     }
 
-    /// How far its node trusts it: 0 = exact, 1000 = not at all. Per mille.
+    /// Returns the estimated error per mille: 0 is exact, and 1000 is unusable.
     #[must_use]
     pub const fn error(&self) -> u32 {
         self.error
     }
 
-    /// The round-trip time between two places, as far as coordinates can tell.
+    /// Returns the estimated round-trip time between two coordinates.
     #[must_use]
     pub fn distance(&self, other: &Self) -> Duration {
         let square = |a: i32, b: i32| {
@@ -93,28 +93,28 @@ impl Coordinate {
     }
 }
 
-/// How many links a node could lose.
+/// The number of links that a node could give up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Balance {
-    /// Before it is short of neighbors: above its low limit.
+    /// Number of neighbors above the node's low limit.
     pub spare: u32,
-    /// Before it has fewer than it wants: above its target.
+    /// Number of neighbors above the node's target.
     pub surplus: u32,
 }
 
 /// Answers a ping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pong {
-    /// The ping's.
+    /// The nonce of the ping.
     pub nonce: u64,
-    /// Where the sender believes to be.
+    /// Reserved in effect: nodes do not send this field, and ignore it on receipt.
     pub coordinate: Option<Coordinate>,
-    /// What links the sender could do without.
+    /// How many links the sender could give up.
     pub balance: Option<Balance>,
 }
 
 impl Pong {
-    /// The answer to the ping with this nonce, of a node that says nothing of itself.
+    /// Creates a pong that carries only the nonce.
     #[must_use]
     pub const fn plain(nonce: u64) -> Self {
         Self { nonce, coordinate: None, balance: None }
@@ -139,15 +139,15 @@ impl Pong {
     }
 }
 
-/// Why the opener of a link wants this neighbor.
+/// The opener's reason for requesting a neighbor link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum LinkKind {
-    /// To have enough neighbors, near ones where there is a choice.
+    /// The opener needs more neighbors, and prefers those with a low RTT.
     #[default]
     Near,
-    /// Picked uniformly from all members it heard of: what keeps the mesh in one piece.
+    /// The opener picked the peer uniformly from all known members. Such links keep the mesh connected.
     Far,
-    /// It has enough neighbors, and looks for one that is nearer than its slowest.
+    /// The opener has enough neighbors, and is looking for one with a lower RTT than its slowest.
     Trial,
 }
 
@@ -160,7 +160,7 @@ impl LinkKind {
         }
     }
 
-    /// A kind that a later release may add is a link like any other.
+    /// Decodes the kind, treating unknown values from later releases as `Near`.
     pub(crate) fn from_proto(kind: i32) -> Self {
         match proto::LinkKind::try_from(kind) {
             Ok(proto::LinkKind::Far) => Self::Far,
@@ -170,18 +170,18 @@ impl LinkKind {
     }
 }
 
-/// A node that a shuffle tells of.
+/// A node that is advertised in a shuffle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShuffledNode {
-    /// The node and where it was dialed, or says it can be.
+    /// The node's id, with addresses at which it was dialed or that it advertises.
     pub address: NodeAddress,
-    /// Where it believes to be.
+    /// Reserved in effect: nodes do not send this field, and ignore it on receipt.
     pub coordinate: Option<Coordinate>,
-    /// Seconds since it was last known to be there.
+    /// Seconds since the node was last known to be alive.
     pub age_s: u32,
 }
 
-/// Tells of a few nodes, and walks on.
+/// A sample of nodes that is forwarded along a random walk.
 ///
 /// Invariant: at most 8 hops, at most 16 nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -191,27 +191,27 @@ pub struct Shuffle {
 }
 
 impl Shuffle {
-    /// A shuffle that may travel so many more links (at most 8). Nodes beyond the 16th are
-    /// left out.
+    /// Creates a shuffle that may traverse `hops_left` further links (at most 8). Nodes beyond the 16th are
+    /// dropped.
     #[must_use]
     pub fn new(hops_left: u32, mut nodes: Vec<ShuffledNode>) -> Self {
         nodes.truncate(SHUFFLED_NODES_MAX);
         Self { hops_left: hops_left.min(SHUFFLE_HOPS_MAX), nodes }
     }
 
-    /// Links it may still travel.
+    /// Returns the number of further links that the shuffle may traverse.
     #[must_use]
     pub const fn hops_left(&self) -> u32 {
         self.hops_left
     }
 
-    /// The nodes it tells of.
+    /// Returns the advertised nodes.
     #[must_use]
     pub fn nodes(&self) -> &[ShuffledNode] {
         &self.nodes
     }
 
-    /// The same, one link further; `None` if its walk ends here.
+    /// Returns the shuffle to forward, with one hop fewer, or `None` if its walk ends here.
     #[must_use]
     pub fn further(&self) -> Option<Self> {
         let hops_left = self.hops_left.checked_sub(1)?;

@@ -28,7 +28,7 @@ pub struct ChannelPattern(ChannelName);
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum PatternError {
-    /// It breaks a rule of channel names.
+    /// The pattern is not a valid channel name.
     #[error(transparent)]
     Name(#[from] NameError),
     /// A wildcard shares its level with other characters.
@@ -55,13 +55,13 @@ impl ChannelPattern {
         Ok(Self(text))
     }
 
-    /// A pattern as it travels, which may also be a name with `+` or `#` within a level.
+    /// Decodes a pattern from the wire, where it may also be a plain name with `+` or `#` within a level.
     pub(crate) fn decode(text: &str) -> Result<Self, PatternError> {
         let name = Self(ChannelName::new(text)?);
         if name.has_wildcards() { Self::new(text) } else { Ok(name) }
     }
 
-    /// Whether a channel matches.
+    /// Returns whether `channel` matches.
     #[must_use]
     pub fn matches(&self, channel: &ChannelName) -> bool {
         if channel.as_str().starts_with('$') && matches!(self.as_str().split('/').next(), Some("+" | "#")) {
@@ -79,19 +79,19 @@ impl ChannelPattern {
         levels.next().is_none()
     }
 
-    /// Whether a level is `+` or `#`.
+    /// Returns whether any level is `+` or `#`.
     #[must_use]
     pub fn has_wildcards(&self) -> bool {
         self.as_str().split('/').any(|level| matches!(level, "+" | "#"))
     }
 
-    /// The pattern as it was written.
+    /// Returns the pattern as it was written.
     #[must_use]
     pub fn as_str(&self) -> &str {
         self.0.as_str()
     }
 
-    /// Its text as a name, which is how a [`Cursor`](crate::Cursor) refers to it.
+    /// Returns the pattern's text as a name, which is how a [`Cursor`](crate::Cursor) refers to it.
     #[must_use]
     pub const fn as_name(&self) -> &ChannelName {
         &self.0
@@ -124,8 +124,8 @@ pub enum Channels {
 }
 
 impl Channels {
-    /// A channel under every spelling that looks alike, such as its Unicode NFC and NFD forms.
-    /// A name with a level that is `+` or `#` is taken as it is written.
+    /// Selects a channel in all canonically equivalent spellings, such as its Unicode NFC and NFD forms. A
+    /// name with a level that is `+` or `#` is selected exactly as written.
     #[must_use]
     pub fn named(name: ChannelName) -> Self {
         let pattern = ChannelPattern(name);
@@ -136,7 +136,7 @@ impl Channels {
         }
     }
 
-    /// The name, if it selects one channel in one or all spellings.
+    /// Returns the name, if the selection is a single channel in one or all spellings.
     #[must_use]
     pub fn name(&self) -> Option<&ChannelName> {
         match self {
@@ -146,7 +146,7 @@ impl Channels {
         }
     }
 
-    /// Whether a channel is selected.
+    /// Returns whether `channel` is selected.
     #[must_use]
     pub fn contains(&self, channel: &ChannelName) -> bool {
         match self {
@@ -156,13 +156,13 @@ impl Channels {
         }
     }
 
-    /// Whether every channel of another selection is selected.
+    /// Returns whether this selection includes every channel of `other`.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::All, _) => true,
             (_, Self::One(channel)) => self.contains(channel),
-            // The other one is read as a name, whose `#` only a `#` at or before its level matches.
+            // Match `narrow` as a name. Its `#` is covered only by a `#` at the same or an earlier level.
             (Self::Matching(wide), Self::Matching(narrow)) => {
                 let hash_level =
                     |pattern: &ChannelPattern| pattern.as_str().split('/').position(|level| level == "#");
@@ -173,7 +173,7 @@ impl Channels {
         }
     }
 
-    /// Whether a channel may be in both selections. `false` is certain.
+    /// Returns whether a channel may be in both selections. May give false positives, but no false negatives.
     #[must_use]
     pub fn may_overlap(&self, other: &Self) -> bool {
         let (a, b) = match (self, other) {
@@ -193,14 +193,14 @@ impl Channels {
         }
     }
 
-    /// What all selected names begin with, to narrow a search in sorted names.
+    /// Returns a prefix of all selected names, to narrow a search in sorted names.
     #[must_use]
     pub fn prefix(&self) -> &str {
         match self {
             Self::All => "",
             Self::Matching(pattern) => {
                 let literal = pattern.as_str().split(['+', '#']).next().unwrap_or_default();
-                // Other spellings may differ from the letter before the first non-ASCII character on.
+                // A combining accent also changes the letter before the first non-ASCII character.
                 let stable = literal.find(|c: char| !c.is_ascii()).map(|at| at.saturating_sub(1));
                 let literal = &literal[..stable.unwrap_or(literal.len())];
                 // `a/#` also matches `a`.

@@ -32,7 +32,7 @@ impl PathProbe {
     /// The first bytes of every probe.
     pub const PREFIX: &[u8] = b"\0pcprobe";
 
-    /// The datagram, padded to at least `length` bytes.
+    /// Encodes the datagram, padded to at least `length` bytes.
     #[must_use]
     pub fn encode(&self, length: usize) -> Vec<u8> {
         let Self { route, challenge, response, ready, mac } = *self;
@@ -51,7 +51,7 @@ impl PathProbe {
     }
 }
 
-/// Asks for the address that a datagram came from, or tells it.
+/// A request for the sender's observed address, or the reply to one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Echo {
     /// Pairs a reply with its request.
@@ -64,10 +64,10 @@ impl Echo {
     /// The first bytes of every request and reply.
     pub const PREFIX: &[u8] = b"\0pcecho1";
 
-    /// The shortest request. Every reply fits, so replies amplify nothing.
+    /// Minimum size of a request in bytes. No reply is larger, which prevents amplification.
     pub const LENGTH_MIN: usize = 48;
 
-    /// The datagram, padded to at least `length` bytes.
+    /// Encodes the datagram, padded to at least `length` bytes.
     #[must_use]
     pub fn encode(&self, length: usize) -> Vec<u8> {
         let message =

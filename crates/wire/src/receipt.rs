@@ -1,7 +1,7 @@
-//! Roll calls and receipts: how far all members are with an origin's messages.
+//! Roll calls and receipts, by which an origin learns which members have received its messages.
 //!
-//! Both belong to [`Features::RECEIPTS`](crate::Features::RECEIPTS). Who is asked, and who is
-//! waited for, is the mesh crate's affair (docs/protocol.md section 4.6).
+//! Both belong to [`Features::RECEIPTS`](crate::Features::RECEIPTS). The mesh crate decides which peers to
+//! ask and wait for (docs/protocol.md section 4.6).
 
 use crate::error::DecodeError;
 use crate::generated as proto;
@@ -9,16 +9,16 @@ use crate::id::Sequence;
 use crate::stream::StreamRange;
 use crate::tree::Route;
 
-/// Asks how far the receiver is, and all whom it passes this on to.
+/// Requests a receipt from the receiver and from all nodes downstream of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RollCall {
-    /// Chosen at random by the origin: a node answers for itself once, whoever asks.
+    /// A random id chosen by the origin. A node counts itself once per nonce, even if several neighbors ask.
     pub nonce: u64,
-    /// The messages it is about.
+    /// The messages for which receipts are requested.
     pub messages: StreamRange,
-    /// Along which links it goes on: the way the messages went.
+    /// The route along which the request is forwarded, which is that of the messages.
     pub route: Route,
-    /// The origin wants to know how many have them, those included that do not keep up.
+    /// Whether the origin wants a count of the members that hold the messages, including lagging ones.
     pub count: bool,
 }
 
@@ -35,16 +35,16 @@ impl RollCall {
     }
 }
 
-/// Answers a [`RollCall`], and again when there is more to say.
+/// Answers a [`RollCall`]. Sent again when there is progress to report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Receipt {
-    /// The call's.
+    /// The nonce of the roll call.
     pub nonce: u64,
-    /// Every message up to this one is held by the sender, was held, or was reported as a gap.
+    /// The sender has received every message up to this sequence, or reported it as a gap.
     pub position: Sequence,
-    /// How many have all of the messages: the sender and those behind it.
+    /// Number of members that hold all of the messages, among the sender and the nodes downstream.
     pub members: u32,
-    /// The sender and all behind it that keep up are done: nothing follows.
+    /// Whether this is the final receipt: the sender and all downstream nodes that are not lagging are done.
     pub complete: bool,
 }
 

@@ -37,7 +37,7 @@ pub enum RelayFrame {
     Welcome {
         /// The client's address as the relay sees it.
         observed: SocketAddr,
-        /// Others can dial the relay, so the client may advertise it.
+        /// Whether other nodes can dial the relay, so that the client may advertise it.
         reachable: bool,
     },
     /// An offer of a path, or the answer to one.
@@ -46,7 +46,7 @@ pub enum RelayFrame {
     Packet {
         /// The receiver, which the relay replaces with the sender.
         session: SessionId,
-        /// End-to-end encrypted.
+        /// The datagram, which is encrypted end to end.
         datagram: Bytes,
     },
     /// The session that a frame was addressed to has ended.
@@ -55,7 +55,7 @@ pub enum RelayFrame {
     Unknown,
 }
 
-/// What two clients exchange before they relay packets and punch holes.
+/// The offer or answer that two clients exchange before they relay packets and punch holes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PathOffer {
     /// The receiver, which the relay replaces with the sender.
@@ -73,7 +73,7 @@ pub struct PathOffer {
 }
 
 impl RelayFrame {
-    /// The frame with its length prefix.
+    /// Encodes the frame with its length prefix.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let kind = match self {

@@ -18,7 +18,7 @@ use crate::address::is_dialable;
 /// The 96 bits before an IPv4 relay.
 const IPV4_PREFIX: u128 = 0x0100_0000_0000_0000_7265_6c79;
 
-/// Moves an IPv6 relay to its reserved range, and back.
+/// XOR mask that maps an IPv6 relay address to its reserved range, and back.
 const IPV6_FLIP: u128 = 0x60 << 120;
 
 /// The address of a relay through which a node can be reached.
@@ -35,7 +35,8 @@ const IPV6_FLIP: u128 = 0x60 << 120;
 pub struct RelayAddress(SocketAddr);
 
 impl RelayAddress {
-    /// `None` for an address that means nothing on another network, such as a loopback or link-local one.
+    /// Creates a relay address. Returns `None` if `address` is not routable, such as a loopback or link-local
+    /// one.
     #[must_use]
     pub fn new(address: SocketAddr) -> Option<Self> {
         let ip = address.ip().to_canonical();
@@ -47,7 +48,7 @@ impl RelayAddress {
         (is_routable && is_dialable(&address)).then_some(Self(address))
     }
 
-    /// The relay that an entry of an address list stands for, or `None` for a direct address.
+    /// Decodes the relay from an entry of an address list. Returns `None` for a direct address.
     #[must_use]
     pub fn from_entry(entry: SocketAddr) -> Option<Self> {
         let IpAddr::V6(ip) = entry.ip() else { return None };
@@ -62,7 +63,7 @@ impl RelayAddress {
         Self::new(SocketAddr::new(ip, entry.port()))
     }
 
-    /// The entry for an address list.
+    /// Encodes the relay as an entry of an address list.
     #[must_use]
     pub fn to_entry(self) -> SocketAddr {
         let bits = match self.0.ip() {
@@ -72,7 +73,7 @@ impl RelayAddress {
         SocketAddr::new(Ipv6Addr::from_bits(bits).into(), self.0.port())
     }
 
-    /// Where the relay listens.
+    /// Returns the relay's socket address.
     #[must_use]
     pub const fn get(self) -> SocketAddr {
         self.0

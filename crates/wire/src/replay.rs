@@ -22,65 +22,65 @@ use crate::scan::{Scan, ScanEnd, Scanned, Watermark};
 use crate::sequence_set::SequenceSet;
 use crate::stream::{StreamId, StreamRange, channel, ranges_to_proto};
 
-/// `ReplayRanges.ranges`
+/// Field number of `ReplayRanges.ranges`.
 const RANGES_FIELD: u32 = 1;
 
-/// Where a member looks for the answer.
+/// The storage tier from which a member answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Tier {
-    /// Its retention, which every member has.
+    /// In-memory retention, which every member has.
     Memory,
-    /// Its message store.
+    /// The on-disk message store.
     Archive,
 }
 
-/// What the reading member sends.
+/// A request from the reading member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReplayRequest {
-    /// Which streams are held?
+    /// Lists the streams that the member holds.
     List(Tier, ReplayQuery),
-    /// The latest values, in the order of channel and key. Each is a batch with one body.
+    /// Requests the latest values, in the order of channel and key. Each is a batch with one body.
     Values(Tier, ReplayQuery),
-    /// The batches of these ranges, in the order of publish time. At most [`REPLAY_RANGES_MAX`].
+    /// Requests the batches of at most [`REPLAY_RANGES_MAX`] ranges, in the order of publish time.
     Read(Tier, Vec<StreamRange>),
-    /// Turns the session into one for receipts, which takes only the following two.
+    /// Turns the session into a receipt session, which accepts only `Watch` and `Pull`.
     Receipts,
-    /// Report every synced change of a stream.
+    /// Requests a report after every synced change of a stream.
     Watch(StreamId),
-    /// Fetch the sender's own messages from its memory.
+    /// Asks the archive to fetch the sender's own messages from the sender's memory.
     Pull,
-    /// Which streams grew? A member that cannot tell answers as to [`List`](Self::List). From memory, streams
-    /// outside the window may be left out.
+    /// Lists the streams that grew. A member that does not support scans answers as for [`List`](Self::List).
+    /// The memory tier may omit streams outside the window.
     Scan(Tier, Box<Scan>),
-    /// An archive's [`Values`](Self::Values), followed by those that it has lost to damage. An earlier release
-    /// leaves these out.
+    /// Requests an archive's [`Values`](Self::Values), followed by those lost to damage. Earlier releases
+    /// omit the damaged ones.
     ValuesAndDamage(ReplayQuery),
 }
 
 /// The streams or values that a request is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplayQuery {
-    /// Their channels.
+    /// The selected channels.
     pub channels: Channels,
-    /// Their publisher; `None` is any.
+    /// The selected publisher; `None` for any.
     pub publisher: Option<NodeId>,
-    /// Leaves out what has not changed since this revision of the store.
+    /// Excludes entries that have not changed since this revision of the store.
     pub changed_after: u64,
-    /// What [`Listed::start`] refers to. Values from before a [`Window::Since`] may be left out.
+    /// The window that determines [`Listed::start`]. Values from before a [`Window::Since`] may be omitted.
     pub window: Window,
-    /// Values begin after this key of this channel.
+    /// For pagination of values: resume after this channel and key.
     pub after: Option<(ChannelName, Bytes)>,
 }
 
 impl ReplayQuery {
-    /// Everything in some channels.
+    /// Creates a query for everything in `channels`.
     #[must_use]
     pub const fn new(channels: Channels) -> Self {
         Self { channels, publisher: None, changed_after: 0, window: Window::Since(0), after: None }
     }
 
-    /// Whether a stream is selected.
+    /// Returns whether `stream` is selected.
     #[must_use]
     pub fn contains(&self, stream: &StreamId) -> bool {
         self.channels.contains(&stream.channel) && self.publisher.is_none_or(|node| node == stream.origin)
@@ -92,23 +92,23 @@ impl ReplayQuery {
 pub enum Window {
     /// From this time on, in ms since 1970.
     Since(u64),
-    /// So many messages of all streams together.
+    /// The given number of most recent messages, over all streams.
     Last(u32),
 }
 
-/// What the serving member sends.
+/// A reply from the serving member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReplayReply {
-    /// One stream.
+    /// One stream of a listing.
     Listed(Listed),
     /// The publisher of batches that follow.
     Publisher(PublisherRecord),
-    /// One batch. Nothing about it is verified yet.
+    /// One batch, which has not been verified yet.
     Batch(LoggedBatch),
     /// The answer is complete.
     End(ReplayEnd),
-    /// The archive does not keep the channel of a watched stream.
+    /// The archive does not store the channel of a watched stream.
     Declined(StreamId),
     /// The session ends for this reason, which is untrusted text.
     Failed(String),
@@ -116,24 +116,26 @@ pub enum ReplayReply {
     Scanned(Scanned),
     /// The page of a scan is complete. [`End`](Self::End) follows.
     ScanEnd(ScanEnd),
-    /// Precedes the page of a scan: the archive holds what another store had in these channels at this watermark.
+    /// Precedes the page of a scan. The archive holds everything that another store had in the requested
+    /// channels at this watermark.
     Copied(Watermark),
-    /// In place of a batch: the archive knows of it, but has no intact copy.
+    /// Replaces a batch of which the archive has no intact copy.
     Damaged(DamagedBatch),
     /// A latest value of which the archive has no intact copy.
     DamagedValue(DamagedValue),
 }
 
-/// What a member holds of one stream.
+/// The messages of one stream that a member holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
     /// The stream.
     pub stream: StreamId,
-    /// Everything up to here has expired.
+    /// All messages up to this sequence have expired.
     pub expired: Sequence,
-    /// The messages, in at most [`REPLAY_SPANS_MAX`] ranges.
+    /// The held messages, in at most [`REPLAY_SPANS_MAX`] ranges.
     pub held: SequenceSet,
-    /// The part of `held` that may lack messages: withheld bodies, and holes beyond that limit.
+    /// The part of `held` that may lack messages: withheld bodies, and holes that were merged to limit the
+    /// number of ranges.
     pub doubtful: SequenceSet,
     /// The publish time of the last batch, in ms since 1970.
     pub last_ms: u64,
@@ -142,14 +144,14 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// A stream of which nothing is held.
+    /// Creates a listing of `stream` with no messages.
     #[must_use]
     pub fn new(stream: StreamId) -> Self {
         let (held, doubtful) = Default::default();
         Self { stream, expired: Sequence::ZERO, held, doubtful, last_ms: 0, start: None }
     }
 
-    /// Accounts for a batch.
+    /// Adds a batch's messages to the listing.
     pub fn add(&mut self, batch: &Batch) {
         if batch.last() >= self.end() {
             self.last_ms = batch.published_ms();
@@ -167,13 +169,13 @@ impl Listed {
         self.doubtful.coarsen(REPLAY_SPANS_MAX);
     }
 
-    /// The last message that is held or has expired.
+    /// Returns the last message that is held or has expired.
     #[must_use]
     pub fn end(&self) -> Sequence {
         self.held.last().unwrap_or(self.expired)
     }
 
-    /// The messages that are held for certain.
+    /// Returns the messages that are certainly held.
     #[must_use]
     pub fn certain(&self) -> SequenceSet {
         self.held.without(&self.doubtful)
@@ -185,7 +187,7 @@ impl Listed {
 pub struct PublisherRecord {
     /// The record, with its name and certificate.
     pub record: MemberRecord,
-    /// When it was current, in ms since 1970.
+    /// The time at which the record was known to be current, in ms since 1970.
     pub seen_ms: u64,
 }
 
@@ -207,14 +209,14 @@ pub struct ReplayEnd {
     pub store: Option<NonZeroU64>,
     /// The store's revision when the answer began.
     pub revision: u64,
-    /// The store keeps all of the requested channels.
+    /// Whether the store archives all of the requested channels.
     pub archived: bool,
-    /// Latest values were evicted.
+    /// Whether latest values were evicted.
     pub truncated: bool,
 }
 
 impl ReplayRequest {
-    /// The frame with its length prefix.
+    /// Encodes the frame with its length prefix.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         use replay_request::Kind;
@@ -258,7 +260,7 @@ impl ReplayRequest {
             }
             Kind::Values(query) => Self::Values(tier, ReplayQuery::from_proto(query)?),
             Kind::Read(read) => {
-                // Counted first: an empty range is 2 bytes here and about 100 in memory.
+                // Count before allocating: an empty range takes 2 bytes on the wire and about 100 in memory.
                 limit("ranges", count_field(&read, RANGES_FIELD)?, REPLAY_RANGES_MAX)?;
                 let read = proto::ReplayRanges::decode(read)?;
                 Self::Read(tier, read.ranges.iter().map(StreamRange::from_proto).collect::<Result<_, _>>()?)

@@ -1,10 +1,9 @@
-//! The directory protocol: what a node asks the resolver service and what it answers.
+//! The directory protocol: a node's requests to the resolver service, and its replies.
 //!
-//! One bidirectional stream per client carries requests one way and replies the other, each
-//! a varint length and one message (docs/protocol.md section 6). A request carries a number
-//! of the client's choice; its reply echoes it. The service knows a mesh only by its
-//! [`MeshKey`] and a client only by the node key of its connection: a request therefore
-//! never says who asks.
+//! One bidirectional stream per client carries requests and replies, each a varint length and one message
+//! (docs/protocol.md section 6). A reply echoes the number that the client gave its request. The service
+//! identifies a mesh only by its [`MeshKey`], and a client only by the node key of its connection, so
+//! requests carry no sender id.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -28,8 +27,8 @@ use crate::limits::{
 /// The ALPN of this version of the directory protocol (docs/protocol.md section 6).
 pub const RESOLVER_ALPN: &[u8] = b"peerchannel-resolver/1";
 
-/// What a directory knows a mesh by: 32 bytes derived from the mesh id, from which neither
-/// the id nor the name can be told (protocol.md section 6).
+/// The key by which a directory identifies a mesh: 32 bytes derived one-way from the mesh id, which do not
+/// expose the id or the name (protocol.md section 6).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MeshKey([u8; 32]);
 
@@ -40,7 +39,7 @@ impl MeshKey {
         Self(bytes)
     }
 
-    /// The 32 bytes.
+    /// Returns the 32 bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
@@ -55,7 +54,7 @@ impl MeshKey {
     }
 }
 
-/// 64 hex digits: for a resolver that keeps it as text.
+/// Formats the key as 64 hex digits, for resolvers that store it as text.
 impl fmt::Display for MeshKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
@@ -68,8 +67,8 @@ impl fmt::Debug for MeshKey {
     }
 }
 
-/// Names one registration at its service (16 random bytes). It is no secret and proves
-/// nothing: the node key of the connection does.
+/// The id of a registration at a directory (16 random bytes). It is not a secret: the node key of the
+/// connection authenticates the client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RegistrationId([u8; 16]);
 
@@ -80,7 +79,7 @@ impl RegistrationId {
         Self(bytes)
     }
 
-    /// The 16 bytes.
+    /// Returns the 16 bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
@@ -101,57 +100,56 @@ impl fmt::Debug for RegistrationId {
     }
 }
 
-/// What a node asks of the directory.
+/// A node's request to the directory.
 ///
-/// Addresses that no datagram can be sent to are left out by both sides; a request whose
-/// list holds none that is usable, or more than 16, is malformed.
+/// Both sides drop addresses that are not dialable. A request with no usable address, or more than 16, is
+/// malformed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ResolverRequest {
-    /// "I can be reached there": answered by [`ResolverReply::Registered`].
+    /// Registers the client's addresses. Answered by [`ResolverReply::Registered`].
     Register {
         /// The mesh.
         mesh: MeshKey,
-        /// Where, best first.
+        /// The client's addresses, best first.
         addresses: Vec<SocketAddr>,
     },
-    /// "I am still there": answered by [`ResolverReply::Refreshed`].
+    /// Renews a registration's lease. Answered by [`ResolverReply::Refreshed`].
     Refresh {
         /// The mesh.
         mesh: MeshKey,
-        /// The registration to keep.
+        /// The registration to renew.
         registration: RegistrationId,
     },
-    /// Replaces the addresses; answered by [`ResolverReply::Registered`]. If the
-    /// registration is unknown, it is made.
+    /// Replaces the addresses, or registers anew if the registration is unknown. Answered by
+    /// [`ResolverReply::Registered`].
     Update {
         /// The mesh.
         mesh: MeshKey,
         /// The registration to change.
         registration: RegistrationId,
-        /// Where, best first.
+        /// The client's new addresses, best first.
         addresses: Vec<SocketAddr>,
     },
-    /// "Forget me": answered by [`ResolverReply::Unregistered`], also if there was nothing
-    /// to forget.
+    /// Removes a registration. Answered by [`ResolverReply::Unregistered`], even if it did not exist.
     Unregister {
         /// The mesh.
         mesh: MeshKey,
-        /// The registration to end.
+        /// The registration to remove.
         registration: RegistrationId,
     },
-    /// "Who else is there?": answered by [`ResolverReply::Resolved`].
+    /// Looks up other nodes of a mesh. Answered by [`ResolverReply::Resolved`].
     Resolve {
         /// The mesh.
         mesh: MeshKey,
-        /// Most nodes wanted; a service returns at most 32 in any case.
+        /// Maximum number of nodes requested. A service never returns more than 32.
         nodes_max: u32,
     },
-    /// Asks how the service is set up: answered by [`ResolverReply::Settings`].
+    /// Requests the service's configuration. Answered by [`ResolverReply::Settings`].
     Settings,
 }
 
 impl ResolverRequest {
-    /// The mesh it is about; `None` if it is about the directory.
+    /// Returns the mesh that the request concerns, or `None` for a request about the directory itself.
     #[must_use]
     pub const fn mesh(&self) -> Option<&MeshKey> {
         match self {
@@ -164,8 +162,8 @@ impl ResolverRequest {
         }
     }
 
-    /// The request under `number` with its length prefix, ready to send. Addresses beyond
-    /// the first 16 usable ones are left out.
+    /// Encodes the request with its `number` and length prefix. Addresses beyond the first 16 usable ones are
+    /// dropped.
     #[must_use]
     pub fn encode(&self, number: u64) -> Bytes {
         let kind = match self {
@@ -194,10 +192,10 @@ impl ResolverRequest {
         encode_framed(&proto::ResolverRequest { request: number, kind: Some(kind) })
     }
 
-    /// The number and the request, from the body of a length-prefixed frame.
+    /// Decodes the request number and the request from the body of a frame.
     ///
     /// # Errors
-    /// [`DecodeError`] if it is not a valid request, an unknown kind included.
+    /// [`DecodeError`] if it is not a valid request, or its kind is unknown.
     pub fn decode(body: Bytes) -> Result<(u64, Self), DecodeError> {
         limit("request", body.len(), RESOLVER_FRAME_MAX)?;
         let message = proto::ResolverRequest::decode(body)?;
@@ -228,40 +226,39 @@ impl ResolverRequest {
     }
 }
 
-/// What the directory answers.
+/// The directory's reply to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ResolverReply {
     /// The registration is stored (durably, if the service is durable).
     Registered {
-        /// Its name from here on.
+        /// The registration's id, for use in later requests.
         registration: RegistrationId,
-        /// How long it stays without a refresh: 1 s to 24 h, whole milliseconds.
+        /// The lifetime without a refresh: 1 s to 24 h, in whole milliseconds.
         lifetime: Duration,
     },
-    /// The registration stays that much longer (1 s to 24 h, whole milliseconds), or, if
-    /// `None`, the service does not know it: register again.
+    /// The renewed lifetime (1 s to 24 h, in whole milliseconds). `None` if the registration is unknown, and
+    /// the client must register again.
     Refreshed(Option<Duration>),
-    /// Nothing is registered any more.
+    /// The registration no longer exists.
     Unregistered,
-    /// A random choice of other nodes of the mesh; at most 32, empty if there are none.
+    /// A random sample of other nodes of the mesh: at most 32, and empty if there are none.
     Resolved(Vec<NodeAddress>),
-    /// How the service is set up.
+    /// The service's configuration.
     Settings {
-        /// The service alone decides who connects to whom: nodes must not pass referrals.
+        /// Whether the service alone controls the topology, so that nodes must not exchange referrals.
         control_mesh_shape: bool,
-        /// How long a registration stays without a refresh: 1 s to 24 h.
+        /// The lifetime of a registration without a refresh: 1 s to 24 h.
         lifetime: Duration,
-        /// What shows that the service has a name, to those who trust its authority.
+        /// The certificate that proves the service's name to clients that trust its CA.
         certificate: Option<MemberCertificate>,
     },
-    /// The service does not do what was asked.
+    /// The service refused the request.
     Refused(ResolverRefusal),
 }
 
 impl ResolverReply {
-    /// The reply to request `number` with its length prefix, ready to send. Nodes beyond
-    /// the first 32 are left out, the detail of a refusal is cut at 256 bytes, and
-    /// lifetimes are brought into their range.
+    /// Encodes the reply to request `number` with its length prefix. Nodes beyond the first 32 are dropped,
+    /// the detail of a refusal is truncated to 256 bytes, and lifetimes are clamped to their range.
     #[must_use]
     pub fn encode(&self, number: u64) -> Bytes {
         let kind = match self {
@@ -295,10 +292,10 @@ impl ResolverReply {
         encode_framed(&proto::ResolverReply { request: number, kind: Some(kind) })
     }
 
-    /// The number of the request and the reply, from the body of a length-prefixed frame.
+    /// Decodes the request number and the reply from the body of a frame.
     ///
     /// # Errors
-    /// [`DecodeError`] if it is not a valid reply, an unknown kind included.
+    /// [`DecodeError`] if it is not a valid reply, or its kind is unknown.
     pub fn decode(body: Bytes) -> Result<(u64, Self), DecodeError> {
         limit("reply", body.len(), RESOLVER_FRAME_MAX)?;
         let message = proto::ResolverReply::decode(body)?;
@@ -333,26 +330,26 @@ impl ResolverReply {
     }
 }
 
-/// Why the directory does not do what was asked.
+/// The reason that the directory refused a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResolverRefusal {
-    /// The reason, for programs.
+    /// The machine-readable reason.
     pub kind: ResolverRefusalKind,
-    /// The reason, for people: at most 256 bytes.
+    /// A human-readable explanation of at most 256 bytes.
     pub detail: String,
 }
 
 /// The reasons of a [`ResolverRefusal`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ResolverRefusalKind {
-    /// The request makes no sense.
+    /// The request is invalid.
     Malformed,
-    /// The client, the mesh or the service has as many registrations as it may have, or the
-    /// client asks too often.
+    /// The client, mesh or service has reached its limit of registrations, or the client exceeded its rate
+    /// limit.
     Quota,
-    /// What the request is about does not exist.
+    /// The requested item does not exist.
     NotFound,
-    /// The service cannot do it now: its store fails or it is shutting down.
+    /// The service is temporarily unavailable: its store is failing, or it is shutting down.
     Unavailable,
 }
 

@@ -1,8 +1,8 @@
 //! Member digests: comparing two nodes' member tables by sums over ranges of node ids.
 //!
-//! As with [stream digests](crate::DigestRange), ranges that agree are done and others are
-//! split or listed. The difference is the fingerprint: a *sum* of one hash per member, so that
-//! a table of thousands keeps it up to date at each change instead of hashing itself anew.
+//! As with [stream digests](crate::DigestRange), matching ranges are skipped and others are split or listed.
+//! Here the fingerprint is a *sum* of one hash per member, so that a table of thousands can update it
+//! incrementally instead of rehashing.
 
 use bytes::Bytes;
 
@@ -12,29 +12,29 @@ use crate::id::{Epoch, MeshId, NodeId, array};
 use crate::limits::POSITIONS_MAX;
 use crate::member::{Member, MemberStatus, status_from_proto, status_to_proto};
 
-/// What is known of a member, without its record.
+/// The version and status of a member, without its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberMark {
     /// The node.
     pub node: NodeId,
-    /// Its join.
+    /// The node's epoch.
     pub epoch: Epoch,
-    /// Its latest statement.
+    /// The incarnation of the node's latest record.
     pub incarnation: u32,
-    /// Its state, as the sender believes.
+    /// The node's status according to the sender.
     pub status: MemberStatus,
 }
 
 impl MemberMark {
-    /// The mark of a member whose record is at hand.
+    /// Returns the mark of `member`.
     #[must_use]
     pub fn of(member: &Member) -> Self {
         let facts = member.record.facts();
         Self { node: facts.node, epoch: facts.epoch, incarnation: facts.incarnation, status: member.status }
     }
 
-    /// Where a node stands in the order by which every member of a mesh chooses the same
-    /// sample: uniform over ids, different in every mesh.
+    /// Returns a node's sampling hash, by which all members of a mesh choose the same sample. It is uniform
+    /// over ids and differs between meshes.
     #[must_use]
     pub fn place(mesh: &MeshId, node: &NodeId) -> u64 {
         let mut hasher = blake3::Hasher::new();
@@ -65,21 +65,21 @@ impl MemberMark {
     }
 }
 
-/// A sum over marks in any order: equal where the marks are, and changed by one addition or
-/// subtraction when a mark comes or goes.
+/// An order-independent fingerprint of a set of marks. Adding or removing a mark takes one addition or
+/// subtraction.
 ///
-/// 128 bits keep honest tables apart. A member that searches for ids whose marks cancel out
-/// could hide a difference; what that hides is found by the next probe of the member itself.
+/// 128 bits suffice to distinguish honest tables. A member that searches for ids whose marks cancel out could
+/// hide a difference, but the next probe of the affected member reveals it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberSum {
-    // The halves of one number, the higher first: tables hold one sum per member, and a `u128`
-    // would have each padded to 16 bytes more.
+    // One number as high and low halves. Tables hold a sum per member, and a `u128` would add padding for its
+    // 16-byte alignment.
     halves: [u64; 2],
     count: u32,
 }
 
 impl MemberSum {
-    /// The sum of one mark.
+    /// Returns the sum of a single mark.
     #[must_use]
     pub fn of(mark: &MemberMark) -> Self {
         let mut hasher = blake3::Hasher::new();
@@ -104,35 +104,35 @@ impl MemberSum {
         (self.halves[0] as u128) << 64 | self.halves[1] as u128
     }
 
-    /// With another sum's marks too.
+    /// Adds the marks of `other`.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self::from_number(self.number().wrapping_add(other.number()), self.count.wrapping_add(other.count))
     }
 
-    /// Without another sum's marks.
+    /// Subtracts the marks of `other`.
     #[must_use]
     pub const fn minus(self, other: Self) -> Self {
         Self::from_number(self.number().wrapping_sub(other.number()), self.count.wrapping_sub(other.count))
     }
 
-    /// How many marks it is of.
+    /// Returns the number of marks in the sum.
     #[must_use]
     pub const fn count(self) -> u32 {
         self.count
     }
 }
 
-/// What a member digest says of one range of node ids.
+/// The sender's marks in one range of node ids, either summarized or listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberContent {
-    /// "Mine have this sum."
+    /// The sum of the sender's marks.
     Sum(MemberSum),
-    /// "Mine are these", at most 256.
+    /// The sender's marks; at most 256.
     Marks {
         /// The marks.
         marks: Vec<MemberMark>,
-        /// The sender wants the receiver's own of this range.
+        /// Whether the sender requests the receiver's marks for this range.
         reply: bool,
     },
 }
@@ -140,20 +140,21 @@ pub enum MemberContent {
 /// One range of a member digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberRange {
-    /// Inclusive; `None` = from the first node id.
+    /// First node id of the range, inclusive. `None`: no lower bound.
     pub from: Option<NodeId>,
-    /// Exclusive; `None` = to the last node id.
+    /// End of the range, exclusive. `None`: no upper bound.
     pub until: Option<NodeId>,
-    /// What the sender says of it.
+    /// The sender's marks in the range, or their sum.
     pub content: MemberContent,
 }
 
 /// A comparison of member tables, or a part of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberDigest {
-    /// The sender keeps members whose hash is below (7/8)^level of all; 0 = everybody.
+    /// Sampling level: the sender tracks members whose hash is in the lowest (7/8)^level of the hash space. 0
+    /// means all members.
     pub level: u32,
-    /// How many it keeps, itself included; 0 while it waits for its first complete table.
+    /// Number of members that the sender tracks, including itself. 0 until it has its first complete table.
     pub members: u32,
     /// The ranges, at most 256.
     pub ranges: Vec<MemberRange>,

@@ -14,7 +14,7 @@ use crate::limits::{SCAN_STREAMS_MAX, SEQUENCE_MAX};
 use crate::replay::{Listed, ReplayQuery};
 use crate::stream::{StreamId, streams_to_proto};
 
-/// `ReplayScan.streams`
+/// Field number of `ReplayScan.streams`.
 const STREAMS_FIELD: u32 = 2;
 
 /// A position in the arrival log of one store.
@@ -23,11 +23,12 @@ const STREAMS_FIELD: u32 = 2;
 pub struct Watermark {
     /// The store.
     pub store: NonZeroU64,
-    /// The run of the store that wrote this position. A store restored from a backup lacks the later ones.
+    /// Identifies the run of the store that wrote this position. A store restored from a backup lacks later
+    /// runs.
     pub era: u64,
-    /// The number of entries before it.
+    /// The number of log entries before this position.
     pub offset: u64,
-    /// The scan began in the past and has not reached the end of the log yet.
+    /// Whether the scan began in the past and has not reached the end of the log yet.
     pub is_backfill: bool,
 }
 
@@ -43,7 +44,7 @@ pub struct Scan {
     pub streams: Vec<StreamId>,
     /// How far back the window of storage times reaches, in ms. Unlike a date, it needs no common clock.
     pub age_ms: Option<u64>,
-    /// List unchanged streams too, if the query selects at most [`SCAN_STREAMS_MAX`].
+    /// Whether to list unchanged streams too, if the query selects at most [`SCAN_STREAMS_MAX`].
     pub is_exhaustive: bool,
 }
 
@@ -51,9 +52,9 @@ pub struct Scan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Scanned {
-    /// What is held now.
+    /// The messages of the stream that are currently held.
     pub listed: Listed,
-    /// How it grew.
+    /// The stream's growth since the request's watermark.
     pub growth: Growth,
 }
 
@@ -61,9 +62,9 @@ pub struct Scanned {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Growth {
-    /// Its end at the watermark of the request.
+    /// The stream's last sequence at the request's watermark.
     pub before: Sequence,
-    /// Its end at the watermark of the answer.
+    /// The stream's last sequence at the answer's watermark.
     pub through: Sequence,
     /// The publish time of the message after `before`, in ms since 1970.
     pub first_ms: u64,
@@ -85,18 +86,18 @@ pub struct ScanEnd {
     pub watermark: Watermark,
     /// The archive's clock, in ms since 1970.
     pub now_ms: u64,
-    /// The watermark of the request is a position in this log.
+    /// Whether the request's watermark is a valid position in this log.
     pub is_resumed: bool,
-    /// Every selected stream was listed.
+    /// Whether every selected stream was listed.
     pub is_exhaustive: bool,
-    /// Streams that grew after the watermark of the request have been removed from the log.
+    /// Whether streams that grew after the request's watermark have been removed from the log.
     pub is_truncated: bool,
-    /// Set if more pages follow: the time from which they list streams, in ms since 1970.
+    /// Set if more pages follow: the time from which those pages list streams, in ms since 1970.
     pub more_since_ms: Option<u64>,
 }
 
 impl Watermark {
-    /// The position after `offset` entries.
+    /// Creates the position after `offset` entries.
     #[must_use]
     pub const fn new(store: NonZeroU64, era: u64, offset: u64) -> Self {
         Self { store, era, offset, is_backfill: false }
@@ -116,7 +117,7 @@ impl Watermark {
 }
 
 impl Scan {
-    /// The page after a watermark, or the first one.
+    /// Creates a request for the page after a watermark, or for the first page.
     #[must_use]
     pub const fn new(query: ReplayQuery, after: Option<Watermark>) -> Self {
         Self { query, after, streams: Vec::new(), age_ms: None, is_exhaustive: false }
@@ -133,7 +134,7 @@ impl Scan {
     }
 
     pub(crate) fn decode(query: ReplayQuery, encoded: Bytes) -> Result<Self, DecodeError> {
-        // Counted first: an empty stream is 2 bytes here and about 70 in memory.
+        // Count before allocating: an empty stream takes 2 bytes on the wire and about 70 in memory.
         limit("streams", count_field(&encoded, STREAMS_FIELD)?, SCAN_STREAMS_MAX)?;
         let message = proto::ReplayScan::decode(encoded)?;
         Ok(Self {
@@ -147,7 +148,7 @@ impl Scan {
 }
 
 impl Scanned {
-    /// A stream with its growth.
+    /// Combines a stream's listing with its growth.
     #[must_use]
     pub const fn new(listed: Listed, growth: Growth) -> Self {
         Self { listed, growth }
@@ -184,7 +185,7 @@ impl Scanned {
 }
 
 impl ScanEnd {
-    /// The end of a first and only page that omits some streams.
+    /// Creates the end of a single-page scan that is neither resumed nor exhaustive.
     #[must_use]
     pub const fn new(watermark: Watermark, now_ms: u64) -> Self {
         Self {

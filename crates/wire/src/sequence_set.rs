@@ -43,7 +43,7 @@ impl SequenceSet {
         added
     }
 
-    /// The members that `other` lacks.
+    /// Returns the sequences that are not in `other`.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
         let mut rest = self.clone();
@@ -51,43 +51,43 @@ impl SequenceSet {
         rest
     }
 
-    /// The first run of members at or after a sequence.
+    /// Returns the first contiguous range at or after `sequence`.
     #[must_use]
     pub fn run_from(&self, sequence: Sequence) -> Option<(Sequence, Sequence)> {
         let (first, last) = self.ranges.get(self.ranges.partition_point(|(_, end)| *end < sequence))?;
         Some((sequence.max(*first), *last))
     }
 
-    /// Whether a sequence is a member.
+    /// Returns whether the set contains `sequence`.
     #[must_use]
     pub fn contains(&self, sequence: Sequence) -> bool {
         self.run_from(sequence).is_some_and(|(first, _)| first == sequence)
     }
 
-    /// Its ranges, ascending.
+    /// Iterates over the ranges in ascending order.
     pub fn ranges(&self) -> impl Iterator<Item = (Sequence, Sequence)> {
         self.ranges.iter().copied()
     }
 
-    /// The lowest member.
+    /// Returns the lowest sequence.
     #[must_use]
     pub fn first(&self) -> Option<Sequence> {
         self.ranges.first().map(|(first, _)| *first)
     }
 
-    /// The highest member.
+    /// Returns the highest sequence.
     #[must_use]
     pub fn last(&self) -> Option<Sequence> {
         self.ranges.last().map(|(_, last)| *last)
     }
 
-    /// The first and last number of each range, in one list.
+    /// Returns the first and last number of each range, as a flat list.
     #[must_use]
     pub fn to_bounds(&self) -> Vec<u64> {
         self.ranges().flat_map(|(first, last)| [first.get(), last.get()]).collect()
     }
 
-    /// The inverse of [`to_bounds`](Self::to_bounds); `None` for a list that it cannot have produced.
+    /// Parses the output of [`to_bounds`](Self::to_bounds). Returns `None` for any other list.
     #[must_use]
     pub fn from_bounds(bounds: &[u64]) -> Option<Self> {
         let (pairs, []) = bounds.as_chunks() else { return None };

@@ -10,13 +10,13 @@ use crate::id::{Epoch, NodeId, Sequence};
 use crate::limits::POSITIONS_MAX;
 use crate::name::ChannelName;
 
-/// One origin's messages in one channel during one join: the unit of order
-/// (protocol.md section 4). Ordered by (origin, epoch, channel), the order of digests.
+/// Identifies one origin's messages in one channel and epoch, which is the unit of ordering (protocol.md
+/// section 4). Sorts by (origin, epoch, channel), as digests require.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
-    /// The node that published.
+    /// The publisher.
     pub origin: NodeId,
-    /// Its join.
+    /// The publisher's epoch.
     pub epoch: Epoch,
     /// The channel.
     pub channel: ChannelName,
@@ -64,12 +64,12 @@ pub(crate) fn channel(name: &str) -> Result<ChannelName, DecodeError> {
         .map_err(|_| DecodeError::Invalid { field: "channel", why: "not a valid channel name" })
 }
 
-/// How far a stream is complete at some node.
+/// A node's contiguous position in a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Position {
     /// The stream.
     pub stream: StreamId,
-    /// Every message up to this one is held, was held, or was reported as a gap.
+    /// Every message up to this sequence has been received or reported as a gap.
     pub contiguous: Sequence,
 }
 
@@ -106,25 +106,25 @@ pub struct StreamRange {
 }
 
 impl StreamRange {
-    /// A range; `None` if it is empty or begins before the first message.
+    /// Creates a range. Returns `None` if it is empty or `first` is zero.
     #[must_use]
     pub fn new(stream: StreamId, first: Sequence, last: Sequence) -> Option<Self> {
         (Sequence::ZERO < first && first <= last).then_some(Self { stream, first, last })
     }
 
-    /// The stream.
+    /// Returns the stream.
     #[must_use]
     pub const fn stream(&self) -> &StreamId {
         &self.stream
     }
 
-    /// The first message.
+    /// Returns the sequence of the first message.
     #[must_use]
     pub const fn first(&self) -> Sequence {
         self.first
     }
 
-    /// The last message.
+    /// Returns the sequence of the last message.
     #[must_use]
     pub const fn last(&self) -> Sequence {
         self.last

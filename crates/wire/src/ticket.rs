@@ -1,9 +1,9 @@
-//! Tickets: invitations that say where to find a mesh.
+//! Tickets: invitations that name a mesh and ways to reach it.
 //!
-//! A ticket names a mesh and a few of its nodes with their addresses and is signed by the
-//! node that made it. Without a grant the mesh's credential is still needed; with one it is a secret
-//! that admits its holder (docs/protocol.md section 2.9). Its text form begins with `pc1`, is all lower-case letters
-//! and digits, and holds a checksum, so that a mistyped ticket is told from a forged one.
+//! A ticket lists a few nodes of a mesh with their addresses, and is signed by its issuer. Without a grant,
+//! the holder still needs the mesh's credential. With one, the ticket is a secret that admits its holder
+//! (docs/protocol.md section 2.9). The text form begins with `pc1`, consists of lower-case letters and
+//! digits, and has a checksum that distinguishes a typo from a forgery.
 
 use std::fmt;
 use std::str::FromStr;
@@ -25,31 +25,31 @@ use crate::transcript::Transcript;
 
 const CONTEXT: &str = "peerchannel/1 ticket";
 
-/// What every ticket of any version begins with, followed by its version.
+/// The prefix of tickets of every version. The version number follows it.
 const PREFIX: &str = "pc";
 const VERSION: u32 = 1;
 
-/// Four bytes of BLAKE3: one mistyped ticket in four billion goes unnoticed, and then the
-/// signature finds it.
+/// Size of the BLAKE3 checksum in bytes. It misses one mistyped ticket in four billion, which the signature
+/// then catches.
 const CHECKSUM_LEN: usize = 4;
 
-/// What a ticket says.
+/// The signed content of a ticket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TicketFacts {
     /// The mesh.
     pub mesh: MeshName,
     /// Nodes to dial: 1 to 8.
     pub nodes: Vec<NodeAddress>,
-    /// The node that made and signs the ticket.
+    /// The node that issues and signs the ticket.
     pub inviter: NodeId,
-    /// When it ends, in milliseconds since 1970 UTC; `None` = never.
+    /// Expiry time in milliseconds since 1970 UTC, or `None` for never.
     pub expires_ms: Option<u64>,
-    /// With it the ticket admits its holder to a mesh with a password. It needs an end.
+    /// Admits the holder to a mesh with a password. Requires an expiry time.
     pub grant: Option<Grant>,
 }
 
 impl TicketFacts {
-    /// Encodes the facts: what the inviter signs.
+    /// Encodes the facts for the inviter to sign.
     ///
     /// # Errors
     /// [`TicketError`] if the ticket would name no node or more than 8.
@@ -91,17 +91,17 @@ impl TicketFacts {
     }
 }
 
-/// Why a ticket cannot be made: the caller's fault.
+/// The reason that the given facts do not make a valid ticket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum TicketError {
-    /// Nobody to dial.
+    /// The ticket has no node to dial.
     #[error("a ticket needs at least one node with an address that can be dialed")]
     NoNodes,
-    /// Too many nodes to paste.
+    /// The ticket has too many nodes.
     #[error("a ticket names at most 8 nodes, not {0}: choose the ones most likely to be up")]
     TooManyNodes(usize),
-    /// It would admit for ever.
+    /// The ticket has a grant but no expiry time.
     #[error("an admitting ticket needs an expiry time")]
     EndlessGrant,
 }
@@ -115,22 +115,21 @@ pub struct UnsignedTicket {
 }
 
 impl UnsignedTicket {
-    /// What the inviter signs.
+    /// Returns the transcript for the inviter to sign.
     #[must_use]
     pub fn transcript(&self) -> Transcript {
         transcript(&self.encoded)
     }
 
-    /// Completes the ticket.
+    /// Attaches the signature.
     #[must_use]
     pub fn sign(self, signature: Signature) -> Ticket {
         Ticket { facts: self.facts, directories: self.directories, encoded: self.encoded, signature }
     }
 }
 
-/// A signed invitation. Parsed from text, its checksum is right and its facts are valid;
-/// whether the signature is the inviter's is for the security crate to find out, from
-/// [`transcript`](Self::transcript) and [`signature`](Self::signature).
+/// A signed invitation. Parsing verifies the checksum and validates the facts. The security crate verifies
+/// the signature, using [`transcript`](Self::transcript) and [`signature`](Self::signature).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ticket {
     facts: TicketFacts,
@@ -140,37 +139,37 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// What it says; to be believed once the signature verified.
+    /// Returns the content, which is untrusted until the signature is verified.
     #[must_use]
     pub const fn facts(&self) -> &TicketFacts {
         &self.facts
     }
 
-    /// The URIs of the mesh's directory services, as the inviter wrote them.
+    /// Returns the URIs of the mesh's directory services, as the inviter wrote them.
     #[must_use]
     pub fn directories(&self) -> &[String] {
         &self.directories
     }
 
-    /// The signature by the inviter's key.
+    /// Returns the inviter's signature.
     #[must_use]
     pub const fn signature(&self) -> &Signature {
         &self.signature
     }
 
-    /// What the signature must cover.
+    /// Returns the transcript that the signature must cover.
     #[must_use]
     pub fn transcript(&self) -> Transcript {
         transcript(&self.encoded)
     }
 
-    /// Whether it has ended by a clock that shows `now_ms` (milliseconds since 1970 UTC).
+    /// Returns whether the ticket has expired at `now_ms` (milliseconds since 1970 UTC).
     #[must_use]
     pub fn is_expired(&self, now_ms: u64) -> bool {
         self.facts.expires_ms.is_some_and(|expires| expires <= now_ms)
     }
 
-    /// The terms and the secret of its grant, if it has one.
+    /// Returns the terms and the secret of the ticket's grant, if it has one.
     #[must_use]
     pub fn grant(&self) -> Option<(GrantTerms, [u8; 32])> {
         let TicketFacts { inviter, expires_ms, grant, .. } = &self.facts;
@@ -238,14 +237,14 @@ impl From<&Ticket> for String {
     }
 }
 
-/// A text that is not a ticket this version can use.
+/// The reason that a text could not be parsed as a ticket.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ParseTicketError {
-    /// It does not begin with `pc` and a version.
+    /// The text does not begin with `pc` and a version.
     #[error("a ticket begins with \"pc1\", this text with {0:?}: paste the whole ticket")]
     Prefix(String),
-    /// Made by another version of the protocol.
+    /// The ticket has an unsupported version.
     #[error("the ticket has version {0}, this program knows version 1: update it, or ask for a new ticket")]
     Version(String),
     /// A character that no ticket contains.
@@ -253,16 +252,16 @@ pub enum ParseTicketError {
     Character {
         /// The character.
         character: char,
-        /// Where it stands, counted in characters from 1.
+        /// The character's position, counted in characters from 1.
         position: usize,
     },
-    /// The checksum does not match: mistyped or cut off.
+    /// The checksum does not match: the text is mistyped or truncated.
     #[error("the ticket is damaged: a character was mistyped or is missing; copy it again")]
     Checksum,
-    /// More characters than any ticket has.
+    /// The text is longer than any ticket.
     #[error("a ticket has at most {TICKET_TEXT_MAX} characters, this text has {0}")]
     TooLong(usize),
-    /// Intact, but what it says is not valid: a fault of the program that made it.
+    /// The checksum matches, but the content is invalid: a bug in the program that wrote it.
     #[error("the ticket is intact but not valid: {0}")]
     Invalid(#[from] DecodeError),
 }
@@ -301,7 +300,8 @@ impl FromStr for Ticket {
     }
 }
 
-/// The text without what surrounds a pasted ticket, and how many characters preceded it.
+/// Strips quotes and labels around a pasted ticket. Returns the number of leading characters removed, and the
+/// rest.
 fn unwrapped(text: &str) -> (usize, &str) {
     const LABEL: &str = "ticket:";
     let is_wrapping =
@@ -316,7 +316,7 @@ fn unwrapped(text: &str) -> (usize, &str) {
     (skipped, rest.trim_end_matches(|c| is_wrapping(c) || c == '.'))
 }
 
-/// What mail and chat programs insert when they quote or wrap a long word.
+/// Returns whether mail and chat programs insert `character` when they quote or wrap a long word.
 const fn is_layout(character: char) -> bool {
     character.is_whitespace() || matches!(character, '>' | '\u{ad}' | '\u{200b}' | '\u{feff}')
 }

@@ -1,15 +1,15 @@
-//! What is signed: one unambiguous byte string per signature context.
+//! Transcripts: the unambiguous byte strings that signatures cover.
 //!
-//! Each begins with its own context string, so that a signature made for one purpose never
-//! verifies for another, and holds the mesh id, so that it never verifies in another mesh
-//! (protocol.md section 4, batches). Variable parts are preceded by their length.
+//! Each begins with its own context string, so that a signature made for one purpose never verifies for
+//! another, and holds the mesh id, so that it never verifies in another mesh (protocol.md section 4,
+//! batches). Variable parts are preceded by their length.
 
 use std::fmt;
 
 use crate::id::MeshId;
 use crate::stream::StreamId;
 
-/// The bytes a signature covers. Signing and verifying is the security crate's.
+/// The bytes that a signature covers. The security crate signs and verifies them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Transcript(Vec<u8>);
 
@@ -27,7 +27,7 @@ impl Transcript {
         self.part(stream.channel.as_str().as_bytes());
     }
 
-    /// Makes room for parts of equal length.
+    /// Reserves capacity for `count` parts of `length` bytes each.
     pub(crate) fn reserve_parts(&mut self, count: usize, length: usize) {
         self.0.reserve(count * (size_of::<u32>() + length));
     }
@@ -39,7 +39,7 @@ impl Transcript {
         self.0.extend_from_slice(bytes);
     }
 
-    /// The bytes to sign or verify.
+    /// Returns the bytes to sign or verify.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0

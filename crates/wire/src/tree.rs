@@ -1,7 +1,7 @@
-//! Trees: along which links messages are pushed, so that each member receives them once.
+//! Broadcast trees, along which messages are pushed so that each member receives them once.
 //!
-//! All of it belongs to [`Features::TREES`](crate::Features::TREES). What grows and mends a tree
-//! is the mesh crate's affair (docs/protocol.md section 4.4).
+//! These types belong to [`Features::TREES`](crate::Features::TREES). The mesh crate builds and repairs the
+//! trees (docs/protocol.md section 4.4).
 
 use bytes::Bytes;
 
@@ -13,9 +13,9 @@ use crate::limits::{POSITIONS_MAX, SHARED_TREES};
 /// One tree of a mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Tree {
-    /// One that origins share which publish rarely: 0 to 7.
+    /// A tree shared by origins that publish rarely, numbered 0 to 7.
     Shared(u8),
-    /// The own tree of an origin, which is its root.
+    /// The tree of one origin, rooted at that origin.
     Own(NodeId),
 }
 
@@ -45,26 +45,26 @@ pub(crate) fn trees_from_proto(messages: &[proto::Tree]) -> Result<Vec<Tree>, De
     messages.iter().map(Tree::from_proto).collect()
 }
 
-/// Along which links a flood goes on.
+/// The links over which a batch is forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Route {
-    /// Over every link: what the first release does.
+    /// Over every link, as in the base protocol.
     #[default]
     AllLinks,
-    /// Along the own tree of its origin.
+    /// Along the origin's own tree.
     OwnTree,
     /// Along the shared tree with this number: 0 to 7.
     SharedTree(u8),
-    /// No further: it is history that the receiver pulled for itself. Only on links with
+    /// Not forwarded, because the receiver pulled the batch as history. Requires
     /// [`Features::HISTORY`](crate::Features::HISTORY).
     History,
 }
 
-/// What [`Route::History`] is on the wire.
+/// The wire value of [`Route::History`].
 const HISTORY: u32 = 10;
 
 impl Route {
-    /// The tree it means for messages of this origin.
+    /// Returns the tree that this route denotes for messages from `origin`, if any.
     #[must_use]
     pub const fn tree(self, origin: NodeId) -> Option<Tree> {
         match self {
@@ -83,7 +83,7 @@ impl Route {
         }
     }
 
-    /// One that a later release may add is taken for every link: that reaches everybody.
+    /// Decodes a route. An unknown one from a later release becomes `AllLinks`, which reaches every member.
     pub(crate) fn from_proto(route: u32) -> Self {
         match route {
             1 => Self::OwnTree,
@@ -97,20 +97,20 @@ impl Route {
     }
 }
 
-/// Grows a tree: passed on over every link as fast as it goes. Whoever it reaches has found, in
-/// the neighbor it came by first, the nearest way to the root.
+/// Builds a tree. The probe is forwarded over every link without delay, so the neighbor from which a node
+/// first receives it is on the shortest path to the root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TreeProbe {
     /// The tree.
     pub tree: Tree,
-    /// Where it begins: the origin, of an origin's own tree.
+    /// The root of the tree. For an origin's own tree, this is the origin.
     pub root: NodeId,
-    /// Rises with each probe of a root.
+    /// Increases with each probe that the root sends.
     pub round: u64,
     /// The sender's distance from the root in microseconds.
     pub distance_us: u32,
-    /// Which limb of the tree the sender is on: the first bytes of the id of the node that had
-    /// the probe from the root itself. Two limbs have no node in common. The root's is 0.
+    /// Identifies the sender's branch of the tree: the first bytes of the id of the root's child that heads
+    /// the branch, or 0 at the root. Branches have no nodes in common.
     pub limb: u32,
 }
 

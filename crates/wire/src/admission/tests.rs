@@ -1,4 +1,4 @@
-//! Admission frames as bytes, and back.
+//! Encoding and decoding tests for admission frames.
 
 use std::num::NonZeroU32;
 

@@ -8,19 +8,19 @@ use crate::generated as proto;
 use crate::generated::diagnostics_archive::Failure;
 use crate::limits::DIAGNOSTICS_RULES_MAX;
 
-/// What an archive keeps, how full it is, and whether it works.
+/// The retention rules, usage and health of an archive.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ArchiveDiagnostics {
     /// Its retention rules, in order. At most 32 are sent.
     pub rules: Vec<RuleDiagnostics>,
-    /// How many more rules it has.
+    /// Number of further rules that are not listed.
     pub omitted_rules: u64,
     /// Bytes that count against the limits of all its rules.
     pub bytes: u64,
-    /// The sum of those limits, in bytes.
+    /// The sum of all rules' limits, in bytes.
     pub bytes_max: u64,
-    /// Bytes of its files.
+    /// Total size of the store's files, in bytes.
     pub disk_bytes: u64,
     /// Free bytes on its file system, if known.
     pub free_bytes: Option<u64>,
@@ -28,17 +28,17 @@ pub struct ArchiveDiagnostics {
     pub messages: u64,
     /// Latest values, including deletions.
     pub values: u64,
-    /// Why it cannot be written now.
+    /// The failure that currently prevents writes to the store.
     pub failure: Option<ArchiveFailure>,
-    /// How many times it has found damage since it was created.
+    /// Number of times that damage was detected since the store was created.
     pub damage_count: u64,
     /// Messages lost to damage and still missing.
     pub damaged_messages: u64,
     /// Latest values lost to damage and still missing.
     pub damaged_values: u64,
-    /// Whether damage has destroyed records that it cannot identify.
+    /// Whether damage has destroyed records that the archive cannot identify.
     pub has_unidentified_loss: bool,
-    /// How long it has been catching up with other archives.
+    /// Time for which the archive has been catching up with other archives.
     pub lag: Duration,
 }
 
@@ -46,7 +46,7 @@ pub struct ArchiveDiagnostics {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct RuleDiagnostics {
-    /// The channels that it keeps; `None` for all.
+    /// The channels that the rule covers; `None` for all.
     pub pattern: Option<ChannelPattern>,
     /// Bytes that count against the limit.
     pub bytes: u64,
@@ -147,7 +147,7 @@ impl RuleDiagnostics {
 }
 
 impl ArchiveFailure {
-    /// `io`, `full` or `corrupt`.
+    /// Returns `io`, `full` or `corrupt`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! What goes over the wire comes back as it was, and nothing else does harm.
+//! Round-trip and malformed-input tests of the directory protocol.
 
 use proptest::prelude::*;
 

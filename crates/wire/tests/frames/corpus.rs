@@ -9,7 +9,7 @@ use peerchannel_wire::*;
 
 const AGE: std::time::Duration = std::time::Duration::from_secs(90);
 
-/// How the bytes of an entry are to be read.
+/// The decoder to use for an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reader {
     Control,
@@ -67,7 +67,7 @@ pub(crate) fn member(origin: u8) -> MemberRecord {
     .sign(signature(0x5a))
 }
 
-/// A record with everything a record may say.
+/// Returns a record with metadata and all flags set.
 fn full_member() -> MemberRecord {
     let facts = member(1).facts().clone();
     MemberFacts { metadata: Bytes::from_static(b"color=red"), dialable: true, suspended: true, ..facts }
@@ -75,7 +75,7 @@ fn full_member() -> MemberRecord {
         .sign(signature(0x5b))
 }
 
-/// A record of a mesh with certificates.
+/// Returns a record with a certificate.
 fn certified_member() -> MemberRecord {
     let delegation = Delegation { epoch: epoch(7), expires: 1_900_000_000 };
     let chain = vec![Bytes::from_static(b"member"), Bytes::from_static(b"authority")];
@@ -106,7 +106,7 @@ fn range(first: u64, last: u64) -> StreamRange {
     StreamRange::new(stream(2, "chat"), sequence(first), sequence(last)).unwrap()
 }
 
-/// Every kind of control frame with its name.
+/// Returns every kind of control frame, with its name.
 pub(crate) fn control_frames() -> Vec<(&'static str, ControlFrame)> {
     let fingerprint = Fingerprint::of([(&stream(2, "chat"), sequence(5))]);
     vec![
@@ -444,7 +444,7 @@ pub(crate) fn control_frames() -> Vec<(&'static str, ControlFrame)> {
     ]
 }
 
-/// A message of three chunks without them.
+/// Returns the manifest frame of a three-chunk message.
 pub(crate) fn large(stream: StreamId, route: Route, supply: Supply) -> Large {
     let body = Bytes::from(vec![0x11; 2 * limits::CHUNK_BYTES + 1]);
     let batch = UnsignedBatch::new(sequence(8), 1_760_000_000_500, vec![body]).unwrap();
@@ -458,7 +458,7 @@ pub(crate) fn batch(first: u64, payloads: &[&'static str], signed: bool) -> Batc
     unsigned.sign(signed.then(|| signature(0xc3)))
 }
 
-/// Two messages, of which the second has a key.
+/// Returns a batch of two messages, the second of which has a key.
 pub(crate) fn keyed() -> Batch {
     let payloads = vec![Bytes::from_static(b"f"), Bytes::from_static(b"g")];
     let unsigned = UnsignedBatch::new(sequence(8), 1_760_000_000_500, payloads).unwrap();
@@ -479,7 +479,7 @@ pub(crate) fn aside(kind: AsideKind) -> Aside {
     .sign(Some(signature(0xa5)))
 }
 
-/// The frames of one data lane, in the order they are sent.
+/// Returns the frames of one data lane, in sending order.
 pub(crate) fn data_frames() -> Vec<(&'static str, DataFrame)> {
     let flood = |stream, hops, batch| {
         DataFrame::Flood(Flood { stream, hops, route: Route::AllLinks, batch: Arc::new(batch) })
@@ -528,7 +528,7 @@ pub(crate) fn encode(lane: &mut LaneEncoder, frame: &DataFrame) -> Bytes {
     [encoded.head, encoded.body].concat().into()
 }
 
-/// The whole corpus, encoded.
+/// Returns the whole corpus, encoded.
 pub(crate) fn entries() -> Vec<Entry> {
     let mut entries: Vec<Entry> = control_frames()
         .into_iter()
@@ -549,14 +549,14 @@ pub(crate) fn entries() -> Vec<Entry> {
     entries
 }
 
-/// The entry that defines index 0, encoded once: it is read before every lane entry.
+/// Returns the cached frame that defines index 0, which is decoded before every lane entry.
 fn first_flood() -> Bytes {
     static FIRST: OnceLock<Bytes> = OnceLock::new();
     let find = || entries().into_iter().find(|entry| entry.name == "flood_first_use").unwrap();
     FIRST.get_or_init(|| unframe(&find().bytes)).clone()
 }
 
-/// What bytes are read as. `Debug` text stands for the value: it is enough to compare with.
+/// Decodes `body` with `reader`, and returns the value's `Debug` text for comparison.
 pub(crate) fn read(reader: Reader, body: Bytes) -> Result<String, DecodeError> {
     match reader {
         Reader::Control => ControlFrame::decode(body).map(|frame| format!("{frame:?}")),
@@ -573,7 +573,7 @@ pub(crate) fn read(reader: Reader, body: Bytes) -> Result<String, DecodeError> {
     }
 }
 
-/// The body of exactly one length-prefixed frame.
+/// Returns the body of exactly one length-prefixed frame.
 pub(crate) fn unframe(bytes: &Bytes) -> Bytes {
     let mut decoder = FrameDecoder::new(limits::BULK_FRAME_MAX);
     decoder.push(bytes);
@@ -582,7 +582,7 @@ pub(crate) fn unframe(bytes: &Bytes) -> Bytes {
     body
 }
 
-/// The body of an entry, whatever carries it.
+/// Returns an entry's bytes without any length prefix.
 pub(crate) fn body(entry: &Entry) -> Bytes {
     if entry.reader == Reader::Datagram { entry.bytes.clone() } else { unframe(&entry.bytes) }
 }

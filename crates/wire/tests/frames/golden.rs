@@ -1,9 +1,9 @@
-//! Golden bytes: what is on the wire today stays readable tomorrow.
+//! Golden-file tests that keep the wire format stable.
 //!
-//! `golden.txt` holds one frame of every kind, a line `name hex` each. A difference means that
-//! nodes of this version and of the last no longer understand each other: change the code, not
-//! the file, unless the protocol is meant to break. Control frames, floods, local and volatile
-//! messages are here; admission and directory frames have theirs beside their code.
+//! `golden.txt` holds one frame of every kind, as lines of `name hex`. A difference means that this version
+//! is incompatible with the previous one: change the code, not the file, unless the break is intended. This
+//! covers control frames, floods, and local and volatile messages. Admission and directory frames have golden
+//! tests next to their code.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -139,7 +139,7 @@ fn a_stream_is_named_once_per_lane() {
 
 #[test]
 fn the_header_of_a_message_stays_small() {
-    // What a message of 64 bytes takes beside its payload and, once per batch, the signature.
+    // The overhead of a message of 64 bytes, excluding its payload and the batch's signature.
     let per_message = |count: usize| {
         let mut lane = LaneEncoder::new();
         let payloads = vec![Bytes::from_static(&[7; 64]); count];

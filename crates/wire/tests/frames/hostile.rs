@@ -1,7 +1,7 @@
-//! Bytes no honest node sends: cut short, flipped, lying about their length, random.
+//! Tests with malformed input: truncated, bit-flipped, with false lengths, or random.
 //!
-//! Whatever arrives is either a valid frame or a typed error. Nothing panics, and no number in
-//! a frame makes the decoder take memory for bytes that did not arrive.
+//! Every input yields a valid frame or a typed error. Nothing panics, and no length field makes the decoder
+//! allocate for bytes that did not arrive.
 
 use bytes::{Bytes, BytesMut};
 use peerchannel_wire::*;
@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use crate::corpus::{self, Reader, body, entries, read};
 
-/// Reads bytes as every kind of frame there is.
+/// Runs every decoder on `bytes`.
 fn read_as_anything(bytes: &Bytes) {
     for reader in [Reader::Control, Reader::Lane, Reader::LaneHeader, Reader::Datagram] {
         let _ = read(reader, bytes.clone());
@@ -35,8 +35,7 @@ fn a_body_cut_short_never_reads_as_the_whole() {
         let meant = read(entry.reader, whole.clone()).unwrap();
         for cut in 0..whole.len() {
             read_as_anything(&whole.slice(..cut));
-            // Protobuf drops fields at the end that were cut at a boundary; what is left may be a
-            // valid frame, but never the same one.
+            // Truncation at a field boundary may leave a valid protobuf frame, but never the same one.
             assert_ne!(
                 read(entry.reader, whole.slice(..cut)),
                 Ok(meant.clone()),
@@ -56,7 +55,7 @@ fn a_flipped_bit_is_an_error_or_another_valid_frame() {
             flipped[bit / 8] ^= 1 << (bit % 8);
             let flipped = flipped.freeze();
             read_as_anything(&flipped);
-            // What is accepted is valid by construction, so it survives another round.
+            // A decoded frame is valid by construction, so it must round-trip.
             if let (Reader::Control, Ok(frame)) = (entry.reader, ControlFrame::decode(flipped)) {
                 let again = corpus::unframe(&frame.encode());
                 assert_eq!(ControlFrame::decode(again), Ok(frame), "{} bit {bit}", entry.name);
@@ -81,7 +80,7 @@ fn a_length_beyond_the_frame_is_refused_at_every_depth() {
 
 #[test]
 fn deep_nesting_is_refused() {
-    // Groups of an unknown field, one inside the other, as deep as a frame is long.
+    // Groups of an unknown field, nested as deeply as the frame size allows.
     let nested = Bytes::from(vec![0xa3; limits::CONTROL_FRAME_MAX]);
     assert!(read(Reader::Control, nested.clone()).is_err());
     assert!(read(Reader::Lane, nested).is_err());
@@ -122,7 +121,7 @@ fn lists_beyond_their_limits_are_refused() {
 
 #[test]
 fn a_batch_of_countless_empty_bodies_is_refused() {
-    // Two bytes each on the wire, many more in memory: counted before they are taken apart.
+    // Each takes two bytes on the wire but many more in memory, so they are counted before decoding.
     let batch = [0x1a, 0x00].repeat(limits::FRAMED_BODY_MAX / 2);
     let mut flood = vec![0x7a];
     put_varint(&mut flood, batch.len());

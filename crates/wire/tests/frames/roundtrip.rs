@@ -1,4 +1,4 @@
-//! Whatever the types can hold survives the wire unchanged.
+//! Property tests that every representable frame round-trips.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -305,7 +305,7 @@ fn route() -> impl Strategy<Value = Route> {
     prop_oneof![Just(Route::AllLinks), Just(Route::OwnTree), Just(Route::History), shared]
 }
 
-/// Floods of a few streams, so that indexes are used again, and local messages between them.
+/// Generates the frames of a lane with few streams, so that dictionary indexes are reused.
 fn lane() -> impl Strategy<Value = Vec<DataFrame>> {
     vec(stream(), 1..4).prop_flat_map(|streams| {
         let supply = prop::sample::select(vec![Supply::Asked, Supply::Follows, Supply::Later]);
@@ -335,7 +335,7 @@ proptest! {
     #[test]
     fn the_length_of_a_data_frame_is_known_before_it_is_encoded(frames in lane()) {
         let mut encoder = LaneEncoder::new();
-        // Index 0, which takes no byte, is another stream's.
+        // Assign index 0, which encodes to no bytes, to another stream.
         let other = corpus::stream(0xff, "none of theirs");
         let _ = encoder.flood(&Flood { stream: other, hops: 0, route: Route::default(), batch: Arc::new(corpus::batch(1, &["x"], false)) });
         for frame in frames {
@@ -388,7 +388,7 @@ proptest! {
 fn a_full_dictionary_reuses_its_oldest_index() {
     let (mut encoder, mut decoder) = (LaneEncoder::new(), LaneDecoder::new());
     let streams = limits::DICTIONARY_MAX as usize + 10;
-    // Twice round: on the second every stream was forgotten by the time it comes again.
+    // Two passes: in the second, every stream has been evicted before it recurs.
     for number in (0..streams).chain(0..streams) {
         let stream = corpus::stream(1, &format!("channel {number}"));
         let flood =
@@ -400,7 +400,7 @@ fn a_full_dictionary_reuses_its_oldest_index() {
 
 #[test]
 fn facts_hold_what_was_signed() {
-    // More addresses than a record takes: the record and its bytes must not disagree.
+    // With more addresses than a record allows, the facts and their encoding must still agree.
     let addresses = (1..40).map(|port| SocketAddr::from(([192, 0, 2, 1], port))).collect();
     let name = MemberName::default();
     let (node, epoch) = (corpus::node(1), corpus::epoch(1));
