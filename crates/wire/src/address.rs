@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unusable_and_repeated_addresses_are_left_out() {
+    fn undialable_and_duplicate_addresses_are_dropped() {
         let node = NodeId::from_bytes([1; 32]);
         let parse = |text: &str| text.parse::<SocketAddr>().unwrap();
         let given = ["0.0.0.0:1", "127.0.0.1:0", "224.0.0.1:5", "127.0.0.1:7", "127.0.0.1:7", "[::1]:7"];
@@ -142,14 +142,14 @@ mod tests {
     }
 
     #[test]
-    fn it_round_trips() {
+    fn node_address_round_trips() {
         let address =
             NodeAddress::new(NodeId::from_bytes([2; 32]), ["[fe80::1]:4".parse().unwrap()]).unwrap();
         assert_eq!(NodeAddress::from_proto(&address.to_proto()), Ok(address));
     }
 
     #[test]
-    fn many_are_encoded_as_each_of_them_is() {
+    fn bulk_encoding_matches_individual_encoding() {
         let parse = |text: &str| text.parse::<SocketAddr>().unwrap();
         let nodes: Vec<NodeAddress> = [["192.0.2.7:1", "[2001:db8::7]:2"], ["[::1]:3", "127.0.0.1:4"]]
             .iter()

@@ -322,7 +322,7 @@ impl AdmissionFrame {
             Self::Admitted => Kind::Admitted(proto::Admitted {}),
             Self::Refused { reason, retry_after } => Kind::Refused(proto::AdmissionRefused {
                 reason: refusal_to_proto(*reason).into(),
-                retry_after_ms: retry_after.map_or(0, whole_ms),
+                retry_after_ms: retry_after.map_or(0, millis_rounded_up),
             }),
         }
     }
@@ -442,7 +442,7 @@ fn bytes_of(array: &[u8; 32]) -> Bytes {
 }
 
 /// Converts to milliseconds, rounding up so that a peer never retries too early.
-fn whole_ms(duration: Duration) -> u32 {
+fn millis_rounded_up(duration: Duration) -> u32 {
     u32::try_from(duration.as_micros().div_ceil(1000)).unwrap_or(u32::MAX)
 }
 

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_states_the_channels_that_fit_and_always_the_store() {
+    fn oversized_scope_advertises_only_store_id() {
         let few = vec![matching("a/#"), Channels::All];
         let (long, many) = (vec![matching(&"a".repeat(100)); 50], vec![matching("a"); 65]);
         for (channels, stated) in [(few.clone(), few), (long, vec![]), (many, vec![])] {

@@ -85,7 +85,7 @@ impl Header {
             return Err(DecodeError::Invalid { field: "count", why: "zero" });
         }
         Sequence::decode("last", first.get() + u64::from(count) - 1)?;
-        let keys = keys_of(&keys, count as usize);
+        let keys = decode_keys(&keys, count as usize);
         Ok(Self { encoded, first, count, published_ms, keys, background })
     }
 }
@@ -510,7 +510,7 @@ fn split_bodies(encoded: &Bytes, body_max: usize) -> Result<(proto::Batch, Vec<B
 
 /// Decodes the keys of a batch. Invalid keys are ignored rather than rejected, because they are the origin's
 /// fault and forwarders may not have read them.
-fn keys_of(encoded: &Bytes, count: usize) -> Vec<(u32, Bytes)> {
+fn decode_keys(encoded: &Bytes, count: usize) -> Vec<(u32, Bytes)> {
     let few = |listed: usize| listed <= count && count <= KEYED_BATCH_MAX;
     if encoded.is_empty() || !count_field(encoded, KEYS_FIELD).is_ok_and(few) {
         return Vec::new();
@@ -597,7 +597,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_signed_and_survive_where_others_are_withheld() {
+    fn keys_are_signed_and_survive_withholding() {
         let mesh = MeshId::from_bytes([1; 32]);
         let keyed = |key: &'static str| {
             batch(&["a", "b", "c"]).with_keys(vec![(0, "x".into()), (2, Bytes::from_static(key.as_bytes()))])
@@ -614,7 +614,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_make_no_sense_are_none_and_blame_nobody() {
+    fn invalid_keys_are_ignored() {
         let check = |keys: Vec<(u32, Bytes)>| {
             let sent = batch(&["a", "b"]).with_keys(keys).sign(None);
             assert_eq!(Batch::decode(sent.encoded().clone()).unwrap().keys().count(), 0);
@@ -627,7 +627,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_of_the_background_is_bulk_for_whoever_passes_it_on() {
+    fn background_batch_stays_bulk_when_forwarded() {
         let batch = || UnsignedBatch::new(Sequence::ZERO.next(), 7, vec![Bytes::from_static(b"x")]).unwrap();
         let keys = vec![(0, Bytes::from_static(b"key"))];
         for batch in
@@ -642,7 +642,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_batches_are_refused() {
+    fn inconsistent_batches_are_rejected() {
         let decode = |message: &proto::Batch| Batch::decode(message.encode_to_vec().into());
         let header = |first, count| -> Bytes {
             proto::BatchHeader { first, count, ..Default::default() }.encode_to_vec().into()

@@ -131,14 +131,14 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_has_one_to_four_certificates_and_fits_into_a_record() {
+    fn chain_length_and_size_are_limited() {
         assert!(made(&[]).is_err() && made(&[9; 5]).is_err());
         assert!(made(&[600, 600, 600, 600]).is_ok());
         assert!(matches!(made(&[2900]), Err(DecodeError::TooLong { field: "certificate", .. })));
     }
 
     #[test]
-    fn it_round_trips_and_its_delegation_is_for_one_node_in_one_mesh() {
+    fn certificate_round_trips_and_binds_node_and_mesh() {
         let certificate = made(&[300, 20]).unwrap();
         assert_eq!(MemberCertificate::from_proto(certificate.to_proto()), Ok(certificate.clone()));
         let said = |mesh, node| {

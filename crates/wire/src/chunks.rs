@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_of_a_message_are_the_first_so_many() {
+    fn first_of_contains_all_lower_indexes() {
         for count in [0, 1, 63, 64, 65, 4096] {
             let all = ChunkSet::first_of(count);
             assert_eq!((all.len(), all.iter().count()), (count, count));
@@ -205,7 +205,7 @@ mod tests {
     proptest! {
         /// Compares `ChunkSet` with `BTreeSet` as the model.
         #[test]
-        fn it_does_what_a_set_does(
+        fn chunk_set_matches_btree_set(
             some in prop::collection::btree_set(0..200usize, 0..40),
             others in prop::collection::btree_set(0..200usize, 0..40),
             parts in 1..5usize,

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn it_survives_as_bytes_and_as_text() {
+    fn cursor_round_trips_as_bytes_and_text() {
         for streams in [0, 1, 10, CURSOR_STREAMS_MAX as u64, CURSOR_STREAMS_MAX as u64 + 1] {
             let cursor = cursor(streams);
             assert_eq!(Cursor::from_bytes(&cursor.to_bytes()), Ok(cursor.clone()));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_is_wrong() {
+    fn invalid_cursors_have_specific_errors() {
         let text = cursor(2).to_string();
         let check = |text: &str, error| assert_eq!(text.parse::<Cursor>(), Err(error), "{text}");
         check("", ParseCursorError::Prefix);

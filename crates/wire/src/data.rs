@@ -240,7 +240,7 @@ impl LaneEncoder {
         let (index, define) = self.index(&flood.stream);
         let route = flood.route.to_proto();
         let fields = proto::Flood { stream: index, define, hops: flood.hops, route, batch: Bytes::new() };
-        around(DATA_FLOOD_TAG, &fields, flood.batch.encoded())
+        encode_with_shared_body(DATA_FLOOD_TAG, &fields, flood.batch.encoded())
     }
 
     /// Encodes the manifest frame of a large message.
@@ -253,7 +253,7 @@ impl LaneEncoder {
     /// Encodes a chunk frame without copying its data.
     pub fn chunk(&mut self, chunk: &Chunk) -> EncodedFrame {
         let (index, define) = self.index(&chunk.stream);
-        around(DATA_CHUNK_TAG, &chunk.head(index, define), &chunk.data)
+        encode_with_shared_body(DATA_CHUNK_TAG, &chunk.head(index, define), &chunk.data)
     }
 
     /// Encodes a hop-limited message.
@@ -288,7 +288,7 @@ const DATA_FLOOD_TAG: u32 = 1 << 3 | 2;
 const DATA_CHUNK_TAG: u32 = 21 << 3 | 2;
 
 /// Encodes a data frame by hand so that `body`, which must be the last field, is shared instead of copied.
-fn around(kind: u32, fields: &impl prost::Message, body: &Bytes) -> EncodedFrame {
+fn encode_with_shared_body(kind: u32, fields: &impl prost::Message, body: &Bytes) -> EncodedFrame {
     let inner = fields.encoded_len() + encoded_len_varint(u64::from(BODY_TAG)) + framed_len(body.len());
     let frame = encoded_len_varint(u64::from(kind)) + framed_len(inner);
     // An exact capacity lets it convert to `Bytes` without a second allocation.

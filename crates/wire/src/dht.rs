@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_has_one_length_and_its_first_entries() {
+    fn slot_has_fixed_length_and_keeps_first_entries() {
         let slot = DhtSlot { entries: (1..=40).map(entry).collect() };
         let bytes = slot.encode(900);
         assert_eq!(bytes.len(), 900);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn its_bytes_stay_what_they_are() {
+    fn slot_matches_golden_bytes() {
         // Golden value: nodes of different releases must read each other's slots.
         let bytes = DhtSlot { entries: vec![entry(2)] }.encode(60);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_of_nobody_is_left_out() {
+    fn entry_without_node_is_skipped() {
         let nobody = proto::DhtEntry { node: None, written_min: 1 };
         let message = proto::DhtSlot { entries: vec![nobody, entry(3).to_proto()] };
         let read = DhtSlot::decode(&message.encode_length_delimited_to_vec()).unwrap();
@@ -119,7 +119,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_found_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_slot_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = DhtSlot::decode(&bytes);
         }
     }

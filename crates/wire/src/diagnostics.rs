@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reply_survives_encoding_and_keeps_its_bytes() {
+    fn replies_round_trip_and_match_golden_bytes() {
         let report = Diagnostics {
             version: "1.2.3".to_owned(),
             uptime: Duration::from_millis(1),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_report_is_cut_to_what_a_reader_accepts() {
+    fn oversized_report_is_truncated_to_limits() {
         let report = Diagnostics {
             version: "€".repeat(100),
             links: vec![link(u64::MAX); 200],

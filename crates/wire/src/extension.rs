@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_round_trips_and_fits_its_carrier() {
+    fn every_kind_round_trips_and_fits_direct_frame() {
         let Position { stream, contiguous } = position("c", 7);
         let ranges = vec![StreamRange::new(stream.clone(), contiguous, contiguous).unwrap()];
         for extension in [

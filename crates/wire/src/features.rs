@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_sides_use_what_both_offer() {
+    fn negotiated_features_are_the_intersection() {
         let newer = Features::SUPPORTED | Features::from_bits(1 << 40);
         assert_eq!(newer & Features::SUPPORTED, Features::SUPPORTED);
         assert_eq!(newer & Features::NONE, Features::NONE);

@@ -12,7 +12,7 @@ use crate::error::DecodeError;
 const LENGTH_BYTES_MAX: usize = 4;
 
 /// Maximum memory preallocated for a frame before its bytes arrive: enough for a batch.
-const RESERVED_MAX: usize = 128 * 1024;
+const PREALLOCATED_MAX: usize = 128 * 1024;
 
 /// Splits a byte stream into frames.
 ///
@@ -114,7 +114,7 @@ impl FrameDecoder {
 
 impl Partial {
     fn new(prefix: usize, length: usize) -> Self {
-        Self { prefix, length, body: BytesMut::with_capacity(length.min(RESERVED_MAX)) }
+        Self { prefix, length, body: BytesMut::with_capacity(length.min(PREALLOCATED_MAX)) }
     }
 
     /// Appends the bytes that belong to this frame, and returns their number.
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_frame_keeps_only_its_own_memory() {
+    fn retained_frame_pins_only_its_own_memory() {
         let mut decoder = FrameDecoder::new(100_000);
         for length in [10, 500, 16_000] {
             decoder.push(&framed(&vec![7; length]));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_length_is_refused() {
+    fn unterminated_length_prefix_is_rejected() {
         let mut decoder = FrameDecoder::new(100);
         decoder.push(&[0xff; 4]);
         assert_eq!(decoder.next_frame(), Err(DecodeError::BadLength));
@@ -241,7 +241,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_survive_any_cut(
+        fn frames_decode_for_any_chunk_size(
             bodies in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..300), 0..8),
             cut in 1usize..50,
         ) {

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_that_are_no_node_ids_are_refused() {
+    fn invalid_node_id_text_is_rejected() {
         for text in ["", "ab", &"g".repeat(64), &"é".repeat(32), &"a".repeat(65)] {
             assert_eq!(text.parse::<NodeId>(), Err(ParseNodeIdError), "{text}");
         }

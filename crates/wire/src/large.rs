@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_in_any_order_make_the_batch_of_the_origin() {
+    fn out_of_order_chunks_reassemble_original_batch() {
         for signature in [None, Some(Signature::from_bytes([7; 64]))] {
             let sent = batch(100_000, signature);
             let manifest = sent.manifest().unwrap();
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_part_of_the_body_is_noticed() {
+    fn corrupt_or_misplaced_chunk_is_rejected() {
         let manifest = batch(100_000, None).manifest().unwrap().clone();
         let mut assembly = Assembly::new(manifest.clone());
         let part = |index| body(100_000).slice(manifest.place(index)).to_vec();

@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_a_later_release_are_kept_up_to_a_limit() {
+    fn unknown_fields_are_preserved_up_to_limit() {
         let kept = Member::from_proto(&statement(&facts_with_unknown(1000))).unwrap().unwrap();
         assert!(kept.record.encoded_len() > 1000);
         let huge = statement(&facts_with_unknown(MEMBER_FACTS_MAX));
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn who_passes_on_what_another_wrote_is_not_at_fault_for_it() {
+    fn invalid_forwarded_facts_are_skipped_without_error() {
         let metadata = Bytes::from(vec![1; MEMBER_METADATA_MAX + 1]);
         let too_much = proto::MemberFacts { metadata, ..Default::default() }.encode_to_vec();
         for facts in [facts_with_unknown(MEMBER_FACTS_MAX), too_much, vec![], vec![0xff; 9]] {

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_names_say_what_is_wrong() {
+    fn invalid_name_error_states_cause() {
         let check = |name: &str, part: &str| {
             let text = MeshName::new(name).unwrap_err().to_string();
             assert!(text.contains(part), "{name:?}: {text}");
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_may_be_nameless() {
+    fn member_name_may_be_empty() {
         assert_eq!(MemberName::new("").unwrap().as_str(), "");
         assert!(MemberName::new(&"n".repeat(65)).is_err());
     }

@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_distance_is_that_in_the_plane_and_both_heights() {
+    fn distance_is_planar_distance_plus_heights() {
         let a = Coordinate::new(0, 3_000, 500, 100);
         let b = Coordinate::new(4_000, 0, 250, 100);
         assert_eq!(a.distance(&b), Duration::from_micros(5_750));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shuffle_that_is_too_long_or_goes_too_far_is_refused() {
+    fn shuffle_over_node_or_hop_limit_is_rejected() {
         let address = NodeAddress::new(crate::NodeId::from_bytes([1; 32]), ["192.0.2.1:1".parse().unwrap()]);
         let node = ShuffledNode { address: address.unwrap(), coordinate: None, age_s: 0 };
         let shuffle = Shuffle::new(99, vec![node; 99]);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shuffle_ends_its_walk() {
+    fn shuffle_stops_when_hops_run_out() {
         let mut shuffle = Some(Shuffle::new(2, vec![]));
         let mut hops = 0;
         while let Some(next) = shuffle {
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_of_a_later_release_is_near() {
+    fn unknown_link_kind_decodes_as_near() {
         for kind in [LinkKind::Near, LinkKind::Far, LinkKind::Trial] {
             assert_eq!(LinkKind::from_proto(kind.to_proto().into()), kind);
         }

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_echo_reply_is_no_longer_than_the_shortest_request() {
+    fn echo_reply_never_exceeds_request_size() {
         let reply = Echo { nonce: u64::MAX, observed: "[2001:db8::7]:65535".parse().ok() };
         let datagram = reply.encode(0);
         assert_eq!((datagram.len(), Echo::decode(&datagram)), (Echo::LENGTH_MIN, Ok(reply)));

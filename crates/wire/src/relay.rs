@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_of_a_later_release_is_not_an_error() {
+    fn unknown_relay_frame_is_not_an_error() {
         assert_eq!(RelayFrame::decode(Bytes::from_static(&[15 << 3, 1])), Ok(RelayFrame::Unknown));
     }
 }

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_becomes_an_unroutable_entry_and_comes_back() {
+    fn relay_round_trips_through_unroutable_entry() {
         let check = |relay: &str, entry: &str| {
             assert_eq!(RelayAddress::new(at(relay)).map(RelayAddress::to_entry), Some(at(entry)));
             assert_eq!(RelayAddress::split(&[at(entry), at(relay)]), (vec![at(relay)], vec![at(relay)]));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_one_machine_or_link_is_no_relay() {
+    fn unroutable_address_is_not_a_relay() {
         for address in ["127.0.0.1:1", "[::1]:1", "169.254.1.1:1", "[fe80::1]:1", "0.0.0.0:1", "192.0.2.7:0"]
         {
             assert_eq!(RelayAddress::new(at(address)), None, "{address}");

@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_round_trips_and_is_a_listing_to_earlier_releases() {
+    fn scan_round_trips_and_degrades_to_list() {
         let (query, watermark) = (ReplayQuery::new(Channels::All), Watermark::new(NonZeroU64::MAX, 2, 3));
         let scan =
             Scan { streams: vec![stream("a")], age_ms: Some(0), ..Scan::new(query.clone(), Some(watermark)) };
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_for_damaged_values_is_one_for_values_to_earlier_releases() {
+    fn damaged_values_request_degrades_to_values() {
         let query = ReplayQuery::new(Channels::All);
         let request = ReplayRequest::ValuesAndDamage(query.clone());
         let frame = body(&request.encode(), REPLAY_REQUEST_MAX);
@@ -571,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_frame_is_never_taken_for_the_whole() {
+    fn truncated_reply_never_decodes_as_original() {
         for reply in replies() {
             let frame = body(&encoded(&reply), REPLAY_REPLY_MAX);
             for length in 0..frame.len() {

@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sum_follows_its_marks_and_knows_every_field() {
+    fn sum_is_incremental_and_depends_on_mark_fields() {
         let mark = |n: u8, incarnation, status| MemberMark {
             node: NodeId::from_bytes([n; 32]),
             epoch: Epoch::new(7).unwrap(),

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_short_series_of_changes_matches_a_plain_set() {
+    fn inserts_and_removes_match_btree_set() {
         let seq = |number| Sequence::new(number).unwrap();
         let ranges = || (1..=6).flat_map(|first| (first - 1..=6).map(move |last| (first, last)));
         for (a, b, removed) in

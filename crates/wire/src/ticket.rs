@@ -275,7 +275,7 @@ impl FromStr for Ticket {
         if text.len() > TICKET_TEXT_MAX {
             return Err(ParseTicketError::TooLong(text.len()));
         }
-        let (skipped, text) = unwrapped(text);
+        let (skipped, text) = strip_wrapping(text);
         let not_a_ticket = || ParseTicketError::Prefix(text.chars().take(8).collect());
         let compact: String = text.chars().filter(|c| !is_layout(*c)).collect();
         let head = compact.get(..PREFIX.len() + 1).ok_or_else(not_a_ticket)?.to_ascii_lowercase();
@@ -302,7 +302,7 @@ impl FromStr for Ticket {
 
 /// Strips quotes and labels around a pasted ticket. Returns the number of leading characters removed, and the
 /// rest.
-fn unwrapped(text: &str) -> (usize, &str) {
+fn strip_wrapping(text: &str) -> (usize, &str) {
     const LABEL: &str = "ticket:";
     let is_wrapping =
         |c: char| is_layout(c) || "\"'`<()\u{ab}\u{bb}\u{2018}\u{2019}\u{201c}\u{201d}\u{201e}".contains(c);
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn it_round_trips_as_text() {
+    fn ticket_round_trips_as_text() {
         let text = ticket().to_string();
         assert!(text.starts_with("pc1"), "{text}");
         assert!(text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit()), "{text}");
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn what_surrounds_a_pasted_ticket_does_not_matter() {
+    fn quoting_around_pasted_ticket_is_ignored() {
         let text = ticket().to_string();
         let (a, b) = text.split_at(40);
         for form in [
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_is_wrong_with_the_text() {
+    fn invalid_ticket_text_has_specific_errors() {
         let text = ticket().to_string();
         let check = |text: &str, error: ParseTicketError| {
             assert_eq!(text.parse::<Ticket>(), Err(error), "{text}");
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_of_a_later_version_is_named_as_such() {
+    fn newer_ticket_reports_its_version() {
         let content = proto::TicketContent { version: 2, ..Default::default() }.encode_to_vec();
         let body = proto::Ticket { content: content.into(), signature: Bytes::new() }.encode_to_vec();
         assert_eq!(Ticket::decode(body.into()), Err(ParseTicketError::Version("2".into())));
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_admits_has_terms_an_end_and_a_secret_that_is_not_shown() {
+    fn grant_round_trips_needs_expiry_and_hides_secret() {
         let facts = TicketFacts { grant: Some(grant(3)), ..facts() };
         let ticket = facts.clone().unsigned().unwrap().sign(Signature::from_bytes([7; 64]));
         let again: Ticket = ticket.to_string().parse().unwrap();
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn it_expires_at_its_time() {
+    fn ticket_expires_at_expiry_time() {
         assert!(!ticket().is_expired(1_799_999_999_999));
         assert!(ticket().is_expired(1_800_000_000_000));
         let forever = TicketFacts { expires_ms: None, ..facts() };

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_of_a_later_release_is_every_link() {
+    fn unknown_route_decodes_as_all_links() {
         for route in
             [Route::AllLinks, Route::OwnTree, Route::SharedTree(0), Route::SharedTree(7), Route::History]
         {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_eight_shared_trees() {
+    fn shared_tree_number_above_seven_is_rejected() {
         let tree = |number| proto::Tree { origin: Bytes::new(), number };
         assert_eq!(Tree::from_proto(&tree(7)), Ok(Tree::Shared(7)));
         assert!(Tree::from_proto(&tree(8)).is_err());

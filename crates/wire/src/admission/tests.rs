@@ -115,7 +115,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_never_panics_and_what_decodes_is_valid(frame in frames(), bit in any::<usize>()) {
+    fn bit_flip_yields_error_or_valid_frame(frame in frames(), bit in any::<usize>()) {
         let mut bytes = body(&frame.encode()).to_vec();
         if !bytes.is_empty() {
             let bit = bit % (bytes.len() * 8);
@@ -165,7 +165,7 @@ fn a_share_of_the_wrong_length_is_refused() {
 }
 
 #[test]
-fn the_wire_format_stays_what_it_is() {
+fn admission_frames_match_golden_bytes() {
     let hello = AdmissionFrame::Hello(Hello {
         versions: VersionRange::SUPPORTED,
         features: Features::from_bits(5),

@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_report_survives_encoding_and_keeps_its_bytes() {
+    fn archive_report_round_trips_with_golden_bytes() {
         let rule = RuleDiagnostics {
             pattern: Some("a/#".parse().unwrap()),
             bytes: 2,

@@ -131,7 +131,7 @@ proptest! {
 }
 
 #[test]
-fn the_bytes_on_the_wire_stay_what_they_are() {
+fn directory_frames_match_golden_bytes() {
     let mesh = MeshKey::from_bytes([0xab; 32]);
     let registration = RegistrationId::from_bytes([0xcd; 16]);
     let request = ResolverRequest::Refresh { mesh, registration }.encode(5);
@@ -155,7 +155,7 @@ fn a_request_without_a_usable_address_is_malformed() {
 }
 
 #[test]
-fn more_addresses_than_a_node_may_have_are_malformed() {
+fn too_many_addresses_are_malformed() {
     let one = socket_to_proto(&"192.0.2.1:5".parse().unwrap());
     assert!(addresses_from_proto(&vec![one.clone(); NODE_ADDRESSES_MAX]).is_ok());
     let error = addresses_from_proto(&vec![one; NODE_ADDRESSES_MAX + 1]).unwrap_err();
@@ -172,7 +172,7 @@ fn the_largest_reply_fits_its_frame() {
 }
 
 #[test]
-fn a_long_detail_is_cut_at_a_character() {
+fn long_detail_is_truncated_at_char_boundary() {
     let detail = "ä".repeat(300);
     let refusal = ResolverRefusal { kind: ResolverRefusalKind::Quota, detail };
     let (_, decoded) = ResolverReply::decode(body(&ResolverReply::Refused(refusal).encode(1))).unwrap();
@@ -180,7 +180,7 @@ fn a_long_detail_is_cut_at_a_character() {
 }
 
 #[test]
-fn absurd_lifetimes_are_refused() {
+fn out_of_range_lifetimes_are_rejected() {
     for lifetime_ms in [0, 999, 86_400_001, u64::MAX] {
         assert!(lifetime_from_proto(lifetime_ms).is_err(), "{lifetime_ms}");
     }

@@ -28,7 +28,7 @@ fn unhex(text: &str) -> Bytes {
 }
 
 #[test]
-fn what_is_sent_has_not_changed() {
+fn encoded_frames_match_golden_file() {
     let golden = golden();
     let mut wrong = String::new();
     for Entry { name, bytes, .. } in &entries() {
@@ -42,7 +42,7 @@ fn what_is_sent_has_not_changed() {
 }
 
 #[test]
-fn what_was_sent_is_still_read() {
+fn golden_frames_still_decode() {
     let golden = golden();
     for entry in entries() {
         let old = Entry { bytes: unhex(golden[entry.name]), ..entry.clone() };
@@ -53,7 +53,7 @@ fn what_was_sent_is_still_read() {
 }
 
 #[test]
-fn control_frames_are_read_as_what_was_meant() {
+fn corpus_control_frames_round_trip() {
     for (name, frame) in corpus::control_frames() {
         let entry = entries().into_iter().find(|entry| entry.name == name).unwrap();
         let is_welcome = matches!(frame, ControlFrame::Welcome(_));
@@ -65,7 +65,7 @@ fn control_frames_are_read_as_what_was_meant() {
 }
 
 #[test]
-fn data_frames_are_read_as_what_was_meant() {
+fn corpus_data_frames_round_trip() {
     let mut lane = LaneDecoder::new();
     for (name, frame) in corpus::data_frames() {
         let entry = entries().into_iter().find(|entry| entry.name == name).unwrap();
@@ -126,7 +126,7 @@ fn every_kind_of_frame_is_in_the_corpus() {
 }
 
 #[test]
-fn a_stream_is_named_once_per_lane() {
+fn stream_id_is_sent_once_per_lane() {
     let mut lane = LaneEncoder::new();
     let frames = corpus::data_frames();
     let [(_, DataFrame::Flood(first)), (_, DataFrame::Flood(second)), ..] = frames.as_slice() else {
@@ -138,7 +138,7 @@ fn a_stream_is_named_once_per_lane() {
 }
 
 #[test]
-fn the_header_of_a_message_stays_small() {
+fn per_message_overhead_stays_small() {
     // The overhead of a message of 64 bytes, excluding its payload and the batch's signature.
     let per_message = |count: usize| {
         let mut lane = LaneEncoder::new();

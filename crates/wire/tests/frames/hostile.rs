@@ -17,7 +17,7 @@ fn read_as_anything(bytes: &Bytes) {
 }
 
 #[test]
-fn a_frame_cut_short_is_waited_for() {
+fn partial_frame_waits_for_more_bytes() {
     for entry in entries().iter().filter(|entry| entry.reader != Reader::Datagram) {
         for cut in 0..entry.bytes.len() {
             let mut decoder = FrameDecoder::new(limits::BULK_FRAME_MAX);
@@ -29,7 +29,7 @@ fn a_frame_cut_short_is_waited_for() {
 }
 
 #[test]
-fn a_body_cut_short_never_reads_as_the_whole() {
+fn truncated_body_never_decodes_as_original() {
     for entry in entries() {
         let whole = body(&entry);
         let meant = read(entry.reader, whole.clone()).unwrap();
@@ -120,7 +120,7 @@ fn lists_beyond_their_limits_are_refused() {
 }
 
 #[test]
-fn a_batch_of_countless_empty_bodies_is_refused() {
+fn batch_with_too_many_empty_bodies_is_rejected() {
     // Each takes two bytes on the wire but many more in memory, so they are counted before decoding.
     let batch = [0x1a, 0x00].repeat(limits::FRAMED_BODY_MAX / 2);
     let mut flood = vec![0x7a];

@@ -327,13 +327,13 @@ fn lane() -> impl Strategy<Value = Vec<DataFrame>> {
 
 proptest! {
     #[test]
-    fn control_frames_survive(frame in control()) {
+    fn control_frames_round_trip(frame in control()) {
         prop_assert_eq!(frame.encoded_len(), frame.encode().len());
         prop_assert_eq!(ControlFrame::decode(unframe(&frame.encode())), Ok(frame));
     }
 
     #[test]
-    fn the_length_of_a_data_frame_is_known_before_it_is_encoded(frames in lane()) {
+    fn data_frame_encoded_len_matches_encoding(frames in lane()) {
         let mut encoder = LaneEncoder::new();
         // Assign index 0, which encodes to no bytes, to another stream.
         let other = corpus::stream(0xff, "none of theirs");
@@ -345,7 +345,7 @@ proptest! {
     }
 
     #[test]
-    fn data_lanes_survive(frames in lane()) {
+    fn data_lanes_round_trip(frames in lane()) {
         let (mut encoder, mut decoder) = (LaneEncoder::new(), LaneDecoder::new());
         for frame in frames {
             let bytes = corpus::encode(&mut encoder, &frame);
@@ -354,7 +354,7 @@ proptest! {
     }
 
     #[test]
-    fn datagrams_survive(
+    fn datagrams_round_trip(
         link in any::<u32>(),
         remaining_ms in any::<u32>(),
         hops in 0u32..64,
@@ -368,7 +368,7 @@ proptest! {
     }
 
     #[test]
-    fn a_batch_that_is_passed_on_is_the_same_bytes(batch in batch(), stream in stream()) {
+    fn forwarded_batch_is_byte_identical(batch in batch(), stream in stream()) {
         let forward = |batch: Batch| {
             let flood = Flood { stream: stream.clone(), hops: 1, route: Route::default(), batch: Arc::new(batch) };
             let bytes = corpus::encode(&mut LaneEncoder::new(), &DataFrame::Flood(flood));
@@ -399,7 +399,7 @@ fn a_full_dictionary_reuses_its_oldest_index() {
 }
 
 #[test]
-fn facts_hold_what_was_signed() {
+fn truncated_facts_match_their_encoding() {
     // With more addresses than a record allows, the facts and their encoding must still agree.
     let addresses = (1..40).map(|port| SocketAddr::from(([192, 0, 2, 1], port))).collect();
     let name = MemberName::default();
@@ -412,7 +412,7 @@ fn facts_hold_what_was_signed() {
 }
 
 #[test]
-fn a_hop_count_cannot_be_made_to_overflow() {
+fn hop_count_is_capped_on_decode() {
     let flood = Flood {
         stream: corpus::stream(1, "c"),
         hops: u32::MAX,
