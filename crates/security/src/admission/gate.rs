@@ -95,8 +95,8 @@ pub struct Gate {
     // Failed guesses per node, to be forgiven if the node authenticates.
     blamed: Recent<(NodeId, MeshId), Blame>,
     admitted: Recent<(NodeId, MeshId), ()>,
-    // Invariant: at most STRANGERS_MAX + KNOWN_MAX.
-    inside: BTreeMap<u64, Attempt>,
+    // Invariant: at most `UNAUTHENTICATED_MAX + KNOWN_MAX` entries.
+    attempts: BTreeMap<u64, Attempt>,
     next_permit: u64,
 }
 
@@ -155,7 +155,7 @@ impl Gate {
             failures: Recent::new(PREFIXES_MAX, FAILURE_LIFETIME),
             blamed: Recent::new(PREFIXES_MAX, FAILURE_LIFETIME),
             admitted: Recent::new(ADMITTED_MAX, EXEMPTION_LIFETIME),
-            inside: BTreeMap::new(),
+            attempts: BTreeMap::new(),
             next_permit: 0,
         }
     }
@@ -199,32 +199,32 @@ impl Gate {
     /// Returns the number of admissions in progress.
     #[must_use]
     pub fn pending(&self) -> usize {
-        self.inside.len()
+        self.attempts.len()
     }
 
     /// Issues a permit for an attempt, or returns the delay before a retry.
     pub(super) fn enter(&mut self, now: Duration, peer: NodeId, ip: IpAddr) -> Result<Permit, Duration> {
-        self.inside.retain(|_, inside| now.saturating_sub(inside.since) < PERMIT_EXPIRES_AFTER);
+        self.attempts.retain(|_, attempt| now.saturating_sub(attempt.since) < PERMIT_EXPIRES_AFTER);
         let prefix = Prefix::of(ip);
         let known = self.knows(now, peer);
         let count =
-            |pick: &dyn Fn(&Attempt) -> bool| self.inside.values().filter(|inside| pick(inside)).count();
-        let room = if known {
-            count(&|inside| inside.known) < KNOWN_MAX
+            |pick: &dyn Fn(&Attempt) -> bool| self.attempts.values().filter(|attempt| pick(attempt)).count();
+        let has_slot = if known {
+            count(&|attempt| attempt.known) < KNOWN_MAX
         } else {
             let suspect = |prefix: &Prefix| self.failures.get(now, prefix).is_some();
-            let own = count(&|inside| !inside.known && inside.prefix == prefix);
-            let others = count(&|inside| !inside.known) - own;
+            let own = count(&|attempt| !attempt.known && attempt.prefix == prefix);
+            let others = count(&|attempt| !attempt.known) - own;
             own < fair_share(UNAUTHENTICATED_MAX, others)
                 && (!suspect(&prefix)
-                    || count(&|inside| !inside.known && suspect(&inside.prefix)) < SUSPECTS_MAX)
+                    || count(&|attempt| !attempt.known && suspect(&attempt.prefix)) < SUSPECTS_MAX)
         };
-        if !room {
+        if !has_slot {
             return Err(BUSY_RETRY_DELAY);
         }
         let number = self.next_permit;
         self.next_permit += 1;
-        self.inside.insert(number, Attempt { prefix, known, guess: None, since: now });
+        self.attempts.insert(number, Attempt { prefix, known, guess: None, since: now });
         Ok(Permit { number, peer, prefix })
     }
 
@@ -233,8 +233,8 @@ impl Gate {
         if self.admitted.get(now, &(permit.peer, *mesh)).is_none() {
             self.check_delay(now, permit.prefix)?;
         }
-        if let Some(inside) = self.inside.get_mut(&permit.number) {
-            inside.guess = Some(*mesh);
+        if let Some(attempt) = self.attempts.get_mut(&permit.number) {
+            attempt.guess = Some(*mesh);
         }
         Ok(())
     }
@@ -248,8 +248,11 @@ impl Gate {
             return Err(blocked_until - now);
         }
         // Guesses in progress count as failures, so that parallel guessing cannot bypass the backoff.
-        let open =
-            self.inside.values().filter(|inside| inside.guess.is_some() && inside.prefix == prefix).count();
+        let open = self
+            .attempts
+            .values()
+            .filter(|attempt| attempt.guess.is_some() && attempt.prefix == prefix)
+            .count();
         let open = u32::try_from(open).unwrap_or(u32::MAX);
         if open > 0 && count.saturating_add(open) >= FREE_FAILURES {
             return Err(BUSY_RETRY_DELAY);
@@ -260,12 +263,12 @@ impl Gate {
     /// Releases a permit and records the outcome of its attempt.
     #[allow(clippy::needless_pass_by_value)] // A permit is used up.
     pub(super) fn leave(&mut self, now: Duration, permit: Permit, ending: AttemptOutcome) {
-        let inside = self.inside.remove(&permit.number);
+        let attempt = self.attempts.remove(&permit.number);
         match ending {
             AttemptOutcome::Proven(mesh) => self.admitted(now, permit.peer, mesh),
             AttemptOutcome::Failed => {
                 // A node that fails loses its exemption, since the password may have changed.
-                if let Some(mesh) = inside.and_then(|inside| inside.guess) {
+                if let Some(mesh) = attempt.and_then(|attempt| attempt.guess) {
                     self.admitted.remove(&(permit.peer, mesh));
                     self.blame(now, permit.peer, permit.prefix, mesh);
                 }
