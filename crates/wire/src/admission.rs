@@ -23,19 +23,19 @@ use crate::id::array;
 /// The version of the Peer Channel protocol that this crate speaks (docs/protocol.md).
 pub const PROTOCOL_VERSION: u32 = 1;
 
-/// How a mesh decides who may join.
+/// The credential that a mesh requires for admission.
 ///
-/// Part of the mesh id: two meshes of one name under different kinds are different meshes.
+/// It is part of the mesh id, so two meshes of one name with different kinds are distinct.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum CredentialKind {
-    /// Anyone who knows the name.
+    /// No credential: the mesh's name is sufficient.
     Open,
-    /// Anyone who knows the name and the password.
+    /// The mesh's password.
     Password,
-    /// Anyone with a certificate of the mesh's authorities.
+    /// A certificate from the mesh's authorities.
     Certificate,
-    /// Anyone with such a certificate who also knows the password.
+    /// Both the mesh's password and a certificate from its authorities.
     PasswordAndCertificate,
 }
 
