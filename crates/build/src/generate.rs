@@ -1,7 +1,7 @@
-//! The text of a service: a proxy, a trait for handlers, and what leads the calls to it.
+//! Generates the code of a service: a proxy, a handler trait and a dispatcher.
 //!
-//! The text says what is particular to a contract; everything else is in `peerchannel::service`.
-//! `tests/generated/chat.rs` is an example of it.
+//! Only contract-specific code is generated; everything else is in `peerchannel::service`. See
+//! `tests/generated/chat.rs` for an example of the output.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -9,22 +9,22 @@ use std::rc::Rc;
 
 use prost_build::{Comments, Method, Service};
 
-/// The longest name of a channel, in bytes (docs/protocol.md section 7).
+/// Maximum length of a channel name, in bytes (docs/protocol.md section 7).
 const CHANNEL_NAME_MAX: usize = 127;
 
-/// Makes a proxy and a trait for handlers of each protobuf service, with `prost_build`.
+/// A `prost_build` service generator that emits a proxy and a handler trait for each protobuf service.
 ///
-/// [`compile`](crate::compile) uses it. In a `prost_build::Config` of one's own it puts
-/// `compile_error!` in the place of a service that cannot be, and messages need
-/// `prost_path("::peerchannel::prost")` unless the program has `prost` itself.
+/// [`compile`](crate::compile) uses this generator. In a custom `prost_build::Config`, it emits
+/// `compile_error!` instead of an unsupported service, and messages need `prost_path("::peerchannel::prost")`
+/// unless the program depends on `prost` itself.
 #[derive(Debug, Default)]
 pub struct ServiceGenerator {
-    // What is wrong with the services so far.
+    // Errors found in the services so far.
     faults: Rc<RefCell<Vec<String>>>,
 }
 
 impl ServiceGenerator {
-    /// The generator; it has no options.
+    /// Creates a generator. There are no options.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -50,7 +50,7 @@ impl prost_build::ServiceGenerator for ServiceGenerator {
     }
 }
 
-/// The service's name with that of its package.
+/// Returns the package-qualified name of the service.
 fn full_name(service: &Service) -> String {
     if service.package.is_empty() {
         service.proto_name.clone()
@@ -59,12 +59,12 @@ fn full_name(service: &Service) -> String {
     }
 }
 
-/// Whether a method has no reply: then it reaches every member.
+/// Returns whether a method is one-way: it has no reply and is broadcast to every member.
 fn tells(method: &Method) -> bool {
     method.output_proto_type == ".google.protobuf.Empty"
 }
 
-/// Why there can be no code of a service.
+/// Returns the errors that prevent generating code for a service.
 fn faults(service: &Service) -> Vec<String> {
     let name = full_name(service);
     let mut faults = Vec::new();
@@ -75,7 +75,7 @@ fn faults(service: &Service) -> Vec<String> {
             name.len()
         ));
     }
-    // What the text has of its own.
+    // Function names that the generated code reserves.
     let mut taken: BTreeSet<String> =
         ["new", "in_channel", "serve", "serve_in", "missed"].map(String::from).into();
     for method in &service.methods {
@@ -96,7 +96,7 @@ fn faults(service: &Service) -> Vec<String> {
     faults
 }
 
-/// Lines of documentation: those of the contract, then ours.
+/// Builds a doc comment from the contract's comments, followed by `ours`.
 fn docs(comments: &Comments, ours: &str) -> String {
     let mut text = String::new();
     let comments = Comments { leading_detached: Vec::new(), ..comments.clone() };
@@ -111,7 +111,8 @@ fn docs(comments: &Comments, ours: &str) -> String {
     text
 }
 
-/// The parameter for a method's message, and how it is handed on. An empty one needs neither.
+/// Returns the parameter declaration and the argument expression for a method's message. An empty message
+/// needs no parameter.
 fn parameter(method: &Method) -> (String, &'static str) {
     match method.input_type.as_str() {
         "()" => (String::new(), "&()"),
@@ -244,7 +245,7 @@ fn handler_method(method: &Method) -> String {
     )
 }
 
-/// What leads the calls to the handler.
+/// Generates the dispatcher that routes calls to the handler.
 fn calls(service: &Service) -> String {
     let name = &service.name;
     let arm = |method: &Method| {

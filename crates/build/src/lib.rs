@@ -1,4 +1,4 @@
-//! Makes typed services of `.proto` files, in a build script and without `protoc`.
+//! Generates typed services from `.proto` files, in a build script and without `protoc`.
 //!
 //! ```no_run
 //! // build.rs
@@ -7,11 +7,11 @@
 //! }
 //! ```
 //!
-//! For `service Chat { rpc Say(Line) returns (google.protobuf.Empty); }` there is then, beside the
-//! messages as prost makes them:
+//! For `service Chat { rpc Say(Line) returns (google.protobuf.Empty); }` this generates prost's message types
+//! and:
 //!
 //! * `ChatProxy`, whose `say(&Line { .. })` reaches every member of a mesh;
-//! * `ChatHandler`, a trait whose `say(&self, from, line)` receives it, with who said it.
+//! * `ChatHandler`, a trait whose `say(&self, from, line)` receives the call and its sender.
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -34,9 +34,9 @@
 //! # }
 //! ```
 //!
-//! A method whose reply is not `google.protobuf.Empty` asks: `topic(member, ..)` one member,
-//! `topic_any(..)` whoever answers first, `topic_all(..)` everybody. Streams of messages are refused,
-//! with the reason. `peerchannel::service` says what the calls promise.
+//! A method whose reply is not `google.protobuf.Empty` is a request: `topic(member, ..)` asks one member,
+//! `topic_any(..)` returns the first reply, and `topic_all(..)` asks all members. Streaming methods are
+//! rejected with an explanation. `peerchannel::service` documents the guarantees of the calls.
 //!
 //! The program includes the code by the name of the protobuf package:
 //!
@@ -46,11 +46,11 @@
 //! }
 //! ```
 //!
-//! It needs `peerchannel` alone; `prost` comes with that. Only the types of `google.protobuf` other
-//! than `Empty` and the wrappers need the crate `prost-types` as well.
+//! The generated code depends only on `peerchannel`, which re-exports `prost`. The types of `google.protobuf`
+//! other than `Empty` and the wrappers also need the crate `prost-types`.
 //!
-//! [`compile_with`] takes options of prost's own; [`ServiceGenerator`] is for a `prost_build::Config` of
-//! one's own.
+//! [`compile_with`] accepts prost options, and [`ServiceGenerator`] plugs into a custom
+//! `prost_build::Config`.
 
 mod generate;
 
@@ -61,20 +61,20 @@ use thiserror::Error;
 pub use generate::ServiceGenerator;
 pub use prost_build;
 
-/// Why there is no code.
+/// A code generation error.
 ///
-/// `Debug` prints the text for people as well: that is what cargo shows of a failed build script.
+/// `Debug` also prints the human-readable message, because cargo shows that form for a failed build script.
 #[derive(Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A file that is missing, or no protobuf.
-    // Its `Debug` has the file and the line, its `Display` does not.
+    /// A file is missing or is not valid protobuf.
+    // The source's `Debug` includes the file and line; its `Display` does not.
     #[error("{0:?}")]
     Proto(#[from] protox::Error),
-    /// Services that cannot be, each with the reason.
+    /// Some services are unsupported. Holds one message for each problem.
     #[error("{}", .0.join("\n"))]
     Services(Vec<String>),
-    /// The code could not be written: outside of a build script there is no `OUT_DIR`.
+    /// The code could not be written, for example because `OUT_DIR` is not set outside a build script.
     #[error("the generated code cannot be written: {0}")]
     Write(#[from] std::io::Error),
 }
@@ -85,7 +85,7 @@ impl std::fmt::Debug for Error {
     }
 }
 
-/// Compiles `.proto` files that import no others but those beside them and Google's.
+/// Compiles `.proto` files that import only files in their own folders and Google's well-known types.
 ///
 /// # Errors
 /// [`enum@Error`]; the build script should return it.
@@ -102,8 +102,7 @@ fn folder(proto: &Path) -> PathBuf {
     }
 }
 
-/// Compiles `.proto` files with the folders that imports are looked for in, and with options of
-/// prost's own:
+/// Compiles `.proto` files with the given include folders and prost options:
 ///
 /// ```no_run
 /// # fn main() -> Result<(), peerchannel_build::Error> {
@@ -120,7 +119,7 @@ pub fn compile_with(
     includes: &[impl AsRef<Path>],
     options: impl FnOnce(&mut prost_build::Config),
 ) -> Result<(), Error> {
-    // Said first: a contract that cannot be read is read again when it changed.
+    // Watch before compiling, so that an invalid contract is compiled again when it changes.
     protos.iter().for_each(|proto| watch(proto.as_ref()));
     let descriptors = protox::compile(protos, includes)?;
     let imported = descriptors.file.iter().map(|file| file.name());
@@ -137,7 +136,7 @@ pub fn compile_with(
     config
         .service_generator(Box::new(generator))
         .prost_path("::peerchannel::prost")
-        // Whoever includes the code uses what they need of it, and documents the contract as they like.
+        // A program may use only part of the generated code, and may leave its contract undocumented.
         .type_attribute(".", "#[allow(dead_code, missing_docs, unreachable_pub)]");
     options(&mut config);
     config.compile_fds(descriptors)?;
@@ -145,8 +144,8 @@ pub fn compile_with(
     if faults.is_empty() { Ok(()) } else { Err(Error::Services(faults)) }
 }
 
-/// Has cargo run the build script again when a file changed. Not a folder: it may have the build's own
-/// files in it, which change each time.
+/// Makes cargo rerun the build script when `file` changes. Folders are not watched: they may contain build
+/// output, which changes on every build.
 fn watch(file: &Path) {
     println!("cargo:rerun-if-changed={}", file.display());
 }

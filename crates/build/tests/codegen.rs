@@ -1,4 +1,4 @@
-//! What is generated, and what is refused.
+//! Tests the generated code and the rejection of unsupported services.
 //!
 //! The tests of `crates/examples/classic-chat` run the generated code between nodes.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers fail by panicking")]
@@ -17,7 +17,8 @@ fn generate(name: &str, proto: &str) -> Result<String, peerchannel_build::Error>
     Ok(fs::read_to_string(folder.path().join(format!("{name}.rs")))?)
 }
 
-/// A change of the generator shows here. If it is meant, copy the new text.
+/// Fails when the generator's output changes. If the change is intended, copy the new output over the golden
+/// file.
 #[test]
 fn the_text_of_a_service_is_the_golden_one() {
     let generated = generate("chat", include_str!("generated/chat.proto")).unwrap();
