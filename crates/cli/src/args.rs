@@ -1,7 +1,7 @@
 //! The command line: commands, options and help texts.
 //!
-//! Every mesh option can also come from a `PEERCHANNEL_*` variable or a `--config` file; how
-//! the three are laid over each other is in [`layers`].
+//! Every mesh option can also come from a `PEERCHANNEL_*` variable or a `--config` file. [`layers`] defines
+//! the precedence of the three sources.
 
 mod cert;
 mod dashboard;
@@ -38,10 +38,10 @@ pub(crate) use requests::{ReplyArgs, RequestArgs};
 pub(crate) use store::ArchiveArgs;
 pub(crate) use store_tools::{ChannelFilter, StoreCommand, StoreTarget};
 
-/// Most nodes of a demo: each has its own port, keys and 64 MiB for a moment while it joins.
+/// Maximum number of demo nodes. Each has its own port and keys, and briefly uses 64 MiB while it joins.
 pub(crate) const DEMO_NODES_MAX: u16 = 32;
 
-/// Most nodes of a demo with a dashboard, which starts a few at a time.
+/// Maximum number of nodes in a demo with a dashboard, which starts them a few at a time.
 pub(crate) const LIVE_DEMO_NODES_MAX: u16 = 256;
 
 const ABOUT: &str = "Serverless multiparty messaging: named meshes, ordered exactly-once delivery, \
@@ -146,7 +146,7 @@ Add one of these lines to the shell's startup file:
   eval \"$(peerchannel completions zsh)\"     # ~/.zshrc, after compinit
   peerchannel completions fish | source     # ~/.config/fish/config.fish";
 
-/// `demo`.
+/// Arguments of `demo`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Everything stays on this machine's loopback interface. Exits 0 only if every member \
@@ -167,7 +167,7 @@ pub(crate) struct DemoArgs {
     pub(crate) port: Option<u16>,
 }
 
-/// `chat`.
+/// Arguments of `chat`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 In the chat:
@@ -194,7 +194,7 @@ pub(crate) struct ChatArgs {
     pub(crate) options: MeshOptions,
 }
 
-/// `node`.
+/// Arguments of `node`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 One JSON object per line, events on stdout, commands on stdin:
@@ -230,7 +230,7 @@ pub(crate) struct NodeArgs {
     pub(crate) options: MeshOptions,
 }
 
-/// `members`.
+/// Arguments of `members`.
 #[derive(Debug, Args)]
 pub(crate) struct MembersArgs {
     #[command(flatten)]
@@ -240,7 +240,7 @@ pub(crate) struct MembersArgs {
     pub(crate) all: bool,
 }
 
-/// `status`.
+/// Arguments of `status`.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
@@ -250,7 +250,7 @@ pub(crate) struct StatusArgs {
     pub(crate) watch: Option<Duration>,
 }
 
-/// `members` and `status`.
+/// Arguments shared by `members` and `status`.
 #[derive(Debug, Args)]
 #[command(after_help = "Joins the mesh briefly, so the other members see a node join and leave.")]
 pub(crate) struct LookArgs {
@@ -272,7 +272,7 @@ fn parse_uses(text: &str) -> Result<NonZeroU32, String> {
     text.trim().parse().map_err(|_| "expected a count of 1 or more".to_owned())
 }
 
-/// `invite`.
+/// Arguments of `invite`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 A ticket names the mesh, some of its nodes, their relays and its directory service. Use it in place of the
@@ -312,7 +312,7 @@ pub(crate) struct InviteArgs {
     pub(crate) options: MeshOptions,
 }
 
-/// `key`.
+/// Subcommands of `key`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
     /// Create a node identity and print its node id
@@ -329,7 +329,7 @@ pub(crate) enum KeyCommand {
     Passphrase,
 }
 
-/// `config`.
+/// Subcommands of `config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Print a configuration file with every key explained and commented out
@@ -343,7 +343,7 @@ pub(crate) enum ConfigCommand {
     },
 }
 
-/// `doctor`.
+/// Arguments of `doctor`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Each line says ok, warn or FAIL, and suggests a fix. With a mesh and its credential, it joins briefly and

@@ -31,10 +31,10 @@ use crate::args::{Command, KeyCommand, ResolverCommand, Settings};
 use crate::failure::Failure;
 use crate::signals::Stop;
 
-/// How long a ban lasts where nobody says otherwise.
+/// Default duration of a ban.
 const BAN_TIME: Duration = Duration::from_secs(60 * 60);
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Failure> {
     let stop =
         Stop::listen().map_err(|error| Failure::runtime(format!("cannot listen for signals: {error}")))?;
@@ -72,7 +72,7 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
     }
 }
 
-/// Whether a command is a member of one mesh or a directory, whose metrics could be served.
+/// Returns whether a command runs a single mesh member or a directory, and so has metrics to serve.
 const fn has_metrics(command: &Command) -> bool {
     !matches!(
         command,

@@ -1,5 +1,5 @@
-//! What is proved to join: certificates in files, and the mesh's password, from a file, a variable
-//! or a prompt, never from the command line.
+//! Loads the credential for joining: certificate files, and the mesh password from a file, a variable or a
+//! prompt, never from the command line.
 
 mod certificate;
 
@@ -17,28 +17,29 @@ use crate::output::tell;
 use crate::printable::shell_word;
 use crate::signals::Stop;
 
-/// Longest password file that is read: one line of at most 1024 bytes, and room to say so.
+/// Maximum size of a password or ticket file, in bytes. It is well above the password limit of 1024 bytes, so
+/// that an overlong password gets a precise error.
 const FILE_BYTES_MAX: usize = 64 * 1024;
 
-/// The variable that holds the password itself, where nothing else was said.
+/// The variable that holds the password if no credential option is given.
 const VARIABLE: &str = "PEERCHANNEL_PASSWORD";
 
-/// What to prove to join.
+/// The credential with which to join.
 #[derive(Debug)]
 pub(crate) enum Credential {
-    /// Anyone who knows the name.
+    /// No credential: anyone who knows the mesh name can join.
     Open,
-    /// A ticket that admits, which is given as one.
+    /// An admitting ticket, which is passed among the resolvers.
     Ticket,
     /// The mesh's password.
     Password(Secret),
     /// A certificate.
     Certificate(CertificateFiles),
-    /// Both.
+    /// A password and a certificate.
     Both(Secret, CertificateFiles),
 }
 
-/// A password, which `Debug` does not show, and of which nothing stays in memory.
+/// A password that is redacted in `Debug` output and zeroized on drop.
 pub(crate) struct Secret(pub(crate) Zeroizing<String>);
 
 impl fmt::Debug for Secret {
@@ -48,7 +49,7 @@ impl fmt::Debug for Secret {
 }
 
 impl Credential {
-    /// Finds the credential for a mesh. Asks the terminal only where that was chosen.
+    /// Loads the credential for a mesh. Prompts only with `--ask-password`.
     pub(crate) async fn find(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<Self, Failure> {
         if options.open {
             return Ok(Self::Open);
@@ -77,16 +78,16 @@ impl Credential {
     }
 }
 
-/// The tickets among the resolvers. One that is damaged is found when it is used.
+/// Returns the tickets among the resolvers. Malformed ones are skipped here and reported when used.
 fn tickets(options: &MeshOptions) -> impl Iterator<Item = Ticket> {
     options.resolver.iter().filter_map(|uri| uri.parse().ok())
 }
 
-/// The ticket in a file, which may have line ends anywhere.
+/// Reads a ticket from a file, ignoring any line breaks in it.
 pub(crate) fn read_ticket(path: &Path) -> Result<String, Failure> {
     let (ticket, file) = open_ticket(path)?;
     if ticket.facts().grant.is_some() {
-        // It lets in whoever has it, as a password does.
+        // An admitting ticket is as sensitive as a password.
         warn_if_readable_by_others(path, &file);
     }
     Ok(ticket.to_string())
@@ -105,7 +106,7 @@ pub(crate) fn open_ticket(path: &Path) -> Result<(Ticket, std::fs::File), Failur
     Ok((ticket, file))
 }
 
-/// The password, from where it was said to be.
+/// Reads the password from the configured source.
 async fn password(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<Zeroizing<String>, Failure> {
     if let Some(path) = &options.password_file {
         return read("--password-file", path);
@@ -134,8 +135,8 @@ async fn password(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<
     }
 }
 
-/// Asks the terminal. A prompt cannot be interrupted, so a thread waits for it, and the
-/// terminal is put right for it when the person does not want to go on.
+/// Prompts for the password. The prompt cannot be cancelled, so it runs on a blocking thread, and the
+/// terminal settings are restored here if a signal arrives.
 async fn ask(mesh: &str, stop: &mut Stop) -> Result<Zeroizing<String>, Failure> {
     let terminal = terminal::State::save();
     let text = format!("Password for {mesh}: ");
@@ -158,7 +159,7 @@ async fn ask(mesh: &str, stop: &mut Stop) -> Result<Zeroizing<String>, Failure> 
 
 #[cfg(unix)]
 mod terminal {
-    //! How the terminal was before it was told not to show what is typed.
+    //! Saves and restores the terminal settings around a prompt that disables echo.
 
     use std::fs::File;
 
@@ -174,7 +175,7 @@ mod terminal {
 
         pub(super) fn restore(&self) {
             if let Some((terminal, state)) = &self.0 {
-                // Where it cannot be put right, nothing more can be done.
+                // Best effort: there is no fallback if this fails.
                 let _ = tcsetattr(terminal, OptionalActions::Now, state);
             }
         }
@@ -183,7 +184,7 @@ mod terminal {
 
 #[cfg(not(unix))]
 mod terminal {
-    //! Consoles put themselves right when a process ends.
+    //! A no-op: the console restores its settings when the process exits.
 
     pub(super) struct State;
 
@@ -196,7 +197,8 @@ mod terminal {
     }
 }
 
-/// The variable in an error. What does not look like a name may be the password itself.
+/// Describes a variable in an error message. Text that does not look like a variable name is omitted, since
+/// it may be the password itself.
 fn variable_text(name: &str) -> String {
     let is_name = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
     if name.chars().all(is_name) { format!("the variable {name}") } else { "that variable".to_owned() }
@@ -211,7 +213,7 @@ fn not_empty(password: Zeroizing<String>, place: &str) -> Result<Zeroizing<Strin
     Ok(password)
 }
 
-/// The content of a password file without its line end. `option` named it.
+/// Reads a password file and strips the line ending. `option` is the flag to name in errors.
 pub(crate) fn read(option: &str, path: &Path) -> Result<Zeroizing<String>, Failure> {
     let fault = |why: String| Failure::runtime(format!("password file {}: {why}", path.display()));
     let file =
@@ -229,12 +231,12 @@ pub(crate) fn read(option: &str, path: &Path) -> Result<Zeroizing<String>, Failu
     if lines.next().is_some() {
         return Err(fault("it has more than one line: it must contain only the password".into()));
     }
-    // To release 0.1.0 this mark is part of the password. The library accepts it with and without.
+    // Release 0.1.0 treats a byte order mark as part of the password. The library accepts both forms.
     let mark = if text.encoding() == TextEncoding::Utf8WithMark { "\u{feff}" } else { "" };
     Ok(Zeroizing::new([mark, line].concat()))
 }
 
-/// Tells of a secret that others can read.
+/// Warns if other users can read a secret file.
 pub(crate) fn warn_if_readable_by_others(path: &Path, file: &std::fs::File) {
     if exposed_mode(file).is_some() {
         tell(&format!("note: {} can be read by others: chmod 600 {}", path.display(), shell_word(path)));

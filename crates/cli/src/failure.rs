@@ -1,21 +1,21 @@
-//! Why a command ends with another status than 0, in one line for a person.
+//! Command failures: an exit status other than 0, and a one-line message.
 
 use std::error::Error;
 use std::fmt;
 
 use peerchannel::{IdentityError, JoinError, Left, PasswordError, StartError};
 
-/// What a shell makes of a process that was interrupted.
+/// The shell's conventional exit status for an interrupted process.
 pub(crate) const INTERRUPTED: u8 = 130;
 
-/// A failed command: what was wrong, with which value, and what to do.
+/// A command failure. The message states the problem, the offending value and the remedy.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// The command line, a variable or the configuration is wrong: status 2.
     Usage(String),
-    /// It was asked for properly and did not work: status 1.
+    /// The invocation was valid but the operation failed: status 1.
     Runtime(String),
-    /// A person changed their mind at a prompt: status 130, and nothing to say.
+    /// The user interrupted the command, as at a prompt: status 130, with no message.
     Interrupted,
 }
 
@@ -28,7 +28,7 @@ impl Failure {
         Self::Runtime(text.into())
     }
 
-    /// The process's exit status.
+    /// Returns the process's exit status.
     pub(crate) const fn status(&self) -> u8 {
         match self {
             Self::Runtime(_) => 1,
@@ -47,7 +47,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// An error with its causes: `cannot read key: permission denied`.
+/// Formats an error with its chain of sources: `cannot read key: permission denied`.
 pub(crate) fn with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,7 +1,8 @@
-//! Lines of stdin, from a thread of their own: bounded in number and length.
+//! Reads lines from stdin on a dedicated thread, with limits on their length and on the number queued.
 //!
-//! They may be saved as [`peerchannel::Text`] accepts it; without a byte order mark any bytes pass.
-//! A thread, because reading stdin cannot be interrupted: the process ends without it.
+//! The input may use any encoding that [`peerchannel::Text`] accepts; without a byte order mark, bytes pass
+//! through unchanged. A thread is used because a read from stdin cannot be cancelled, and the process exits
+//! without joining it.
 
 mod utf16;
 
@@ -12,21 +13,21 @@ use tokio::sync::mpsc;
 
 use self::utf16::Utf16;
 
-/// Lines that may wait to be taken: few, since a line may be long.
+/// Capacity of the line queue. It is small because a line may be long.
 const LINES_MAX: usize = 8;
 
 /// A line of stdin without its line end.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum InputLine {
-    /// The line.
+    /// The content of the line.
     Bytes(Vec<u8>),
-    /// It was longer than the limit and left out.
+    /// The line exceeded the limit and was discarded.
     TooLong,
     /// Stdin cannot be read.
     Failed(String),
 }
 
-/// Starts to read lines of stdin of at most `max` bytes. The receiver ends with stdin.
+/// Starts reading lines of at most `max` bytes from stdin. The channel closes at end of input.
 pub(crate) fn lines(max: usize) -> mpsc::Receiver<InputLine> {
     let (sender, receiver) = mpsc::channel(LINES_MAX);
     std::thread::spawn(move || {
@@ -38,15 +39,16 @@ pub(crate) fn lines(max: usize) -> mpsc::Receiver<InputLine> {
     receiver
 }
 
-/// Passes on lines until the source ends or `take` says no. Never holds more than `max` bytes.
+/// Passes lines to `take` until the source ends or `take` returns `false`. Buffering is bounded by `max`.
 fn read_lines(source: impl BufRead, max: usize, mut take: impl FnMut(InputLine) -> bool) -> io::Result<()> {
-    // Beside an LF, a CR within a line is content. So CR ends lines only if the first one would have no end.
+    // If lines end with LF, a CR within a line is content. So CR is a line ending only if no LF ends the
+    // first line.
     let (mut source, mut start) = (decoded(source)?, Vec::new());
     let room = max.saturating_add(2);
     source.by_ref().take(room as u64).read_until(b'\n', &mut start)?;
     let cr_ends_lines = !start.ends_with(b"\n") && start.contains(&b'\r');
     if !start.ends_with(b"\n") && start.len() < room {
-        // A terminal would wait for a second end of input.
+        // The source has ended. Reading a terminal again would wait for a second EOF.
         source = Box::new(io::empty());
     }
     let mut source = start.as_slice().chain(source);
@@ -66,7 +68,7 @@ fn read_lines(source: impl BufRead, max: usize, mut take: impl FnMut(InputLine) 
         }
         let end = chunk.iter().position(|byte| *byte == b'\n' || (*byte == b'\r' && cr_ends_lines));
         let part = &chunk[..end.unwrap_or(chunk.len())];
-        // One more for the CR of a CRLF.
+        // Allow one extra byte for the CR of a CRLF.
         too_long |= line.len() + part.len() > max.saturating_add(1);
         if !too_long {
             line.extend_from_slice(part);
@@ -85,10 +87,11 @@ fn read_lines(source: impl BufRead, max: usize, mut take: impl FnMut(InputLine) 
     }
 }
 
-/// The source without its byte order mark, and as UTF-8 if it is UTF-16.
+/// Strips a byte order mark from the source, and transcodes UTF-16 to UTF-8.
 fn decoded<'a>(mut source: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 'a>> {
     let mut start = Vec::new();
-    // Waits only while the bytes can still become a mark: somebody may be typing.
+    // Read on only while the bytes could still form a byte order mark, so as not to block on interactive
+    // input.
     while matches!(start[..], [] | [0xfe | 0xff | 0xef] | [0xef, 0xbb]) {
         match source.fill_buf()?.first() {
             Some(byte @ (0xef | 0xbb | 0xbf | 0xfe | 0xff)) => start.push(*byte),

@@ -1,8 +1,8 @@
-//! The JSON lines of `peerchannel node --json`: what stands on stdout, field by field.
+//! The JSON lines that `peerchannel node --json` writes to stdout.
 //!
-//! This is a contract with scripts: fields may be added, never renamed. docs/json.md explains
-//! each of them, and `documented` sees to it that it names those of this file. Reasons are the
-//! short words of `words`; the sentence for people is in `detail`.
+//! This is a contract with scripts: fields may be added, but never renamed. docs/json.md describes each
+//! field, and the `documented` tests check it against this file. Reasons are the machine-readable codes in
+//! `words`; the human-readable text is in `detail`.
 
 #[cfg(test)]
 mod documented;
@@ -34,26 +34,26 @@ pub(crate) use words::{
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub(crate) enum Line {
-    /// The node listens.
+    /// The node has started listening.
     Listening { node: String, addr: SocketAddr, mesh: String, epoch: u64 },
     /// The first neighbor is up.
     Online,
     /// The last neighbor is gone.
     Offline,
-    /// Nobody was found since the start. Told once; the node goes on looking.
+    /// No member has been found since the start. Emitted once; discovery continues.
     Alone { lasted_ms: u64, detail: String },
-    /// A neighbor more.
+    /// A neighbor connected.
     NeighborUp { node: String, addr: SocketAddr },
-    /// A neighbor less.
+    /// A neighbor disconnected.
     NeighborDown {
         node: String,
         reason: &'static str,
-        // Why a link was ended; one that was lost has none.
+        // Why the link was closed deliberately; `None` if it was lost.
         #[serde(skip_serializing_if = "Option::is_none")]
         cause: Option<&'static str>,
         detail: String,
     },
-    /// One node did not take the other; `inbound` where this node was the one that refused.
+    /// Admission was refused; `inbound` is set if this node refused the peer.
     Refused {
         #[serde(skip_serializing_if = "Option::is_none")]
         node: Option<String>,
@@ -63,36 +63,36 @@ pub(crate) enum Line {
         #[serde(skip_serializing_if = "is_false")]
         inbound: bool,
     },
-    /// Nobody answers at an address.
+    /// A dial got no answer.
     Unreachable {
         #[serde(skip_serializing_if = "Option::is_none")]
         node: Option<String>,
         addr: Option<SocketAddr>,
         detail: String,
     },
-    /// This node let somebody in by a ticket, which is good for so many more.
+    /// This node admitted a peer by a ticket; `left` is the number of remaining uses.
     AdmittedByTicket {
         node: String,
         #[serde(skip_serializing_if = "Option::is_none")]
         left: Option<u32>,
     },
-    /// A ticket that this node made for a number of nodes was taken back.
+    /// A limited-use ticket that this node issued was revoked.
     TicketRevoked,
     /// A resolver does not answer.
     ResolverFailed { resolver: String, detail: String },
-    /// It answers again.
+    /// A failed resolver answers again.
     ResolverRecovered { resolver: String },
     /// The node did not run for a while: sleep, or a stopped process.
     Paused { lasted_ms: u64 },
-    /// The machine no longer has the address this node listens at: nobody reaches it.
+    /// The machine lost the address that this node listens on, so the node is unreachable.
     ListenAddressLost { addr: SocketAddr, detail: String },
     /// This node moved to a higher epoch.
     Rejoined { previous: u64, epoch: u64 },
     /// Another running process uses this identity.
     IdentityConflict { addrs: Vec<SocketAddr>, displaced: bool, detail: String },
-    /// The machine's network changed; where the node can be dialed now.
+    /// The machine's network changed; `addrs` are the node's new addresses.
     NetworkChanged { addrs: Vec<SocketAddr> },
-    /// A member more.
+    /// A member joined.
     MemberUp {
         node: String,
         name: String,
@@ -102,35 +102,35 @@ pub(crate) enum Line {
         #[serde(flatten)]
         metadata: Option<Metadata>,
     },
-    /// A member says something new of itself.
+    /// A member's record changed, such as its metadata or suspended state.
     MemberChanged {
         node: String,
         name: String,
-        // Always there: false is how the end of a break is told.
+        // Always serialized, because `false` signals the end of a suspension.
         suspended: bool,
         #[serde(flatten)]
         metadata: Option<Metadata>,
     },
-    /// `members` tells of everybody from here on.
+    /// The initial member list has been received.
     MembersKnown { members: usize, complete: bool },
-    /// A member less.
+    /// A member left, failed or was expelled.
     MemberDown { node: String, name: String, reason: &'static str },
     /// A member's certificate is not accepted any more.
     Expelled { node: String, name: String, reason: &'static str, detail: String },
     /// The mesh's password changed, or the former one is not accepted any more.
     Password {
         state: &'static str,
-        // How long the former one is accepted.
+        // How long the previous password is still accepted, in ms.
         #[serde(skip_serializing_if = "Option::is_none")]
         overlap_ms: Option<u64>,
     },
-    /// Whom this node has banned.
+    /// The nodes that this node has banned.
     Bans {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
         reference: Option<Value>,
         bans: Vec<BanLine>,
     },
-    /// The files with certificates changed; `detail` says why they do not count.
+    /// The certificate files changed; `detail` describes any problem with them.
     Certificates {
         reloaded: bool,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -151,7 +151,7 @@ pub(crate) enum Line {
         #[serde(flatten)]
         body: Body,
     },
-    /// Messages that will never come.
+    /// A range of messages that will never be delivered.
     Gap {
         channel: String,
         from: String,
@@ -169,11 +169,11 @@ pub(crate) enum Line {
     Uncommitted { channel: String, epoch: u64, first: u64, last: u64 },
     /// Messages in this node's custody that no other member took before it left.
     HandoffFailed { channel: String, from: String, epoch: u64, first: u64, last: u64 },
-    /// Messages may be missing that no gap names.
+    /// Messages may be missing, although no gap identifies them.
     Incomplete { channel: Option<String>, reason: &'static str, detail: String },
-    /// Read too slowly.
+    /// Items were dropped because stdout was read too slowly.
     Lagged { missed: u64, what: &'static str },
-    /// So many members have an own message.
+    /// The number of members that have received one of this node's messages.
     Reached {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
         reference: Option<Value>,
@@ -183,68 +183,68 @@ pub(crate) enum Line {
         members: usize,
         of: usize,
     },
-    /// An own message was accepted.
+    /// The mesh accepted a message from this node.
     Published {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
         reference: Option<Value>,
         channel: String,
         epoch: u64,
         seq: u64,
-        // Each lane counts for itself.
+        // Each lane has its own sequence numbers.
         lane: &'static str,
-        // No neighbor has it yet: this node is offline.
+        // Whether the message is buffered because this node is offline.
         #[serde(skip_serializing_if = "is_false")]
         held: bool,
-        // This node's own filter kept it here: it has no number, and nobody else gets it.
+        // Whether this node's filter withheld the message, so it has no sequence number and is not sent.
         #[serde(skip_serializing_if = "is_false")]
         filtered: bool,
     },
-    /// An own direct message arrived.
+    /// A direct message from this node was acknowledged.
     DirectSent {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
         reference: Option<Value>,
         to: String,
     },
-    /// A command, or this node, could not do something.
+    /// A command failed, or the node hit an error.
     Error {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
         reference: Option<Value>,
         error: &'static str,
-        // The cause, as narrow as it is known: `error` where that says it all.
+        // The most specific known cause; equal to `error` if there is nothing more specific.
         reason: &'static str,
         detail: String,
     },
-    /// A command that had a `ref`, and has no other answer, was carried out.
+    /// Acknowledges a successful command that had a `ref` and has no other reply.
     Ok {
         #[serde(rename = "ref")]
         reference: Value,
         cmd: &'static str,
     },
-    /// Who is there.
+    /// The member list.
     Members {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
         reference: Option<Value>,
         members: Vec<MemberLine>,
-        // How many there are, and whether each of them is listed.
+        // The size of the mesh, and whether all members are listed.
         size: usize,
         complete: bool,
     },
-    /// The node takes a break.
+    /// This node has suspended.
     Suspended {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
         reference: Option<Value>,
     },
-    /// It ended it.
+    /// This node has resumed.
     Resumed {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
         reference: Option<Value>,
     },
-    /// What the node says of itself is on its way to the others.
+    /// This node's metadata was updated and is being propagated.
     MetadataSet {
         #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
         reference: Option<Value>,
     },
-    /// Counters.
+    /// This node's statistics.
     Stats(Box<StatsLine>),
     /// This node has left the mesh: the last line.
     Left {
@@ -253,13 +253,13 @@ pub(crate) enum Line {
     },
 }
 
-/// A body: text where it is UTF-8.
+/// A payload: text if it is valid UTF-8, otherwise Base64.
 #[derive(Debug, Serialize)]
 pub(crate) enum Body {
-    /// As text.
+    /// UTF-8 text.
     #[serde(rename = "payload")]
     Text(String),
-    /// As bytes.
+    /// Base64-encoded bytes.
     #[serde(rename = "payload_base64")]
     Base64(String),
 }
@@ -273,13 +273,13 @@ impl Body {
     }
 }
 
-/// What a member says of itself: text where it is UTF-8; nothing where it says nothing.
+/// A member's non-empty metadata: text if it is valid UTF-8, otherwise Base64.
 #[derive(Debug, Serialize)]
 pub(crate) enum Metadata {
-    /// As text.
+    /// UTF-8 text.
     #[serde(rename = "metadata")]
     Text(String),
-    /// As bytes.
+    /// Base64-encoded bytes.
     #[serde(rename = "metadata_base64")]
     Base64(String),
 }
@@ -341,7 +341,7 @@ pub(crate) struct BanLine {
     left_ms: u64,
 }
 
-// What serde asks for takes a reference.
+// serde's `skip_serializing_if` passes a reference.
 #[allow(clippy::trivially_copy_pass_by_ref)]
 const fn is_false(value: &bool) -> bool {
     !*value
@@ -352,16 +352,15 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl Line {
-    /// The line without its line end.
+    /// Serializes the line, without a trailing newline.
     pub(crate) fn text(&self) -> String {
-        // Strings, numbers and maps with string keys: nothing that JSON cannot say.
+        // Cannot fail in practice: there are only strings, numbers and maps with string keys.
         serde_json::to_string(self).unwrap_or_else(|error| {
             format!("{{\"event\":\"error\",\"error\":\"internal\",\"detail\":{:?}}}", error.to_string())
         })
     }
 
-    /// An event of the mesh; `epoch` is that of this node's join. `None` for what only the log
-    /// is told.
+    /// Converts a mesh event; `epoch` is this node's epoch. Returns `None` for events that are only logged.
     pub(crate) fn from_event(event: MeshEvent, epoch: Epoch) -> Option<Self> {
         Some(match event {
             MeshEvent::Online => Self::Online,
@@ -473,7 +472,7 @@ impl Line {
         })
     }
 
-    /// What a subscription yielded.
+    /// Converts an item of a channel subscription.
     pub(crate) fn from_incoming(incoming: Incoming) -> Self {
         match incoming {
             Incoming::Message(message) => Self::Message(MessageLine::new(&message)),
@@ -502,7 +501,7 @@ impl Line {
         }
     }
 
-    /// What a subscription to direct messages yielded.
+    /// Converts an item of the direct message subscription.
     pub(crate) fn from_direct(incoming: IncomingDirect) -> Self {
         match incoming {
             IncomingDirect::Direct(Direct { from, name, payload, .. }) => Self::Direct {
@@ -515,7 +514,7 @@ impl Line {
         }
     }
 
-    /// Something did not work.
+    /// Builds an `error` line whose `reason` equals `error`.
     pub(crate) fn error(
         reference: Option<Value>,
         error: &'static str,
@@ -524,7 +523,7 @@ impl Line {
         Self::error_because(reference, error, error, detail)
     }
 
-    /// The same where one `error` has several causes.
+    /// Builds an `error` line with a more specific `reason`.
     pub(crate) fn error_because(
         reference: Option<Value>,
         error: &'static str,
@@ -534,7 +533,7 @@ impl Line {
         Self::Error { reference, error, reason, detail: detail.to_string() }
     }
 
-    /// The answer to `members`.
+    /// Builds the reply to `members`.
     pub(crate) fn members(reference: Option<Value>, members: &[MemberInfo], size: MeshSize) -> Self {
         let members = members
             .iter()
@@ -553,7 +552,7 @@ impl Line {
         Self::Members { reference, members, size: size.members, complete: size.complete }
     }
 
-    /// The answer to `bans`.
+    /// Builds the reply to `bans`.
     pub(crate) fn bans(reference: Option<Value>, bans: &[Ban]) -> Self {
         let line = |ban: &Ban| BanLine { node: ban.node.to_string(), left_ms: millis(ban.left) };
         Self::Bans { reference, bans: bans.iter().map(line).collect() }

@@ -1,23 +1,23 @@
-//! What keeps a node out of a mesh however long it waits: its own credential.
+//! Detects permanent admission failures, which this node's own credential causes and retrying cannot fix.
 
 use std::time::Duration;
 
 use peerchannel::{CertificateRefusal, MeshEvent, Refusal, TicketRefusal};
 use tokio::time::{Instant, sleep_until};
 
-/// How long a node that was refused waits for another that takes it: one with the same mesh
-/// name and another credential must not keep others apart.
+/// How long a refused node waits for another peer to admit it. A node with the same mesh name but a different
+/// credential must not make this one give up.
 pub(crate) const REFUSED_GRACE: Duration = Duration::from_secs(1);
 
-/// The same for a ticket that others than its inviter refuse: that one may take longer to answer than
-/// a dial may.
+/// The grace period when members other than the inviter refuse a ticket. The inviter may take as long as a
+/// dial timeout to answer.
 const INVITER_GRACE: Duration = Duration::from_secs(6);
 
-/// What it means that others do not accept the password.
+/// The message for a refused password.
 pub(crate) const WRONG_PASSWORD: &str = "wrong password for this mesh";
 
-/// What to do about a refusal that no waiting mends, and how long another node may still see it
-/// otherwise.
+/// For a permanent refusal, returns the grace period in which another peer may still admit this node, and the
+/// remedy.
 fn advice(reason: &Refusal) -> Option<(Duration, String)> {
     let (grace, text) = match reason {
         Refusal::BadCredential => (REFUSED_GRACE, format!("{WRONG_PASSWORD}: ask a member for it")),
@@ -43,12 +43,12 @@ fn advice(reason: &Refusal) -> Option<(Duration, String)> {
     Some((grace, text))
 }
 
-/// A refusal with what to do about it, if there is something.
+/// Formats a refusal with its remedy, if one is known.
 pub(crate) fn explained(event: &MeshEvent) -> String {
     let MeshEvent::Refused { reason, .. } = event else { return event.to_string() };
     match (advice(reason), reason) {
         (Some((_, advice)), _) => format!("{event}; {advice}"),
-        // It may be a stranger.
+        // The peer may not be a member of this mesh.
         (None, Refusal::Certificate { reason: CertificateRefusal::UnknownIssuer, own: false }) => {
             format!("{event}; if that node is a member, check that --ca names the mesh's CA")
         }
@@ -59,19 +59,19 @@ pub(crate) fn explained(event: &MeshEvent) -> String {
     }
 }
 
-/// What is known of why nobody takes this node.
+/// Tracks why this node has not been admitted.
 #[derive(Debug, Default)]
 pub(crate) struct KeptOut {
-    /// Somebody did: whoever does not is the stranger.
+    /// Whether any peer has admitted this node. Later refusals then come from nodes outside the mesh.
     admitted: bool,
-    // Why waiting is in vain, and until when somebody may show that it is not.
+    // The time at which a permanent refusal becomes final, and its explanation.
     verdict: Option<(Instant, String)>,
-    // The last refusal that says less.
+    // The explanation of the last inconclusive refusal.
     hint: Option<String>,
 }
 
 impl KeptOut {
-    /// Takes note of an event. Tells whether it will be told as the reason to give up.
+    /// Records an event. Returns whether it is a permanent refusal, which the caller should not report yet.
     pub(crate) fn note(&mut self, event: &MeshEvent) -> bool {
         match event {
             MeshEvent::Online => *self = Self { admitted: true, ..Self::default() },
@@ -83,7 +83,7 @@ impl KeptOut {
                     return false;
                 };
                 let due = Instant::now() + grace;
-                // What comes first of several is told, unless another is certain sooner.
+                // Of several refusals, report the one that becomes final first.
                 if self.verdict.as_ref().is_none_or(|(before, _)| due < *before) {
                     self.verdict = Some((due, explained(event)));
                 }
@@ -94,7 +94,7 @@ impl KeptOut {
         false
     }
 
-    /// Why waiting is in vain, as soon as that is certain.
+    /// Waits until a permanent refusal is final, and returns its explanation.
     pub(crate) async fn certain(&self) -> String {
         match &self.verdict {
             Some((due, why)) => {
@@ -105,7 +105,7 @@ impl KeptOut {
         }
     }
 
-    /// The best explanation so far.
+    /// Returns the best explanation so far.
     pub(crate) fn why(&self) -> Option<&str> {
         self.verdict.as_ref().map(|(_, why)| why).or(self.hint.as_ref()).map(String::as_str)
     }

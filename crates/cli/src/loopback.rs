@@ -1,24 +1,23 @@
-//! Whether this machine can talk to itself: what the demo needs, and the first of the doctor's
-//! checks.
+//! Checks that UDP works over loopback. The demo needs it, and it is the first check of `doctor`.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-/// How long a packet to ourselves may take.
+/// Timeout for receiving a looped-back packet.
 pub(crate) const ECHO_TIME: Duration = Duration::from_millis(500);
 
-/// A packet over 127.0.0.1.
+/// Tests UDP over 127.0.0.1.
 pub(crate) fn echo_v4() -> io::Result<()> {
     echo(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
 }
 
-/// A packet over ::1.
+/// Tests UDP over ::1.
 pub(crate) fn echo_v6() -> io::Result<()> {
     echo(SocketAddr::from((Ipv6Addr::LOCALHOST, 0)))
 }
 
-/// Why a packet to 127.0.0.1 may not have come, and what to do.
+/// Returns the likely cause of a failed test on 127.0.0.1, with its remedy.
 pub(crate) fn advice() -> &'static str {
     let up = if_addrs::get_if_addrs().map(|all| all.iter().any(if_addrs::Interface::is_loopback));
     match up {
@@ -28,7 +27,7 @@ pub(crate) fn advice() -> &'static str {
     }
 }
 
-/// A packet from a socket to itself.
+/// Sends a packet from a socket to itself and waits for it.
 fn echo(address: SocketAddr) -> io::Result<()> {
     let socket = UdpSocket::bind(address)?;
     socket.set_read_timeout(Some(ECHO_TIME))?;

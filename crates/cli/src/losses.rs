@@ -1,4 +1,4 @@
-//! What a command did not print: warnings on stderr as it happens, and the exit status.
+//! Tracks messages that a command lost or did not print, for warnings on stderr and the exit status.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use peerchannel::{Incoming, IncompleteReason};
 use crate::failure::Failure;
 use crate::output::tell;
 
-/// Least pause between two warnings. Stdout has every report, and the final error their sum.
+/// Minimum interval between warnings. Stdout has every loss report, and the final error has their total.
 const WARNING_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long received messages may wait for the reader after a signal.
@@ -23,7 +23,8 @@ pub(crate) struct Losses {
 }
 
 impl Losses {
-    /// Warns of every loss without a pause: for a stdout that carries no reports.
+    /// Creates a tracker that warns of every loss without rate limiting, for output formats that omit loss
+    /// reports.
     pub(crate) fn telling_all() -> Self {
         Self { tells_all: true, ..Self::default() }
     }
@@ -41,7 +42,7 @@ impl Losses {
         }
     }
 
-    /// The process is stopping with received messages that the reader has not taken.
+    /// Records that the process is stopping before all received messages were written.
     pub(crate) const fn note_unprinted(&mut self) {
         self.unprinted = true;
     }

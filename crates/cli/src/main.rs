@@ -1,10 +1,10 @@
-//! The `peerchannel` command: a mesh for people at a terminal and for scripts.
+//! The `peerchannel` command: a mesh for interactive use and for scripts.
 //!
-//! Human output goes to stdout, the log to stderr; `--json` gives one object per line.
-//! Status 0: done. 1: it did not work, which is also a file, an address or a password that cannot
-//! be used. 2: the command line, a variable or the configuration file is wrong.
+//! Human-readable output goes to stdout and the log to stderr; `--json` prints one object per line. The exit
+//! status is 0 on success, 1 on failure (including an unusable file, address or password), and 2 for an
+//! invalid command line, variable or configuration file.
 
-// They panic where nobody reads; `output` has what does not.
+// The print macros panic on a closed pipe. Use the functions in `output` instead.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod args;
@@ -38,7 +38,7 @@ use tracing_subscriber::EnvFilter;
 use crate::args::{Cli, Command};
 use crate::failure::Failure;
 
-/// What is logged where nobody said otherwise.
+/// The default log filter.
 pub(crate) const LOG_DEFAULT: &str = "warn";
 
 fn main() -> ExitCode {
@@ -56,10 +56,10 @@ fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Result<(), Failure> {
     let settings = args::load(&cli.global)?;
-    // A log on the terminal would tear the chat's screen.
+    // Logging to the terminal would garble the full-screen chat.
     let on_screen = matches!(&cli.command, Command::Chat(chat) if commands::is_full_screen(chat));
     if !(on_screen && std::io::stderr().is_terminal()) {
-        // What the log would warn of is among the doctor's findings.
+        // `doctor` reports warnings as findings, so it does not log them as well.
         let default = if matches!(cli.command, Command::Doctor(_)) { "error" } else { LOG_DEFAULT };
         start_log(settings.general.log.as_deref().unwrap_or(default))?;
     }
@@ -68,13 +68,13 @@ fn run(cli: Cli) -> Result<(), Failure> {
         .build()
         .map_err(|error| Failure::runtime(format!("cannot start: {error}")))?;
     let result = runtime.block_on(commands::run(cli.command, &settings));
-    // Not waiting for threads that read stdin: nothing can interrupt them.
+    // Do not wait for threads that read stdin, which cannot be cancelled.
     runtime.shutdown_background();
     result
 }
 
 fn start_log(filter: &str) -> Result<(), Failure> {
-    // The DHT's crate calls it an error, each second, that there is no network; we tell it once.
+    // The DHT crate logs an error every second while there is no network; the resolver reports that once.
     let directives =
         if filter.contains("mainline") { filter.to_owned() } else { format!("mainline=off,{filter}") };
     let filter = EnvFilter::try_new(directives).map_err(|error| {
@@ -84,7 +84,7 @@ fn start_log(filter: &str) -> Result<(), Failure> {
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
-        // It would complain to stderr that stderr cannot be written, and panic.
+        // Otherwise a failed write to stderr is reported on stderr, which panics.
         .log_internal_errors(false)
         .init();
     Ok(())

@@ -1,7 +1,7 @@
-//! `--metrics`: the library's numbers over HTTP, as Prometheus reads them.
+//! `--metrics`: serves the library's metrics over HTTP in the Prometheus text format.
 //!
-//! The text format is a line per number, and one page is all that is served: the usual exporter and
-//! its HTTP stack would be thirty crates more.
+//! The format is one line per value and only one page is served, so this is implemented here: the usual
+//! exporter and its HTTP stack would add thirty crates.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,25 +21,26 @@ use crate::args::Settings;
 use crate::failure::Failure;
 use crate::output::tell;
 
-/// Longest head of a request; whoever sends more is no scraper.
+/// Maximum size of a request head, in bytes. A scraper never sends more.
 const HEAD_MAX: usize = 8 * 1024;
 
-/// How long a request and its answer may take: a scraper gives up after 10 s, and must not wait for
-/// others who say nothing.
+/// Timeout for a request and its response. A scraper gives up after 10 s, and must not be starved by idle
+/// connections.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Requests answered at a time; further ones wait in the system's queue.
+/// Maximum number of concurrent requests. Further connections wait in the listen backlog.
 const REQUESTS_MAX: usize = 64;
 
 /// The content type of the text format.
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Serves the numbers if somebody asked for them.
+/// Starts the metrics server if `--metrics` is configured.
 pub(crate) async fn begin(settings: &Settings) -> Result<(), Failure> {
     match settings.general.metrics {
         None => Ok(()),
         Some(address) => match serve(address).await {
-            // A file or a variable is for every command of a machine, of which one has the port.
+            // A config file or variable applies to every command on the machine, and only one can bind the
+            // port.
             Err(failure) if settings.flags.metrics.is_none() => {
                 tracing::warn!(%failure, "no metrics are served");
                 Ok(())
@@ -49,7 +50,7 @@ pub(crate) async fn begin(settings: &Settings) -> Result<(), Failure> {
     }
 }
 
-/// Serves the numbers of this process from now on, until it ends.
+/// Installs the global recorder and serves its metrics until the process exits.
 async fn serve(address: SocketAddr) -> Result<(), Failure> {
     let fault = |error: std::io::Error| Failure::runtime(format!("--metrics {address}: {error}"));
     let listener = TcpListener::bind(address).await.map_err(fault)?;
@@ -66,12 +67,12 @@ async fn serve(address: SocketAddr) -> Result<(), Failure> {
                 Ok((stream, _)) => {
                     let numbers = numbers.clone();
                     tokio::spawn(async move {
-                        // Whoever went away does not want an answer.
+                        // Ignore errors: the client has gone or timed out.
                         let _ = timeout(PATIENCE, answer(stream, &numbers)).await;
                         drop(place);
                     });
                 }
-                // No more files, for a while.
+                // Probably out of file descriptors, so back off.
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a metrics connection");
                     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -104,16 +105,16 @@ async fn answer(mut stream: TcpStream, numbers: &Numbers) -> std::io::Result<()>
     stream.shutdown().await
 }
 
-/// The recorder: what the library counts, by name and labels.
+/// The metrics recorder, which stores values by name and labels.
 #[derive(Debug, Clone, Default)]
 struct Numbers(Arc<Mutex<BTreeMap<String, Family>>>);
 
-/// The numbers of one name.
+/// All time series of one metric name.
 #[derive(Debug, Default)]
 struct Family {
     about: String,
     kind: Kind,
-    // By their labels, written out: one for each mesh of this process.
+    // Values keyed by their formatted label set: one for each mesh of this process.
     values: BTreeMap<String, Arc<AtomicU64>>,
 }
 
@@ -121,7 +122,7 @@ struct Family {
 enum Kind {
     #[default]
     Counter,
-    // Its value is the bits of a float.
+    // Stored as the bits of an `f64`.
     Gauge,
 }
 
@@ -145,7 +146,7 @@ impl Numbers {
         family.values.entry(labels).or_default().clone()
     }
 
-    /// The text format, version 0.0.4.
+    /// Renders the metrics in the Prometheus text format, version 0.0.4.
     fn text(&self) -> String {
         let mut text = String::new();
         for (name, family) in self.lock().iter() {
@@ -172,7 +173,7 @@ impl Recorder for Numbers {
         self.describe(&name, &about);
     }
 
-    // The library has none.
+    // The library has no histograms.
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {

@@ -1,4 +1,4 @@
-//! Writing files: whole or not at all, and secrets for their owner alone.
+//! Atomic file writes, with owner-only permissions for secrets.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 
 use crate::failure::Failure;
 
-/// Who may read a file.
+/// The read permissions of a new file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Readers {
-    /// Its owner alone.
+    /// Readable by the owner only.
     Owner,
-    /// Whoever may see the folder.
+    /// Readable by all users with access to the folder.
     Anybody,
 }
 
-/// Writes a file that must not exist, or replaces it if that was asked for.
+/// Writes a new file. Fails if it exists, unless `force` is set.
 pub(crate) fn write(path: &Path, content: &[u8], readers: Readers, force: bool) -> Result<(), Failure> {
     if !force && path.symlink_metadata().is_ok() {
         let path = path.display();
@@ -26,7 +26,7 @@ pub(crate) fn write(path: &Path, content: &[u8], readers: Readers, force: bool) 
     replace(path, content, readers)
 }
 
-/// Replaces a file in one step: who reads it meanwhile has the old one or the new one.
+/// Replaces a file atomically: a concurrent reader sees either the old or the new content.
 pub(crate) fn replace(path: &Path, content: &[u8], readers: Readers) -> Result<(), Failure> {
     let fault = |error: std::io::Error| Failure::runtime(format!("cannot write {}: {error}", path.display()));
     let beside = beside(path);
@@ -35,7 +35,7 @@ pub(crate) fn replace(path: &Path, content: &[u8], readers: Readers) -> Result<(
         file.sync_all()
     });
     written.and_then(|()| std::fs::rename(&beside, path)).map_err(|error| {
-        // Nothing half-written stays behind.
+        // Remove the temporary file.
         let _ = std::fs::remove_file(&beside);
         fault(error)
     })

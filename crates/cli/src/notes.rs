@@ -1,4 +1,4 @@
-//! What a person at a terminal should know about the mesh, on stderr, each thing once.
+//! Turns mesh events into deduplicated notes for the user, printed on stderr.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -11,43 +11,44 @@ use crate::kept_out::explained;
 use crate::output;
 use crate::printable::printable;
 
-/// Different notes that are remembered as told: beyond, an old one may be told again.
+/// Number of distinct notes remembered for deduplication. Older ones may be repeated.
 const TOLD_MAX: usize = 64;
 
-/// Members and former neighbors that are remembered: beyond, a note more or less is told.
+/// Maximum number of members and of former neighbors tracked. Beyond it, a note may be missed or spurious.
 const NODES_MAX: usize = 1024;
 
-/// Tells why nothing comes, without repeating itself while a node keeps trying.
+/// Selects the events worth reporting, and suppresses repeats while the node retries.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
     told: VecDeque<String>,
-    // Where somebody with another password came from; not forgotten when the mesh is found.
+    // Addresses of nodes with a different credential that were already reported. Not cleared on going online.
     strangers: VecDeque<IpAddr>,
     online: bool,
-    // Somebody had the same credential: whoever has another one is the stranger.
+    // Whether a peer has accepted this node's credential, so that any later mismatch is the peer's.
     admitted: bool,
-    // That the last neighbor is gone was told.
+    // Whether going offline has been reported.
     missed: bool,
-    // The neighbor that went last said goodbye; and whether it had a name.
+    // `Some` if the last neighbor to disconnect left the mesh gracefully, holding whether it had a name.
     farewell: Option<bool>,
-    // That everybody has left was told: where commands come and go that is nothing new.
+    // Whether it has been reported that all neighbors left. That is routine with short-lived commands, so it
+    // is reported once.
     told_left: bool,
-    // A member with a name was here since this node was last without neighbors.
+    // Whether a named member has been present since this node was last offline.
     had_company: bool,
-    // Members that are here, and their names.
+    // The current members and their names.
     present: BTreeMap<NodeId, MemberName>,
     // Addresses of neighbors, present and past.
     addresses: BTreeMap<SocketAddr, NodeId>,
 }
 
 impl Notes {
-    /// The line for an event, if it is news that matters to someone who waits.
+    /// Returns the note for an event, unless the event is irrelevant to the user or was already reported.
     pub(crate) fn of(&mut self, event: &MeshEvent) -> Option<String> {
         let text = match event {
             MeshEvent::Online => {
                 let again = std::mem::take(&mut self.missed);
                 (self.online, self.admitted) = (true, true);
-                // What was wrong before may be wrong again.
+                // Report earlier problems again if they recur.
                 self.told.clear();
                 return again.then(|| "online again".to_owned());
             }
@@ -65,13 +66,13 @@ impl Notes {
                 return None;
             }
             MeshEvent::MemberDown { node, reason, .. } => {
-                // One that failed may be looked for; others are not missed.
+                // Retain a failed member, so that failed dials to it are still reported.
                 if *reason != MemberLoss::Failed {
                     self.present.remove(node);
                 }
                 return None;
             }
-            // Its links end by that, and nothing else says why nobody answers.
+            // Report a ban, expulsion or password change here: no other event explains why the links closed.
             MeshEvent::NeighborDown { node, reason: NeighborLoss::Disconnected(reason) } => {
                 let is_named = self.present.get(node).is_some_and(|name| !name.as_str().is_empty());
                 self.farewell = (*reason == DisconnectReason::LeavingMesh).then_some(is_named);
@@ -79,7 +80,7 @@ impl Notes {
                 let who = name.map_or_else(|| node.short(), |name| printable(name.as_str()));
                 match reason {
                     DisconnectReason::Banned => format!("{who} has temporarily banned you"),
-                    // One alone may have read the wrong files.
+                    // Name the peer, since it alone may have loaded the wrong files.
                     DisconnectReason::Expelled => format!("{who} no longer accepts your certificate"),
                     DisconnectReason::OldPassword => {
                         format!(
@@ -91,13 +92,13 @@ impl Notes {
                 }
             }
             MeshEvent::TurnedAway { address, reason, .. } => return self.stranger(address.ip(), reason),
-            // Of these a node that was restarted is the last.
+            // These refusals are routine. `WrongNode` is what a restarted node causes.
             MeshEvent::Refused {
                 reason:
                     Refusal::Oneself | Refusal::DuplicateNeighbor | Refusal::LeavingMesh | Refusal::WrongNode(_),
                 ..
             } => return None,
-            // Nothing is lost by it: what had no room is fetched again.
+            // Nothing is lost: messages that overflowed the hold-back buffer are fetched again.
             MeshEvent::Overloaded("hold-back") => return None,
             MeshEvent::Unreachable { node, address, .. } if !self.is_missed(*node, *address) => return None,
             MeshEvent::Refused { reason, address, .. } if self.admitted && foreign(reason).is_some() => {
@@ -140,7 +141,7 @@ impl Notes {
             | MeshEvent::Lagged(_) => event.to_string(),
             _ => return None,
         };
-        // Each change of the password is one.
+        // Every password change is reported, even if the text repeats.
         let is_change = matches!(event, MeshEvent::PasswordChanged { .. });
         if self.told.contains(&text) && !is_change {
             return None;
@@ -152,12 +153,12 @@ impl Notes {
         Some(text)
     }
 
-    /// The line for an event in a chat, where people come and go. Nobody without a name is
-    /// announced: those are commands that look in for a moment.
+    /// Returns the note for an event in a chat, which also announces joins and leaves. Unnamed members are
+    /// not announced, since they are short-lived commands.
     pub(crate) fn in_chat(&mut self, event: &MeshEvent) -> Option<String> {
         let news = self.of(event);
         match event {
-            // It was alone before they looked in.
+            // Only short-lived commands were present, so the user was already alone.
             MeshEvent::Offline if self.is_among_passers_by() => {
                 self.missed = false;
                 None
@@ -173,19 +174,20 @@ impl Notes {
         }
     }
 
-    /// Tells it on stderr.
+    /// Prints the event's note, if any, to stderr.
     pub(crate) fn tell(&mut self, event: &MeshEvent) {
         if let Some(text) = self.of(event) {
             output::tell(&format!("note: {text}"));
         }
     }
 
-    /// Whether no member that is here has a name.
+    /// Returns whether all current members are unnamed.
     fn is_among_passers_by(&self) -> bool {
         self.present.values().all(|name| name.as_str().is_empty())
     }
 
-    /// Once for each address: whoever comes again and again has another key each time, if it wants.
+    /// Returns a note about a node with a foreign credential, once per IP address, since a node can use a new
+    /// key for each attempt.
     fn stranger(&mut self, address: IpAddr, reason: &Refusal) -> Option<String> {
         let text = match (foreign(reason), reason) {
             (Some(what), _) => format!("a node at {address} has {what}"),
@@ -204,9 +206,8 @@ impl Notes {
         Some(text)
     }
 
-    /// Whether it matters that nobody answers there. While this node is alone, every address
-    /// it was given does; later, only those of members with a name, and given ones that never
-    /// answered.
+    /// Returns whether a failed dial is worth reporting. While this node is offline, every configured address
+    /// is; afterwards, only named members and configured addresses that never answered are.
     fn is_missed(&self, node: Option<NodeId>, address: Option<SocketAddr>) -> bool {
         match node.or_else(|| self.addresses.get(&address?).copied()) {
             Some(node) => self
@@ -222,7 +223,7 @@ impl Notes {
     }
 }
 
-/// What somebody has who belongs to another mesh of the same name.
+/// Describes the credential mismatch if `reason` indicates another mesh with the same name.
 const fn foreign(reason: &Refusal) -> Option<&'static str> {
     match reason {
         Refusal::BadCredential => Some("a different password"),
@@ -332,7 +333,7 @@ mod tests {
                 notes.of(&left(1));
                 notes.of(&down(1, "ann", MemberLoss::Left));
             }
-            // Without a name, but perhaps the only way to ann.
+            // This neighbor is unnamed, but may be the only route to ann.
             notes.of(&left(2));
             assert!(notes.of(&MeshEvent::Offline).is_some(), "ann went first: {ann_went_first}");
         }
@@ -381,7 +382,7 @@ mod tests {
         assert!(notes.of(&event(6, Refusal::BadCredential)).is_none());
         assert!(notes.of(&event(7, Refusal::Busy)).is_none());
 
-        // Who was let in has the right one, whatever others say that it dials.
+        // An admitted node has the right password, even if a peer that it dials refuses it.
         let refused = |ip: [u8; 4]| MeshEvent::Refused {
             node: None,
             address: Some(SocketAddr::from((ip, 1))),

@@ -1,7 +1,7 @@
-//! Lines to stdout, from a thread of their own: bounded, flushed one by one.
+//! Writes lines to stdout from a dedicated thread, through a bounded queue, flushing each line.
 //!
-//! Whoever writes waits for a place, never the mesh: a reader that is too slow fills first
-//! this queue, then the subscription, which applies backpressure or says how much it dropped.
+//! A slow reader blocks the writing task, never the mesh: first this queue fills, then the subscription,
+//! which applies backpressure or reports how much it dropped.
 
 use std::io::{self, Write as _};
 use std::sync::Arc;
@@ -11,19 +11,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::failure::Failure;
 
-/// Lines that may wait for stdout (a guess).
+/// Maximum number of lines queued for stdout (a guess).
 const LINES_MAX: usize = 1024;
 
-/// Bytes that may wait for stdout: a few of the largest messages (a guess).
+/// Maximum number of bytes queued for stdout: a few of the largest messages (a guess).
 const BYTES_MAX: u32 = 8 << 20;
 
-/// How long the end of a process waits for a reader that does not read.
+/// How long to wait at exit for a stalled reader.
 const FINISH_TIME: Duration = Duration::from_millis(300);
 
-/// How often it is looked whether anybody still reads stdout: soon for a person, rare for the machine.
+/// Interval between checks for a closed stdout: responsive for the user, and cheap.
 const READER_CHECK: Duration = Duration::from_millis(250);
 
-/// Nobody reads stdout any more.
+/// The reader of stdout has gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Closed;
 
@@ -32,7 +32,7 @@ pub(crate) struct Closed;
 pub(crate) struct Lines {
     queue: mpsc::Sender<(Vec<u8>, OwnedSemaphorePermit)>,
     room: Arc<Semaphore>,
-    // Whether a place stays open although nobody reads it: asked only of the real stdout.
+    // Detects a hang-up without writing. Only the real stdout is polled.
     hung_up: fn() -> bool,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Lines {
 pub(crate) struct Written(oneshot::Receiver<io::Result<()>>);
 
 impl Lines {
-    /// Starts the writing thread. It ends with the last handle, or when stdout is closed.
+    /// Starts the writer thread, which ends when the last handle is dropped or stdout is closed.
     pub(crate) fn stdout() -> (Self, Written) {
         Self::to(io::stdout(), stdout_hung_up)
     }
@@ -57,13 +57,13 @@ impl Lines {
                     break;
                 }
             }
-            // Nobody waits for it where the process ended otherwise.
+            // The receiver is gone if the command exited without waiting.
             let _ = done.send(result);
         });
         (Self { queue, room: Arc::new(Semaphore::new(BYTES_MAX as usize)), hung_up }, Written(written))
     }
 
-    /// Queues a line; waits while there is no room. A line that is dropped while it waits is
+    /// Queues a line, waiting while the queue is full. If the future is dropped while waiting, the line is
     /// not written.
     pub(crate) async fn line(&self, mut line: String) -> Result<(), Closed> {
         line.push('\n');
@@ -79,13 +79,12 @@ impl Lines {
 
     /// Waits until everything that was queued before is written.
     pub(crate) async fn flushed(&self) -> Result<(), Closed> {
-        // A line gives its room back when it is written, or lost with the queue.
+        // A line releases its permits when it is written, or dropped with the queue.
         let _all = self.room.acquire_many(BYTES_MAX).await.map_err(|_| Closed)?;
         if self.queue.is_closed() { Err(Closed) } else { Ok(()) }
     }
 
-    /// Resolves when nobody reads stdout any more: writing failed, or the other end is gone
-    /// although nothing is written.
+    /// Resolves when the reader of stdout has gone, as shown by a failed write or a hang-up.
     pub(crate) async fn closed(&self) {
         let gone = async {
             while !(self.hung_up)() {
@@ -100,10 +99,9 @@ impl Lines {
 }
 
 impl Written {
-    /// Waits, for a moment, until the lines are written. Drop the handles before.
+    /// Waits briefly for the queued lines to be written. Drop all handles first.
     ///
-    /// A reader that is gone has what it wanted; anything else that kept them from being written is a
-    /// failure.
+    /// A broken pipe is not a failure; any other write error is.
     pub(crate) async fn wait(self) -> Result<(), Failure> {
         match tokio::time::timeout(FINISH_TIME, self.0).await {
             Ok(Ok(Err(error))) if error.kind() != io::ErrorKind::BrokenPipe => Err(unwritable(&error)),
@@ -116,25 +114,25 @@ pub(crate) fn unwritable(error: &io::Error) -> Failure {
     Failure::runtime(format!("cannot write to stdout: {error}"))
 }
 
-/// Whether the reader of stdout is gone. A file has none, so it never is.
+/// Returns whether the reader of stdout has hung up. Always `false` for a regular file.
 #[cfg(unix)]
 fn stdout_hung_up() -> bool {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
     let stdout = io::stdout();
-    // Errors and hang-ups are told without being asked for.
+    // `poll` reports errors and hang-ups even with an empty event mask.
     let mut asked = [PollFd::new(&stdout, PollFlags::empty())];
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
     poll(&mut asked, Some(&at_once))
         .is_ok_and(|_| asked[0].revents().intersects(PollFlags::ERR | PollFlags::HUP))
 }
 
-/// Here only writing tells.
+/// Returns `false`: on this platform only a failed write reveals a closed stdout.
 #[cfg(not(unix))]
 const fn stdout_hung_up() -> bool {
     false
 }
 
-/// Prints a line to stdout at once. For commands that say little.
+/// Prints a line to stdout synchronously. For commands with little output.
 pub(crate) fn say(text: &str) -> Result<(), Failure> {
     write_all(format!("{text}\n").as_bytes())
 }
@@ -145,8 +143,7 @@ pub(crate) fn write_all(bytes: &[u8]) -> Result<(), Failure> {
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| unwritable(&error))
 }
 
-/// Prints a line to stderr. Where it cannot be written nobody can be told, and nothing fails
-/// for that: what a command did does not depend on who listens.
+/// Prints a line to stderr. Write errors are ignored, because a command's result must not depend on stderr.
 pub(crate) fn tell(text: &str) {
     let mut stderr = io::stderr().lock();
     let _ = stderr.write_all(text.as_bytes()).and_then(|()| stderr.write_all(b"\n"));

@@ -1,5 +1,4 @@
-//! A password file that changes while the mesh is joined: its new content becomes the mesh's password
-//! for this node, without a restart.
+//! Watches the password file, and applies a new password to the joined mesh without a restart.
 
 use std::fs::Metadata;
 use std::path::PathBuf;
@@ -13,40 +12,42 @@ use crate::args::MeshOptions;
 use crate::credential;
 use crate::failure::with_causes;
 
-/// How often the file is looked at, as those of certificates are.
+/// Interval between checks of the file, the same as for certificate files.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long the former password is accepted where nobody says otherwise: time to bring the new file
-/// to all machines.
+/// Default time for which the previous password is still accepted: long enough to distribute the new file to
+/// all machines.
 pub(crate) const OVERLAP: Duration = Duration::from_secs(60 * 60);
 
-/// That the file is gone is told when it was so this many times on end.
+/// Number of consecutive checks that must find the file missing before a warning.
 const MISSING_TOLD: u32 = 3;
 
-/// For so long the same password once more is part of one change: tools may write a file twice.
+/// Period in which rewriting the same password counts as part of one change, since tools may write a file
+/// twice.
 const SETTLED: Duration = Duration::from_secs(10);
 
-/// The file that a password was read from, and how it was then.
+/// A password file and its last seen metadata.
 pub(crate) struct PasswordFile {
     path: PathBuf,
     overlap: Duration,
     stamp: Option<Stamp>,
-    // The last new password, and when it was taken.
+    // The last new password, and when it was applied.
     taken: Option<(Zeroizing<String>, Instant)>,
 }
 
 type Stamp = (SystemTime, u64, (i64, i64));
 
 impl PasswordFile {
-    /// The one of these options, before it is read. `None` where there is none that could change: a
-    /// pipe is read once.
+    /// Records the state of the options' password file; call this before reading it. Returns `None` unless it
+    /// is a regular file, since a pipe is read only once.
     pub(crate) fn of(options: &MeshOptions) -> Option<Self> {
         let path = options.password_file.clone()?;
         let stamp = std::fs::metadata(&path).ok().filter(Metadata::is_file).map(|facts| stamp(&facts))?;
         Some(Self { path, overlap: options.password_overlap.unwrap_or(OVERLAP), stamp, taken: None })
     }
 
-    /// The same new password written once more says that everybody has it: the former one ends now.
+    /// Applies a new password. Rewriting the same new password later signals that all members have it, and
+    /// ends the overlap at once.
     async fn change(
         &mut self,
         mesh: &Mesh,
@@ -62,13 +63,14 @@ impl PasswordFile {
         Ok(())
     }
 
-    /// Changes the mesh's password with the file, until the mesh is left.
+    /// Polls the file and applies password changes until the node leaves the mesh.
     pub(crate) async fn follow(mut self, mesh: Mesh) {
-        // A failure to read, or to find memory, may pass without a change of the file.
+        // `may_pass` marks a transient read or allocation failure, which is retried even if the file is
+        // unchanged.
         let (mut may_pass, mut missing) = (false, 0_u32);
         loop {
             sleep(LOOK_INTERVAL).await;
-            // One that is being replaced is there again in a moment.
+            // The file may be missing briefly while it is being replaced.
             let Ok(facts) = std::fs::metadata(&self.path) else {
                 missing += 1;
                 if missing == MISSING_TOLD {
@@ -104,13 +106,13 @@ impl PasswordFile {
     }
 }
 
-/// Whether the content was written, and not only its rights put right.
+/// Returns whether the content was written, as opposed to only a change of permissions.
 fn is_written(before: &Option<Stamp>, after: &Option<Stamp>) -> bool {
     let written = |stamp: &Option<Stamp>| stamp.map(|(at, ..)| at);
     written(before) != written(after)
 }
 
-/// What tells that a file was written, or that its owner or its rights were put right.
+/// Returns the metadata that changes when a file is written or its owner or permissions change.
 fn stamp(facts: &Metadata) -> Option<Stamp> {
     #[cfg(unix)]
     let changed = {

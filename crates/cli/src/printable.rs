@@ -1,15 +1,15 @@
-//! Text of strangers on a terminal: nothing in it may move the cursor or forge a line.
+//! Escapes untrusted text for the terminal, so that it cannot move the cursor or forge a line.
 
 use std::ffi::OsStr;
 
 use peerchannel::Printable;
 
-/// The text with control characters, tabs too, and those that turn the writing direction, as escapes.
+/// Escapes control characters, including tabs, and bidirectional overrides.
 pub(crate) fn printable(text: &str) -> String {
     Printable(text).to_string().replace('\t', "\\t")
 }
 
-/// A path or a name as one word of a command that a hint tells the user to run.
+/// Quotes a path or name as one shell word, for a command suggested to the user.
 pub(crate) fn shell_word(word: impl AsRef<OsStr>) -> String {
     let word = printable(&word.as_ref().to_string_lossy());
     shlex::try_quote(&word).map_or_else(|_| word.clone(), Into::into)

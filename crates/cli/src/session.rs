@@ -1,4 +1,4 @@
-//! From options to a joined mesh, and out of it again in time.
+//! Joins a mesh from the command-line options, and leaves it cleanly.
 
 pub(crate) mod hint;
 
@@ -19,12 +19,11 @@ use crate::password_file::PasswordFile;
 use crate::signals::Stop;
 use crate::tuning;
 
-/// How long a join may take without a word. All that takes longer is the password's key: half a
-/// second, and many times that in a debug build.
+/// How long a join may take before a progress note is printed. Password key derivation is the usual cause:
+/// half a second, and many times that in a debug build.
 const SILENT_TIME: Duration = Duration::from_millis(1500);
 
-/// The channel that `--channel` names. To be checked before joining: nobody should see a
-/// member come and go for a mistyped option.
+/// Validates `--channel`. Call this before joining, so that a typo does not make a member join and leave.
 pub(crate) fn channel_name(text: &str) -> Result<ChannelName, Failure> {
     ChannelName::new(text).map_err(|error| Failure::usage(format!("--channel {text:?}: {error}")))
 }
@@ -36,7 +35,7 @@ pub(crate) fn warn_of_pattern(channel: &str, advice: &str) {
     }
 }
 
-/// Joins a mesh as a member that stays; see [`join_as`].
+/// Joins a mesh as a long-running member; see [`join_as`].
 pub(crate) async fn join(
     mesh: Option<&str>,
     options: MeshOptions,
@@ -46,7 +45,7 @@ pub(crate) async fn join(
     join_as(Role::Custodian, mesh, options, settings, stop).await
 }
 
-/// Joins for a moment and without a message store: one that is configured belongs to another command.
+/// Joins as a transient member without a message store, since a configured store belongs to another command.
 pub(crate) async fn visit(
     mesh: Option<&str>,
     options: MeshOptions,
@@ -67,9 +66,9 @@ pub(crate) async fn visit(
     join_with(Role::Transient, mesh, options, settings, stop).await
 }
 
-/// Joins a mesh. `Ok(None)` if the process was told to stop meanwhile.
+/// Joins a mesh. Returns `Ok(None)` if a signal interrupts.
 ///
-/// A mesh that nobody answers for is joined all the same: the node goes on looking.
+/// The join succeeds even if no member answers: discovery continues in the background.
 pub(crate) async fn join_as(
     role: Role,
     mesh: Option<&str>,
@@ -80,7 +79,7 @@ pub(crate) async fn join_as(
     join_with(role, mesh, settings.complete(options), settings, stop).await
 }
 
-/// `options` are complete.
+/// Joins with `options` that are already merged with the variables and the file.
 async fn join_with(
     role: Role,
     mesh: Option<&str>,
@@ -88,7 +87,7 @@ async fn join_with(
     settings: &Settings,
     stop: &mut Stop,
 ) -> Result<Option<Mesh>, Failure> {
-    // Before joining: the mesh tells the recorder that is there then.
+    // Install the recorder first: the mesh registers its metrics when it is joined.
     metrics::begin(settings).await?;
     let ticket = mesh.filter(|text| text.parse::<Ticket>().is_ok());
     options.resolver.extend(ticket.map(|ticket| format!("ticket:{ticket}")));
@@ -97,7 +96,7 @@ async fn join_with(
     if let Some(path) = &options.ticket_file {
         options.resolver.push(format!("ticket:{}", credential::read_ticket(path)?));
     }
-    // Before it is read: what is written meanwhile is read again.
+    // Record the file's state before reading it, so that a concurrent write is detected.
     let password_file = PasswordFile::of(&options);
     let slow_step = if MeshName::new(mesh).is_ok_and(|name| name.normalized() != name) {
         "note: looking for members that use the mesh name as written"
@@ -124,12 +123,12 @@ async fn join_with(
     Ok(Some(mesh))
 }
 
-/// The name of the mesh that the command line means by a name, a ticket or `--ticket-file`.
+/// Returns the mesh name from a name or ticket operand, or from `--ticket-file`.
 pub(crate) fn mesh_name(given: Option<&str>, options: &MeshOptions) -> Result<String, Failure> {
     let ticket = match (given, &options.ticket_file) {
         (Some(text), _) => match text.parse::<Ticket>() {
             Ok(ticket) => ticket,
-            // Too long for a name, and it begins as a ticket does.
+            // Invalid as a name and contains the ticket prefix, so report a malformed ticket.
             Err(error) if MeshName::new(text).is_err() && text.to_ascii_lowercase().contains("pc1") => {
                 return Err(Failure::usage(error.to_string()));
             }
@@ -207,7 +206,7 @@ async fn prepare(mesh: &str, options: MeshOptions, stop: &mut Stop) -> Result<Jo
     Ok(join)
 }
 
-/// The library's configuration that these options make, unchecked.
+/// Builds the library's configuration from the options, without validating it.
 pub(crate) fn config(options: &MeshOptions) -> Config {
     let mut config = match options.preset {
         None | Some(Preset::Default) => Config::default(),
@@ -231,7 +230,7 @@ pub(crate) fn config(options: &MeshOptions) -> Config {
     config
 }
 
-/// The same, or a failure that names the option at fault.
+/// Builds and validates the library's configuration. The error names the offending option.
 pub(crate) fn checked_config(options: &MeshOptions) -> Result<Config, Failure> {
     let config = config(options);
     match config.validate() {
@@ -262,8 +261,8 @@ pub(crate) async fn leave(mesh: &Mesh) {
     leave_as_consumer(mesh, |_| false).await;
 }
 
-/// Like [`leave`], without a warning for the channels that this process `consumed` unless a member
-/// that may lack them is known: the last subscriber of a mesh has done its job.
+/// Like [`leave`], but does not warn about channels that this process `consumed`, unless a suspended or
+/// failed member may lack their messages: the last subscriber of a mesh has done its job.
 pub(crate) async fn leave_as_consumer(mesh: &Mesh, consumed: impl Fn(&ChannelName) -> bool) {
     let members = mesh.members().await.unwrap_or_default();
     let absent = members

@@ -1,18 +1,17 @@
-//! Being told to stop: Ctrl-C everywhere, SIGTERM and SIGHUP where they exist. `nohup` is respected.
+//! Shutdown signals: Ctrl-C everywhere, SIGTERM and SIGHUP where they exist. `nohup` is respected.
 
 use std::io;
 
 use crate::failure::INTERRUPTED;
 
-/// Hears the wish to stop. The first one is answered by leaving gracefully, a second one ends
-/// the process at once.
+/// A shutdown signal listener. The first signal requests a graceful leave; a second one exits immediately.
 #[derive(Debug, Clone)]
 pub(crate) struct Stop {
     receiver: tokio::sync::watch::Receiver<bool>,
 }
 
 impl Stop {
-    /// Listens from here on. Must be called within a runtime.
+    /// Installs the signal handlers. Must be called within a runtime.
     pub(crate) fn listen() -> io::Result<Self> {
         let (sender, receiver) = tokio::sync::watch::channel(false);
         let mut signals = Signals::new()?;
@@ -25,10 +24,10 @@ impl Stop {
         Ok(Self { receiver })
     }
 
-    /// Waits until somebody wants the process to stop. Cancel safe; once true, always true.
+    /// Waits for a shutdown request, and returns immediately ever after. Cancel safe.
     pub(crate) async fn requested(&mut self) {
         if self.receiver.wait_for(|stop| *stop).await.is_err() {
-            // The listening task cannot end before it said so; waiting is the safe answer.
+            // The signal task never ends before a signal, so pending is the safe fallback.
             std::future::pending::<()>().await;
         }
     }
@@ -61,7 +60,7 @@ impl Signals {
     }
 }
 
-/// Whether SIGHUP may be ignored, which a handler would undo.
+/// Returns whether SIGHUP appears to be ignored, which installing a handler would undo.
 #[cfg(unix)]
 fn is_under_nohup() -> bool {
     use std::io::IsTerminal as _;
@@ -70,7 +69,8 @@ fn is_under_nohup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored =
         status.lines().find_map(|line| line.strip_prefix("SigIgn:")?.trim().chars().last()?.to_digit(16));
-    // Other systems tell it only through unsafe code. `nohup` leaves no output on a terminal.
+    // Other systems expose this only through unsafe code, so use a heuristic: `nohup` redirects output away
+    // from the terminal.
     ignored.map_or_else(|| !(io::stdout().is_terminal() || io::stderr().is_terminal()), |mask| mask & 1 == 1)
 }
 

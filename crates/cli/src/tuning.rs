@@ -1,7 +1,7 @@
-//! The table `[tuning]` of the configuration file: numbers that hardly anyone needs.
+//! The `[tuning]` table of the configuration file: advanced parameters that are rarely needed.
 //!
-//! [`KEYS`] is the only place that names them: the parser, `peerchannel config default` and the
-//! documentation follow from it.
+//! [`KEYS`] is their only definition: the parser, `peerchannel config default` and the documentation are
+//! derived from it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,19 +11,19 @@ use peerchannel::Config;
 
 use crate::args::{duration_value, parse_duration, parse_size, parse_truth, unknown_key};
 
-/// A number of the library's configuration that can be set.
+/// A tunable parameter of the library's configuration.
 #[derive(Debug)]
 pub(crate) struct Key {
-    /// As it is in the library.
+    /// The field's name in the library.
     pub(crate) name: &'static str,
-    /// What it does, for people.
+    /// The description shown to the user.
     pub(crate) about: &'static str,
-    /// What the library accepts.
+    /// A description of the valid values.
     pub(crate) must: &'static str,
     field: Field,
 }
 
-/// Where in the configuration it is.
+/// An accessor for the parameter's field in `Config`.
 #[derive(Debug)]
 enum Field {
     Size(fn(&mut Config) -> &mut usize),
@@ -37,7 +37,7 @@ const fn key(name: &'static str, field: Field, must: &'static str, about: &'stat
     Key { name, about, must, field }
 }
 
-/// All of them, the likeliest first.
+/// All tunable parameters, the most commonly used first.
 #[rustfmt::skip] // A table.
 pub(crate) const KEYS: &[Key] = &[
     key("max_message", Size(|c| &mut c.mesh.max_message), "1 to 67108864, at most a quarter of retention_bytes",
@@ -89,7 +89,7 @@ pub(crate) const KEYS: &[Key] = &[
 ];
 
 impl Key {
-    /// Its value in a configuration, as the file has it.
+    /// Returns this parameter's value in `config`.
     pub(crate) fn value(&self, config: &Config) -> Value {
         let mut config = config.clone();
         match self.field {
@@ -118,20 +118,20 @@ impl Key {
             (Size(field), Value::Size(size)) => *field(config) = size,
             (Switch(field), Value::Switch(on)) => *field(config) = on,
             (Time(field), Value::Time(time)) => *field(config) = time,
-            // `parse` makes no others.
+            // `parse` never yields a value of another type.
             _ => {}
         }
     }
 }
 
-/// What a key is set to. `Display` is how the file has it.
+/// The value of a parameter. `Display` formats it as TOML.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Value {
     /// Bytes, or a count.
     Size(usize),
     /// On or off.
     Switch(bool),
-    /// A time.
+    /// A duration.
     Time(Duration),
 }
 
@@ -145,7 +145,7 @@ impl fmt::Display for Value {
     }
 }
 
-/// `KEY=VALUE`: a number that somebody set.
+/// A parameter that the user set as `KEY=VALUE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tuned {
     pub(crate) name: &'static str,
@@ -164,9 +164,9 @@ impl FromStr for Tuned {
     }
 }
 
-/// Sets what is set, and changes defaults that do not fit beside it; of two values of one key the
-/// later counts. What was set is never changed: where two such numbers quarrel, the library says
-/// which.
+/// Applies the explicit values, and adjusts defaults that would conflict with them. For a repeated key the
+/// later value wins. Explicit values are never adjusted: the library's validation reports conflicts between
+/// them.
 pub(crate) fn apply(tuned: &[Tuned], config: &mut Config) {
     let size = |name| {
         tuned.iter().rev().find_map(|tuned| match tuned.value {
@@ -182,7 +182,7 @@ pub(crate) fn apply(tuned: &[Tuned], config: &mut Config) {
     let half = [retention.map(|bytes| bytes / 2)];
     lower(&mut mesh.publish_window_bytes, &half);
     lower(&mut mesh.held_alone_bytes, &half);
-    // Room for a larger message than usual, as far as nobody says how much.
+    // Grow the buffers to fit a larger `max_message`. Explicit sizes override this below.
     if let Some(message) = size("max_message") {
         mesh.retention_bytes = mesh.retention_bytes.max(message.saturating_mul(4));
         for buffer in [&mut mesh.publish_window_bytes, &mut mesh.held_alone_bytes, &mut mesh.hold_back_bytes]
@@ -190,7 +190,7 @@ pub(crate) fn apply(tuned: &[Tuned], config: &mut Config) {
             *buffer = (*buffer).max(message);
         }
     }
-    // The largest message must fit into each of them, and retention hold four.
+    // The largest message must fit in each buffer, and four times in the retention.
     let buffers = ["publish_window_bytes", "held_alone_bytes", "hold_back_bytes"].map(size);
     lower(&mut mesh.max_message, &buffers);
     lower(&mut mesh.max_message, &[retention.map(|bytes| bytes / 4)]);
@@ -266,7 +266,7 @@ mod tests {
         }
     }
 
-    /// A setting that the library gets is a key here, or an option.
+    /// Every field of the library's `Config` is either a tuning key or an option.
     #[test]
     fn every_setting_of_the_library_can_be_set() {
         let options = [

@@ -1,10 +1,10 @@
-//! Why a direct message did not arrive, with what this node knows of its receiver.
+//! Explains a failed direct message, using the recipient's known status.
 
 use peerchannel::{DirectError, DirectFailure, MemberStatus, Mesh, NodeId};
 
 use crate::json::direct_reason_word;
 
-/// The word and the sentence for a direct message that failed.
+/// Returns the reason code and the human-readable text for a failed direct message.
 pub(crate) async fn unsent(mesh: &Mesh, to: NodeId, error: &DirectError) -> (&'static str, String) {
     if to == mesh.node_id() {
         return ("oneself", "that is this node: direct messages go to other members".to_owned());
@@ -14,7 +14,7 @@ pub(crate) async fn unsent(mesh: &Mesh, to: NodeId, error: &DirectError) -> (&'s
     explain(error, known.map(|member| (member.status, member.suspended)))
 }
 
-/// What became of the receiver explains why it was not reached, and nothing else.
+/// Explains an error by the recipient's status, but only if the recipient was unreachable or unknown.
 fn explain(error: &DirectError, receiver: Option<(MemberStatus, bool)>) -> (&'static str, String) {
     let missed =
         matches!(error, DirectError::Failed(DirectFailure::Unreachable | DirectFailure::UnknownMember));
@@ -44,7 +44,7 @@ mod tests {
         assert_eq!(word(MemberStatus::Failed, true), "failed");
         assert_eq!(word(MemberStatus::Left, false), "left_mesh");
         assert_eq!(explain(&unreachable, None).0, "unreachable");
-        // It may have arrived: what came after does not matter.
+        // The message may have arrived, so the recipient's later status is irrelevant.
         let lost = DirectError::Failed(DirectFailure::Lost);
         assert_eq!(explain(&lost, Some((MemberStatus::Failed, false))).0, "lost");
     }

@@ -1,5 +1,4 @@
-//! Watching a mesh while a command waits: telling what is in the way, and giving up where
-//! waiting cannot help.
+//! Monitors a mesh while a command waits: reports connection problems, and fails on permanent ones.
 
 use std::time::Duration;
 
@@ -12,8 +11,8 @@ use crate::kept_out::KeptOut;
 use crate::notes::Notes;
 use crate::session::hint;
 
-/// Tells on stderr why nobody answers. Ends only with a credential that does not let this node in, or if
-/// nobody is found while `patience` lasts; `None`: it looks on.
+/// Prints connection problems to stderr. Returns only if this node's credential is refused, or if no member
+/// is found within `alone_timeout`; `None` waits indefinitely.
 pub(crate) async fn watch(mesh: &Mesh, mut events: Events, patience: Option<Duration>) -> Failure {
     let (mut notes, mut kept_out) = (Notes::default(), KeptOut::default());
     let alone = async {
@@ -41,18 +40,18 @@ pub(crate) async fn watch(mesh: &Mesh, mut events: Events, patience: Option<Dura
     }
 }
 
-/// How long a node that goes on looking is silent about having found nobody: most meshes are
-/// found within a second, and what multicast and directories take is over by then.
+/// Time without any member after which a note is printed. Most meshes are found within a second, and
+/// multicast and directory lookups have finished by then.
 pub(crate) const ALONE_TIME: Duration = Duration::from_secs(10);
 
-/// Resolves when nobody was found for [`ALONE_TIME`]; never if somebody is.
+/// Resolves if no member is found within [`ALONE_TIME`], and otherwise never.
 pub(crate) async fn still_alone(mesh: &Mesh) {
     if timeout(ALONE_TIME, mesh.wait_online()).await.is_ok() {
         std::future::pending::<()>().await;
     }
 }
 
-/// The failure of a command that found nobody of a mesh, with what is known about why.
+/// Builds the failure for a command that found no member, including any known cause.
 pub(crate) async fn nobody(mesh: &Mesh, waited: Duration, why: Option<&str>) -> Failure {
     let doctor = hint::command("doctor", mesh.mesh_name());
     let why = why.map_or_else(
@@ -67,7 +66,7 @@ pub(crate) async fn nobody(mesh: &Mesh, waited: Duration, why: Option<&str>) -> 
     Failure::runtime(format!("{}. {why} Run `{doctor}` to diagnose", nobody_text(mesh, waited).await))
 }
 
-/// That nobody was found, and who was asked.
+/// Returns a message saying that no member was found, with the resolvers that were asked.
 pub(crate) async fn nobody_text(mesh: &Mesh, waited: Duration) -> String {
     let resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
     let (name, waited) = (mesh.mesh_name().as_str(), duration_text(waited));
@@ -87,7 +86,7 @@ pub(crate) async fn nobody_text(mesh: &Mesh, waited: Duration) -> String {
     format!("no member of the mesh {name:?} was found within {waited}; resolvers: {}", asked.join(", "))
 }
 
-/// Whether a resolver is `none`.
+/// Returns whether a resolver is `none`, which disables discovery.
 pub(crate) fn looks_for_nobody(resolver: &ResolverInfo) -> bool {
     resolver.resolver == "none"
 }

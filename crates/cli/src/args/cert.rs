@@ -7,10 +7,10 @@ use clap::{Args, Subcommand};
 
 use super::duration::parse_date;
 
-/// Longest validity of a certificate: a century. Beyond, somebody mistook the unit.
+/// Maximum validity of a certificate, in days: a century. A larger value is probably in the wrong unit.
 const DAYS_MAX: i64 = 36_500;
 
-/// `cert`.
+/// Subcommands of `cert`.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 Example:
@@ -38,7 +38,7 @@ pub(crate) enum CertCommand {
     },
 }
 
-/// `cert ca`.
+/// Arguments of `cert ca`.
 #[derive(Debug, Args)]
 pub(crate) struct CaArgs {
     /// The CA's folder; created if missing
@@ -54,7 +54,7 @@ pub(crate) struct CaArgs {
     pub(crate) force: bool,
 }
 
-/// `cert issue`.
+/// Arguments of `cert issue`.
 #[derive(Debug, Args)]
 pub(crate) struct IssueArgs {
     /// The CA's folder
@@ -78,7 +78,7 @@ pub(crate) struct IssueArgs {
     pub(crate) force: bool,
 }
 
-/// `cert revoke`.
+/// Arguments of `cert revoke`.
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
     /// The CA's folder

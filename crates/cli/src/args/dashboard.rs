@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::{MeshOptions, parse_duration};
 
-/// `dashboard`.
+/// Arguments of `dashboard`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Joins the mesh and prints the URL of a page on 127.0.0.1. The URL contains a secret token: whoever has it can
@@ -25,7 +25,7 @@ pub(crate) struct DashboardArgs {
     pub(crate) options: MeshOptions,
 }
 
-/// `topology`.
+/// Arguments of `topology`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Joins the mesh briefly and asks every member for its links. The output includes this node.

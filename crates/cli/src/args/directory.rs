@@ -1,4 +1,4 @@
-//! `resolver`: how a directory is run.
+//! The options of `resolver`, which runs a directory.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,14 +10,14 @@ use peerchannel::MeshName;
 use super::duration::{parse_duration, parse_lease, parse_size};
 use super::mesh::parse_address;
 
-/// `resolver`.
+/// Subcommands of `resolver`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ResolverCommand {
     /// Run a directory, through which nodes discover each other
     Serve(ServeArgs),
 }
 
-/// `resolver serve`.
+/// Arguments of `resolver serve`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Prints `service:NODEKEY@ADDR` when it is ready: pass that to the nodes as --resolver.
@@ -104,7 +104,7 @@ pub(crate) struct ServeArgs {
     pub(crate) json: bool,
 }
 
-/// The lowest relay rate, in bytes per second: below it handshakes time out.
+/// Minimum relay rate, in bytes per second. Handshakes time out at lower rates.
 const RATE_MIN: u64 = 10_000;
 
 fn parse_rate(text: &str) -> Result<u64, String> {
@@ -120,7 +120,7 @@ fn parse_mesh(text: &str) -> Result<MeshName, String> {
     MeshName::new(text).map_err(|error| error.to_string())
 }
 
-/// Whom a directory tells a node of.
+/// How a directory selects the nodes that it returns to a requester.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Shape {
     /// Random nodes

@@ -1,13 +1,13 @@
-//! Times as people write them: `30s`, `500ms`, `2m`, `1h`, or plain seconds.
+//! Parses and formats durations (`30s`, `500ms`, `2m`, `1h`, or plain seconds), dates, sizes and booleans.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Longest time that is accepted: a week. Beyond, somebody mistook the unit.
+/// Maximum accepted duration, in seconds: a week. A larger value is probably in the wrong unit.
 const SECONDS_MAX: f64 = 7.0 * 24.0 * 3600.0;
 
 const EXPECTED: &str = "expected a time such as 500ms, 30s, 5m or 1h; a bare number means seconds";
 
-/// Parses a time; the error says what is expected.
+/// Parses a duration. The error describes the expected format.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -28,7 +28,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A time as [`parse_duration`] reads it: of one unit.
+/// Formats a duration with a single unit, so that [`parse_duration`] can read it back.
 pub(crate) fn duration_value(time: Duration) -> String {
     match (time.as_secs(), time.subsec_nanos()) {
         (seconds @ 1.., 0) if seconds.is_multiple_of(3600) => format!("{}h", seconds / 3600),
@@ -37,7 +37,7 @@ pub(crate) fn duration_value(time: Duration) -> String {
     }
 }
 
-/// Parses a date such as 2027-01-31: its beginning in UTC.
+/// Parses a date such as 2027-01-31 as midnight UTC.
 pub(super) fn parse_date(text: &str) -> Result<SystemTime, String> {
     let expected = || "expected a date such as 2027-01-31".to_owned();
     let mut parts = text.trim().splitn(3, '-');
@@ -49,7 +49,7 @@ pub(super) fn parse_date(text: &str) -> Result<SystemTime, String> {
         time::Month::try_from(month).map_err(|_| expected())?,
         day.parse().map_err(|_| expected())?,
     );
-    // What the system cannot say as a time is no day of a certificate either.
+    // A date that `SystemTime` cannot represent is not valid for a certificate either.
     let seconds = date.map_err(|_| expected())?.midnight().assume_utc().unix_timestamp();
     let since = u64::try_from(seconds).map_err(|_| "expected a date after 1970".to_owned())?;
     UNIX_EPOCH.checked_add(Duration::from_secs(since)).ok_or_else(expected)
@@ -73,7 +73,7 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
     size.ok_or_else(|| "expected a size such as 500MB or 2GB".into())
 }
 
-/// Parses a switch as variables and files have it.
+/// Parses a boolean from an environment variable or a configuration file.
 pub(crate) fn parse_truth(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "1" | "true" | "yes" | "on" => Some(true),
@@ -82,16 +82,16 @@ pub(crate) fn parse_truth(text: &str) -> Option<bool> {
     }
 }
 
-/// What a directory may be told: its protocol knows no other (limits `LEASE_MIN`, `LEASE_MAX`).
+/// The lease durations that the directory protocol allows (`LEASE_MIN` to `LEASE_MAX`).
 const LEASE: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
 
-/// Parses the time a registration lives.
+/// Parses the lease duration of a registration.
 pub(super) fn parse_lease(text: &str) -> Result<Duration, String> {
     let lease = parse_duration(text)?;
     if LEASE.contains(&lease) { Ok(lease) } else { Err("expected a time from 1s to 24h".into()) }
 }
 
-/// A time as it is typed: in the largest unit that gives whole numbers, or two of them.
+/// Formats a duration for display, such as `250ms`, `10s` or `1h30m5s`.
 pub(crate) fn duration_text(time: Duration) -> String {
     let seconds = time.as_secs();
     if time.subsec_nanos() > 0 {

@@ -9,7 +9,7 @@ use clap::Args;
 use super::{MeshOptions, parse_duration, parse_size};
 use crate::failure::Failure;
 
-/// `send-file`.
+/// Arguments of `send-file`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Members that run `receive-files` fetch from this node and from each other. Exits when --count members
@@ -47,7 +47,8 @@ pub(crate) struct SendFileArgs {
 }
 
 impl SendFileArgs {
-    /// The mesh and the files. With `--ticket-file`, `is_mesh` decides about the first of several operands.
+    /// Returns the mesh and the files. With `--ticket-file`, `is_mesh` decides whether the first of several
+    /// operands is the mesh.
     ///
     /// clap's `allow_missing_positional` would reject options between the operands.
     pub(crate) fn operands(
@@ -66,7 +67,7 @@ impl SendFileArgs {
     }
 }
 
-/// `receive-files`.
+/// Arguments of `receive-files`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Prints the path of each file or folder when it is complete and verified. Resumes interrupted downloads

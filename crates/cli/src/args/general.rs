@@ -20,7 +20,7 @@ pub(crate) struct Global {
     pub(crate) general: General,
 }
 
-/// Options of every command that can also be said elsewhere.
+/// Global options that can also be set by a variable or in the configuration file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct General {
@@ -33,7 +33,7 @@ pub(crate) struct General {
     pub(crate) metrics: Option<SocketAddr>,
 }
 
-/// A port of this machine, or an address with one.
+/// Parses `ADDRESS:PORT`, or a bare port on the loopback address.
 fn parse_place(text: &str) -> Result<SocketAddr, String> {
     let port = text.trim().parse().map(|port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     port.or_else(|_| parse_address(text))
@@ -41,7 +41,7 @@ fn parse_place(text: &str) -> Result<SocketAddr, String> {
 }
 
 impl General {
-    /// These options, completed by others of less weight.
+    /// Fills the unset options from the lower-precedence layer `lower`.
     pub(super) fn over(self, lower: Self) -> Self {
         Self { log: self.log.or(lower.log), metrics: self.metrics.or(lower.metrics) }
     }

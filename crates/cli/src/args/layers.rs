@@ -1,8 +1,9 @@
-//! Options from three places: command line over `PEERCHANNEL_*` variables over the file.
+//! Merges options from three sources: the command line overrides `PEERCHANNEL_*` variables, which override
+//! the file.
 //!
-//! The mesh options are declared once, for clap. A variable or a line of the file is handed
-//! to the same parser as if it had been typed, so that all three mean the same and fail with
-//! the same words, with the place put before them.
+//! The mesh options are declared once, for clap. Variables and file entries are converted to arguments for
+//! the same parser, so all three sources have the same syntax and error messages. Errors are prefixed with
+//! the source.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -17,13 +18,13 @@ use super::{General, Global, MeshOptions, parse_truth};
 use crate::failure::Failure;
 use crate::tuning::{KEYS, Tuned};
 
-/// Longest file that is read: a thousand times what options need.
+/// Maximum size of a configuration file, in bytes: a thousand times what the options need.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The prefix of all variables.
 const PREFIX: &str = "PEERCHANNEL_";
 
-/// What one place can set.
+/// The options that one source can set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Parser, Serialize)]
 #[command(no_binary_name = true, disable_help_flag = true)]
 pub(crate) struct Layer {
@@ -35,24 +36,24 @@ pub(crate) struct Layer {
     pub(crate) mesh: MeshOptions,
 }
 
-/// What was said, the options of the command apart.
+/// The configuration from all sources, except for the subcommand's own options.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Settings {
-    /// What counts for every command.
+    /// The effective global options.
     pub(crate) general: General,
-    /// What of it was said on the command line.
+    /// The global options given on the command line.
     pub(crate) flags: General,
     variables: Layer,
     file: Layer,
 }
 
 impl Settings {
-    /// The options of a command with everything said elsewhere beneath.
+    /// Fills a command's unset options from the variables and the file.
     pub(crate) fn complete(&self, options: MeshOptions) -> MeshOptions {
         options.over(self.variables.mesh.clone().over(self.file.mesh.clone()))
     }
 
-    /// What each place says, the weightiest first.
+    /// Returns the name and options of each source, highest precedence first.
     pub(crate) fn places(&self, options: MeshOptions) -> [(&'static str, Layer); 3] {
         [
             ("command line", Layer { general: self.flags.clone(), mesh: options }),
@@ -72,7 +73,7 @@ pub(crate) fn load(global: &Global) -> Result<Settings, Failure> {
     Ok(Settings { general, flags, variables, file })
 }
 
-/// What to say of a key that there is not: the nearest one that there is.
+/// Returns the error message for an unknown key, which suggests the most similar known key.
 pub(crate) fn unknown_key(key: &str) -> String {
     let options = Layer::command();
     let options = options.get_arguments().filter(|argument| !argument.is_hide_set());
@@ -152,7 +153,7 @@ fn parse_file(text: &str) -> Result<Layer, String> {
     parse(&all)
 }
 
-/// The parser's message, with the remedy for mistakes that it does not explain.
+/// Returns the TOML parser's message, with a hint for common mistakes that it does not explain.
 fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or(text);
     let line = text.lines().nth(before.matches('\n').count()).unwrap_or_default();
@@ -167,7 +168,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     }
 }
 
-/// A line of the table `[tuning]` as it would be typed.
+/// Validates an entry of the `[tuning]` table and converts it to `KEY=VALUE`.
 fn number(name: &str, value: &Value) -> Result<String, String> {
     let value = match value {
         Value::Boolean(on) => on.to_string(),
@@ -177,7 +178,7 @@ fn number(name: &str, value: &Value) -> Result<String, String> {
     typed.parse::<Tuned>().map(|_| typed)
 }
 
-/// The text of a plain value.
+/// Converts a TOML string or integer to argument text.
 fn scalar(key: &str, value: &Value) -> Result<OsString, String> {
     match value {
         Value::String(text) => Ok(text.into()),
@@ -186,7 +187,7 @@ fn scalar(key: &str, value: &Value) -> Result<OsString, String> {
     }
 }
 
-/// Whether an option is on or off.
+/// Returns whether an option is a boolean switch.
 pub(crate) fn is_switch(argument: &Arg) -> bool {
     let names = argument.get_value_names().unwrap_or_default();
     matches!(argument.get_action(), ArgAction::SetTrue) || names.iter().any(|name| name == "BOOL")
@@ -194,7 +195,7 @@ pub(crate) fn is_switch(argument: &Arg) -> bool {
 
 fn flag(argument: &Arg, option: &str, set: bool) -> Vec<OsString> {
     match argument.get_action() {
-        // A credential: to say that it is not this one says nothing.
+        // Only credentials use `SetTrue`, and setting one to false selects nothing.
         ArgAction::SetTrue if !set => Vec::new(),
         ArgAction::SetTrue => vec![format!("--{option}").into()],
         _ => vec![option_of(option, OsStr::new(if set { "true" } else { "false" }))],
@@ -207,7 +208,7 @@ fn option_of(option: &str, value: &OsStr) -> OsString {
     typed
 }
 
-/// What clap says in one line, without its decoration.
+/// Parses arguments as a layer. The error is the first line of clap's message, without its prefix.
 fn parse(typed: &[OsString]) -> Result<Layer, String> {
     Layer::try_parse_from(typed).map_err(|error| {
         let text = error.to_string();

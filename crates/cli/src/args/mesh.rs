@@ -19,8 +19,8 @@ use crate::tuning::Tuned;
 const MESH: &str = "Mesh options";
 const CREDENTIAL: &str = "Credential (a password, certificates, both, or --open)";
 
-/// How to join a mesh, as far as somebody said it. Nothing is set that nobody set. Serialized, it is
-/// what stands in the configuration file.
+/// The options for joining a mesh, without defaults: a field is set only if the user set it. Serializes to
+/// the configuration file format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Serialize)]
 #[group(id = "mesh-options")]
 #[serde(rename_all = "kebab-case")]
@@ -54,7 +54,7 @@ pub(crate) struct MeshOptions {
     /// Read a ticket from this file: it locates the mesh, and an admitting ticket replaces the password
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = CREDENTIAL)]
     pub(crate) ticket_file: Option<PathBuf>,
-    /// A password here would be seen by everybody on the machine: refused, and not repeated.
+    /// Always rejected, without echoing the value: other users of the machine can see the command line.
     #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "", value_parser = Quiet(refuse_password))]
     #[serde(skip)]
     pub(crate) password: Option<String>,
@@ -150,9 +150,9 @@ pub(crate) struct MeshOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Preset {
-    /// The library's own.
+    /// The library's defaults.
     Default,
-    /// As Peer Channel had them.
+    /// The defaults of the original Peer Channel.
     PeerChannel,
 }
 
@@ -175,7 +175,7 @@ impl From<Congestion> for CongestionControl {
     }
 }
 
-/// A switch, which a place of more weight can turn off again.
+/// Parses the value of a switch, which lets a higher-precedence source turn it off again.
 fn parse_switch(text: &str) -> Result<bool, String> {
     parse_truth(text).ok_or_else(|| "expected true or false".to_owned())
 }
@@ -189,7 +189,7 @@ fn parse_preset(text: &str) -> Result<Preset, String> {
     }
 }
 
-/// The features by their names.
+/// The protocol features and their names in `--features`.
 const FEATURES: [(&str, Features); 13] = [
     ("neighborhood", Features::NEIGHBORHOOD),
     ("membership", Features::MEMBERSHIP),
@@ -238,12 +238,12 @@ fn overlap_text<S: Serializer>(overlap: &Option<Duration>, to: S) -> Result<S::O
     overlap.map(duration_value).serialize(to)
 }
 
-/// An address to listen at or to be dialed at.
+/// Parses a socket address to listen on or advertise.
 pub(super) fn parse_address(text: &str) -> Result<SocketAddr, String> {
     text.trim().parse().map_err(|_| "expected ADDRESS:PORT, such as 0.0.0.0:4555 or [::]:0".to_owned())
 }
 
-/// Checks a value whose error does not repeat it: it is a secret, or very long.
+/// A value parser whose error does not echo the value, which may be secret or very long.
 #[derive(Debug, Clone, Copy)]
 struct Quiet(fn(&str) -> Result<(), &'static str>);
 
@@ -265,8 +265,8 @@ fn refuse_password(_: &str) -> Result<(), &'static str> {
 }
 
 impl MeshOptions {
-    /// These options, completed by others of less weight. A credential replaces any other
-    /// credential, a list the whole list.
+    /// Fills the unset options from the lower-precedence layer `lower`. A credential replaces any credential
+    /// of `lower`, and a list replaces the whole list.
     pub(crate) fn over(mut self, lower: Self) -> Self {
         fn list<T>(upper: Vec<T>, lower: Vec<T>) -> Vec<T> {
             if upper.is_empty() { lower } else { upper }
@@ -279,7 +279,7 @@ impl MeshOptions {
             self.open = lower.open;
         }
         if inherits_certificate {
-            // Its files may be named in different places.
+            // The certificate files may come from different layers.
             self.ca = self.ca.or(lower.ca);
             self.cert = self.cert.or(lower.cert);
             self.key = self.key.or(lower.key);
@@ -312,13 +312,13 @@ impl MeshOptions {
             preset: self.preset.or(lower.preset),
             echo: self.echo.or(lower.echo),
             features: self.features.or(lower.features),
-            // The later of two counts.
+            // For a repeated key, the later value wins.
             tuning: lower.tuning.into_iter().chain(self.tuning).collect(),
             ..self
         }
     }
 
-    /// These options with the values that count where nobody set any.
+    /// Fills the unset options with their defaults.
     pub(crate) fn with_defaults(self, config: &Config) -> Self {
         let defaults = Self {
             resolver: vec!["lan".to_owned()],
@@ -341,7 +341,7 @@ impl MeshOptions {
         self.over(defaults)
     }
 
-    /// Every file and folder that is set.
+    /// Returns every path option that is set.
     pub(super) fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         let credentials =
             [&mut self.ticket_file, &mut self.password_file, &mut self.ca, &mut self.cert, &mut self.key];
@@ -349,7 +349,7 @@ impl MeshOptions {
         credentials.into_iter().chain(others).flatten().chain(&mut self.crl).chain(&mut self.trust_history)
     }
 
-    /// Whether certificates were chosen.
+    /// Returns whether any certificate option is set.
     pub(crate) const fn has_certificate(&self) -> bool {
         self.ca.is_some()
             || self.cert.is_some()
@@ -358,7 +358,7 @@ impl MeshOptions {
             || !self.trust_history.is_empty()
     }
 
-    /// Whether a password was chosen, or none.
+    /// Returns whether a password source or `--open` is set.
     pub(crate) const fn has_credential(&self) -> bool {
         self.password_file.is_some() || self.password_env.is_some() || self.ask_password || self.open
     }

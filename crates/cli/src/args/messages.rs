@@ -8,7 +8,7 @@ use peerchannel::ChannelPattern;
 
 use super::{MeshOptions, Operands, parse_duration};
 
-/// `publish`.
+/// Arguments of `publish`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Without MESSAGE or --file, each line of stdin is one message.
@@ -59,7 +59,7 @@ pub(crate) struct PublishArgs {
     pub(crate) options: MeshOptions,
 }
 
-/// `subscribe`.
+/// Arguments of `subscribe`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Prints `name: text` with control characters escaped, after [the key] if there is one and [the channel] if

@@ -34,7 +34,7 @@ pub(crate) enum Payload {
 }
 
 impl Operands {
-    /// The mesh and the payload, as far as they were given.
+    /// Returns the mesh and the payload source, each `None` if it was not given.
     pub(crate) fn resolve(self) -> Result<(Option<String>, Option<Payload>), Failure> {
         let mesh = self.first.map(OsString::into_string).transpose();
         let mesh = mesh.map_err(|_| Failure::usage("the mesh name is not valid UTF-8"))?;

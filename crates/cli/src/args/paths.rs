@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
-/// Parses a path, with the home folder for a leading `~`.
+/// Returns a path parser that expands a leading `~` to the home folder.
 pub(super) fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(expand_home)
 }
 
-/// A path that exists as it is written is left alone.
+/// Expands a leading `~` to the home folder, unless the path exists as written.
 pub(super) fn expand_home(path: PathBuf) -> PathBuf {
     match (path.strip_prefix("~"), std::env::home_dir()) {
         (Ok(rest), Some(home)) if !path.exists() => home.join(rest),
@@ -17,7 +17,7 @@ pub(super) fn expand_home(path: PathBuf) -> PathBuf {
     }
 }
 
-/// Takes a relative path to be beside the configuration file if it exists only there.
+/// Resolves a relative path against the configuration file's folder if it exists only there.
 pub(super) fn look_beside(config: &Path, path: &mut PathBuf) {
     let beside = config.with_file_name(&path);
     if !path.exists() && beside.exists() {

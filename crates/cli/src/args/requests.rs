@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::{MeshOptions, Operands, parse_duration};
 
-/// `request`.
+/// Arguments of `request`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The payload is MESSAGE, --file, or all of stdin unless that is a terminal; at most 1 MiB.
@@ -45,7 +45,7 @@ pub(crate) struct RequestArgs {
     pub(crate) options: MeshOptions,
 }
 
-/// `reply`.
+/// Arguments of `reply`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Each request runs COMMAND in the shell (sh, or cmd on Windows) with the payload on its stdin. The payload is

@@ -10,7 +10,7 @@ use serde::{Serialize, Serializer};
 
 use super::{MeshOptions, parse_duration, parse_size};
 
-/// `archive`.
+/// Arguments of `archive`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Stores messages and latest values in --store, serves them to `subscribe --history`, `--latest` and
@@ -28,7 +28,7 @@ pub(crate) struct ArchiveArgs {
     pub(crate) options: MeshOptions,
 }
 
-/// One `--forget-archive`.
+/// The value of a `--forget-archive` option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ArchiveId(pub(crate) StoreId);
 
@@ -46,7 +46,7 @@ impl Serialize for ArchiveId {
     }
 }
 
-/// One `--keep`: `PATTERN[,bytes=SIZE][,age=TIME]`.
+/// The value of a `--keep` option: `PATTERN[,bytes=SIZE][,age=TIME]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Keep {
     pub(crate) pattern: ChannelPattern,
@@ -57,7 +57,7 @@ pub(crate) struct Keep {
 impl FromStr for Keep {
     type Err = String;
 
-    /// Limits are read from the right, because a pattern may hold commas.
+    /// Parses the limits from the right, because a pattern may contain commas.
     fn from_str(text: &str) -> Result<Self, String> {
         let (mut rest, mut limits) = (text, Limits::default());
         while let Some((before, last)) = rest.rsplit_once(',')
@@ -90,7 +90,7 @@ impl Serialize for Keep {
     }
 }
 
-/// A time that may be longer than other options allow.
+/// Parses an age, which also accepts days and weeks and may exceed the limit of other durations.
 pub(super) fn parse_age(text: &str) -> Result<Duration, String> {
     let hours = |(unit, hours): (char, u64)| {
         text.trim().strip_suffix(unit)?.trim().parse::<u32>().ok().map(|count| u64::from(count) * hours)

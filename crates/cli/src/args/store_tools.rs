@@ -10,7 +10,7 @@ use super::duration::parse_date;
 use super::paths;
 use super::store::parse_age;
 
-/// `store`.
+/// Subcommands of `store`.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
 These commands need access to the folder, but no credential, and work while the archive runs.
@@ -85,7 +85,8 @@ pub(crate) struct ChannelFilter {
     pub(crate) pattern: Option<ChannelPattern>,
 }
 
-/// Other options take a bare number as seconds. Here a forgotten `d` would erase nearly everything.
+/// Parses an age that must have a unit. Other options read a bare number as seconds, but here a missing `d`
+/// would erase nearly everything.
 fn parse_purge_age(text: &str) -> Result<Duration, String> {
     if text.trim().parse::<f64>().is_ok() {
         return Err("the age needs a unit, as in 90s, 12h or 30d".to_owned());

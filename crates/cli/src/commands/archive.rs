@@ -1,4 +1,4 @@
-//! `archive`: a member that does nothing but keep messages on disk and serve them.
+//! `archive`: a member that only stores messages on disk and serves them.
 
 use crate::args::{ArchiveArgs, Settings};
 use crate::failure::Failure;
@@ -30,7 +30,7 @@ pub(super) async fn run(args: ArchiveArgs, settings: &Settings, mut stop: Stop) 
         () = stop.requested() => Ok(()),
         failure = watch(&mesh, events, None) => Err(failure),
     };
-    // What no other member takes over is on disk.
+    // Messages that no other member takes custody of are already on disk.
     mesh.leave().await;
     result
 }

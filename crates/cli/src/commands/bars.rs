@@ -11,7 +11,7 @@ const BAR: &str =
 
 const COUNT_BAR: &str = "{spinner} {wide_msg} [{bar:20}] {human_pos}/{human_len} {eta}";
 
-/// Until there is a size.
+/// The template used while the total size is unknown.
 const SPINNER: &str = "{spinner} {wide_msg}";
 
 /// How often a bar is redrawn while nothing moves, to show that the process is alive.
@@ -25,7 +25,7 @@ impl Bars {
         self.add_styled(label, size, BAR)
     }
 
-    /// A bar that counts items instead of bytes.
+    /// Adds a bar that counts items instead of bytes.
     pub(super) fn add_counter(&self, label: String) -> Bar {
         self.add_styled(label, 0, COUNT_BAR)
     }
@@ -38,13 +38,13 @@ impl Bars {
         Bar(bar, template)
     }
 
-    /// A line of stderr above the bars.
+    /// Prints a line to stderr above the bars.
     pub(super) fn tell(&self, text: &str) {
         self.0.suspend(|| output::tell(text));
     }
 }
 
-/// Disappears when it is dropped.
+/// A progress bar that is cleared when dropped.
 #[derive(Debug)]
 pub(super) struct Bar(ProgressBar, &'static str);
 

@@ -1,13 +1,13 @@
-//! `cert`: a small authority for the certificates of a mesh, in one folder.
+//! `cert`: a small certificate authority for a mesh, stored in one folder.
 //!
 //! ```text
-//! ca.pem   its certificate: --ca of every member
-//! ca.key   its private key: stays where it is
-//! crl.pem  what it revoked: --crl of every member
-//! issued   a line for each certificate it issued
+//! ca.pem   the CA certificate: --ca of every member
+//! ca.key   the private key of the CA: never distributed
+//! crl.pem  the revocation list: --crl of every member
+//! issued   the register: one line per issued certificate
 //! ```
 //!
-//! Whoever has an authority already needs none of this: the members take the files of any.
+//! These commands are optional: members accept the files of any existing CA.
 
 mod authority;
 mod crl;
@@ -23,7 +23,7 @@ use crate::printable::shell_word;
 use self::authority::Authority;
 use self::reader::Reader;
 
-/// Runs one of the commands.
+/// Runs a `cert` subcommand.
 pub(super) fn run(command: &CertCommand) -> Result<(), Failure> {
     match command {
         CertCommand::Ca(args) => ca(args),

@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::session;
 use crate::signals::Stop;
 
-/// Whether a chat takes the whole screen.
+/// Returns whether the chat runs in full-screen mode.
 pub(crate) fn is_full_screen(args: &ChatArgs) -> bool {
     !args.plain && std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
 }

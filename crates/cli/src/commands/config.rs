@@ -1,7 +1,7 @@
-//! `config`: a file that explains every key, and what counts here.
+//! `config`: prints a documented template or the effective configuration.
 //!
-//! Both are made of what the parser is made of: the options of [`Layer`] with their help, and the
-//! numbers of [`KEYS`].
+//! Both are derived from the parser's own definitions: the options of [`Layer`] with their help, and the
+//! tuning parameters in [`KEYS`].
 
 use clap::{Arg, ArgAction, CommandFactory as _};
 use peerchannel::{Config, Ticket};
@@ -14,7 +14,7 @@ use crate::output::say;
 use crate::session;
 use crate::tuning::KEYS;
 
-/// Longest line of a comment.
+/// Maximum width of a comment line in the template.
 const WIDTH: usize = 100;
 
 const HEAD: &str = "\
@@ -24,7 +24,7 @@ const HEAD: &str = "\
 # `peerchannel config show` prints the effective configuration and the source of each value.
 ";
 
-/// Prints one of the two.
+/// Runs a `config` subcommand.
 pub(super) fn run(command: ConfigCommand, settings: &Settings) -> Result<(), Failure> {
     match command {
         ConfigCommand::Default => say(default_text()?.trim_end()),
@@ -32,7 +32,7 @@ pub(super) fn run(command: ConfigCommand, settings: &Settings) -> Result<(), Fai
     }
 }
 
-/// A file that sets nothing and explains everything.
+/// Returns a configuration file with every key documented and commented out.
 fn default_text() -> Result<String, Failure> {
     let config = Config::default();
     let defaults = table(&with_defaults(Layer::default(), &config))?;
@@ -65,7 +65,7 @@ fn default_text() -> Result<String, Failure> {
     Ok(text)
 }
 
-/// What an option without a default takes.
+/// Returns a placeholder value for an option without a default.
 fn sample(argument: &Arg) -> Value {
     let name = argument.get_value_names().and_then(|names| names.first());
     let name = Value::String(name.map(ToString::to_string).unwrap_or_default());
@@ -88,7 +88,7 @@ fn comment(text: &str) -> String {
     lines.join("\n") + "\n"
 }
 
-/// What counts, with its places.
+/// Returns the effective configuration, with the source of each value.
 fn shown(options: MeshOptions, settings: &Settings) -> Result<String, Failure> {
     let places = settings.places(options.clone());
     let mut said = Vec::new();
@@ -127,11 +127,11 @@ fn with_defaults(layer: Layer, config: &Config) -> Layer {
     Layer { general, mesh: mesh.with_defaults(config) }
 }
 
-/// What a layer sets, as the file has it.
+/// Converts the options that a layer sets to a TOML table.
 fn table(layer: &Layer) -> Result<Table, Failure> {
     let mut layer = layer.clone();
     for resolver in &mut layer.mesh.resolver {
-        // Whoever has such a ticket gets in: it is a secret, and this is pasted into reports.
+        // A ticket with a grant is a secret, and this output gets pasted into bug reports.
         let ticket = resolver.parse::<Ticket>().ok();
         if ticket.is_some_and(|ticket| ticket.grant().is_some()) {
             "ticket:(redacted)".clone_into(resolver);
@@ -140,7 +140,7 @@ fn table(layer: &Layer) -> Result<Table, Failure> {
     let mut table = Table::try_from(&layer)
         .map_err(|error| Failure::usage(format!("cannot serialize the configuration: {error}")))?;
     table.retain(|key, value| match value {
-        // Credentials, of which one counts.
+        // These credential flags are mutually exclusive, so omit the unset ones.
         Value::Boolean(set) => *set || !matches!(key, "open" | "ask-password"),
         Value::Array(items) => !items.is_empty(),
         _ => true,

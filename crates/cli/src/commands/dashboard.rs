@@ -12,7 +12,7 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// The name that the dashboard's member shows unless it is given one.
+/// The default member name of the dashboard's node.
 pub(super) const NAME: &str = "dashboard";
 
 /// How long leaving waits for a member to take unconfirmed messages.
@@ -37,7 +37,7 @@ pub(super) async fn run(args: DashboardArgs, settings: &Settings, mut stop: Stop
     left.map_err(|error| Failure::runtime(error.to_string()))
 }
 
-/// Gives a node a default name, unless it has one or a certificate, which names it.
+/// Sets a default member name, unless the options already give a name or a certificate.
 pub(super) fn named(name: &str, mut options: MeshOptions, settings: &Settings) -> MeshOptions {
     let complete = settings.complete(options.clone());
     if complete.name.is_none() && complete.cert.is_none() {

@@ -1,8 +1,8 @@
-//! `demo`: a whole mesh in this process, checked message by message.
+//! `demo`: runs a whole mesh in this process and verifies every message.
 //!
-//! Every node is a full one, with its own key, UDP port and connections; they share nothing
-//! but the process. The demo believes nobody: what each member received is compared with what
-//! the others published, and the exit status says whether it was the same.
+//! Every node is a full one, with its own key, UDP port and connections; they share nothing but the process.
+//! The messages that each member received are compared with those that the others published, and the exit
+//! status reports whether they match.
 
 mod checks;
 mod figures;
@@ -27,50 +27,50 @@ use crate::loopback;
 use crate::output::say;
 use crate::signals::Stop;
 
-/// A demo of a few nodes that takes longer has failed.
+/// Base timeout for the whole demo.
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 
-/// What each node adds to it: stretching the password alone takes up to half a second.
+/// Additional timeout per node. Password stretching alone takes up to half a second.
 const TIME_PER_NODE: Duration = Duration::from_secs(1);
 
-/// Copies of messages on all links together in the busy part, unless the number of messages
-/// is given: what two cores flood in about a second.
+/// Total message copies on all links in the load phase, unless `--messages` is given: what two cores flood in
+/// about a second.
 const BUSY_COPIES: usize = 112_000;
 
-/// Messages of each member in the busy part at most.
+/// Upper bound on the default number of messages per member in the load phase.
 const BUSY_MESSAGES_MAX: usize = 250;
 
 /// The mesh's name.
 const MESH: &str = "demo";
 
-/// The channel of both parts.
+/// The channel of both phases.
 const CHANNEL: &str = "demo";
 
-/// Messages each member publishes in the calm part, in which latency is measured.
+/// Messages that each member publishes in the latency phase.
 const CALM_MESSAGES: u32 = 20;
 
-/// The pause between two of them.
+/// Interval between a member's messages in the latency phase.
 const CALM_PAUSE: Duration = Duration::from_millis(25);
 
-/// Bytes of a message in the calm part: a chat line.
+/// Message size in the latency phase, in bytes: a chat line.
 const CALM_BYTES: usize = 64;
 
-/// Bytes of a message in the busy part.
+/// Message size in the load phase, in bytes.
 const BUSY_BYTES: usize = 1024;
 
-/// How often the live line is drawn.
+/// Interval between redraws of the progress line.
 const LIVE_PAUSE: Duration = Duration::from_millis(100);
 
-/// What members are called; after these come numbers.
+/// Names of the first members. Further members are numbered.
 const NAMES: [&str; 12] =
     ["ann", "bob", "cleo", "dan", "eve", "finn", "gil", "hana", "ivo", "jana", "kai", "lea"];
 
-/// Runs the demo. The error says what was not as promised.
+/// Runs the demo. The error describes the guarantee that was violated.
 pub(super) async fn run(args: &DemoArgs, mut stop: Stop) -> Result<(), Failure> {
     if args.nodes > DEMO_NODES_MAX && !args.dashboard {
         return Err(Failure::usage(format!("--nodes must be 2 to {DEMO_NODES_MAX} without --dashboard")));
     }
-    // Without it the demo would look for its own nodes until the time is over.
+    // Fail early: without loopback UDP, the nodes would search for each other until the timeout.
     loopback::echo_v4().map_err(|error| {
         let advice = loopback::advice();
         Failure::runtime(format!("UDP does not work on 127.0.0.1 ({error}), which the demo needs: {advice}"))
@@ -131,7 +131,7 @@ async fn demo(args: &DemoArgs) -> Result<(), Failure> {
         millis(busy)
     ))?;
 
-    // A duplicate that is still on its way must not escape the check.
+    // Wait briefly, so that a duplicate still in flight is caught by the check.
     sleep(Duration::from_millis(200)).await;
     progress.stop();
     let verdicts: Vec<Verdict> = receivers.join_all().await;
@@ -147,14 +147,15 @@ async fn demo(args: &DemoArgs) -> Result<(), Failure> {
     report(&want, &verdicts, &stats, busy)
 }
 
-/// A flood crosses every link about once: that many copies has each message.
+/// Returns the default number of messages per member in the load phase, given that a flooded message crosses
+/// every link about once.
 fn busy_messages(nodes: usize) -> u32 {
     let links = if nodes <= FULL_MESH_MAX { nodes * (nodes - 1) / 2 } else { nodes * 5 };
     let messages = (BUSY_COPIES / (nodes * links * 2).max(1)).clamp(1, BUSY_MESSAGES_MAX);
     u32::try_from(messages).unwrap_or(u32::MAX)
 }
 
-/// Starts the nodes and lets them join, all at once. Each knows the address of the first.
+/// Starts the nodes and joins them concurrently, with the first node's address as the seed.
 async fn join(nodes: usize) -> Result<Vec<Mesh>, Failure> {
     let password = random_passphrase();
     let mut started = Vec::with_capacity(nodes);
@@ -167,7 +168,7 @@ async fn join(nodes: usize) -> Result<Vec<Mesh>, Failure> {
     };
     let mut joins = JoinSet::new();
     for (index, node) in started.into_iter().enumerate() {
-        // The first knows its own address only, which harms nobody: somebody has to be first.
+        // The first node's only seed is itself, which is harmless.
         let join =
             node.join(MESH).password(password.clone()).name(name(index)).resolver(format!("static:{first}"));
         joins.spawn(async move { (index, join.await) });
@@ -186,7 +187,7 @@ fn name(index: usize) -> String {
     NAMES.get(index).map_or_else(|| format!("node {}", index + 1), |name| (*name).to_owned())
 }
 
-/// Waits until every member knows every other, and small meshes are complete.
+/// Waits until every member knows all the others and has enough links. Returns the time since `started`.
 async fn form(members: &[Mesh], started: Instant) -> Result<Duration, Failure> {
     let count = members.len() as u64;
     loop {
@@ -195,7 +196,7 @@ async fn form(members: &[Mesh], started: Instant) -> Result<Duration, Failure> {
             let stats = mesh.stats().await?.mesh;
             links += stats.neighbors;
             known += u64::from(stats.members == count);
-            // Small meshes are complete; in larger ones everybody has a few links.
+            // Small meshes are fully connected; in larger ones each member has a few links.
             let wanted = if members.len() <= FULL_MESH_MAX { count - 1 } else { LINKS_WANTED };
             complete += u64::from(stats.neighbors >= wanted);
         }
@@ -208,10 +209,10 @@ async fn form(members: &[Mesh], started: Instant) -> Result<Duration, Failure> {
     }
 }
 
-/// Up to this many members everyone links to everyone (the library's default).
+/// Largest mesh that is fully connected (the library's default).
 const FULL_MESH_MAX: usize = 9;
 
-/// In larger meshes everybody should have this many links (the library's default minimum).
+/// Links that each member of a larger mesh should have (the library's default minimum).
 const LINKS_WANTED: u64 = 6;
 
 async fn shape(members: &[Mesh]) -> Result<String, Failure> {
@@ -231,7 +232,7 @@ fn links_text(links: u64) -> String {
     if links == 1 { "1 link".to_owned() } else { format!("{links} links") }
 }
 
-/// Lets every member publish at once and waits until every member has everything.
+/// Publishes from all members concurrently, and waits until every member has received every message.
 async fn publish(
     members: &[Mesh],
     phase: Phase,
@@ -292,11 +293,11 @@ fn report(want: &Want, verdicts: &[Verdict], stats: &[MeshStats], busy: Duration
     Err(Failure::runtime(format!("not every promise was kept:\n  {}", faults.join("\n  "))))
 }
 
-/// Draws the live line, where there is a person to see it.
+/// Draws the progress line if stdout is a terminal.
 fn live(text: &str) {
     let mut stdout = std::io::stdout();
     if stdout.is_terminal() {
-        // Only decoration: what matters is printed and checked elsewhere.
+        // Ignore errors: the progress line is cosmetic, and results are printed and checked elsewhere.
         let _ = write!(stdout, "\r\x1b[K  {text}").and_then(|()| stdout.flush());
     }
 }

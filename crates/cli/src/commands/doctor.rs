@@ -1,4 +1,4 @@
-//! `doctor`: checks this machine, and a mesh, and says what to do.
+//! `doctor`: diagnoses this machine and a mesh, and suggests fixes.
 
 mod checks;
 mod mesh;
@@ -9,14 +9,14 @@ use crate::failure::Failure;
 use crate::output::say;
 use crate::signals::Stop;
 
-/// How a check ended.
+/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Finding {
-    /// As it should be.
+    /// The check passed.
     Ok(String),
-    /// It works, but not as well as it could; and what to do.
+    /// Functional but degraded. The text suggests a fix.
     Warn(String),
-    /// It does not work; and what to do.
+    /// The check failed. The text suggests a fix.
     Fail(String),
 }
 
@@ -38,7 +38,7 @@ pub(super) async fn run(args: DoctorArgs, settings: &Settings, mut stop: Stop) -
     tell("sockets", checks::sockets(options.listen))?;
     tell("buffers", checks::buffers())?;
     tell("interfaces", checks::interfaces())?;
-    // The default. Whoever names other ways does without.
+    // Multicast matters only for the `lan` resolver, which is the default.
     if options.resolver.is_empty() || options.resolver.iter().any(|uri| uri == "lan") {
         tell("multicast", checks::multicast())?;
     }

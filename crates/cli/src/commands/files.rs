@@ -20,7 +20,7 @@ async fn name(mesh: &Mesh, node: NodeId) -> String {
     name.map_or_else(|| node.short(), |name| printable(name.as_str()))
 }
 
-/// The name of a file, or that of a folder with a slash.
+/// Returns the file's name, with a trailing slash for a folder.
 fn label(info: &Info) -> String {
     printable(&info.name) + if info.kind == Kind::Folder { "/" } else { "" }
 }

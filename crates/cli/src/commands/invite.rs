@@ -1,4 +1,4 @@
-//! `invite`: a ticket that names nodes of a mesh, and may let newcomers in; or taking one back.
+//! `invite`: creates a ticket that locates a mesh and may admit newcomers, or revokes one.
 
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -16,15 +16,15 @@ use crate::output::{say, tell};
 use crate::session;
 use crate::signals::Stop;
 
-/// How long a ticket that admits is good for where nobody says otherwise.
+/// Default lifetime of an admitting ticket.
 const ADMITS_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long the last newcomer has to become a neighbor: it learns of other members by that.
+/// How long to wait for the last newcomer to become a neighbor, which is how it learns of the other members.
 const ARRIVAL: Duration = Duration::from_secs(5);
 
-/// Joins for a moment, so that the ticket names nodes that are there, and prints it.
+/// Joins briefly, so that the ticket names live nodes, and then creates or revokes the ticket.
 pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    // It may be the only copy of a ticket that still admits, or something else altogether.
+    // Never overwrite: the file may be the only copy of a valid ticket, or unrelated.
     if let Some(path) = args.out.as_ref().filter(|path| path.symlink_metadata().is_ok()) {
         return Err(Failure::runtime(format!("--out {}: it exists: choose another name", path.display())));
     }
@@ -35,8 +35,8 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
     let events = mesh.events();
     let (lifetime, out) = (args.lifetime, args.out.as_deref());
     let work = async {
-        // Alone, the ticket would name this process, which is gone in a moment, or once all have come: they
-        // would be left with nobody.
+        // Wait for other members. Otherwise the ticket would name only this short-lived process, and its
+        // holders would be left without peers.
         look::found(&mesh, args.timeout).await?;
         if let Some(uses) = args.uses {
             return let_in(&mesh, events, lifetime.unwrap_or(ADMITS_FOR), uses, out).await;
@@ -61,7 +61,7 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
     result
 }
 
-/// Gives a ticket that only this process admits by, and stays until all have come.
+/// Issues a limited-use ticket that only this process accepts, and runs until it is used up.
 async fn let_in(
     mesh: &Mesh,
     mut events: Events,
@@ -105,7 +105,7 @@ async fn let_in(
 /// Prints a ticket, or writes it to a file.
 fn give(ticket: &str, out: Option<&Path>) -> Result<(), Failure> {
     match out {
-        // It may be as good as a password.
+        // An admitting ticket is as sensitive as a password.
         Some(path) => new_file::replace(path, format!("{ticket}\n").as_bytes(), Readers::Owner),
         None => say(ticket),
     }

@@ -7,17 +7,17 @@ use peerchannel::Identity;
 use crate::failure::Failure;
 use crate::output::say;
 
-/// Words of a passphrase. Each stands for 16 bits.
+/// Number of words in a passphrase. Each encodes 16 bits.
 const WORDS: usize = 6;
 
-/// Makes an identity in a new file.
+/// Generates an identity, saves it to a new file and prints its node id.
 pub(super) fn new(file: &Path) -> Result<(), Failure> {
     let identity = Identity::generate();
     identity.save_new(file)?;
     say(&identity.node_id().to_string())
 }
 
-/// Prints whose identity a file holds.
+/// Prints the node id of an identity file.
 pub(super) fn show(file: &Path) -> Result<(), Failure> {
     say(&Identity::load(file)?.node_id().to_string())
 }
@@ -27,14 +27,14 @@ pub(super) fn passphrase() -> Result<(), Failure> {
     say(&random_passphrase())
 }
 
-/// Six random words.
+/// Generates a passphrase of six random words.
 pub(super) fn random_passphrase() -> String {
     let numbers: [u16; WORDS] = rand::random();
     numbers.map(word).join(" ")
 }
 
-/// A word of five letters that can be read aloud, one for each number: consonants stand for
-/// four bits and vowels for two, as in Daniel Wilkerson's proquints (arXiv:0901.4016).
+/// Encodes a number as a pronounceable five-letter word: each consonant encodes four bits and each vowel two,
+/// as in Daniel Wilkerson's proquints (arXiv:0901.4016).
 fn word(number: u16) -> String {
     const CONSONANTS: &[u8; 16] = b"bdfghjklmnprstvz";
     const VOWELS: &[u8; 4] = b"aiou";
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn words_are_those_of_the_proposal() {
-        // 127.0.0.1 is lusab-babad there.
+        // The proquint paper encodes 127.0.0.1 as lusab-babad.
         assert_eq!(word(0x7f00), "lusab");
         assert_eq!(word(0x0001), "babad");
         assert_eq!(word(0xffff), "zuzuz");

@@ -1,4 +1,4 @@
-//! `members` and `status`: joining for a moment to see what is there.
+//! `members` and `status`: join a mesh briefly and print its state.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -16,19 +16,19 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// This long without an event means that the first links are up (a guess).
+/// Time without events after which the initial links are considered established (a guess).
 const QUIET: Duration = Duration::from_millis(400);
 
-/// A mesh that never gets quiet is looked at after this long.
+/// Maximum wait for the events to settle.
 const QUIET_LIMIT: Duration = Duration::from_secs(3);
 
-/// The shortest pause of `--watch`: nobody reads faster.
+/// Minimum interval of `--watch`. Faster output would be unreadable.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// Moves the cursor home and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
-/// Prints who is there.
+/// Prints the members of the mesh.
 pub(super) async fn members(args: MembersArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let MembersArgs { look: args, all } = args;
     let json = args.json;
@@ -53,13 +53,13 @@ pub(super) async fn members(args: MembersArgs, settings: &Settings, mut stop: St
 /// Which members are listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Listing {
-    /// Those that are here, and those that are gone without a goodbye.
+    /// Live and failed members.
     WithoutLeft,
-    /// Those that said goodbye as well.
+    /// All members, including those that left.
     Everybody,
 }
 
-/// How far up in the list.
+/// Returns the sort rank of a status in the member list.
 const fn rank(status: MemberStatus) -> u8 {
     match status {
         MemberStatus::Alive => 0,
@@ -68,7 +68,7 @@ const fn rank(status: MemberStatus) -> u8 {
     }
 }
 
-/// Prints how this node stands, once or until it is told to stop.
+/// Prints this node's status, once or, with `--watch`, until a signal.
 pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let StatusArgs { look: args, watch } = args;
     let json = args.json;
@@ -77,7 +77,7 @@ pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop
         let printed = match (mesh.status().await, mesh.stats().await) {
             (Ok(status), Ok(stats)) if json => say(&status_json(&status, &stats)),
             (Ok(status), Ok(stats)) => {
-                // Each in the place of the one before, where somebody looks.
+                // On a terminal, each report replaces the previous one.
                 let above = if watch.is_some() && std::io::stdout().is_terminal() { CLEAR } else { "" };
                 say(&format!("{above}{}", status_table(&status, &stats)))
             }
@@ -92,7 +92,7 @@ pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop
     result
 }
 
-/// Joins, waits for a link and for the news that come with it. `None` if it was told to stop.
+/// Joins, and waits for a link and the initial membership. Returns `None` if a signal interrupts.
 pub(super) async fn look(
     args: LookArgs,
     settings: &Settings,
@@ -115,9 +115,9 @@ pub(super) async fn look(
     Ok(Some(mesh))
 }
 
-/// Waits for a link, telling why there is none, and then until the members are known.
+/// Waits for a first link and then for the member list to settle. The error explains why no link came up.
 pub(super) async fn found(mesh: &Mesh, patience: Duration) -> Result<(), Failure> {
-    // The first subscription begins with the join: what is in the way may have been told already.
+    // The first event subscription starts at the join, so it includes refusals that have already happened.
     let watched = mesh.events();
     let mut events = mesh.events();
     tokio::select! {
@@ -132,7 +132,7 @@ pub(super) async fn found(mesh: &Mesh, patience: Duration) -> Result<(), Failure
     Ok(())
 }
 
-/// The members, one per line, those that are here first.
+/// Formats the members as a table, live members first.
 pub(super) fn members_table(members: &[MemberInfo], listing: Listing) -> String {
     let mut members: Vec<&MemberInfo> = members
         .iter()
@@ -170,7 +170,7 @@ fn name_or_dash(name: &str) -> String {
     if name.is_empty() { "-".to_owned() } else { printable(name) }
 }
 
-/// How a node stands, for people.
+/// Formats a node's status as human-readable text.
 pub(super) fn status_table(status: &Status, stats: &MeshStats) -> String {
     let list = |addresses: &[std::net::SocketAddr]| {
         addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")

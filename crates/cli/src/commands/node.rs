@@ -1,10 +1,9 @@
 //! `node --json`: a node driven by JSON lines on stdin, reporting on stdout.
 //!
-//! One task reads commands, events and messages and writes lines. Two things may take their
-//! time and have tasks of their own: publishing, which waits while the neighbors are busy,
-//! and direct messages, which wait for an acknowledgement. Every queue between them is
-//! bounded, and nothing waits in a circle: publisher and direct messages write to stdout
-//! directly, never to the task that feeds them.
+//! One task reads commands, events and messages, and writes the output. Two slow operations run in separate
+//! tasks: publishing, which is subject to backpressure, and direct messages, which wait for an
+//! acknowledgement. Every queue between the tasks is bounded. They cannot deadlock, because the worker tasks
+//! write straight to stdout, never back to the task that feeds them.
 
 mod command;
 mod filter;
@@ -37,16 +36,17 @@ use crate::signals::Stop;
 use crate::unsent::unsent;
 use crate::watch::{ALONE_TIME, nobody_text, still_alone};
 
-/// Longest command: the largest message, each byte as a six-character escape, and the rest.
+/// Maximum length of a command line, in bytes: the largest message with every byte as a six-character escape,
+/// plus the other fields.
 const COMMAND_BYTES_MAX: usize = 6 * 1024 * 1024 + 64 * 1024;
 
-/// Direct messages that may wait for their acknowledgement (a guess).
+/// Maximum number of unacknowledged direct messages (a guess).
 const DIRECTS_MAX: usize = 64;
 
-/// How long `leave` waits for publishes that were asked for before: the neighbors are busy.
+/// How long `leave` waits for earlier publishes that are blocked by backpressure.
 const PUBLISH_DRAIN: Duration = Duration::from_secs(1);
 
-/// Runs the node until it is told to leave, by a command or a signal.
+/// Runs the node until a `leave` command or a signal.
 pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let role = if args.transient { peerchannel::Role::Transient } else { peerchannel::Role::Custodian };
     let Some(mesh) = session::join_as(role, args.mesh.as_deref(), args.options, settings, &mut stop).await?
@@ -86,7 +86,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
     let complete = if args.lossless { node.losses.verdict() } else { Ok(()) };
     let result = node.end(ended, publisher).await.and(complete);
     drop(lines);
-    // Why nobody reads, where that is known.
+    // Prefer the writer's error, which explains why stdout was closed.
     written.wait().await.and(result)
 }
 
@@ -98,20 +98,20 @@ struct Node {
     input: mpsc::Receiver<InputLine>,
     input_ended: bool,
     publish: mpsc::Sender<PublishOrder>,
-    // A publish that waits for a place; no further command is read meanwhile.
+    // A publish waiting for queue capacity. No further command is read meanwhile.
     pending: Option<PublishOrder>,
     sending: JoinSet<()>,
     rules: Rules,
-    // The `ref` of `leave`.
+    // The `ref` of the `leave` command.
     farewell: Option<Value>,
     losses: Losses,
-    // Taken from the inbox and not yet given to stdout.
+    // A line taken from the inbox but not yet queued for stdout.
     unwritten: Option<String>,
     lines: Lines,
 }
 
 impl Node {
-    /// Works until a command says to leave.
+    /// Runs the event loop until a `leave` command.
     async fn work(&mut self) -> Result<(), Closed> {
         let listening = Line::Listening {
             node: self.mesh.node_id().to_string(),
@@ -122,7 +122,7 @@ impl Node {
         self.say(listening).await?;
         let publish = self.publish.clone();
         let mesh = self.mesh.clone();
-        // Once told it is not polled any more.
+        // The flag prevents polling `alone` again after it has completed.
         let mut told_alone = false;
         let mut alone = pin!(still_alone(&mesh));
         loop {
@@ -149,7 +149,7 @@ impl Node {
                             return Ok(());
                         }
                     }
-                    // Whoever closed stdin may still want to read what comes.
+                    // Keep running: a client that closed stdin may still read the output.
                     None => self.input_ended = true,
                 },
                 Some(incoming) = self.inbox.next() => self.print(incoming).await?,
@@ -178,7 +178,7 @@ impl Node {
         self.lines.flushed().await
     }
 
-    /// Says that nobody was found.
+    /// Emits the `alone` event, which reports that no member was found.
     async fn tell_alone(&self) -> Result<(), Closed> {
         let lasted_ms = u64::try_from(ALONE_TIME.as_millis()).unwrap_or(u64::MAX);
         let detail = nobody_text(&self.mesh, ALONE_TIME).await;
@@ -189,7 +189,7 @@ impl Node {
         self.lines.line(line.text()).await
     }
 
-    /// Obeys a command. Whether it was the last.
+    /// Executes one command line. Returns `true` for `leave`.
     async fn obey(&mut self, line: InputLine) -> Result<bool, Closed> {
         let bytes = match line {
             InputLine::Bytes(bytes) if bytes.iter().all(u8::is_ascii_whitespace) => return Ok(false),
@@ -267,7 +267,8 @@ impl Node {
                     } else {
                         self.mesh.set_filter(self.rules.clone()).await
                     };
-                    // Whoever wants to know when it holds waits until the mesh has come to it.
+                    // With a `ref`, make a round trip to the mesh task, so that the reply means the filter is
+                    // in effect.
                     let set = match (set, &reference) {
                         (Ok(()), Some(_)) => self.mesh.size().await.map(|_| ()),
                         (set, _) => set,
@@ -293,7 +294,7 @@ impl Node {
         Ok(false)
     }
 
-    /// Says that a command was carried out, to whoever wants to know.
+    /// Acknowledges a successful command if it had a `ref`.
     async fn done(&self, reference: Option<Value>, cmd: &'static str) -> Result<(), Closed> {
         match reference {
             Some(reference) => self.say(Line::Ok { reference, cmd }).await,
@@ -311,7 +312,7 @@ impl Node {
         self.say(line).await
     }
 
-    /// Sends a direct message and goes on; its outcome is a line of its own.
+    /// Sends a direct message in the background, and reports the outcome in a separate line.
     async fn direct(&mut self, reference: Option<Value>, to: NodeId, payload: Vec<u8>) -> Result<(), Closed> {
         if self.sending.len() >= DIRECTS_MAX {
             let why = format!(
@@ -328,16 +329,16 @@ impl Node {
                     Line::error_because(reference, direct_error_word(&error), reason, &detail)
                 }
             };
-            // Nobody reads: the whole node ends for that.
+            // If stdout is closed, the main task stops the node.
             let _ = lines.line(line.text()).await;
         });
         Ok(())
     }
 
-    /// Says goodbye and the last lines.
+    /// Leaves the mesh and writes the final events.
     async fn end(self, ended: Result<(), Closed>, publisher: JoinHandle<()>) -> Result<(), Failure> {
         let Self { mesh, mut events, publish, pending, mut sending, farewell, lines, .. } = self;
-        // What was asked for before `leave` is published before, unless it takes too long.
+        // Finish the publishes requested before `leave`, within a timeout.
         let drain = async {
             if let Some(order) = pending {
                 let _ = publish.send(order).await;

@@ -1,5 +1,5 @@
-//! `publish`: an argument, a file or the lines of stdin into a channel, until a custodian has acknowledged
-//! every one of them.
+//! `publish`: publishes an argument, a file or the lines of stdin, and waits until a custodian has
+//! acknowledged every message.
 
 mod outbox;
 
@@ -20,16 +20,16 @@ use crate::signals::Stop;
 use crate::watch::watch;
 use crate::{payload, session};
 
-/// Messages whose acknowledgement may be awaited at a time; further ones wait for those.
+/// Maximum number of unacknowledged messages. Further publishes wait.
 const OUTSTANDING_MAX: usize = 4096;
 
-/// Messages that a failure names one by one; the others are counted.
+/// Maximum number of messages listed individually in an error. The rest are only counted.
 const NAMED_MAX: usize = 20;
 
-/// What to do about a reliable message that is too large.
+/// The hint for a reliable message that is too large.
 const LARGER: &str = "the `send-file` command sends any size, `--tuning max_message=SIZE` allows more";
 
-/// Publishes.
+/// Runs the `publish` command.
 pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     if args.channel == "*" {
         return Err(Failure::usage(
@@ -75,10 +75,10 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
         }
     };
     ledger.met |= mesh.is_online();
-    // Receipts end with the mesh.
+    // Collect the receipts before leaving, which ends them.
     ledger.settle();
     if has_store && why.is_none() {
-        // What does not leave the outbox now is looked at again by the next run.
+        // Best effort: the next run retries whatever remains in the outbox.
         let _ = timeout(args.timeout, mesh.flush_outbox()).await;
     }
     let kept = mesh.store_usage().await.ok().flatten().map_or(0, |usage| usage.outbox_messages);
@@ -94,7 +94,7 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     })
 }
 
-/// By which way.
+/// The kind of message to publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Lane {
     Reliable,
@@ -104,13 +104,13 @@ enum Lane {
 
 /// Where messages come from.
 enum Source {
-    /// And how long each may be.
+    /// The lines of stdin, and the maximum line length in bytes.
     Lines(mpsc::Receiver<InputLine>, usize),
     Single(Option<Vec<u8>>),
 }
 
 impl Source {
-    /// The most bytes of a line.
+    /// Returns the maximum length of a line, in bytes.
     const fn limit(&self) -> usize {
         match self {
             Self::Lines(_, limit) => *limit,
@@ -126,8 +126,8 @@ impl Source {
     }
 }
 
-/// Publishes everything and waits until it is committed. What went wrong for all of them, if
-/// anything did; what went wrong for single ones is in the ledger.
+/// Publishes all input and waits until it is committed. Returns the error that ended the run, if any. Errors
+/// of individual messages are recorded in the ledger.
 async fn publish_all(
     mesh: &Mesh,
     channel: &Channel,
@@ -163,7 +163,7 @@ async fn publish_all(
                 ledger.last = Some(published.clone());
                 ledger.outstanding.push_back((ledger.read, published));
                 ledger.settle();
-                // The mesh has its own limit of what is unacknowledged; this is ours.
+                // Bound this ledger independently of the mesh's own limit on unacknowledged messages.
                 if ledger.outstanding.len() >= OUTSTANDING_MAX
                     && let Some((_, oldest)) = ledger.outstanding.front()
                 {
@@ -189,9 +189,9 @@ async fn publish_all(
         }
     }
     ledger.has_all = true;
-    // With nothing published nothing went wrong.
+    // If nothing was published, there is nothing to wait for.
     let last = ledger.last.clone()?;
-    // An archive may have the last message before an earlier one.
+    // Await every message, because an archive may store the last one before an earlier one.
     while let Some((_, oldest)) = ledger.outstanding.front().cloned() {
         if let Err(why) = ledger.await_ack(mesh, &oldest, patience).await {
             return Some(why);
@@ -200,7 +200,7 @@ async fn publish_all(
         ledger.committed += 1;
     }
     if ledger.delivered {
-        // Members have them in order: who has the last one has all.
+        // Delivery is in order, so a member that has the last message has all of them.
         match last.delivered_within(patience).await {
             Ok(reached) => ledger.reached = Some(reached),
             Err(error) => return Some(error.to_string()),
@@ -215,7 +215,7 @@ fn unacknowledged(patience: Duration) -> String {
     )
 }
 
-/// Publishes one message, waiting for a first link where nothing more can be held for it.
+/// Publishes one message. If the offline buffer is full, waits for a first link and retries.
 async fn publish(
     mesh: &Mesh,
     channel: &Channel,
@@ -241,26 +241,26 @@ async fn publish(
     }
 }
 
-/// What became of the messages.
+/// The outcome of the messages so far.
 #[derive(Default)]
 struct Ledger {
-    /// Lines read: the number of a message is its line.
+    /// Number of lines read. A message is identified by its line number.
     read: u64,
-    /// There are no more.
+    /// Whether the input has been read to its end.
     has_all: bool,
-    /// There was a neighbor.
+    /// Whether this node has had a neighbor.
     met: bool,
     committed: u64,
-    /// Best effort: gone out, and no more is known.
+    /// Number of best-effort messages sent. These are not acknowledged.
     sent: u64,
     // Oldest first; at most `OUTSTANDING_MAX`.
     outstanding: VecDeque<(u64, Published)>,
     // At most `NAMED_MAX`.
     refused: Vec<(u64, String)>,
     refused_count: u64,
-    /// It is asked how many members have the last one.
+    /// Whether `--delivered` was given, which counts the members that have the last message.
     delivered: bool,
-    /// A message counts as acknowledged when so many archives have it.
+    /// With `--stored`, the number of archives that must store a message for it to count as acknowledged.
     stored: Option<usize>,
     last: Option<Published>,
     reached: Option<Reached>,
@@ -274,8 +274,8 @@ impl Ledger {
         }
     }
 
-    /// Waits for an acknowledgement, from when there is a first neighbor on: how long that may take is
-    /// watched elsewhere.
+    /// Waits for an acknowledgement. The timeout starts at the first neighbor; `watch` enforces the timeout
+    /// for finding one.
     async fn await_ack(
         &mut self,
         mesh: &Mesh,
@@ -307,7 +307,7 @@ impl Ledger {
         std::future::pending().await
     }
 
-    /// Takes note of what was committed meanwhile.
+    /// Moves acknowledged messages from `outstanding` to the committed count.
     fn settle(&mut self) {
         while self.outstanding.front().is_some_and(|(_, published)| is_acknowledged(published, self.stored)) {
             self.outstanding.pop_front();
@@ -316,9 +316,10 @@ impl Ledger {
     }
 
     fn report(self, why: Option<String>, lane: Lane) -> Result<(), Failure> {
-        // The last one read may still have waited to be published.
+        // Count from `read`, because the last message read may not have been published yet.
         let open = self.read.saturating_sub(self.committed + self.sent);
-        // The last acknowledgement may come while it leaves: who was told of a failure would publish again.
+        // The last acknowledgement may arrive while leaving. Reporting a failure then would make the user
+        // publish duplicates.
         let is_done = self.has_all && self.committed > 0 && open == 0 && !self.delivered;
         let why = why.filter(|_| !is_done);
         if why.is_none() && self.read == 0 {
@@ -364,10 +365,10 @@ impl Ledger {
     }
 }
 
-/// Whether a message is committed by now, or stored by so many archives.
+/// Returns whether a message is already committed or, with `stored`, stored by that many archives.
 fn is_acknowledged(published: &Published, stored: Option<usize>) -> bool {
     let mut context = Context::from_waker(Waker::noop());
-    // A task's budget of tokio's would make the 129th look open.
+    // Unconstrained, because tokio's cooperative budget would make the 129th poll return `Pending`.
     let acknowledged = tokio::task::unconstrained(async {
         match stored {
             Some(copies) => published.stored(copies).await.is_ok(),

@@ -18,14 +18,15 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// How long stopping waits for requesters to be told; with leaving, it stays within two seconds.
+/// How long shutdown waits for requesters to be notified. Including the leave, shutdown takes under two
+/// seconds.
 const FAREWELL_TIME: Duration = Duration::from_millis(300);
 
-/// Answers until the count or a signal ends it.
+/// Answers requests until `--count` is reached or a signal arrives.
 pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
     session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
-    // Also a variable that is overridden holds a password.
+    // Collect from every layer: an overridden `--password-env` variable still holds a password.
     let secrets = settings.places(args.options.clone()).map(|(_, layer)| layer.mesh.password_env);
     let command = Arc::new(ShellCommand::new(args.command, args.timeout, secrets.into_iter().flatten()));
     let interrupted = |taken| match args.count {

@@ -24,10 +24,10 @@ use crate::{payload, session};
 /// How often the member list is read while waiting: it is local, so this is cheap.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Failed members that the error names one by one; the others are counted.
+/// Maximum number of failed members listed in the error. The rest are only counted.
 const NAMED_MAX: usize = 20;
 
-/// Asks until the goal, the timeout or a signal ends it.
+/// Sends the request, and waits for the required replies, the timeout or a signal.
 pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
     session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
@@ -68,7 +68,7 @@ pub(super) async fn run(args: RequestArgs, settings: &Settings, mut stop: Stop) 
         failure = watch(&mesh, mesh.events(), None) => Err(failure),
     };
     session::leave(&mesh).await;
-    // The timeout is for the members, not for whoever reads stdout.
+    // The timeout applies to the members, not to a slow reader of stdout.
     let flushed = tokio::select! {
         biased;
         _ = lines.flushed() => Ok(()),
@@ -84,7 +84,7 @@ struct Requester {
     to: Option<String>,
     timeout: Duration,
     attempts: Attempts,
-    // As last read.
+    // The member list at the last poll.
     members: Vec<MemberInfo>,
     lines: Lines,
     format: Format,
@@ -114,7 +114,8 @@ impl Requester {
                 Some(Ok((member, result))) = asking.join_next() => {
                     self.attempts.ended(member, result.as_ref().err().cloned(), Instant::now());
                     if let Ok(reply) = result {
-                        // If nobody reads, the other members are still asked; `Written` reports why.
+                        // If stdout is closed, the other members are still asked; `Written` reports the
+                        // error.
                         let _ = self.lines.bytes(self.format.bytes(&self.name(member), &reply)).await;
                     }
                 }
@@ -125,7 +126,7 @@ impl Requester {
         self.verdict(timed_out)
     }
 
-    /// The members that may be asked, in random order.
+    /// Returns the members that may be asked, in random order.
     fn candidates(&self) -> Result<Vec<NodeId>, Failure> {
         let present =
             |member: &&MemberInfo| !member.own && member.status == MemberStatus::Alive && !member.suspended;
@@ -196,9 +197,9 @@ impl Requester {
 #[derive(Debug, Clone, Copy)]
 enum Format {
     Raw,
-    /// Its lines, with control characters escaped.
+    /// The reply's lines, with control characters escaped.
     Terminal,
-    /// The same after the member's name, on every line so that none can pass for another member's.
+    /// Escaped lines, each prefixed with the member's name so that a reply cannot impersonate another member.
     Named,
 }
 

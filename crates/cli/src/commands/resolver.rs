@@ -27,16 +27,16 @@ use crate::metrics;
 use crate::output::{say, tell};
 use crate::signals::Stop;
 
-/// The word that stands for a store that keeps nothing.
+/// The `--store` value that selects the non-persistent store.
 const MEMORY: &str = "memory";
 
-/// Addresses that are printed at most: clients try one after the other.
+/// Maximum number of addresses in the printed URI, since clients try them sequentially.
 const PLACES_MAX: usize = 4;
 
-/// Shortest time between two reports.
+/// Minimum interval between reports.
 const REPORT_MIN: Duration = Duration::from_millis(100);
 
-/// Serves until it is told to stop.
+/// Runs the directory until a signal.
 pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let shared = database::named(&args)?;
     if shared.is_some() && args.control_shape.is_some_and(|shape| shape != Shape::Random) {
@@ -60,7 +60,7 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
     if !args.mesh.is_empty() {
         config.meshes = Some(args.mesh.iter().flat_map(mesh_keys).collect());
     }
-    // A store that cannot be used leaves no key behind.
+    // Open the store before creating the key, so that an unusable store leaves no key file behind.
     let started = if args.store == MEMORY {
         Server::start(&identity(&args)?, config, MemoryStore).await
     } else if let Some(store) = shared {
@@ -82,7 +82,7 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
     let places = places.join(",");
     let uri = format!("service:{}@{places}", server.node_id());
     let named = name.map(|name| format!("service:{}@{places}", name.as_str()));
-    // A comma in a name ends it there.
+    // Omit the named URI if it does not round-trip, as when the name contains a comma.
     let named =
         named.filter(|named| parse_resolver_uri(named).is_ok_and(|uri| uri.to_string().contains(named)));
     if args.json {
@@ -108,14 +108,14 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
     if args.json { say(&json!({ "event": "left" }).to_string()) } else { Ok(()) }
 }
 
-/// Tells its numbers to whoever asked for them, until it is to stop.
+/// Records metrics, prints reports and reloads the certificate until a signal.
 async fn watch(
     server: &Server,
     args: &ServeArgs,
     certificate: Option<&Certificate>,
     stop: &mut Stop,
 ) -> Result<(), Failure> {
-    // Without `--metrics` it tells nobody, which costs nothing.
+    // Without `--metrics` there is no recorder, so this is a no-op.
     let mut recording = pin!(numbers::record(server));
     let mut following = pin!(Certificate::follow(certificate, server));
     loop {
@@ -142,12 +142,12 @@ fn shaper(shape: Shape) -> Arc<dyn MeshShaper> {
     }
 }
 
-/// Where clients find a directory that listens there: at the machine's addresses if it does so at all.
-/// Loopback only where there is nothing else.
+/// Returns the addresses at which clients can dial a directory bound to `listening`. A wildcard address
+/// expands to the machine's addresses, with loopback only as a last resort.
 fn places(listening: SocketAddr, of_machine: impl Iterator<Item = IpAddr>) -> Vec<String> {
     let is_told = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => !ip.is_link_local(),
-        // Link-local ones need a scope that means nothing elsewhere.
+        // Link-local addresses need a scope id, which is meaningless on other machines.
         IpAddr::V6(ip) => listening.is_ipv6() && !ip.is_unicast_link_local(),
     };
     let mut ips: Vec<IpAddr> = of_machine.filter(is_told).collect();
@@ -162,8 +162,8 @@ fn places(listening: SocketAddr, of_machine: impl Iterator<Item = IpAddr>) -> Ve
     ips.into_iter().take(PLACES_MAX).map(place).collect()
 }
 
-/// The directory's key: clients that know it are sure to talk to this directory, so it is
-/// kept where the registrations are kept.
+/// Loads or creates the directory's identity. Clients authenticate the directory by this key, so it is
+/// persisted whenever the registrations are.
 fn identity(args: &ServeArgs) -> Result<Identity, Failure> {
     let path = match &args.identity {
         Some(path) => path.clone(),

@@ -21,7 +21,7 @@ use crate::session;
 use crate::signals::Stop;
 
 pub(super) async fn run(command: StoreCommand, mut stop: Stop) -> Result<(), Failure> {
-    // Each tool leaves the store intact wherever the process ends.
+    // Every tool is crash-safe, so the process may exit at any point.
     tokio::select! {
         result = tokio::task::spawn_blocking(|| execute(command)) => {
             result.unwrap_or_else(|error| Err(Failure::runtime(error.to_string())))
@@ -97,7 +97,7 @@ impl Tool {
     }
 
     fn export(&self, channels: &Channels, export: Export) -> Result<(), Failure> {
-        // On one terminal, the bar would tear the lines.
+        // Hide the bar if stdout is a terminal, where it would garble the output.
         let bar = (!io::stdout().is_terminal()).then(|| Bars::default().add_counter("exporting".to_owned()));
         let (mut stdout, mut written) = (BufWriter::new(io::stdout().lock()), Ok(()));
         let sink = |message, progress: Progress| {

@@ -1,4 +1,4 @@
-//! `subscribe`: messages on stdout as they come.
+//! `subscribe`: prints messages to stdout as they arrive.
 
 mod cursor_file;
 mod format;
@@ -20,11 +20,12 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::{nobody_text, watch};
 
-/// Four times what members keep by default. Half of it is for the history, in which a message of 256 bytes
-/// counts twice its size; and there are as many items as fit into the bytes.
+/// Subscription limits when reading history: four times the default retention. Half is for the history, in
+/// which a message of 256 bytes counts twice its size. The item limit is the number of such payloads that fit
+/// in the byte limit.
 const WITH_HISTORY: [&str; 2] = ["subscription_bytes=268435456", "subscription_items=1048576"];
 
-/// Prints until the count, the time or a signal ends it.
+/// Prints messages until `--count` is reached, `--timeout` expires or a signal arrives.
 pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let selections = Selection::list(&args.channels, &args.patterns)?;
     if selections == [Selection::All] && (args.history.is_some() || args.latest || args.cursor.is_some()) {
@@ -43,7 +44,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let mut options = args.options;
     if history.is_some() || place.is_some() {
         options = settings.complete(options);
-        // What the user says comes later, and counts.
+        // Insert at the front, so that the user's own tuning overrides these values.
         options.tuning.splice(0..0, WITH_HISTORY.into_iter().flat_map(str::parse));
     }
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
@@ -95,7 +96,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     }
     written?;
     match (args.count, read) {
-        // As `head` does it: the reader has enough.
+        // A closed stdout, as after `head`, is a normal end.
         (_, Err(Ended::Closed)) => complete,
         (_, Err(Ended::Place(failure))) => Err(failure),
         (Some(count), Ok(())) if timed_out && printed < count => Err(Failure::runtime(format!(
@@ -111,7 +112,7 @@ fn interrupted(printed: u64, count: u64) -> Failure {
     Failure::runtime(format!("interrupted: received {printed} of {count} messages"))
 }
 
-/// Subscribes from where it was asked for.
+/// Subscribes to each selection, starting from its saved cursor or the requested history.
 async fn begin(
     mesh: &Mesh,
     selections: &[Selection],
@@ -127,7 +128,8 @@ async fn begin(
     Ok(merged)
 }
 
-/// Resolves when the time is up. A mesh that was never found is not to be taken for a silent one.
+/// Resolves when the timeout expires. Prints a note if no member was found, so that this is not mistaken for
+/// an idle mesh.
 async fn after(mesh: &Mesh, time: Option<Duration>) {
     let Some(time) = time else { return std::future::pending().await };
     let (found, ()) = tokio::join!(tokio::time::timeout(time, mesh.wait_online()), tokio::time::sleep(time));
@@ -136,11 +138,11 @@ async fn after(mesh: &Mesh, time: Option<Duration>) {
     }
 }
 
-/// Why nothing more is printed.
+/// The reason why printing stopped early.
 enum Ended {
-    /// Nobody reads.
+    /// Stdout was closed.
     Closed,
-    /// The place cannot be kept.
+    /// The cursor file cannot be written.
     Place(Failure),
 }
 
@@ -156,7 +158,7 @@ struct Printer {
     printed: u64,
     subscription: Merged,
     place: Option<Place>,
-    // Taken from the subscription and not yet given to stdout.
+    // Output taken from the subscription but not yet queued for stdout.
     unwritten: Option<Vec<u8>>,
     count: Option<u64>,
     losses: Losses,
@@ -174,7 +176,7 @@ impl Printer {
                 return Ok(());
             }
             let Some(incoming) = self.next().await? else { return Ok(()) };
-            // The next run goes on from the cursor.
+            // The next run resumes the history from the cursor.
             if self.place.is_some()
                 && matches!(&incoming, Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryInterrupted)
             {
@@ -186,7 +188,7 @@ impl Printer {
         }
     }
 
-    /// The next item. Meanwhile the place is kept when that is due.
+    /// Waits for the next item, saving the cursors whenever a save is due.
     async fn next(&mut self) -> Result<Option<Incoming>, Ended> {
         if let Some(place) = &mut self.place {
             let due = place.due();
@@ -200,7 +202,7 @@ impl Printer {
         Ok(self.subscription.next().await)
     }
 
-    /// Keeps the place of what was written, not of what only waits to be.
+    /// Flushes stdout and then saves the cursors, so that they cover only output that was written.
     async fn keep_place(&mut self) -> Result<(), Ended> {
         let Some(place) = &mut self.place else { return Ok(()) };
         let cursors = self.subscription.cursors();
@@ -208,7 +210,7 @@ impl Printer {
         place.keep(cursors).await.map_err(Ended::Place)
     }
 
-    /// Writes everything received so far, however long the reader takes, and keeps the place.
+    /// Writes everything received so far, however long the reader takes, and saves the cursors.
     async fn finish(&mut self) -> Result<(), Ended> {
         self.subscription.close();
         self.print().await?;

@@ -30,7 +30,7 @@ pub(super) async fn run(args: TopologyArgs, settings: &Settings, mut stop: Stop)
     }
 }
 
-/// Each member by name, with its links below it.
+/// Formats the topology as text: members sorted by name, each followed by its links.
 fn text(topology: &Topology) -> String {
     let mut members: Vec<&Member> = topology.members.iter().collect();
     members.sort_by_cached_key(|member| member.label());

@@ -8,7 +8,7 @@ use super::warn_if_readable_by_others;
 use crate::args::MeshOptions;
 use crate::failure::Failure;
 
-/// The files of a certificate, if one was chosen.
+/// Returns the certificate files that the options name, if any.
 pub(super) fn files(options: &MeshOptions) -> Result<Option<CertificateFiles>, Failure> {
     if !options.has_certificate() {
         return Ok(None);
@@ -34,7 +34,8 @@ pub(super) fn files(options: &MeshOptions) -> Result<Option<CertificateFiles>, F
     Ok(Some(options.crl.iter().fold(files, CertificateFiles::revocations)))
 }
 
-/// Whether a certificate file is known to hold no key. A pipe can be read only once, so it is left alone.
+/// Returns whether a certificate file is known to contain no key. A pipe is not checked, since it can be read
+/// only once.
 fn lacks_key(path: &Path) -> bool {
     path.is_file()
         && CertificateFiles::read(path)

@@ -5,8 +5,8 @@ use std::io::{self, BufRead, Read};
 
 use peerchannel::TextError;
 
-/// UTF-16 after its byte order mark, read as UTF-8. Each read waits for the source at most until it has one
-/// character.
+/// A reader that transcodes UTF-16, after its byte order mark, to UTF-8. A read blocks only until one
+/// character is available.
 pub(super) struct Utf16<R> {
     source: R,
     unit: fn([u8; 2]) -> u16,

@@ -1,12 +1,12 @@
-//! Holds docs/json.md against the code: it names every event, command, field and word, and no
-//! others.
+//! Checks that docs/json.md documents exactly the events, commands, fields and reason codes that the code
+//! has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::commands::node_request_words as request_words;
 
-/// The code whose words are listed in the document.
+/// The source file whose string literals the document must list.
 const WORDS: &str = include_str!("words.rs");
 
 /// A section of the document: its fields and its examples.
@@ -21,7 +21,7 @@ fn document() -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
-/// The third-level sections of a part: "Commands" or "Events".
+/// Parses the third-level sections of the part "Commands" or "Events".
 fn sections(part: &str) -> BTreeMap<String, Section> {
     let text = document();
     let part = text.split("\n## ").find(|text| text.starts_with(part)).unwrap();
@@ -43,7 +43,7 @@ fn sections(part: &str) -> BTreeMap<String, Section> {
     part.split("\n### ").skip(1).map(read).collect()
 }
 
-/// The names of an object's fields but for `skip`; `list[].field` for those of objects in a list.
+/// Returns an object's field names except `skip`, with `list[].field` for the fields of objects in a list.
 fn names(object: &Value, skip: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for (name, value) in object.as_object().unwrap().iter().filter(|(name, _)| *name != skip) {
@@ -55,7 +55,7 @@ fn names(object: &Value, skip: &str) -> BTreeSet<String> {
     names
 }
 
-/// Stats with every optional field.
+/// Returns stats with every optional field set.
 fn full_stats() -> peerchannel::MeshStats {
     let mut stats = peerchannel::MeshStats::default();
     stats.certificate_expiry = Some(std::time::UNIX_EPOCH);
@@ -65,7 +65,7 @@ fn full_stats() -> peerchannel::MeshStats {
     stats
 }
 
-/// One line of every kind with everything in it; two where fields exclude each other.
+/// Returns a fully populated line of every variant, or two where fields are mutually exclusive.
 fn lines() -> Vec<Line> {
     let reference = || Some(Value::from(1));
     let text = || "x".to_owned();
@@ -184,10 +184,10 @@ fn lines() -> Vec<Line> {
     ]
 }
 
-/// The variants of `Line`, from the compiler's own list of them.
+/// Returns the number of variants of `Line`, and checks that `lines` covers them all.
 fn kinds() -> usize {
-    // The counter is here so that a new variant cannot be forgotten in `lines`: this match
-    // must be completed, and then the two numbers differ.
+    // The exhaustive match ensures that a new variant is not forgotten in `lines`: it needs a new arm here,
+    // and then the two counts differ.
     let number = |line: &Line| match line {
         Line::Listening { .. } => 0,
         Line::Online => 1,
@@ -296,7 +296,7 @@ fn the_help_names_real_commands_and_fields() {
     assert_eq!(shown, request_words::commands());
 }
 
-/// Every word that a script may meet is explained: as `word` in the document.
+/// Every reason code that a script may see appears in backticks in the document.
 #[test]
 fn every_word_is_documented() {
     let (text, mut count) = (document(), 0);

@@ -70,7 +70,7 @@ struct StoreFields {
 }
 
 impl Line {
-    /// The answer to `stats`.
+    /// Builds the reply to `stats`.
     pub(crate) fn stats(reference: Option<Value>, stats: &MeshStats) -> Self {
         let mesh = stats.mesh;
         Self::Stats(Box::new(StatsLine {

@@ -1,4 +1,4 @@
-//! What a line looks like.
+//! Tests of the JSON line format.
 
 use peerchannel::Refusal;
 

@@ -1,11 +1,11 @@
-//! The short words of the JSON lines, for scripts. docs/json.md says what each means.
+//! The machine-readable codes in JSON lines. docs/json.md explains each.
 
 use peerchannel::{
     CertificateRefusal, DirectError, DirectFailure, DisconnectReason, GapReason, LinkLoss, MemberLoss,
     MemberStatus, NeighborLoss, PublishError, PublishRejection, Refusal, TicketRefusal,
 };
 
-/// A member's status in one word.
+/// Returns the code of a member status.
 pub(crate) const fn status_word(status: MemberStatus) -> &'static str {
     match status {
         MemberStatus::Alive => "alive",
@@ -14,7 +14,7 @@ pub(crate) const fn status_word(status: MemberStatus) -> &'static str {
     }
 }
 
-/// Why a node was refused.
+/// Returns the code of a refusal.
 pub(super) fn refusal_word(refusal: &Refusal) -> &'static str {
     match refusal {
         Refusal::BadCredential => "bad_credential",
@@ -40,7 +40,7 @@ pub(super) fn refusal_word(refusal: &Refusal) -> &'static str {
     }
 }
 
-/// What is wrong with a certificate.
+/// Returns the code of a certificate refusal.
 pub(super) const fn certificate_word(reason: CertificateRefusal) -> &'static str {
     match reason {
         CertificateRefusal::UnknownIssuer => "unknown_issuer",
@@ -53,7 +53,7 @@ pub(super) const fn certificate_word(reason: CertificateRefusal) -> &'static str
     }
 }
 
-/// Why a neighbor is one no longer.
+/// Returns the `reason` code of a lost neighbor.
 pub(super) fn neighbor_loss_word(loss: &NeighborLoss) -> &'static str {
     match loss {
         NeighborLoss::Disconnected(_) => "disconnected",
@@ -67,7 +67,7 @@ pub(super) fn neighbor_loss_word(loss: &NeighborLoss) -> &'static str {
     }
 }
 
-/// Why one of the two ended a link; `None` for one that was lost.
+/// Returns the `cause` code of a link that either side closed, or `None` if the link was lost.
 pub(super) const fn neighbor_loss_cause(loss: &NeighborLoss) -> Option<&'static str> {
     let (NeighborLoss::Disconnected(why) | NeighborLoss::Dropped(why)) = loss else { return None };
     Some(match why {
@@ -86,7 +86,7 @@ pub(super) const fn neighbor_loss_cause(loss: &NeighborLoss) -> Option<&'static 
     })
 }
 
-/// Why a member is gone.
+/// Returns the `reason` code of a departed member.
 pub(super) const fn member_loss_word(loss: MemberLoss) -> &'static str {
     match loss {
         MemberLoss::Left => "left",
@@ -95,7 +95,7 @@ pub(super) const fn member_loss_word(loss: MemberLoss) -> &'static str {
     }
 }
 
-/// Why messages will never come.
+/// Returns the `reason` code of a gap.
 pub(super) const fn gap_word(reason: GapReason) -> &'static str {
     match reason {
         GapReason::Gone => "gone",
@@ -106,7 +106,7 @@ pub(super) const fn gap_word(reason: GapReason) -> &'static str {
     }
 }
 
-/// The `error` of a publish that failed.
+/// Returns the `error` code of a failed publish.
 pub(crate) const fn publish_error_word(error: &PublishError) -> &'static str {
     match error {
         PublishError::Name(_) => "name",
@@ -119,7 +119,7 @@ pub(crate) const fn publish_error_word(error: &PublishError) -> &'static str {
     }
 }
 
-/// Why a publish failed.
+/// Returns the `reason` code of a failed publish.
 pub(crate) const fn publish_reason_word(error: &PublishError) -> &'static str {
     match error {
         PublishError::Rejected(PublishRejection::Busy) => "busy",
@@ -135,7 +135,7 @@ pub(crate) const fn publish_reason_word(error: &PublishError) -> &'static str {
     }
 }
 
-/// The `error` of a direct message that failed.
+/// Returns the `error` code of a failed direct message.
 pub(crate) const fn direct_error_word(error: &DirectError) -> &'static str {
     match error {
         DirectError::Left(_) => "left",
@@ -143,7 +143,7 @@ pub(crate) const fn direct_error_word(error: &DirectError) -> &'static str {
     }
 }
 
-/// Why a direct message failed.
+/// Returns the `reason` code of a failed direct message.
 pub(crate) const fn direct_reason_word(error: &DirectError) -> &'static str {
     match error {
         DirectError::Failed(DirectFailure::UnknownMember) => "unknown_member",

@@ -7,21 +7,21 @@ use peerchannel::{MeshName, Ticket};
 use crate::args::MeshOptions;
 use crate::printable::shell_word;
 
-/// The credential and resolver options of the one mesh that a command joins: as this process has them, and as
-/// another member would give them.
+/// The credential and resolver options of the joined mesh: as this process was given them, and as another
+/// member would give them.
 static OPTIONS: OnceLock<(String, String)> = OnceLock::new();
 
-/// Notes the complete options with which the mesh is joined.
+/// Records the merged options with which the mesh is joined.
 pub(crate) fn remember(options: &MeshOptions) {
     OPTIONS.get_or_init(|| (words(options), words(&without_local_details(options))));
 }
 
-/// The command line that runs a command on the joined mesh.
+/// Returns the command line that runs `command` on the joined mesh.
 pub(crate) fn command(command: &str, mesh: &MeshName) -> String {
     line(command, mesh, OPTIONS.get().map_or("", |(own, _)| own))
 }
 
-/// The same for another member to run, with `more` options.
+/// Returns a command line for another member to run on the joined mesh, with `more` options added.
 pub(crate) fn for_others(command: &str, mesh: &MeshName, more: &str) -> String {
     line(command, mesh, &[more, OPTIONS.get().map_or("", |(_, others)| others)].concat())
 }
@@ -35,7 +35,7 @@ fn line(command: &str, mesh: &MeshName, options: &str) -> String {
     }
 }
 
-/// Without this machine's files, variables and tickets.
+/// Returns the options without this machine's files, variables and tickets.
 fn without_local_details(options: &MeshOptions) -> MeshOptions {
     let file = |placeholder: &str| options.has_certificate().then(|| placeholder.into());
     let is_shared = |uri: &&String| uri.parse::<Ticket>().is_err() && *uri != "none";
@@ -68,7 +68,7 @@ fn words(options: &MeshOptions) -> String {
         .map(|(flag, path)| (flag, shell_word(path)));
     let variable = options.password_env.iter().map(|name| ("password-env", shell_word(name)));
     let resolvers = options.resolver.iter().map(|uri| match uri.parse::<Ticket>() {
-        // It is a secret, and messages end up in logs.
+        // An admitting ticket is a secret, and messages end up in logs.
         Ok(ticket) if ticket.grant().is_some() => ("resolver", "TICKET".to_owned()),
         _ => ("resolver", shell_word(uri)),
     });
@@ -117,7 +117,7 @@ mod tests {
         }
     }
 
-    /// Returns how many it checked.
+    /// Checks that every command suggested in the sources under `path` parses. Returns how many were checked.
     fn check_sources(path: &Path) -> usize {
         if path.is_dir() {
             return path.read_dir().unwrap().map(|entry| check_sources(&entry.unwrap().path())).sum();

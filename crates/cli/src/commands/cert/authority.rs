@@ -1,4 +1,4 @@
-//! The authority itself: making it, issuing, revoking.
+//! The certificate authority: creation, issuance and revocation.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -22,10 +22,10 @@ use crate::new_file::{self, Readers};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Certificates begin a little earlier than now: the clock of who reads them may be behind.
+/// How far `notBefore` is backdated, in case a verifier's clock is behind.
 const BACKDATED: Duration = Duration::from_secs(3600);
 
-/// The files of an authority.
+/// Paths of the CA's files.
 #[derive(Debug, Clone)]
 pub(super) struct Paths {
     pub(super) certificate: PathBuf,
@@ -34,22 +34,22 @@ pub(super) struct Paths {
     register: PathBuf,
 }
 
-/// The files of a member.
+/// Paths of an issued certificate and its private key.
 #[derive(Debug)]
 pub(super) struct Issued {
     pub(super) certificate: PathBuf,
     pub(super) key: PathBuf,
 }
 
-/// An authority in a folder.
+/// A certificate authority stored in a folder.
 pub(super) struct Authority {
     dir: PathBuf,
     paths: Paths,
     issuer: Issuer<'static, KeyPair>,
-    // Verifiers match a CRL to its CA by this.
+    // The key identifier by which verifiers match a CRL to its CA.
     key_id: KeyIdMethod,
-    // One command at a time: of two that write the register at once, one would be forgotten, and
-    // its certificate could not be revoked. Release 0.1.0 takes the same lock, on `ca.pem`.
+    // Serializes commands: concurrent writes to the register would lose an entry, and that certificate could
+    // not be revoked. Release 0.1.0 takes the same lock, on `ca.pem`.
     _locked: Option<File>,
 }
 
@@ -65,7 +65,7 @@ impl Paths {
 }
 
 impl Authority {
-    /// Makes an authority that has issued and revoked nothing.
+    /// Creates a CA with an empty register and an empty CRL.
     pub(super) fn create(dir: &Path, name: &str, days: u32, force: bool) -> Result<Paths, Failure> {
         let mut params = named(name, SystemTime::now(), days)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -78,7 +78,7 @@ impl Authority {
             Failure::runtime(format!("cannot create the folder {}: {error}", dir.display()))
         })?;
         let paths = Paths::of(dir);
-        // The key first: if it is there, the rest is not touched either.
+        // Write the key first: if it already exists, no other file is touched.
         new_file::write(&paths.key, Zeroizing::new(key.serialize_pem()).as_bytes(), Readers::Owner, force)?;
         new_file::write(&paths.certificate, certificate.pem().as_bytes(), Readers::Anybody, force)?;
         new_file::write(&paths.register, b"", Readers::Anybody, force)?;
@@ -89,7 +89,7 @@ impl Authority {
         Ok(authority.paths)
     }
 
-    /// The authority that is in a folder.
+    /// Opens and locks the CA in `dir`.
     pub(super) fn open(dir: &Path, reader: &Reader) -> Result<Self, Failure> {
         let paths = Paths::of(dir);
         let unusable = |path: &Path| {
@@ -98,7 +98,7 @@ impl Authority {
         };
         let open = |path| File::open(path).map_err(|error| unreadable(path, &error));
         let locked = open(&paths.certificate)?;
-        // Some file systems have no locks: there one has to take care oneself.
+        // Best effort: on file systems without locks, the user must avoid concurrent commands.
         let _ = locked.lock();
         let certificates = reader.read(&locked, &paths.certificate)?;
         let key = reader.read(&open(&paths.key)?, &paths.key)?;
@@ -106,7 +106,7 @@ impl Authority {
             .require_private_key()
             .map_err(|error| Failure::runtime(format!("{}: {error}", paths.key.display())))?;
         let key = KeyPair::try_from(key).map_err(unusable(&paths.key))?;
-        // Members could not verify what another key signs.
+        // The certificate must match the key, or members could not verify the signatures.
         let has_key = |der: &&[u8]| {
             X509Certificate::from_der(der)
                 .is_ok_and(|(_, ca)| ca.public_key().subject_public_key.data == key.public_key_raw())
@@ -148,16 +148,16 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
-        // Positive, and one of 2^126: nobody meets another by chance.
+        // A positive serial number, one of 2^126, so that a collision is negligible.
         let serial = rand::random::<u128>() >> 2 | 1;
         params.serial_number = Some(SerialNumber::from_slice(&serial.to_be_bytes()));
         let key = KeyPair::generate().map_err(|error| unexpected(&error))?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(|error| unexpected(&error))?;
 
-        // Names have dots of their own.
+        // Append the extension, because a name may contain dots.
         let file = |kind| self.dir.join(format!("{}.{kind}", file_name(name)));
         let issued = Issued { certificate: file("pem"), key: file("key") };
-        // Known before it exists: what is lost can still be revoked.
+        // Register the certificate before writing it, so that it can be revoked even if its file is lost.
         let mut entries = self.register()?;
         if !force && issued.certificate.exists() {
             return Err(Failure::runtime(format!(
@@ -172,7 +172,7 @@ impl Authority {
         Ok(issued)
     }
 
-    /// Revokes every certificate that was issued for a name, and tells how many.
+    /// Revokes every certificate issued for `name`, and returns the number newly revoked.
     pub(super) fn revoke(&self, name: &str) -> Result<usize, Failure> {
         let mut entries = self.register()?;
         let now = SystemTime::now();
@@ -193,7 +193,7 @@ impl Authority {
                 self.dir.display()
             )));
         }
-        // The list first: what counts must not wait for what is kept.
+        // Write the CRL first, so that the revocation takes effect even if writing the register fails.
         self.write_list(PreviousCrl::read(&self.paths.revocations)?, &entries)?;
         self.write_register(&entries)?;
         Ok(count)
@@ -218,7 +218,7 @@ impl Authority {
     }
 }
 
-/// The subject key identifier of a CA, which other tools derive in other ways than rcgen.
+/// Returns the CA's stated subject key identifier, since other tools derive it differently from rcgen.
 fn key_id(der: &[u8]) -> KeyIdMethod {
     let stated = X509Certificate::from_der(der).ok().and_then(|(_, ca)| {
         ca.extensions().iter().find_map(|extension| match extension.parsed_extension() {
@@ -229,7 +229,7 @@ fn key_id(der: &[u8]) -> KeyIdMethod {
     stated.map_or(KeyIdMethod::Sha256, KeyIdMethod::PreSpecified)
 }
 
-/// A certificate of a name, for some days.
+/// Builds certificate parameters with the common name `name`, valid for `days` from `starts`.
 fn named(name: &str, starts: SystemTime, days: u32) -> Result<CertificateParams, Failure> {
     let ends = starts.checked_add(DAY * days).filter(|_| !name.trim().is_empty());
     let ends =
@@ -241,12 +241,12 @@ fn named(name: &str, starts: SystemTime, days: u32) -> Result<CertificateParams,
     Ok(params)
 }
 
-/// A name as that of a file: what could mean something to a shell or a file system is left out.
+/// Converts a member name to a file name, replacing characters that are special to shells or file systems.
 fn file_name(name: &str) -> String {
     let safe = |c: char| if c.is_alphanumeric() || "-_@.".contains(c) { c } else { '-' };
     let text: String = name.chars().map(safe).collect();
-    // The authority's own files, also where case does not count, hidden ones, and names of nothing but
-    // strange characters.
+    // Add a prefix to avoid the CA's own files (also on case-insensitive file systems), hidden files, and
+    // names without any letter or digit.
     let own = matches!(text.to_lowercase().as_str(), "ca" | "crl");
     if own || text.starts_with('.') || !text.contains(char::is_alphanumeric) {
         format!("member-{text}")

@@ -18,7 +18,7 @@ use crate::failure::Failure;
 /// The time until `nextUpdate`. Members also accept a CRL after that.
 const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// What the CA has published so far.
+/// The number and revocations of the CA's last published CRL.
 #[derive(Debug, Default)]
 pub(super) struct PreviousCrl {
     number: BigUint,
@@ -44,7 +44,7 @@ impl PreviousCrl {
         Ok(previous)
     }
 
-    /// Its successor, with the revoked entries of the register added.
+    /// Returns the parameters of the next CRL, with the register's revoked entries added.
     pub(super) fn successor(
         mut self,
         entries: &[Entry],

@@ -1,20 +1,20 @@
-//! What an authority issued: a line for each certificate, so that it can be revoked by name.
+//! The register of issued certificates: one line each, so that they can be revoked by name.
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// One certificate.
+/// An issued certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// Its serial number.
+    /// The certificate's serial number.
     pub(super) serial: u128,
-    /// When it was revoked, if it was.
+    /// The revocation time, if revoked.
     pub(super) revoked: Option<SystemTime>,
-    /// Whom it names.
+    /// The member name in the certificate.
     pub(super) name: String,
 }
 
-/// Reads the register: `SERIAL REVOKED NAME`, the second in seconds since 1970 or `-`.
+/// Parses the register. Each line is `SERIAL REVOKED NAME`, where `REVOKED` is seconds since 1970 or `-`.
 pub(super) fn parse(text: &str) -> Result<Vec<Entry>, String> {
     let line = |(index, line): (usize, &str)| {
         let fault = || format!("line {}: expected `SERIAL REVOKED NAME`", index + 1);
@@ -35,7 +35,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Entry>, String> {
     text.lines().enumerate().filter(|(_, line)| !line.is_empty()).map(line).collect()
 }
 
-/// The register as it is written.
+/// Serializes the register.
 pub(super) fn text(entries: &[Entry]) -> String {
     entries.iter().fold(String::new(), |mut text, Entry { serial, revoked, name }| {
         let seconds =

@@ -1,4 +1,4 @@
-//! What is in a file with certificates or revocation lists.
+//! `cert show`: prints the certificates and revocation lists in a file.
 
 use std::fs::File;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::say;
 use crate::printable::printable;
 
-/// Prints it in lines for people.
+/// Prints the file's certificates and CRLs in human-readable form.
 pub(super) fn run(file: &Path, reader: &Reader) -> Result<(), Failure> {
     let fault = |why: String| Failure::runtime(format!("{}: {why}", file.display()));
     let content = reader.read(&File::open(file).map_err(|error| unreadable(file, &error))?, file)?;

@@ -1,4 +1,4 @@
-//! The conversation of the full-screen chat: what was said, and which part of it is seen.
+//! The conversation pane of the full-screen chat: the scrollback buffer and the scroll position.
 
 use std::collections::VecDeque;
 
@@ -8,38 +8,38 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::Paragraph;
 
-/// Lines that can be scrolled back to.
+/// Maximum number of entries in the scrollback buffer.
 const LINES_MAX: usize = 5000;
 
 /// A line of the conversation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Entry {
-    /// Somebody said something.
+    /// A chat message.
     Message { name: String, text: String, own: bool },
-    /// Something happened.
+    /// A notice, such as a mesh event or command output.
     Note(String),
-    /// How a file on offer stands: takes the place of what was said of the same number before.
+    /// The status of an offered file. Replaces the earlier entry with the same number.
     File { number: usize, text: String },
-    /// What is above belongs together, and what is below.
+    /// A labeled horizontal separator.
     Rule(&'static str),
 }
 
-/// Everything said, and where one is in it.
+/// The scrollback buffer and the scroll position.
 #[derive(Debug, Default)]
 pub(super) struct Conversation {
     entries: VecDeque<Entry>,
-    // Rows it is scrolled back by.
+    // Scroll offset from the bottom, in rows.
     back: usize,
-    // How wide it was drawn last.
+    // Width at the last draw, in columns.
     width: usize,
-    // How much came since it was scrolled back.
+    // Number of entries added while scrolled back.
     unseen: usize,
-    // The first of that in `entries`. Marked until one scrolls back again.
+    // Index in `entries` of the first unseen entry. It stays marked until the user scrolls back again.
     new_from: Option<usize>,
 }
 
 impl Conversation {
-    /// Adds what was said or happened; a note of several lines becomes several.
+    /// Adds an entry. A multi-line note becomes one entry per line.
     pub(super) fn add(&mut self, entry: Entry) {
         if let Entry::File { number, .. } = &entry {
             let same = |other: &&mut Entry| matches!(other, Entry::File { number: n, .. } if n == number);
@@ -63,7 +63,7 @@ impl Conversation {
 
     fn push(&mut self, entry: Entry) {
         if self.back > 0 {
-            // What is being read stays where it is.
+            // Keep the visible rows in place.
             self.back += wrapped(&entry, self.width).len();
         }
         if self.entries.len() == LINES_MAX {
@@ -73,10 +73,10 @@ impl Conversation {
         self.entries.push_back(entry);
     }
 
-    /// Scrolls back, or forth with a negative number.
+    /// Scrolls back by `rows`, or forward if it is negative.
     pub(super) const fn scroll(&mut self, rows: isize) {
         if self.back == 0 {
-            // All of it was seen.
+            // At the bottom, every entry has been seen.
             self.new_from = None;
         }
         self.back = self.back.saturating_add_signed(rows);
@@ -87,7 +87,7 @@ impl Conversation {
         self.back = 0;
     }
 
-    /// How much came below what is seen.
+    /// Returns the number of entries added while scrolled back.
     pub(super) const fn unseen(&self) -> usize {
         self.unseen
     }
@@ -95,7 +95,7 @@ impl Conversation {
     pub(super) fn draw(&mut self, frame: &mut Frame<'_>, area: Rect) {
         let (width, height) = (usize::from(area.width).max(1), usize::from(area.height));
         self.width = width;
-        // From the latest line upwards, only as far as is seen.
+        // Lay out from the newest entry upwards, stopping at the top of the visible area.
         let mut rows: Vec<Line<'_>> = Vec::new();
         for (index, entry) in self.entries.iter().enumerate().rev() {
             let mut lines = wrapped(entry, width);
@@ -118,7 +118,7 @@ impl Conversation {
     }
 }
 
-/// A line across, with a word for it.
+/// Builds a horizontal separator labeled with `text`.
 fn rule(text: &str, width: usize, style: Style) -> Line<'static> {
     let text = format!("── {text} ");
     let rest = width.saturating_sub(Span::raw(text.as_str()).width());
@@ -130,7 +130,7 @@ fn width_of(character: char) -> usize {
     Span::raw(&*character.encode_utf8(&mut buffer)).width()
 }
 
-/// An entry in rows of at most `width` columns, broken at spaces where there are some.
+/// Wraps an entry into rows of at most `width` columns, breaking at spaces where possible.
 fn wrapped(entry: &Entry, width: usize) -> Vec<Line<'static>> {
     let dim = Style::new().add_modifier(Modifier::DIM);
     let (head, head_style, text, style) = match entry {
@@ -154,7 +154,7 @@ fn wrapped(entry: &Entry, width: usize) -> Vec<Line<'static>> {
             let columns = width_of(character);
             if used + columns > width && used > 0 {
                 if character == ' ' {
-                    // Nothing is seen of it at the edge.
+                    // A space at the end of a row is invisible.
                     continue;
                 }
                 rows.push(std::mem::take(&mut row));
@@ -172,7 +172,7 @@ fn wrapped(entry: &Entry, width: usize) -> Vec<Line<'static>> {
     lines
 }
 
-/// A colour that stays with a name.
+/// Returns a stable color for a name.
 pub(super) fn color_of(name: &str) -> Color {
     const COLORS: [Color; 6] =
         [Color::Cyan, Color::Green, Color::Yellow, Color::Magenta, Color::Blue, Color::LightRed];
@@ -253,7 +253,7 @@ mod tests {
         let end = screen(&mut conversation, 20, 7);
         assert!(end.contains("── new ──") && end.ends_with("two\nlines\n"), "{end}");
         assert_eq!(conversation.unseen(), 0);
-        // The mark is for what came last while one read elsewhere.
+        // Only entries that arrived during the last scroll-back are marked.
         conversation.add(Entry::Note("seen at once".into()));
         conversation.scroll(1);
         assert!(!screen(&mut conversation, 20, 9).contains("new"));

@@ -4,15 +4,15 @@ use tui_input::{Input, InputRequest};
 
 use super::paste::{as_text, is_command};
 
-/// Longest line that can be typed, in bytes: a page of text.
+/// Maximum length of the input line, in bytes: a page of text.
 const BYTES_MAX: usize = 4096;
 
-/// What was taken away.
+/// The kind of text that an edit deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Removed {
-    /// Something that has one width everywhere.
+    /// Nothing, or ASCII text, which has the same width on every terminal.
     Plain,
-    /// Something whose width terminals disagree about: traces of it may be left.
+    /// Non-ASCII text, whose width differs between terminals, so it may leave artifacts on the screen.
     Wide,
 }
 
@@ -21,21 +21,21 @@ pub(super) enum Removed {
 pub(super) struct Editor(Input);
 
 impl Editor {
-    /// The text, and how many bytes of it are before the cursor.
+    /// Returns the text and the cursor's byte offset in it.
     pub(super) fn parts(&self) -> (&str, usize) {
         let text = self.0.value();
         (text, text.chars().take(self.0.cursor()).map(char::len_utf8).sum())
     }
 
-    /// Types a character, unless it is a control character or the line is full.
+    /// Inserts a character, unless it is a control character or the line is full.
     pub(super) fn insert(&mut self, character: char) {
         if !character.is_control() && self.0.value().len() + character.len_utf8() <= BYTES_MAX {
             self.0.handle(InputRequest::InsertChar(character));
         }
     }
 
-    /// Takes pasted text, and returns the lines that it completes, as they are typed to send them as
-    /// messages. Within a command that was typed it is one argument, and completes nothing.
+    /// Inserts pasted text, and returns the lines that it completes, escaped so that they are sent as
+    /// messages. Within a typed command, the text becomes one argument and completes no line.
     pub(super) fn paste(&mut self, text: &str) -> Vec<String> {
         let (line, cursor) = self.parts();
         let (before, after) = (line[..cursor].to_owned(), line[cursor..].to_owned());
@@ -46,7 +46,7 @@ impl Editor {
             let before = before.strip_prefix('/').filter(|rest| rest.starts_with('/')).unwrap_or(&before);
             [before, &text].concat().split('\n').map(as_text).collect()
         };
-        // What does not fit into the line is not cut off.
+        // A last line that does not fit in the editor is sent whole instead of truncated.
         let last = lines
             .pop_if(|last| last.len() + after.len() <= BYTES_MAX || is_command(last))
             .unwrap_or_default();
@@ -67,7 +67,7 @@ impl Editor {
         if non_ascii(&self.0) < before { Removed::Wide } else { Removed::Plain }
     }
 
-    /// Takes the line, leaving none.
+    /// Returns the line and clears the editor.
     pub(super) fn take(&mut self) -> String {
         self.0.value_and_reset()
     }

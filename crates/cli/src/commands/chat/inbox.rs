@@ -1,48 +1,48 @@
-//! The messages of a chat: the last ones that were said before, then what comes.
+//! The incoming messages of a chat: recent history, then live messages.
 
 use peerchannel::{Channel, Epoch, History, HistoryError, Incoming, Mesh, Subscription};
 
-/// Earlier messages that a chat begins with: two screens of them.
+/// Number of history messages that a chat starts with: about two screens.
 const EARLIER_MAX: u32 = 50;
 
-/// What separates them from the rest.
+/// The separator between history and live messages.
 pub(super) const EARLIER_ENDED: &str = "earlier messages end here";
 
-/// What is read next.
+/// An item read from the inbox.
 #[derive(Debug)]
 pub(super) enum Heard {
-    /// A message, or news that some are missing.
+    /// A message or a loss report.
     Incoming(Incoming),
-    /// All earlier messages came; told only if there were any.
+    /// The end of the history. Emitted only if there were history messages.
     EarlierEnded,
 }
 
-/// Where the messages are read.
+/// A chat subscription that marks the end of the history.
 #[derive(Debug)]
 pub(super) struct Inbox {
     subscription: Subscription,
-    // This join: what it said was shown when it was said, and is history to others only.
+    // This node's epoch. Own messages from it were displayed when sent, so they are skipped in the history.
     epoch: Epoch,
-    // Earlier messages are being read.
+    // Whether history messages are being read.
     earlier: bool,
-    // The first later message, while it is told that the earlier ones ended.
+    // The first live message, buffered while the end of the history is reported.
     kept: Option<Incoming>,
 }
 
 impl Inbox {
-    /// Begins with what comes.
+    /// Subscribes to live messages only.
     pub(super) fn new(mesh: &Mesh, channel: &Channel) -> Self {
         Self { subscription: channel.subscribe(), epoch: mesh.epoch(), earlier: false, kept: None }
     }
 
-    /// Begins with the last messages that members still keep. Does not wait for them.
+    /// Subscribes starting with the last messages that members still retain. Does not wait for them.
     pub(super) async fn with_earlier(mesh: &Mesh, channel: &Channel) -> Result<Self, HistoryError> {
         let inbox = Self::new(mesh, channel);
         let subscription = inbox.subscription.history(History::Last(EARLIER_MAX)).await?;
         Ok(Self { subscription, ..inbox })
     }
 
-    /// Waits for the next; `None` when the mesh was left. Cancel safe.
+    /// Waits for the next item. Returns `None` once the node has left the mesh. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<Heard> {
         loop {
             if let Some(heard) = self.try_next() {
@@ -55,7 +55,7 @@ impl Inbox {
         }
     }
 
-    /// The next if it is there now.
+    /// Returns the next item if one is ready.
     pub(super) fn try_next(&mut self) -> Option<Heard> {
         if let Some(incoming) = self.kept.take() {
             return Some(Heard::Incoming(incoming));
@@ -65,7 +65,7 @@ impl Inbox {
                 return Some(heard);
             }
         }
-        // They come all at once: there are no more of them.
+        // History arrives all at once, so an empty queue means that it has ended.
         std::mem::take(&mut self.earlier).then_some(Heard::EarlierEnded)
     }
 

@@ -1,4 +1,4 @@
-//! The chat in plain lines: messages on stdout, news of the mesh on stderr.
+//! The line-mode chat: messages go to stdout, and mesh events to stderr.
 
 use std::io::IsTerminal as _;
 use std::pin::pin;
@@ -21,22 +21,22 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::{ALONE_TIME, nobody_text, still_alone};
 
-/// Longest line that is read: the mesh says more precisely what it takes.
+/// Maximum length of an input line, in bytes. The mesh enforces the exact message size limit.
 const LINE_BYTES_MAX: usize = 2 << 20;
 
-/// How long the end of the input waits for what was said to reach anybody: the time that
-/// `publish` takes as well.
+/// How long to wait for the last message to be committed after the input ends. Matches the default timeout of
+/// `publish`.
 pub(super) const COMMIT_TIME: Duration = Duration::from_secs(30);
 
-/// What is said to who left too early.
+/// The error shown when the chat exits before its last messages are committed.
 pub(super) const LOST: &str =
     "left before any member received the last messages: they are lost (is another member running?)";
 
-/// How long the end of an input in which nothing was said waits to be let in: long enough for
-/// the nodes it knows to say that the password is wrong.
+/// How long to wait for admission when the input ends without any message: long enough for the known nodes to
+/// reject a wrong password.
 const ADMISSION_TIME: Duration = Duration::from_secs(3);
 
-/// Chats.
+/// Runs the line-mode chat.
 pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Result<(), Failure> {
     let (lines, written) = Lines::stdout();
     let mut last = None;
@@ -48,7 +48,7 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
     session::leave_as_consumer(mesh, |_| true).await;
     drop(lines);
     written.wait().await?;
-    // Nobody reads: there is nobody to complain to either.
+    // If stdout was closed, there is no error to report.
     if let Ok(Some(why)) = ended {
         return Err(why);
     }
@@ -58,13 +58,14 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
     Ok(())
 }
 
-/// The last message said, and whether it is safe.
+/// The last published message, and whether it is committed.
 struct Last {
     published: Published,
     committed: bool,
 }
 
-/// Talks until the input ends. The failure is for one who said nothing and was not let in.
+/// Runs the chat loop until the input ends. Returns a failure if the node published nothing and was refused
+/// admission.
 async fn talk(
     mesh: &Mesh,
     channel: &Channel,
@@ -73,7 +74,7 @@ async fn talk(
 ) -> Result<Option<Failure>, Closed> {
     let mut input = input::lines(LINE_BYTES_MAX);
     let (mut directs, mut events) = (mesh.directs(), mesh.events());
-    // A program that answers what it reads should not answer what is long over.
+    // Show history only on a terminal, so that a bot does not reply to old messages.
     let begun =
         if std::io::stdout().is_terminal() { Inbox::with_earlier(mesh, channel).await.ok() } else { None };
     let mut inbox = begun.unwrap_or_else(|| Inbox::new(mesh, channel));
@@ -87,7 +88,7 @@ async fn talk(
         channel.name().map_or("", |name| name.as_str()),
         mesh.local_address(),
     ));
-    // Once the input has ended: since when it is waited until what was said is safe.
+    // `ending` is when the input ended and the wait for the last commit began.
     let (mut ending, mut quit): (Option<Instant>, bool) = (None, false);
     let (mut told_alone, mut told_out) = (false, false);
     let mut alone = pin!(still_alone(mesh));
@@ -100,7 +101,8 @@ async fn talk(
                     let committed = last.published.committed();
                     timeout_at(since + COMMIT_TIME, committed).await.is_ok_and(|c| c.is_ok())
                 }
-                // Nothing waits for others; but a wrong password should not go unnoticed.
+                // No message is pending, but wait for admission (except after `/quit`) so that a wrong
+                // password is reported.
                 None if quit => true,
                 None => timeout_at(since + ADMISSION_TIME, mesh.wait_online()).await.is_ok(),
             }
@@ -111,7 +113,7 @@ async fn talk(
                 if changes_names(&event) {
                     names = None;
                 }
-                // Told once it is certain: another may take this node.
+                // A refusal is reported only once it is final, since another member may admit this node.
                 if !kept_out.note(&event)
                     && let Some(note) = notes.in_chat(&event)
                 {
@@ -119,7 +121,7 @@ async fn talk(
                 }
             }
             why = kept_out.certain(), if (ending.is_some() || !told_out) && !mesh.is_online() => {
-                // Nothing more is to come that would be worth waiting for others.
+                // The input has ended, so do not wait for other members.
                 if ending.is_some() {
                     return Ok(Some(Failure::runtime(why)));
                 }
@@ -177,7 +179,7 @@ async fn talk(
                     }
                 }
             },
-            // After the input, so that lines which only waited here are no pause.
+            // Polled after the input, so that lines which were merely queued do not count as a pause.
             () = pasted.pause() => {}
         }
     }
@@ -193,7 +195,7 @@ const fn changes_names(event: &MeshEvent) -> bool {
     )
 }
 
-/// The names, looked up if they are not known.
+/// Returns the cached member names, fetching them if the cache is empty.
 async fn current<'a>(names: &'a mut Option<Names>, mesh: &Mesh) -> &'a Names {
     match names {
         Some(names) => names,

@@ -1,4 +1,4 @@
-//! How the chat calls members: by name, and as `name#node` while somebody else has that name too.
+//! Member labels in the chat: the name, or `name#node` while another member has the same name.
 
 use std::collections::HashMap;
 
@@ -6,7 +6,7 @@ use peerchannel::{Incoming, IncomingDirect, MemberInfo, MemberName, MemberStatus
 
 use crate::printable::printable;
 
-/// Fewest digits of a node id that name a member: enough not to be a name by accident.
+/// Minimum length of a node id prefix that selects a member: long enough not to match a name by accident.
 const ID_DIGITS_MIN: usize = 6;
 
 /// The names of the members that are present.
@@ -22,18 +22,18 @@ impl Names {
         names
     }
 
-    /// Those of the mesh now.
+    /// Fetches the names of the mesh's current members.
     pub(super) async fn present(mesh: &Mesh) -> Self {
         Self::of(&mesh.members().await.unwrap_or_default())
     }
 
-    /// What to show for a member.
+    /// Returns the display label of a member.
     pub(super) fn label(&self, name: &MemberName, node: NodeId) -> String {
         let is_shared =
             self.0.get(&name.normalized()).is_some_and(|nodes| nodes.iter().any(|other| *other != node));
         match name.as_str() {
             "" => node.short(),
-            // A name that imitates a label gets one too.
+            // A name that looks like `name#node` also gets the real node id appended.
             name if is_shared || split_label(name).is_some() => {
                 format!("{}#{}", printable(name), node.short())
             }
@@ -41,13 +41,13 @@ impl Names {
         }
     }
 
-    /// An item of the channel as a line.
+    /// Formats a message or loss report as a line.
     pub(super) fn line(&self, incoming: &Incoming) -> String {
         let Incoming::Message(message) = incoming else { return incoming.to_string() };
         format!("{}: {}", self.label(&message.name, message.from), Printable(&message.text()))
     }
 
-    /// A direct message as a line.
+    /// Formats a direct message as a line.
     pub(super) fn direct_line(&self, incoming: &IncomingDirect) -> String {
         let IncomingDirect::Direct(direct) = incoming else { return incoming.to_string() };
         let text = String::from_utf8_lossy(&direct.payload);
@@ -55,8 +55,7 @@ impl Names {
     }
 }
 
-/// The other member that a name, a label, or the beginning of a node id means. Those that are present go
-/// before those that are gone.
+/// Finds another member by name, label or node id prefix. Live members take precedence over departed ones.
 pub(super) fn find(members: &[MemberInfo], text: &str) -> Result<NodeId, String> {
     let has_id =
         |member: &MemberInfo, id: &str| id.len() >= ID_DIGITS_MIN && member.node.to_string().starts_with(id);

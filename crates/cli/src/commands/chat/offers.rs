@@ -1,4 +1,4 @@
-//! Files offered from within a chat, by a task of their own: nobody waits for a disk.
+//! File offers from the chat. A separate task handles them, so that the chat never blocks on disk I/O.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,52 +12,52 @@ use crate::failure::with_causes;
 use crate::printable::printable;
 use crate::session::hint;
 
-/// Files that one chat offers: each stays open until it ends.
+/// Maximum number of files that one chat offers. Each stays open until the chat ends.
 const OFFERED_MAX: usize = 32;
 
-/// Files that wait while another is read.
+/// Maximum number of files queued while another is being read.
 const WAITING_MAX: usize = 8;
 
-/// News that wait to be shown. The task waits for room; transfers go on.
+/// Maximum number of queued status updates. At the limit the task waits, but transfers continue.
 const NEWS_MAX: usize = 32;
 
-/// Members that are counted for a file: as many as a node knows by default. Identities cost nothing, and
-/// whoever makes them up shall not fill this memory.
+/// Maximum number of members tracked per file, equal to a node's default member limit. Identities are free to
+/// create, so this bounds the memory that fake ones can consume.
 const COUNTED_MAX: usize = 10_000;
 
-/// Where `receive-files` looks unless it is told otherwise.
+/// The default channel of `receive-files`.
 const FILES: &str = "files";
 
-/// How a file stands: takes the place of what was told of the same number before.
+/// A file's status update. Replaces the earlier update with the same number.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FileNews {
     pub(super) number: usize,
     pub(super) text: String,
 }
 
-/// Offers files until it is dropped.
+/// A handle to the offer task. Dropping it ends the offers.
 #[derive(Debug)]
 pub(super) struct Offers(mpsc::Sender<PathBuf>);
 
 impl Offers {
-    /// Starts the task, which tells the chat of each file.
+    /// Spawns the offer task, and returns its handle and the receiver of its status updates.
     pub(super) fn new(mesh: Mesh, chat: Channel) -> (Self, mpsc::Receiver<FileNews>) {
         let (files, waiting) = mpsc::channel(WAITING_MAX);
         let (news, told) = mpsc::channel(NEWS_MAX);
-        // Ends with either end.
+        // The task ends when either the handle or the receiver is dropped.
         tokio::spawn(async move { drop(run(&mesh, &chat, waiting, &news).await) });
         (Self(files), told)
     }
 
-    /// Offers a file, after those that wait. Tells whether there was room among them.
+    /// Queues a file to be offered. Returns `false` if the queue is full.
     pub(super) fn offer(&self, file: &str) -> bool {
-        // There is no shell that would do it.
+        // Expand `~/` here, since no shell is involved.
         let at_home = file.strip_prefix("~/").and_then(|rest| Some(std::env::home_dir()?.join(rest)));
         self.0.try_send(at_home.unwrap_or_else(|| file.into())).is_ok()
     }
 }
 
-/// Nobody reads the news any more.
+/// The receiver of the status updates was dropped.
 type Unread = mpsc::error::SendError<FileNews>;
 
 async fn run(
@@ -67,7 +67,7 @@ async fn run(
     news: &mpsc::Sender<FileNews>,
 ) -> Result<(), Unread> {
     let Some(first) = waiting.recv().await else { return Ok(()) };
-    // Who offers nothing takes no part in the channel of files.
+    // Join the files channel only once there is something to offer.
     let mut contents = Contents::new(mesh.channel(FILES), ContentOptions::default());
     let mut events = mesh.events();
     let mut offered: Vec<Offered> = Vec::new();
@@ -77,7 +77,7 @@ async fn run(
             number += 1;
             let text = format!("{}: reading it", printable(&path.to_string_lossy()));
             news.send(FileNews { number, text }).await?;
-            // The others go on meanwhile, and are told of later.
+            // Other transfers continue meanwhile, and their events are reported afterwards.
             let text = match offer(&contents, &path, &offered).await {
                 Ok((info, skipped)) => {
                     let file =
@@ -120,7 +120,8 @@ async fn run(
     }
 }
 
-/// Offers a file or folder to all and counts its skipped entries, or says why not.
+/// Offers a file or folder to all members. Returns its info and the number of skipped entries, or an error
+/// message.
 async fn offer(contents: &Contents, path: &Path, offered: &[Offered]) -> Result<(Info, usize), String> {
     let name = printable(&path.to_string_lossy());
     if offered.len() >= OFFERED_MAX {
@@ -147,15 +148,15 @@ async fn offer(contents: &Contents, path: &Path, offered: &[Offered]) -> Result<
 struct Offered {
     number: usize,
     info: Info,
-    // Symbolic links and special files in a folder.
+    // Number of symbolic links and special files skipped in a folder.
     skipped: usize,
-    // Members that fetch it or did.
+    // Members that are fetching the file or have fetched it.
     fetching: BTreeSet<NodeId>,
     has: BTreeSet<NodeId>,
 }
 
 impl Offered {
-    /// The news if the event is any for this file.
+    /// Applies a content event, and returns a status update if it affects this file.
     fn heard(&mut self, event: &ContentEvent) -> Option<FileNews> {
         let new = match event {
             ContentEvent::Fetches { id, member } if *id == self.info.id => count(&mut self.fetching, *member),
@@ -177,7 +178,7 @@ impl Offered {
         new.then(|| self.news())
     }
 
-    /// A member is gone. Who went away with a part of it wants it no more.
+    /// Stops counting a departed member as a recipient, unless it had the complete file.
     fn lost(&mut self, member: NodeId) -> Option<FileNews> {
         (self.fetching.remove(&member) && !self.has.contains(&member)).then(|| self.news())
     }
@@ -193,7 +194,7 @@ impl Offered {
         }
     }
 
-    /// What the others read in the chat.
+    /// Returns the chat message that announces the file.
     fn invitation(&self, mesh: &MeshName) -> String {
         let command = hint::for_others("receive-files", mesh, " --dir downloads");
         format!("{} is available: `{command}` fetches it", self.name())
@@ -208,7 +209,7 @@ impl Offered {
     }
 }
 
-/// Whether a member is new, and there is room to count it.
+/// Inserts a member unless the set is full. Returns whether it was newly inserted.
 fn count(members: &mut BTreeSet<NodeId>, member: NodeId) -> bool {
     members.len() < COUNTED_MAX && members.insert(member)
 }

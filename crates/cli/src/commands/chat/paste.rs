@@ -12,14 +12,14 @@ use ratatui::crossterm::execute;
 const BEGIN: &str = "\u{1b}[200~";
 const END: &str = "\u{1b}[201~";
 
-/// Lines that are this far apart are not of one paste.
+/// Lines at least this far apart belong to different pastes.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Keeps the terminal in bracketed paste mode until it is dropped.
 pub(super) struct PasteMode(());
 
 impl PasteMode {
-    /// `None` if the input is not typed at a terminal that has the mode.
+    /// Enables bracketed paste mode. Returns `None` unless stdin is a terminal that supports it.
     pub(super) fn enable() -> Option<Self> {
         let is_capable = stdin().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
         (is_capable && switch(EnableBracketedPaste)).then(|| Self(()))
@@ -40,17 +40,17 @@ fn switch(command: impl ratatui::crossterm::Command) -> bool {
     }
 }
 
-/// The line as it is typed to send it as a message.
+/// Escapes a leading slash, so that the line is sent as a message.
 pub(super) fn as_text(line: &str) -> String {
     if line.starts_with('/') { format!("/{line}") } else { line.to_owned() }
 }
 
-/// Whether a line that begins like this is a command.
+/// Returns whether `line` starts a command.
 pub(super) fn is_command(line: &str) -> bool {
     line.starts_with('/') && !line.starts_with("//")
 }
 
-/// The text of keys that arrived together, if they are a paste of several lines. The Windows console has no
+/// Returns the text of a burst of key events if it looks like a multi-line paste. The Windows console has no
 /// bracketed paste.
 pub(super) fn of_burst(events: &[Event]) -> Option<String> {
     let pressed = events.iter().filter_map(Event::as_key_event).filter(|key| key.kind == KeyEventKind::Press);
@@ -63,17 +63,17 @@ pub(super) fn of_burst(events: &[Event]) -> Option<String> {
 /// Finds pastes in the lines of the plain chat.
 #[derive(Debug, Default)]
 pub(super) struct PastedLines {
-    // While a paste has not ended: whether it began within a command.
+    // `Some` while a paste is open, holding whether it began within a command.
     open: Option<bool>,
-    // No further line came for a while.
+    // Whether no line has arrived for `PAUSE`.
     paused: bool,
 }
 
 impl PastedLines {
-    /// The line without marks, escaped if it was pasted. `None` for the lines of a paste within a command:
-    /// they may be private, and a pasted line end must not run it.
+    /// Strips the paste markers from a line, and escapes it if it was pasted. Returns `None` for a multi-line
+    /// paste within a command: its lines may be private, and a pasted newline must not run the command.
     pub(super) fn clean(&mut self, line: &str) -> Option<String> {
-        // The end mark of a paste that ends with a line end comes before whatever is typed next.
+        // If a paste ends with a newline, its end marker precedes the next typed line.
         let rest = line.strip_prefix(END);
         let line = rest.unwrap_or(line);
         let paused = std::mem::take(&mut self.paused);
@@ -90,8 +90,8 @@ impl PastedLines {
         }
     }
 
-    /// Notes a pause in an open paste, in case its end mark is erased before Enter. Poll it only while no
-    /// line waits. Cancel safe.
+    /// Detects a pause in an open paste, in case its end marker is erased before Enter. Poll this only while
+    /// no line is queued. Cancel safe.
     pub(super) async fn pause(&mut self) {
         if self.open.is_none() || self.paused {
             std::future::pending::<()>().await;

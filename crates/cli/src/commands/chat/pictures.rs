@@ -1,4 +1,4 @@
-//! What is drawn as text, and the pictures in the README: they are what is drawn.
+//! Renders the chat screen as text, and checks that the README's screenshots match it.
 
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -11,14 +11,14 @@ use super::view::{Listed, Standing, View};
 
 const README: &str = include_str!("../../../README.md");
 
-/// The rows, without the space at their ends.
+/// Returns the buffer's rows as text, without trailing spaces.
 pub(super) fn text_of(buffer: &Buffer) -> String {
     let area = buffer.area;
     let row = |y| (0..area.width).map(|x| buffer[(x, y)].symbol()).collect::<String>();
     (0..area.height).map(|y| row(y).trim_end().to_owned() + "\n").collect()
 }
 
-/// The screen of a terminal of this size.
+/// Renders the view on a terminal of the given size.
 pub(super) fn picture(view: &mut View, width: u16, height: u16) -> String {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| view.draw(frame)).unwrap();
@@ -34,7 +34,7 @@ fn note(view: &mut View, text: &str) {
     view.conversation.add(Entry::Note(text.into()));
 }
 
-/// An evening in the mesh `kitchen`, as ann sees it.
+/// Builds a sample chat in the mesh `kitchen`, as seen by the member ann.
 fn kitchen() -> View {
     let member = |name: &str, presence: &str| Listed {
         name: name.into(),

@@ -1,19 +1,19 @@
-//! How much is said: messages in the last minute.
+//! The chat's message rate: messages in the last minute.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// What is counted over.
+/// The length of the sliding window.
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// How often the count is noted: at most 61 notes are kept.
+/// Minimum interval between samples of the total, so at most 61 samples are retained.
 const NOTED_EVERY: Duration = Duration::from_secs(1);
 
-/// Counts messages.
+/// A sliding-window message counter.
 #[derive(Debug)]
 pub(super) struct Rate {
     total: u64,
-    // How many there were at a time, the oldest first. Invariant: never empty.
+    // Samples of the running total, oldest first. Invariant: never empty.
     noted: VecDeque<(Instant, u64)>,
 }
 
@@ -22,12 +22,12 @@ impl Rate {
         Self { total: 0, noted: VecDeque::from([(now, 0)]) }
     }
 
-    /// Another message.
+    /// Counts one message.
     pub(super) const fn count(&mut self) {
         self.total += 1;
     }
 
-    /// How many there were in the minute before `now`, or since the beginning.
+    /// Returns the number of messages in the minute before `now`, or since creation if that is shorter.
     pub(super) fn last_minute(&mut self, now: Instant) -> u64 {
         let age = |(noted, _): &(Instant, u64)| now.saturating_duration_since(*noted);
         while self.noted.get(1).is_some_and(|second| age(second) >= MINUTE) {

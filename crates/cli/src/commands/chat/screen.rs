@@ -1,4 +1,4 @@
-//! The chat on the whole screen: keys in, picture out, and the mesh between.
+//! The full-screen chat's event loop: reads keys, handles mesh events and draws the screen.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -28,33 +28,33 @@ use crate::printable::printable;
 use crate::session::{self, hint};
 use crate::signals::Stop;
 
-/// Keys that may wait: a pasted page is slowed down, not lost.
+/// Capacity of the key event queue. A large paste gets backpressure and is not lost.
 const KEYS_MAX: usize = 256;
 
-/// Key events that are examined together: a pasted megabyte.
+/// Maximum number of key events read as one burst: enough for a pasted megabyte.
 const BURST_EVENTS_MAX: usize = 2 << 20;
 
-/// Lines or pastes that may wait for the mesh.
+/// Maximum number of lines or pastes queued for the mesh.
 const TYPED_MAX: usize = 16;
 
-/// How often members and counters are asked for.
+/// Interval between refreshes of the member list and counters.
 const REFRESH: Duration = Duration::from_millis(500);
 
-/// Messages shown before the screen is drawn again: a flood must not be drawn one by one.
+/// Maximum number of messages handled between redraws, so that a burst is not drawn one by one.
 const BURST_MAX: usize = 256;
 
-/// How long leaving waits in silence for what was said last to be safe.
+/// How long to wait on exit for the last message to be committed before printing a notice.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What a newcomer needs to know: one row beside the list of members.
+/// The usage hint shown at startup. It fits in one row beside the member list.
 pub(super) const HINT: &str = "type a message; /help lists commands; PgUp, PgDn scroll";
 
-/// Chats until `/quit`, Ctrl-C or a signal. The terminal is as it was when this returns.
+/// Runs the chat until `/quit`, Ctrl-C or a signal. Restores the terminal before returning.
 pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Result<(), Failure> {
     let mut terminal = ratatui::try_init()
         .map_err(|error| Failure::runtime(format!("cannot use the terminal: {error} (try --plain)")))?;
     let paste_mode = PasteMode::enable();
-    // The last own message that is not known to be safe.
+    // The last published message that is not yet committed.
     let mut unsafe_yet = None;
     let result = tokio::select! {
         result = chat(mesh, channel, &mut terminal, &mut unsafe_yet) => result,
@@ -71,7 +71,7 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
     if lost { Err(Failure::runtime(LOST)) } else { Ok(()) }
 }
 
-/// Waits until somebody has what was said last, and says so if that takes a while.
+/// Waits for the last message to be committed, with a notice if that is slow. Returns whether it was.
 async fn is_safe_soon(published: &Published, stop: &mut Stop) -> bool {
     let committed = async { published.committed().await.is_ok() };
     let told = async {
@@ -130,7 +130,7 @@ async fn chat(
                     Pressed::Quit => return Ok(()),
                     Pressed::Lines(lines) => {
                         view.without_list = false;
-                        // What comes of it is seen there.
+                        // Scroll to where the result will appear.
                         view.conversation.jump_to_end();
                         if typed.try_send(lines).is_err() {
                             view.conversation.add(Entry::Note("not sent: the mesh is busy, try again".into()));
@@ -165,7 +165,7 @@ async fn chat(
                 }
                 refresh(mesh, &mut view, &mut rate, unsafe_yet.is_some()).await;
             }
-            // Before the messages: there may always be one.
+            // Polled before the messages, which could otherwise starve it.
             _ = ticks.tick() => refresh(mesh, &mut view, &mut rate, unsafe_yet.is_some()).await,
             Some(FileNews { number, text }) = files.recv() => {
                 view.conversation.add(Entry::File { number, text });
@@ -182,16 +182,16 @@ async fn chat(
     }
 }
 
-/// Lets the next drawing draw everything. `Terminal::clear` would ask the terminal for its
-/// cursor, whose answer the thread that reads keys takes away.
+/// Clears the screen and forces a full redraw. `Terminal::clear` would query the cursor position, and the key
+/// reader thread would consume the reply.
 fn wipe(terminal: &mut DefaultTerminal) -> io::Result<()> {
     terminal.backend_mut().clear()?;
-    // Both of its buffers are blank now, as the screen is.
+    // Both buffers are now blank, like the screen.
     terminal.swap_buffers();
     Ok(())
 }
 
-/// Keys from a thread of their own: reading them cannot be interrupted.
+/// Spawns a thread that reads terminal events, because the blocking read cannot be cancelled.
 fn keys() -> mpsc::Receiver<io::Result<Event>> {
     let (sender, receiver) = mpsc::channel(KEYS_MAX);
     std::thread::spawn(move || {
@@ -207,7 +207,7 @@ fn keys() -> mpsc::Receiver<io::Result<Event>> {
     receiver
 }
 
-/// The next event, or on Windows all that have arrived.
+/// Reads the next event, or on Windows all that have arrived.
 fn read_events() -> io::Result<Vec<Event>> {
     let mut events = vec![event::read()?];
     while cfg!(windows) && events.len() < BURST_EVENTS_MAX && event::poll(Duration::from_millis(2))? {
@@ -216,7 +216,7 @@ fn read_events() -> io::Result<Vec<Event>> {
     Ok(paste::of_burst(&events).map_or(events, |text| vec![Event::Paste(text)]))
 }
 
-/// Does what was typed, line by line. Ends with the sender.
+/// Spawns a task that executes input lines in order. The task ends when the sender is dropped.
 fn typist(
     mesh: Mesh,
     channel: Channel,
@@ -239,7 +239,7 @@ fn typist(
 
 enum Pressed {
     Nothing,
-    // What was taken away may have left traces.
+    // Deleted text may have left artifacts on the screen.
     Redraw,
     Lines(Vec<String>),
     Quit,
@@ -258,7 +258,7 @@ fn press(view: &mut View, event: &Event) -> Pressed {
     if let Event::Paste(text) = event {
         return Pressed::Lines(view.editor.paste(text));
     }
-    // The terminal tells its size with every drawing; releases are not presses.
+    // Ignore resize events, since every draw queries the size, and key releases.
     let Event::Key(KeyEvent { code, modifiers, kind: KeyEventKind::Press | KeyEventKind::Repeat, .. }) =
         event
     else {
@@ -287,13 +287,13 @@ fn press(view: &mut View, event: &Event) -> Pressed {
     Pressed::Nothing
 }
 
-/// Asks for members and counters; what cannot be had stays as it was.
+/// Refreshes the member list and counters. Values whose query fails are left unchanged.
 async fn refresh(mesh: &Mesh, view: &mut View, rate: &mut Rate, waiting: bool) {
     if let Ok(members) = mesh.members().await {
         view.names = Names::of(&members);
         let present = members.iter().filter(|member| member.status == MemberStatus::Alive);
         view.members = present.map(|member| listed(member, &view.names)).collect();
-        // Who looks for somebody knows where.
+        // This node first, then alphabetical order, so that names are easy to find.
         view.members.sort_by_cached_key(|member| (!member.own, member.name.to_lowercase()));
     }
     let former = &view.standing;
@@ -316,7 +316,7 @@ fn listed(member: &MemberInfo, names: &Names) -> Listed {
     let presence = match std::str::from_utf8(&member.metadata) {
         _ if member.suspended => "suspended".to_owned(),
         Ok(text) => printable(text),
-        // It is for programs.
+        // Binary metadata is not meant for display.
         Err(_) => String::new(),
     };
     Listed { name, presence, own: member.own }
@@ -325,7 +325,7 @@ fn listed(member: &MemberInfo, names: &Names) -> Listed {
 fn show(view: &mut View, rate: &mut Rate, heard: Heard) {
     view.conversation.add(match heard {
         Heard::EarlierEnded => Entry::Rule(EARLIER_ENDED),
-        // Own messages are shown when they are said; with echo on they come back as well.
+        // Own messages are displayed when sent, so skip their echo.
         Heard::Incoming(Incoming::Message(message)) if message.own && !message.history => return,
         Heard::Incoming(Incoming::Message(message)) => {
             if !message.history {

@@ -1,4 +1,4 @@
-//! What can be typed in a chat, and what it does: the same in both forms of the chat.
+//! Parses and executes chat input. Shared by the line-mode and full-screen chats.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::failure::with_causes;
 use crate::printable::printable;
 use crate::unsent::unsent;
 
-/// Each line fits beside the list of members on a terminal of 80 columns.
+/// The text of `/help`. Each line fits beside the member list on a terminal of 80 columns.
 pub(super) const HELP: &str = "\
 /who             list the members (also /members)
 /msg NAME TEXT   send a direct message to one member
@@ -29,10 +29,10 @@ pub(super) const HELP: &str = "\
 /quit            leave (also Ctrl-C or end of input)
 //text           send text that begins with a slash";
 
-/// How long a ticket of `/admit` is good for.
+/// Lifetime of a ticket from `/admit`.
 const ADMIT_TIME: Duration = Duration::from_secs(60 * 60);
 
-/// What a line asks for.
+/// A parsed input line.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Typed<'a> {
     Nothing,
@@ -53,20 +53,20 @@ pub(super) enum Typed<'a> {
     Unknown(&'a str),
 }
 
-/// What came of it.
+/// The result of executing an input line.
 #[derive(Debug)]
 pub(super) enum Outcome {
     Nothing,
-    /// Text for the one who typed.
+    /// Text to display to the local user.
     Show(String),
-    /// A ticket, to be copied.
+    /// A ticket for the user to copy.
     Invite(String),
     /// A message was accepted.
     Said(Published),
     Quit,
 }
 
-/// Reads a line.
+/// Parses an input line.
 pub(super) fn parse(line: &str) -> Typed<'_> {
     let line = line.trim_end();
     if line.is_empty() {
@@ -99,7 +99,7 @@ pub(super) fn parse(line: &str) -> Typed<'_> {
     }
 }
 
-/// Reads whom to ban, and for how long: a last word that is a time.
+/// Parses the arguments of `/ban`: a member, optionally followed by a duration.
 fn ban(rest: &str) -> Typed<'_> {
     if rest.is_empty() {
         return Typed::Bans;
@@ -111,7 +111,7 @@ fn ban(rest: &str) -> Typed<'_> {
     timed.unwrap_or(Typed::Ban { whom: rest, lasts: BAN_TIME })
 }
 
-/// Does what a line asks for. May wait while the neighbors are busy.
+/// Executes an input line. May block on backpressure from neighbors.
 pub(super) async fn act(mesh: &Mesh, channel: &Channel, offers: &Offers, line: &str) -> Outcome {
     match parse(line) {
         Typed::Nothing => Outcome::Nothing,
@@ -146,7 +146,7 @@ pub(super) async fn act(mesh: &Mesh, channel: &Channel, offers: &Offers, line: &
                 Err(error) => format!("not sent to {to}: {}", unsent(mesh, node, &error).await.1),
             },
         }),
-        // What becomes of it is told by its own news.
+        // The result is reported through `FileNews`.
         Typed::Send(file) => {
             if offers.offer(file) {
                 Outcome::Nothing
@@ -179,7 +179,7 @@ pub(super) async fn act(mesh: &Mesh, channel: &Channel, offers: &Offers, line: &
     }
 }
 
-/// Tells the others how this member stands.
+/// Publishes this member's presence text as its metadata.
 async fn presence(mesh: &Mesh, text: &str) -> Outcome {
     match mesh.set_metadata(text.to_owned()).await {
         Ok(()) if text.is_empty() => Outcome::Show("the others see that you are back".to_owned()),
@@ -192,7 +192,7 @@ async fn member(mesh: &Mesh, to: &str) -> Result<NodeId, String> {
     names::find(&mesh.members().await.map_err(|error| error.to_string())?, to)
 }
 
-/// The banned node of a name: it may be no member any more, so that only its id is left.
+/// Finds a banned node by name, or by node id prefix, since it may no longer be a member.
 async fn banned(mesh: &Mesh, whom: &str) -> Result<NodeId, String> {
     let bans = mesh.bans().await.map_err(|error| error.to_string())?;
     let by_id = bans.iter().map(|ban| ban.node).find(|node| node.to_string().starts_with(whom));
@@ -204,7 +204,7 @@ async fn banned(mesh: &Mesh, whom: &str) -> Result<NodeId, String> {
         .ok_or_else(|| format!("{whom:?} is not banned: /ban lists the bans"))
 }
 
-/// Who is banned, a line each.
+/// Lists the banned nodes, one per line.
 async fn bans(mesh: &Mesh) -> Result<String, Left> {
     let (bans, members) = (mesh.bans().await?, mesh.members().await?);
     if bans.is_empty() {

@@ -1,4 +1,4 @@
-//! What the full-screen chat shows: a pure picture of what is known.
+//! Rendering of the full-screen chat, as a function of the view state alone.
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Position, Rect};
@@ -11,22 +11,22 @@ use super::conversation::{Conversation, color_of};
 use super::editor::Editor;
 use super::names::Names;
 
-/// Width of the list of members, where there is room for one.
+/// Width of the member list, in columns.
 const MEMBERS_WIDTH: u16 = 24;
 
-/// Narrower terminals show the messages alone.
+/// Minimum terminal width for showing the member list, in columns.
 const WIDTH_WITH_MEMBERS: u16 = 70;
 
 /// A member in the list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Listed {
     pub(super) name: String,
-    /// What it says of itself; empty if nothing.
+    /// The member's presence text, or empty if it has none.
     pub(super) presence: String,
     pub(super) own: bool,
 }
 
-/// What the status line tells.
+/// The values shown in the status line.
 #[derive(Debug, Default)]
 pub(super) struct Standing {
     pub(super) online: bool,
@@ -36,7 +36,7 @@ pub(super) struct Standing {
     pub(super) estimated: bool,
     /// Messages in the last minute.
     pub(super) last_minute: u64,
-    /// Nobody has the last own message yet.
+    /// Whether this node's last message is still uncommitted.
     pub(super) waiting: bool,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct View {
     pub(super) names: Names,
     pub(super) conversation: Conversation,
     pub(super) editor: Editor,
-    // No list beside the conversation, so that a long line can be copied.
+    // Whether the member list is hidden, so that a long line can be copied.
     pub(super) without_list: bool,
 }
 
@@ -71,7 +71,7 @@ impl View {
             Constraint::Length(if with_members { MEMBERS_WIDTH } else { 0 }),
         ])
         .areas(body);
-        // First: it finds out what is seen of it.
+        // Draw the conversation first: it updates the unseen count that the status line shows.
         self.conversation.draw(frame, conversation);
         if with_members {
             self.draw_members(frame, members);
@@ -118,7 +118,7 @@ impl View {
             if !member.presence.is_empty() {
                 rows.push(Line::styled(cut(&format!("   {}", member.presence), width), dim));
             }
-            // This one included. The last row is for those that find no room.
+            // `left` includes this member. The last row is reserved for the count of members that do not fit.
             let left = self.members.len() - index;
             if lines.len() + rows.len() + usize::from(left > 1) > height {
                 lines.push(Line::styled(format!(" and {left} more: /who"), dim));
@@ -132,7 +132,7 @@ impl View {
     fn draw_input(&self, frame: &mut Frame<'_>, area: Rect) {
         let (text, cursor) = self.editor.parts();
         let before = Span::raw(&text[..cursor]).width();
-        // The cursor is always seen: the text moves to the left beneath it.
+        // Scroll the text horizontally to keep the cursor visible.
         let room = usize::from(area.width).saturating_sub(3);
         let hidden = before.saturating_sub(room);
         let shown = Line::from(vec![Span::raw("> "), Span::raw(skip_width(text, hidden))]);
@@ -142,7 +142,7 @@ impl View {
     }
 }
 
-/// The text without what fills its first `width` columns.
+/// Returns `text` without its first `width` columns.
 fn skip_width(text: &str, width: usize) -> &str {
     let mut skipped = 0;
     for (index, shown) in text.grapheme_indices(true) {
@@ -154,7 +154,7 @@ fn skip_width(text: &str, width: usize) -> &str {
     ""
 }
 
-/// The text in at most `width` columns; an ellipsis stands for what is left out.
+/// Truncates `text` to at most `width` columns, ending with an ellipsis if it was shortened.
 fn cut(text: &str, width: usize) -> String {
     if Span::raw(text).width() <= width {
         return text.to_owned();

@@ -1,4 +1,4 @@
-//! What one member of the demo received, held against what the others published.
+//! Verifies the messages that one demo member received against those that the others published.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,26 +10,26 @@ use tokio::sync::{Notify, watch};
 
 use super::payload::{self, Clock, Phase};
 
-/// Faults that one member tells in words; the others are only a failure.
+/// Maximum number of faults that one member reports in detail.
 const FAULTS_MAX: usize = 5;
 
-/// What was published.
+/// The expected workload.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Want {
     pub(super) members: usize,
-    /// Messages of each member in the calm part.
+    /// Messages per member in the latency phase.
     pub(super) calm: u32,
-    /// And in the busy one.
+    /// Messages per member in the load phase.
     pub(super) busy: u32,
 }
 
 impl Want {
-    /// Messages of one member.
+    /// Returns the number of messages that each member publishes.
     pub(super) fn of_each(&self) -> u64 {
         u64::from(self.calm) + u64::from(self.busy)
     }
 
-    /// Deliveries of a part: every message to every other member.
+    /// Returns the expected number of deliveries in a phase: every message to every other member.
     pub(super) fn deliveries(&self, phase: Phase) -> u64 {
         let members = self.members as u64;
         let messages = match phase {
@@ -40,7 +40,7 @@ impl Want {
     }
 }
 
-/// How many deliveries all members together have checked.
+/// Shared counters of the deliveries verified by all members, per phase.
 #[derive(Debug, Clone)]
 pub(super) struct Progress {
     counts: Arc<[AtomicU64; 2]>,
@@ -59,16 +59,16 @@ impl Progress {
         self.count(phase).load(Ordering::Acquire)
     }
 
-    /// Waits until that many were checked. One waiter at a time.
+    /// Waits until `count` deliveries of `phase` are verified. Supports one waiter at a time.
     pub(super) async fn reached(&self, phase: Phase, count: u64) {
         while self.received(phase) < count {
             self.changed.notified().await;
         }
-        // The publishers may still be busy: let them.
+        // Yield, because the publishers may still be running.
         tokio::task::yield_now().await;
     }
 
-    /// Lets the receivers give their verdicts.
+    /// Stops the receivers, which then return their verdicts.
     pub(super) fn stop(&self) {
         self.stop.send_replace(true);
     }
@@ -87,25 +87,25 @@ impl Progress {
     }
 }
 
-/// What one member found.
+/// One member's verification result.
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
     /// Messages received.
     pub(super) received: u64,
-    /// From publish to delivery, in the calm part.
+    /// Publish-to-delivery latencies in the latency phase.
     pub(super) latencies: Vec<Duration>,
-    /// What was not as promised; empty is well.
+    /// Descriptions of violated guarantees; empty on success.
     pub(super) faults: Vec<String>,
 }
 
-/// Receives for one member.
+/// Receives and verifies the messages of one member.
 pub(super) struct Receiver {
     index: usize,
     subscription: Subscription,
     want: Want,
     clock: Clock,
     progress: Progress,
-    // The last sequence of each author, and which member it said it is.
+    // Each publisher's last sequence number and the member index in its payloads.
     authors: BTreeMap<NodeId, (u64, u32)>,
     verdict: Verdict,
 }
@@ -122,7 +122,7 @@ impl Receiver {
         Self { index, subscription, want, clock, progress, authors, verdict }
     }
 
-    /// Receives until the demo says that there is nothing more to come.
+    /// Receives messages until the demo stops it, and returns the verdict.
     pub(super) async fn run(mut self) -> Verdict {
         let mut stop = self.progress.stop.subscribe();
         loop {

@@ -1,4 +1,4 @@
-//! The figures of a demo, in words a newcomer understands.
+//! The demo's summary statistics.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use peerchannel::MeshStats;
 use super::checks::{Verdict, Want};
 use super::payload::Phase;
 
-/// What is printed at the end.
+/// The statistics printed at the end of the demo.
 #[derive(Debug)]
 pub(super) struct Figures {
     members: usize,
@@ -104,7 +104,7 @@ impl fmt::Display for Figures {
     }
 }
 
-/// The value that `percent` of the sorted values do not exceed.
+/// Returns the nearest-rank percentile of `sorted`.
 fn percentile(sorted: &[Duration], percent: usize) -> Duration {
     let rank = (sorted.len() * percent).div_ceil(100).max(1) - 1;
     sorted.get(rank).copied().unwrap_or_default()
@@ -115,7 +115,7 @@ fn rounded(number: f64) -> u64 {
     number.round() as u64
 }
 
-/// A time in the unit that reads best.
+/// Formats a duration in milliseconds, or in seconds from one second up.
 pub(super) fn millis(time: Duration) -> String {
     let ms = time.as_secs_f64() * 1000.0;
     if ms < 10.0 {
@@ -127,7 +127,7 @@ pub(super) fn millis(time: Duration) -> String {
     }
 }
 
-/// A number in groups of three: `28,000`.
+/// Formats a number with thousands separators: `28,000`.
 pub(super) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);

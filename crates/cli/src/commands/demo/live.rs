@@ -1,7 +1,7 @@
 //! `demo --dashboard`: a mesh with some traffic that runs until it is stopped.
 //!
-//! The dashboard's member is one of the nodes and the seed of the others. Each other node lives in a task,
-//! and killing it aborts that task, which drops its socket without a goodbye.
+//! The dashboard's member is one of the nodes and the seed of the others. Each other node runs in a task.
+//! Killing a node aborts its task, which drops the socket without leaving the mesh.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,14 +20,15 @@ use crate::commands::key::random_passphrase;
 use crate::failure::Failure;
 use crate::signals::Stop;
 
-/// Most nodes that publish. Every node tracks every publisher's streams, and all nodes share this process: two
-/// cores cannot run 200 nodes that all publish.
+/// Maximum number of publishing nodes. Every node tracks every publisher's streams, and all nodes share this
+/// process: two cores cannot run 200 nodes that all publish.
 const PUBLISHERS_MAX: usize = 8;
 
-/// The pause between two messages of one publisher, in a small mesh.
+/// Interval between a publisher's messages in a small mesh.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// The pause doubles with this many nodes, which keeps the deliveries a second bounded.
+/// Mesh size at which the publish interval has doubled. The interval grows with the size to bound the
+/// delivery rate.
 const PAUSE_DOUBLES_AT: f64 = 64.0;
 
 const REMARKS: [&str; 4] = ["the kettle is on", "deploying the new build", "all green here", "back in five"];
@@ -62,7 +63,7 @@ fn join(password: &str) -> Join {
 struct Nodes {
     password: String,
     seed: SocketAddr,
-    // Between two messages of one publisher.
+    // Interval between a publisher's messages.
     pause: Duration,
     started: usize,
     running: HashMap<NodeId, AbortHandle>,
@@ -137,7 +138,7 @@ async fn chatter(mesh: Mesh, publishes: bool, pause: Duration) {
                     5..=10 => ("sensors/humidity", format!("{} %", rand::random_range(40..60))),
                     _ => ("sensors/temperature", format!("{:.1} °C", rand::random_range(19.0..23.0))),
                 };
-                // A node whose peers were all killed runs out of room; it then skips messages.
+                // If all of a node's peers were killed, its buffer fills up and it skips messages.
                 let _ = mesh.channel(channel).try_publish(text).await;
             }
         }

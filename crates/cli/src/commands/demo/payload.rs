@@ -1,4 +1,4 @@
-//! What a message of the demo carries: enough for its receiver to check it.
+//! The demo's payload format, which lets a receiver verify each message.
 
 use std::time::{Duration, Instant};
 
@@ -15,35 +15,35 @@ impl Clock {
         u64::try_from(self.0.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Time since a message was published.
+    /// Returns the time elapsed since the timestamp `nanos`.
     pub(super) fn since(self, nanos: u64) -> Duration {
         Duration::from_nanos(self.nanos().saturating_sub(nanos))
     }
 }
 
-/// Which part of the demo a message belongs to.
+/// The demo phase that a message belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Calm,
     Busy,
 }
 
-/// The facts at the beginning of a payload.
+/// The header of a payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub(super) phase: Phase,
-    /// Which member published it.
+    /// Index of the publishing member.
     pub(super) author: u32,
-    /// Which of its messages in this part it is, from 0.
+    /// Index of the message among its publisher's messages in this phase, from 0.
     pub(super) number: u32,
-    /// When, by the demo's clock.
+    /// Publish time on the demo's clock, in nanoseconds.
     pub(super) nanos: u64,
 }
 
 const STAMP_BYTES: usize = 1 + 4 + 4 + 8;
 
-/// A payload of `size` bytes. The rest of it follows from the stamp, so that the receiver can
-/// check every byte.
+/// Builds a payload of `size` bytes. The filler is derived from the header, so that the receiver can check
+/// every byte.
 pub(super) fn encode(phase: Phase, author: usize, number: u32, clock: Clock, size: usize) -> Vec<u8> {
     let author = u32::try_from(author).unwrap_or(u32::MAX);
     let mut payload = Vec::with_capacity(size.max(STAMP_BYTES));
@@ -55,7 +55,7 @@ pub(super) fn encode(phase: Phase, author: usize, number: u32, clock: Clock, siz
     payload
 }
 
-/// The stamp of a payload; `None` if any byte is not as it was published.
+/// Parses a payload's header. Returns `None` if the payload is corrupt.
 pub(super) fn decode(payload: &[u8]) -> Option<Stamp> {
     let (stamp, rest) = payload.split_at_checked(STAMP_BYTES)?;
     let phase = match stamp.first()? {
@@ -70,7 +70,7 @@ pub(super) fn decode(payload: &[u8]) -> Option<Stamp> {
 }
 
 fn filler(author: u32, number: u32) -> u8 {
-    // One of 256 values: which byte it is does not matter.
+    // Any of the 256 values will do, as long as it is deterministic.
     author.wrapping_mul(31).wrapping_add(number).to_be_bytes()[3]
 }
 

@@ -1,5 +1,5 @@
-//! The checks of this machine. None of them sends anything beyond it, but for look-ups of
-//! host names that were given.
+//! Checks of the local machine. None sends traffic off the machine, except DNS lookups of configured host
+//! names.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -16,22 +16,22 @@ use super::Finding;
 use crate::loopback::{self, ECHO_TIME};
 use crate::printable::shell_word;
 
-/// What the transport asks the system for (its `socket_buffer`).
+/// The UDP buffer size that the transport requests (its `socket_buffer`), in bytes.
 const BUFFER_WANTED: usize = 2 << 20;
 
-/// Less than this loses packets of a burst even on a local network (a guess).
+/// Buffer size below which bursts lose packets even on a LAN, in bytes (a guess).
 const BUFFER_MIN: usize = 400 << 10;
 
-/// The group of mDNS (RFC 6762 section 3).
+/// The mDNS multicast group (RFC 6762 section 3).
 const MDNS_GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 
-/// 2025-01-01: no machine that runs this program is older.
+/// Earliest plausible clock reading: 2025-01-01.
 const CLOCK_MIN: Duration = Duration::from_secs(1_735_689_600);
 
-/// 2100-01-01: a clock beyond that makes epochs that no later one exceeds.
+/// Latest plausible clock reading: 2100-01-01. A later one yields epochs that no future join could exceed.
 const CLOCK_MAX: Duration = Duration::from_secs(4_102_444_800);
 
-/// Whether UDP works, and the port that was asked for is free.
+/// Checks that UDP works and that the requested port is free.
 pub(super) fn sockets(listen: Option<SocketAddr>) -> Finding {
     if let Some(listen) = listen
         && let Err(error) = UdpSocket::bind(listen)
@@ -52,7 +52,7 @@ pub(super) fn sockets(listen: Option<SocketAddr>) -> Finding {
     }
 }
 
-/// How much the system buffers for a UDP socket.
+/// Checks the UDP receive buffer size that the OS grants.
 pub(super) fn buffers() -> Finding {
     let granted = || -> io::Result<usize> {
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
@@ -80,7 +80,7 @@ pub(super) fn buffers() -> Finding {
     }
 }
 
-/// The addresses others could dial.
+/// Checks for non-loopback interface addresses that peers could dial.
 pub(super) fn interfaces() -> Finding {
     match if_addrs::get_if_addrs() {
         Err(error) => {
@@ -101,21 +101,21 @@ pub(super) fn interfaces() -> Finding {
     }
 }
 
-/// Whether multicast leaves and comes back: what finding each other on the LAN needs.
+/// Checks that a multicast datagram loops back, which LAN discovery needs.
 pub(super) fn multicast() -> Finding {
     let loops = |by: Ipv4Addr| -> io::Result<()> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         socket.join_multicast_v4(&MDNS_GROUP, &by)?;
         SockRef::from(&socket).set_multicast_if_v4(&by)?;
         socket.set_multicast_loop_v4(true)?;
-        // It stays on this machine.
+        // A TTL of zero keeps the datagram on this machine.
         socket.set_multicast_ttl_v4(0)?;
         socket.set_read_timeout(Some(ECHO_TIME))?;
         let port = socket.local_addr()?.port();
         socket.send_to(b"peerchannel", (MDNS_GROUP, port))?;
         socket.recv_from(&mut [0; 32]).map(drop)
     };
-    // By each interface, as the resolver does: the system's own choice needs a default route.
+    // Try each interface, as the resolver does: letting the OS choose requires a default route.
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let reachable = interfaces.iter().filter(|interface| !interface.is_loopback());
     let addresses = reachable.filter_map(|interface| match interface.ip() {
@@ -132,7 +132,7 @@ pub(super) fn multicast() -> Finding {
     }
 }
 
-/// Whether the clock can be right: epochs come from it.
+/// Checks that the system clock is plausible, since epochs are derived from it.
 pub(super) fn clock() -> Finding {
     let Ok(now) = SystemTime::now().duration_since(UNIX_EPOCH) else {
         return Finding::Fail("the clock is before 1970: set it, for example with NTP".into());
@@ -148,7 +148,7 @@ pub(super) fn clock() -> Finding {
     }
 }
 
-/// Whether a file with a secret can be read by its owner, and by nobody else.
+/// Checks that a secret file is readable by its owner only.
 pub(super) fn secret(path: &Path) -> Finding {
     let shown = path.display();
     match std::fs::File::open(path).as_ref().map(exposed_mode) {
@@ -169,10 +169,10 @@ pub(super) fn secret(path: &Path) -> Finding {
     }
 }
 
-/// How long a host name may take.
+/// Timeout for resolving one host name.
 const LOOK_UP: Duration = Duration::from_secs(5);
 
-/// Whether a resolver is written well, and its host names are known.
+/// Checks that a resolver URI is well-formed and that its host names resolve.
 pub(super) async fn resolver(uri: &str) -> Finding {
     let hosts: Vec<String> = match parse_resolver_uri(uri) {
         Err(error) => return Finding::Fail(error.to_string()),
@@ -190,7 +190,7 @@ pub(super) async fn resolver(uri: &str) -> Finding {
         }
         Ok(_) => return Finding::Ok(format!("{} is well-formed", shortened(uri))),
     };
-    // Side by side: one whose server is silent must not keep the others waiting.
+    // Resolve concurrently, so that one unresponsive DNS server does not delay the other lookups.
     let mut looking = JoinSet::new();
     for host in hosts {
         looking.spawn(async move {
@@ -213,7 +213,7 @@ pub(super) async fn resolver(uri: &str) -> Finding {
     }
 }
 
-/// Tickets are long.
+/// Truncates a long URI, such as a ticket, for display.
 fn shortened(uri: &str) -> String {
     const SHOWN: usize = 60;
     match uri.char_indices().nth(SHOWN) {

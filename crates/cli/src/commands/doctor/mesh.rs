@@ -1,4 +1,4 @@
-//! The check of a mesh: joining it for a moment, and what happens then.
+//! The mesh check: joins briefly and reports what happens.
 
 use std::time::Duration;
 
@@ -13,16 +13,16 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::looks_for_nobody;
 
-/// Findings of one mesh: who keeps failing is told once, and not all of a crowd.
+/// Maximum number of findings from mesh events. Repeated findings are reported once.
 const FINDINGS_MAX: usize = 16;
 
-/// Pause before it is looked again whether all resolvers have answered.
+/// Interval between polls of the resolver and member state.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// By this time every dial of a newcomer has ended.
+/// Time within which all initial dials of a joining node have finished.
 const DIALED_WITHIN: Duration = Duration::from_secs(6);
 
-/// Joins, waits for somebody, tells what was in the way, leaves.
+/// Joins the mesh, waits for a neighbor, collects the findings and leaves.
 pub(super) async fn examine(
     name: Option<&str>,
     options: MeshOptions,
@@ -60,11 +60,11 @@ pub(super) async fn examine(
     Ok(findings)
 }
 
-/// Who was asked and what came of it, then who answered or what was in the way.
+/// Reports each resolver's result, then the neighbor that admitted this node or the reason why none did.
 async fn examined(mesh: &Mesh, patience: Duration) -> Vec<Finding> {
     let deadline = Instant::now() + patience;
     let seen = watch(mesh, deadline).await;
-    // Others may have found this node before a resolver answered it.
+    // A peer may have dialed this node before its resolvers answered, so wait for them.
     let resolvers = loop {
         let resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
         let all_answered =
@@ -91,7 +91,8 @@ async fn examined(mesh: &Mesh, patience: Duration) -> Vec<Finding> {
     findings
 }
 
-/// Registered nodes that do not become members although this node is linked: the mesh may be split.
+/// Reports registered nodes that do not appear as members although this node is online, which suggests a
+/// partition.
 async fn unreached(mesh: &Mesh, patience: Duration) -> Option<Finding> {
     let deadline = Instant::now() + patience.min(DIALED_WITHIN);
     while mesh.is_online() {
@@ -118,7 +119,8 @@ async fn unreached(mesh: &Mesh, patience: Duration) -> Option<Finding> {
     None
 }
 
-/// Why nobody was found, by the most that a resolver named; `None` where none answered.
+/// Explains why no member was found. `named` is the largest candidate count from any resolver, or `None` if
+/// none answered.
 const fn why_alone(named: Option<usize>) -> &'static str {
     match named {
         None => {
@@ -133,7 +135,8 @@ const fn why_alone(named: Option<usize>) -> &'static str {
     }
 }
 
-/// What a resolver said. One that fails does not keep the mesh from being found by another.
+/// Converts a resolver's status to a finding. An error is only a warning, since another resolver may find the
+/// mesh.
 fn asked(resolver: &ResolverInfo) -> Finding {
     let name = &resolver.resolver;
     if looks_for_nobody(resolver) {
@@ -156,7 +159,8 @@ async fn watch(mesh: &Mesh, mut deadline: Instant) -> Vec<Finding> {
     while let Ok(Some(event)) = timeout_at(deadline, events.next()).await {
         let finding = match &event {
             MeshEvent::NeighborUp { node, address } => {
-                // Those that did not take this node are strangers, then.
+                // This node was admitted, so earlier refusals came from nodes outside this mesh: downgrade
+                // them.
                 for finding in &mut findings {
                     if let Finding::Fail(text) = finding {
                         *finding = Finding::Warn(std::mem::take(text));
@@ -165,7 +169,8 @@ async fn watch(mesh: &Mesh, mut deadline: Instant) -> Vec<Finding> {
                 findings.push(Finding::Ok(format!("{} at {address} admitted this node", node.short())));
                 return findings;
             }
-            // One fault, however many notice it; waiting does not mend it.
+            // Report a wrong password once, however many peers refuse it, and shorten the wait: retrying
+            // cannot fix it.
             MeshEvent::Refused { reason: Refusal::BadCredential, .. } if wrong_password => continue,
             MeshEvent::Refused { reason: Refusal::BadCredential, .. } => {
                 wrong_password = true;
@@ -175,7 +180,7 @@ async fn watch(mesh: &Mesh, mut deadline: Instant) -> Vec<Finding> {
             MeshEvent::Refused { reason: Refusal::UnknownMesh, .. } => {
                 Finding::Fail(format!("{}: also check the mesh name", explained(&event)))
             }
-            // What keeps this node out is found: no place or port does.
+            // These refusals explain the failure, so no advice about addresses or ports is needed.
             MeshEvent::Refused {
                 reason:
                     Refusal::Certificate { own: true, .. }

@@ -4,7 +4,7 @@ use peerchannel::{Mesh, NatKind, NetworkReport, Status, UdpReach};
 
 use super::Finding;
 
-/// Nothing is reported about a mesh on loopback.
+/// Runs the network checks. A mesh on loopback yields no findings.
 pub(super) async fn examine(mesh: &Mesh) -> Vec<(&'static str, Finding)> {
     let (Ok(report), Ok(status)) = (mesh.probe_network().await, mesh.status().await) else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Which members have which of the files of one `send-file`, and so when it is finished.
+//! Tracks which members have received which files of a `send-file` run, to decide when it is finished.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
@@ -7,27 +7,28 @@ use peerchannel::NodeId;
 use peerchannel_content::{ContentEvent, Info, Kind, ObjectId};
 use tokio::time::Instant;
 
-/// Members that are tracked: as many as a node knows by default. Identities cost nothing to make up.
+/// Maximum number of tracked members, equal to a node's default member limit. Identities are free to create,
+/// so a bound is needed.
 const MEMBERS_MAX: usize = 10_000;
 
-/// New offers that nobody has stored yet. A receiver queues 256, and gets further ones only when they
-/// are repeated.
+/// Maximum number of recent offers that no member has stored yet. A receiver queues 256 offers, and gets
+/// further ones only when they are repeated.
 const WINDOW: usize = 64;
 
-/// An offer leaves the window after this long: it may be large, or declined by all.
+/// Time after which an offer leaves the window anyway, since it may be large or declined by all members.
 const WINDOW_TIME: Duration = Duration::from_secs(2);
 
-/// How long a member that has only some files may pause before it counts as declining the others. Longer
+/// How long a member with only some of the files may be idle before it counts as declining the rest. Longer
 /// than the 5 s after which offers are repeated.
 const IDLE: Duration = Duration::from_secs(8);
 
-/// How long an unfinished download is awaited while nothing is uploaded. Its member needs this node no
-/// more, or gave up without saying so, as version 0.1.0 does.
+/// Timeout for an unfinished download while nothing is being uploaded. The member either no longer needs this
+/// node, or gave up silently, as version 0.1.0 does.
 const SILENCE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Deliveries {
-    /// Operands that are not offered yet.
+    /// Number of operands not yet read and offered.
     unread: usize,
     offers: HashMap<(ObjectId, String, Kind), Offer>,
     window: VecDeque<(usize, Instant)>,
@@ -46,12 +47,12 @@ struct Offer {
 
 #[derive(Debug, Default)]
 struct Member {
-    /// Downloads begun minus files stored or declined, per content. Zeros are left out.
+    /// Downloads started minus files stored or declined, per content id. Zero counts are removed.
     downloads: HashMap<ObjectId, i64>,
     stored: BTreeSet<usize>,
     // Invariant: disjoint from `stored`.
     declined: BTreeSet<usize>,
-    /// `None` once it has left.
+    /// Time of the member's last activity, or `None` once it has left.
     heard: Option<Instant>,
     has_fetched: bool,
     is_complete: bool,
@@ -62,7 +63,8 @@ impl Deliveries {
         Self { unread: operands, ..Self::default() }
     }
 
-    /// Notes an operand that was read. Returns `false` if an earlier one has the same name and content.
+    /// Records an operand that has been read. Returns `false` if an earlier one has the same name and
+    /// content.
     pub(super) fn add(&mut self, info: &Info, now: Instant) -> bool {
         self.unread -= 1;
         if self.offers.contains_key(&key(info)) {
@@ -76,7 +78,7 @@ impl Deliveries {
         true
     }
 
-    /// Returns the member if this event is the first sign that it fetches something.
+    /// Applies a content event. Returns the member if this is the first sign that it is fetching.
     pub(super) fn note(&mut self, event: &ContentEvent, now: Instant) -> Option<NodeId> {
         match event {
             ContentEvent::Fetches { id, member } => {
@@ -110,14 +112,14 @@ impl Deliveries {
         None
     }
 
-    /// A member that has left is not waited for.
+    /// Records that a member has left, so that it is no longer awaited.
     pub(super) fn note_left(&mut self, member: NodeId) {
         if let Some(member) = self.members.get_mut(&member) {
             member.heard = None;
         }
     }
 
-    /// The members that have got everything since the last call.
+    /// Returns the members that have completed all files since the last call.
     pub(super) fn take_complete(&mut self) -> Vec<NodeId> {
         let has_all = |member: &Member| self.unread == 0 && member.stored.len() == self.offers.len();
         let new = self.members.iter_mut().filter(|(_, member)| !member.is_complete && has_all(member));
@@ -128,17 +130,17 @@ impl Deliveries {
         .collect()
     }
 
-    /// Whether to offer the next file now.
+    /// Returns whether the window has capacity for another offer.
     pub(super) fn has_room(&self, now: Instant) -> bool {
         self.window.iter().filter(|(_, offered)| now < *offered + WINDOW_TIME).count() < WINDOW
     }
 
-    /// How many members have everything.
+    /// Returns the number of members that have all files.
     pub(super) fn complete(&self) -> u64 {
         self.members.values().filter(|member| member.is_complete).count() as u64
     }
 
-    /// Whether a member is still fetching.
+    /// Returns whether any member is still fetching.
     pub(super) fn is_busy(&self, now: Instant) -> bool {
         self.members.values().filter(|member| !self.is_settled(member)).any(|member| {
             let Some(heard) = member.heard else { return false };
@@ -147,7 +149,7 @@ impl Deliveries {
         })
     }
 
-    /// Whether a member has answered every offer, and declined at least one.
+    /// Returns whether a member has answered every offer and declined at least one.
     pub(super) fn is_declined_by(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(|member| self.is_settled(member) && !member.declined.is_empty())
     }
@@ -156,7 +158,7 @@ impl Deliveries {
         self.members.is_empty()
     }
 
-    /// Bytes that were sent at least once, and bytes on offer.
+    /// Returns the number of bytes sent at least once, and the total number offered.
     pub(super) const fn progress(&self) -> (u64, u64) {
         (self.sent, self.size)
     }
@@ -202,7 +204,7 @@ mod tests {
 
     use super::*;
 
-    /// Files of equal content.
+    /// Creates `count` files with distinct names and identical content.
     async fn files(count: usize) -> Vec<Info> {
         let file = tempfile::NamedTempFile::new().unwrap();
         let source = Source::read(file.path()).await.unwrap();

@@ -1,4 +1,4 @@
-//! `receive-files`.
+//! `receive-files`: downloads offered files into a folder.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,10 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// Missing files that are remembered for the exit status. Peers decide how many there are.
+/// Maximum number of missing files tracked for the exit status, since peers control the number of offers.
 const MISSING_MAX: usize = 1024;
 
-/// Takes files until the count, the time or a signal ends it.
+/// Receives files until `--count` is reached, `--timeout` expires or a signal arrives.
 pub(crate) async fn receive(
     args: ReceiveFilesArgs,
     settings: &Settings,
@@ -53,7 +53,7 @@ pub(crate) async fn receive(
             None => tally.check(),
         },
         failure = watch(&mesh, mesh.events(), None) => Err(failure),
-        // As `head` does it: the reader has enough.
+        // A closed stdout, as after `head`, is a normal end.
         () = lines.closed() => Ok(()),
     };
     drop(lines);
@@ -62,11 +62,11 @@ pub(crate) async fn receive(
     ended.and(written)
 }
 
-/// What became of the files that were offered.
+/// The outcome of the offers received so far.
 #[derive(Debug, Default)]
 struct Tally {
     taken: u64,
-    /// Larger files are declined on purpose, which is not a failure.
+    /// Maximum accepted size, in bytes. Declining a larger file is not a failure.
     size_max: u64,
     /// The names of files that failed or are incomplete.
     missing: BTreeSet<String>,

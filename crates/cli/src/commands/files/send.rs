@@ -1,4 +1,4 @@
-//! `send-file`.
+//! `send-file`: offers files and folders, and waits until members have them.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,19 +19,20 @@ use crate::signals::Stop;
 use crate::watch::{nobody, watch};
 use crate::{output, session};
 
-/// After this long without a taker the user is told: an offer is repeated after 5 s.
+/// Time without any download after which a hint is printed. Offers are repeated after 5 s.
 const UNANSWERED: Duration = Duration::from_secs(8);
 
 /// How often the conditions that depend on time are checked.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Operands of one command. Each is an offer, and a receiver remembers 16,384 of those.
+/// Maximum number of operands. Each is one offer, and a receiver remembers 16,384 offers.
 const OPERANDS_MAX: usize = 10_000;
 
-/// Up to this many files stay open, so that they survive a rename. macOS allows 256 descriptors by default.
+/// Maximum number of operands for which files are held open, so that they survive a rename. macOS allows 256
+/// descriptors by default.
 const OPEN_MAX: usize = 32;
 
-/// Skipped entries of a folder that are named; the others are counted.
+/// Maximum number of skipped folder entries listed by name. The rest are only counted.
 const SKIPPED_SHOWN_MAX: usize = 20;
 
 /// Offers files and folders until enough members have all of them.
@@ -71,7 +72,7 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
     })
 }
 
-/// Whether the first of several operands names the mesh, although `--ticket-file` does so already.
+/// Returns whether the first of several operands names the mesh, which `--ticket-file` makes optional.
 fn is_mesh(first: &str, args: &SendFileArgs) -> Result<bool, Failure> {
     if first.parse::<Ticket>().is_ok() {
         return Ok(true);
@@ -93,7 +94,7 @@ fn is_mesh(first: &str, args: &SendFileArgs) -> Result<bool, Failure> {
     Ok(is_mesh)
 }
 
-/// Finds a mistyped operand before anything is sent.
+/// Checks that an operand is a file or folder, to catch typos before anything is sent.
 fn check(path: &Path) -> Result<(), Failure> {
     let why = match fs::metadata(path) {
         Ok(metadata) if metadata.is_file() || metadata.is_dir() => return Ok(()),
@@ -152,7 +153,7 @@ async fn give(
                 ContentEvent::Failed { info, why } => {
                     return Err(Failure::runtime(format!("{}: {why}", label(&info))));
                 }
-                // Many files stall for one reason.
+                // Many files stall for the same reason, so print it once.
                 ContentEvent::Stalled { why, .. } if last_stall.as_ref() == Some(&why) => {}
                 ContentEvent::Stalled { why, .. } => {
                     bars.tell(&format!("stalled: {}", printable(last_stall.insert(why))));
@@ -189,7 +190,7 @@ async fn give(
     Ok(())
 }
 
-/// The lines that announce an offer.
+/// Returns the status lines to print for a new offer.
 fn describe(source: &Source) -> Vec<String> {
     let (info, skipped) = (source.info(), source.skipped());
     let warn = |path: &PathBuf| {
@@ -227,7 +228,7 @@ fn shown(path: &Path) -> String {
     printable(&path.to_string_lossy())
 }
 
-/// The member of a name or an id. Waits until it is there.
+/// Resolves a member name or node id, waiting until a member with that name is present.
 async fn find(mesh: &Mesh, member: &str) -> Result<NodeId, Failure> {
     if let Ok(node) = member.parse() {
         return Ok(node);

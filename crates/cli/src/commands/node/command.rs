@@ -1,4 +1,4 @@
-//! The commands of `node --json`, parsed strictly: an unknown word is a fault, not a guess.
+//! The commands of `node --json`. Parsing is strict: an unknown command or field is an error.
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use super::filter::Rule;
 use super::inbox::ALL;
 use crate::commands::BAN_TIME;
 
-/// A command and how the caller calls it.
+/// A command with its optional correlation id.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Request {
-    /// Given back in every answer.
+    /// The command's `ref`, echoed in every reply.
     pub(super) reference: Option<Value>,
     pub(super) command: Command,
 }
 
-/// What to do.
+/// A validated command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Command {
     Publish(Publish),
-    /// A channel, and what of it to begin with.
+    /// Subscribes to a channel, optionally starting with history.
     Subscribe(String, Option<History>),
     Unsubscribe(String),
     Direct {
@@ -52,11 +52,11 @@ pub(super) struct Publish {
     pub(super) channel: String,
     pub(super) payload: Vec<u8>,
     pub(super) lane: PublishLane,
-    /// Whether to tell how many members have it.
+    /// Whether to report how many members received the message.
     pub(super) count: bool,
 }
 
-/// By which way.
+/// The kind of message to publish.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PublishLane {
     Reliable { key: String },
@@ -64,14 +64,14 @@ pub(super) enum PublishLane {
     Volatile { key: String },
 }
 
-/// A line that is no command.
+/// An input line that is not a valid command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Malformed {
     pub(super) reference: Option<Value>,
     pub(super) detail: String,
 }
 
-/// The commands as they are written.
+/// A command as deserialized from JSON, before validation.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "cmd", rename_all = "snake_case", deny_unknown_fields)]
 enum Written {
@@ -151,7 +151,7 @@ impl Request {
     }
 }
 
-/// From what is written to what is meant.
+/// Validates a deserialized command.
 fn check(written: Written) -> Result<Command, String> {
     Ok(match written {
         Written::Publish { channel, payload, payload_base64, hops, volatile, key, count } => {

@@ -4,27 +4,27 @@ use peerchannel::{Filter, FilterView, Verdict};
 
 use super::inbox::{ALL, normalized};
 
-/// Most rules: every message is held against each of them (a guess).
+/// Maximum number of rules, since every message is checked against each (a guess).
 const RULES_MAX: usize = 256;
 
-/// What to do with messages of a channel that contain a text.
+/// A verdict for the messages of a channel whose payload contains a substring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Rule {
-    /// The channel; `*` is all.
+    /// The channel to match; `*` matches all.
     pub(super) channel: String,
-    /// The text; empty is every message.
+    /// The substring to match; empty matches every message.
     pub(super) contains: String,
     pub(super) verdict: Verdict,
 }
 
-/// The rules in force. The first that fits decides; those with a text come first, then those
-/// of one channel. A message that none fits is delivered and passed on.
+/// The active rules. The first match wins; rules with a substring come first, then rules for a single
+/// channel. A message that matches no rule is delivered and forwarded.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Rules(Vec<Rule>);
 
 impl Rules {
-    /// Sets the rule of a channel and text. Rules that say what happens without them, local
-    /// and remote with nothing after them, are not kept.
+    /// Adds or replaces the rule for a channel and substring. Trailing rules with the default verdict (local
+    /// and remote) are redundant and are removed.
     pub(super) fn set(&mut self, mut rule: Rule) -> Result<(), String> {
         rule.channel = normalized(&rule.channel);
         self.0.retain(|other| other.channel != rule.channel || other.contains != rule.contains);
@@ -34,7 +34,7 @@ impl Rules {
             ));
         }
         self.0.push(rule);
-        // Stable: rules of one kind stay in the order they were set.
+        // The sort is stable, so equally specific rules stay in insertion order.
         self.0.sort_by_key(|rule| (rule.contains.is_empty(), rule.channel == ALL));
         while self.0.last().is_some_and(|rule| rule.verdict == Verdict::LocalAndRemote) {
             self.0.pop();

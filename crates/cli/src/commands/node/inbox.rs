@@ -1,8 +1,8 @@
-//! Which channels `node --json` reports: all at first, then those it was told.
+//! Selects the channels that `node --json` reports: initially all, then those that commands choose.
 //!
-//! There is one subscription, to everything, from the join to the end; what was not asked for
-//! is left out here. So a change of channels neither misses nor repeats a message. A channel that
-//! begins with history has one of its own, and is left out of the other.
+//! A single subscription to all channels lasts as long as the node, and is filtered here, so changing the
+//! selection neither misses nor repeats a message. A channel that starts with history gets its own
+//! subscription, and is filtered out of the main one.
 
 use std::collections::BTreeSet;
 
@@ -15,23 +15,23 @@ use peerchannel::{ChannelName, History, Incoming, Mesh, Subscription};
 /// The name that stands for all channels.
 pub(super) const ALL: &str = "*";
 
-/// Most channels that are named one by one (a guess).
+/// Maximum number of individually named channels (a guess).
 const CHANNELS_MAX: usize = 1024;
 
-/// The messages that were asked for.
+/// The incoming messages of the selected channels.
 #[derive(Debug)]
 pub(super) struct Inbox {
     subscription: Subscription,
     chosen: Chosen,
-    // Channels that began with history.
+    // Dedicated subscriptions of the channels that started with history.
     begun: Vec<(String, Subscription)>,
-    // Which of these is looked at first, so that a busy channel does not silence others.
+    // Round-robin offset for polling the subscriptions, so that a busy channel cannot starve the others.
     turn: usize,
     lossless: bool,
 }
 
 impl Inbox {
-    /// Everything.
+    /// Creates an inbox that reports all channels.
     pub(super) fn all(mesh: &Mesh, lossless: bool) -> Self {
         Self {
             subscription: in_mode(mesh.subscribe_all(), lossless),
@@ -42,7 +42,7 @@ impl Inbox {
         }
     }
 
-    /// The next item that was asked for. `None` once all subscriptions have ended. Cancel safe.
+    /// Returns the next item of a selected channel, or `None` once all subscriptions have ended. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<Incoming> {
         loop {
             let (incoming, begun) = self.any().await?;
@@ -55,7 +55,7 @@ impl Inbox {
         }
     }
 
-    /// The next item of any subscription, and whether it is of one that began with history.
+    /// Returns the next item of any subscription, and whether that subscription started with history.
     async fn any(&mut self) -> Option<(Incoming, bool)> {
         self.turn = self.turn.wrapping_add(1);
         poll_fn(|context| {
@@ -66,7 +66,7 @@ impl Inbox {
                     Some((_, subscription)) => (subscription, true),
                     None => (&mut self.subscription, false),
                 };
-                // A fresh future each time: what it waits for is in the subscription.
+                // A fresh future per poll is fine, because the subscription holds the wait state.
                 match pin!(subscription.next()).poll(context) {
                     Poll::Ready(Some(incoming)) => return Poll::Ready(Some((incoming, begun))),
                     Poll::Ready(None) => {}
@@ -82,13 +82,13 @@ impl Inbox {
         self.chosen.subscribe(&normalized(channel))
     }
 
-    /// Takes no new messages.
+    /// Stops accepting new messages.
     pub(super) fn close(&mut self) {
         self.subscription.close();
         self.begun.iter_mut().for_each(|(_, subscription)| subscription.close());
     }
 
-    /// Begins a channel with history, anew if it was subscribed to.
+    /// Subscribes to a channel starting with history, replacing any earlier subscription to it.
     pub(super) async fn begin(&mut self, mesh: &Mesh, channel: &str, history: History) -> Result<(), String> {
         let subscription = in_mode(mesh.channel(channel).subscribe(), self.lossless).history(history);
         let subscription = subscription.await.map_err(|error| error.to_string())?;
@@ -107,10 +107,10 @@ impl Inbox {
     }
 }
 
-/// What was asked for.
+/// The set of selected channels.
 #[derive(Debug, PartialEq, Eq)]
 enum Chosen {
-    /// Nobody said anything: everything, until the first `subscribe`.
+    /// No selection yet: all channels, until the first `subscribe`.
     Initial,
     /// Every channel but these.
     AllBut(BTreeSet<String>),
@@ -162,7 +162,7 @@ fn add(channels: &mut BTreeSet<String>, channel: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The one spelling under which a channel is remembered.
+/// Returns the normalized form of a channel name, which is used as the key.
 pub(super) fn normalized(channel: &str) -> String {
     ChannelName::new(channel).map_or_else(|_| channel.to_owned(), |name| name.normalized().to_string())
 }

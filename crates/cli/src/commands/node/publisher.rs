@@ -1,4 +1,4 @@
-//! Publishing for `node --json`: in the order of the commands, waiting where the mesh waits.
+//! The publisher task of `node --json`: publishes in command order, subject to the mesh's backpressure.
 
 use peerchannel::{Channel, DeliveryError, Mesh, PublishError, Published};
 use serde_json::Value;
@@ -9,17 +9,17 @@ use super::command::{Publish, PublishLane};
 use crate::json::{Line, publish_error_word, publish_reason_word};
 use crate::output::Lines;
 
-/// Messages that may wait to be published: few, since each may be as large as a message.
+/// Capacity of the publish queue. It is small because each entry may hold a maximum-size message.
 const ORDERS_MAX: usize = 16;
 
-/// A message to publish, and how to call it in the answer.
+/// A message to publish, and the `ref` for its reply.
 #[derive(Debug)]
 pub(super) struct PublishOrder {
     pub(super) message: Publish,
     pub(super) reference: Option<Value>,
 }
 
-/// Starts the publishing task. It ends with the sender.
+/// Spawns the publisher task, which ends when the sender is dropped.
 pub(super) fn start(mesh: Mesh, lines: Lines) -> (mpsc::Sender<PublishOrder>, JoinHandle<()>) {
     let (sender, mut orders) = mpsc::channel::<PublishOrder>(ORDERS_MAX);
     let task = tokio::spawn(async move {
@@ -31,7 +31,7 @@ pub(super) fn start(mesh: Mesh, lines: Lines) -> (mpsc::Sender<PublishOrder>, Jo
             let line = match publish(&channel, message).await {
                 Ok((channel, epoch, seq, published)) => {
                     counted = published.filter(|_| count).map(|p| (reference.clone(), channel.clone(), p));
-                    // The library numbers from 1; a reliable message that its filter kept has no number.
+                    // Sequence numbers start at 1. A reliable message that the filter withheld has none.
                     let filtered = seq == 0;
                     let held = reliable && !filtered && !mesh.is_online();
                     Line::Published { reference, channel, epoch, seq, lane, held, filtered }
@@ -45,7 +45,8 @@ pub(super) fn start(mesh: Mesh, lines: Lines) -> (mpsc::Sender<PublishOrder>, Jo
                 return;
             }
             if let Some((reference, channel, published)) = counted {
-                // The library limits how many wait; each ends by itself, or with the mesh.
+                // The library bounds the number of pending receipts, and each task ends on completion or with
+                // the mesh.
                 tokio::spawn(tell_reached(reference, channel, published, lines.clone()));
             }
         }
@@ -53,7 +54,7 @@ pub(super) fn start(mesh: Mesh, lines: Lines) -> (mpsc::Sender<PublishOrder>, Jo
     (sender, task)
 }
 
-/// Says how many members have a message, once all do or time is over.
+/// Reports how many members have a message, once all do or the wait times out.
 async fn tell_reached(reference: Option<Value>, channel: String, published: Published, lines: Lines) {
     let (epoch, seq) = (published.epoch.get(), published.sequence.get());
     let line = match published.delivered().await {
@@ -64,11 +65,11 @@ async fn tell_reached(reference: Option<Value>, channel: String, published: Publ
         Err(error @ DeliveryError::Left(_)) => Line::error(reference, "left", &error),
         Err(error) => Line::error(reference, "busy", &error),
     };
-    // Nobody reads: the whole node ends for that.
+    // If stdout is closed, the main task stops the node.
     let _ = lines.line(line.text()).await;
 }
 
-/// Channel, epoch, sequence, and a reliable message itself.
+/// The channel, epoch and sequence of an accepted message, and its handle if it is reliable.
 type Accepted = (String, u64, u64, Option<Published>);
 
 async fn publish(channel: &Channel, message: Publish) -> Result<Accepted, PublishError> {
@@ -90,7 +91,7 @@ async fn publish(channel: &Channel, message: Publish) -> Result<Accepted, Publis
     Ok((name, epoch.get(), sequence.get(), None))
 }
 
-/// The lane as `message` names it.
+/// Returns the lane's name as it appears in `message` events.
 fn lane_word(lane: &PublishLane) -> &'static str {
     match lane {
         PublishLane::Reliable { .. } => "reliable",

@@ -1,25 +1,25 @@
-//! The words of the commands, as the parser itself lists them, for the test of docs/json.md.
+//! Extracts command and field names from the parser's error messages, for the test of docs/json.md.
 
 use std::collections::BTreeSet;
 
 use super::command::Request;
 
-/// The commands.
+/// Returns the names of all commands.
 pub(crate) fn commands() -> BTreeSet<String> {
     expected(r#"{"cmd":"no such command"}"#)
 }
 
-/// The fields of a command.
+/// Returns the field names of a command.
 pub(crate) fn fields(command: &str) -> BTreeSet<String> {
     expected(&format!(r#"{{"cmd":"{command}","no such field":0}}"#))
 }
 
-/// What is wrong with a line.
+/// Returns the parse error for a line, if any.
 pub(crate) fn fault(line: &str) -> Option<String> {
     Request::parse(line.as_bytes()).err().map(|malformed| malformed.detail)
 }
 
-/// What the parser would have expected: it lists that in backticks, after what it found.
+/// Returns the names that the parse error lists as expected. They follow the unknown name, each in backticks.
 fn expected(line: &str) -> BTreeSet<String> {
     let fault = fault(line).unwrap();
     assert!(fault.contains("no such"), "{fault}");

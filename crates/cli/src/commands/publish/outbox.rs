@@ -1,4 +1,4 @@
-//! `publish --store`: a message is safe once it is in the outbox, whether or not anybody is there.
+//! `publish --store`: a message is durable once it is in the outbox, even if no member is reachable.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// After a signal, a message that is being written gets this long: it reaches the outbox anyway, and must be counted.
+/// Grace period after a signal for a message that is being written. It reaches the outbox anyway, so it must
+/// be counted.
 const STOP_GRACE: Duration = Duration::from_secs(1);
 
 /// Publishes the input, then sends the outbox for as long as that makes progress.
@@ -72,7 +73,7 @@ pub(super) async fn run(
             Some(error) if accepted > 0 => {
                 Err(Failure::runtime(format!("{error}\n  {published} accepted, of which some may be lost")))
             }
-            // Without input nothing can be lost.
+            // With no input, no new message can be lost.
             Some(error) if is_drained => say(&format!(
                 "sent the outbox, but could not record that: {error}\n  it still holds {left}, so repair this \
                  before the next run"
@@ -90,8 +91,8 @@ pub(super) async fn run(
     }
 }
 
-/// Stops at the first message that is refused, so that those before it are exactly the accepted ones. Returns
-/// the last one.
+/// Publishes the input and returns the last message. Stops at the first rejection, so that the accepted
+/// messages are exactly those before it.
 async fn accept(
     (mesh, channel): (&Mesh, &Channel),
     (mut source, key): (Source, &str),
@@ -127,7 +128,7 @@ fn check_intact(events: &[MeshEvent]) -> Result<(), Failure> {
         .map_or(Ok(()), |event| Err(Failure::runtime(format!("{event}; earlier messages may be lost"))))
 }
 
-/// Returns whether the outbox ran empty.
+/// Flushes the outbox for as long as it shrinks. Returns whether it was emptied.
 async fn drain(mesh: &Mesh, patience: Duration) -> Result<bool, Failure> {
     let mut before = waiting(mesh).await?;
     while timeout(patience, mesh.flush_outbox()).await.is_err() {
@@ -139,7 +140,7 @@ async fn drain(mesh: &Mesh, patience: Duration) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// A line for each archive that the outbox waits for.
+/// Returns one line of text for each archive that the outbox waits for.
 pub(super) fn awaited(mesh: &Mesh) -> String {
     let line =
         |id| format!("\n  it waits for the archive {id}; if that is retired, add --forget-archive {id}");

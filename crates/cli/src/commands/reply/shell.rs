@@ -16,7 +16,7 @@ use crate::args::duration_text;
 pub(super) struct ShellCommand {
     text: String,
     timeout: Duration,
-    // The variables that it does not inherit.
+    // Environment variables that the command does not inherit.
     hidden: Vec<OsString>,
 }
 
@@ -30,7 +30,8 @@ impl ShellCommand {
         let names = password_variables.chain(["PEERCHANNEL_PASSWORD".to_owned()]);
         let passwords: Vec<OsString> =
             names.filter_map(std::env::var_os).filter(|value| !value.is_empty()).collect();
-        // By value, because one variable is often a copy of another. Options can hold tickets.
+        // Match passwords by value, because one variable is often a copy of another. Option variables can
+        // hold tickets.
         let hidden = std::env::vars_os().filter(|(name, value)| {
             passwords.contains(value)
                 || name.to_string_lossy().to_ascii_uppercase().starts_with("PEERCHANNEL_")
@@ -38,7 +39,8 @@ impl ShellCommand {
         Self { text, timeout, hidden: hidden.map(|(name, _)| name).collect() }
     }
 
-    /// Its stdout, or what to tell the requester instead. Dropping the future kills it.
+    /// Runs the command, and returns its stdout or an error message for the requester. Dropping the future
+    /// kills the command.
     pub(super) async fn run(&self, from: NodeId, payload: &[u8]) -> Result<Vec<u8>, String> {
         let (child, _group) =
             self.spawn(from).map_err(|error| format!("cannot start the command: {error}"))?;
@@ -58,7 +60,7 @@ impl ShellCommand {
     }
 }
 
-/// On Windows, which has no process groups, dropping it kills the command's descendants.
+/// A running command. On Windows, which has no process groups, dropping it kills the command's descendants.
 struct Running(Child);
 
 #[cfg(windows)]
@@ -97,10 +99,10 @@ async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, String> {
     }
 }
 
-/// A shell command in a new process group, and the group's leader.
+/// Builds a shell command in a new process group, and returns it with the group's leader.
 ///
-/// The leader kills the group when its stdin closes: when it is dropped, and also when this process is
-/// killed and cannot clean up.
+/// The leader kills the group when its stdin closes: when it is dropped, and also when this process is killed
+/// and cannot clean up.
 #[cfg(unix)]
 fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
     let leader = Command::new("/bin/sh")
@@ -117,7 +119,7 @@ fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
     Ok((command, Some(leader)))
 }
 
-/// A shell command. `cmd` has quoting rules of its own, so the text is passed as it is.
+/// Builds a shell command. `cmd` has its own quoting rules, so the text is passed verbatim.
 #[cfg(windows)]
 fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
     let mut command = Command::new("cmd");

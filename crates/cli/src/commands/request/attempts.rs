@@ -10,13 +10,14 @@ use std::time::Duration;
 use peerchannel::{NodeId, RequestError};
 use tokio::time::Instant;
 
-/// Members asked at a time: each may need a connection of its own (as `request_all`).
+/// Maximum number of concurrent requests, since each may need its own connection (as in `request_all`).
 const OPEN_MAX: usize = 32;
 
-/// The pause before a member is asked again, and the time for news that it left to arrive (a guess).
+/// Delay before retrying a member, and the time allowed for its leave notice to arrive (a guess).
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// After this fraction of the timeout, the next member is asked as well (as `request_any`).
+/// Divisor of the timeout that gives the hedging delay, after which another member is also asked (as in
+/// `request_any`).
 const PATIENCE: u32 = 4;
 
 /// Whose replies are wanted.
@@ -24,9 +25,9 @@ const PATIENCE: u32 = 4;
 pub(super) enum Goal {
     /// The first reply of any member.
     Any,
-    /// That of one member; no second one handles the request.
+    /// The reply of one specific member. No other member handles the request.
     One,
-    /// That of every member that listens.
+    /// The replies of all members that listen on the channel.
     All { replies_min: usize },
 }
 
@@ -37,7 +38,7 @@ enum Attempt {
     Failed { error: RequestError, at: Instant },
 }
 
-/// The latest attempt at each member.
+/// The state of the latest request attempt to each member.
 #[derive(Debug)]
 pub(super) struct Attempts {
     goal: Goal,
@@ -53,7 +54,7 @@ impl Attempts {
         Self { goal, patience: timeout / PATIENCE, latest: BTreeMap::new(), waiting_since: None }
     }
 
-    /// A member to ask now, if there is one.
+    /// Starts an attempt and returns the member to ask, if one is due.
     pub(super) fn start(&mut self, candidates: &[NodeId], now: Instant) -> Option<NodeId> {
         let may_start = match self.goal {
             Goal::Any => self.waiting_since.is_none_or(|since| now - since >= self.patience),
@@ -63,7 +64,8 @@ impl Attempts {
         if !may_start || self.open() >= OPEN_MAX {
             return None;
         }
-        // Asking again only those that do not listen would keep a finished request open.
+        // Retry members that do not listen only while replies are missing; otherwise the request would never
+        // finish.
         let is_short = self.answers() < self.replies_min();
         let due = candidates.iter().filter_map(|member| match self.latest.get(member) {
             None => Some((None, *member)),
@@ -78,20 +80,20 @@ impl Attempts {
         Some(member)
     }
 
-    /// Notes a reply, or why there is none.
+    /// Records a member's reply or error.
     pub(super) fn ended(&mut self, member: NodeId, error: Option<RequestError>, now: Instant) {
         self.latest
             .insert(member, error.map_or(Attempt::Replied, |error| Attempt::Failed { error, at: now }));
         self.waiting_since = None;
     }
 
-    /// Whether waiting longer is of no use.
+    /// Returns whether the request is finished, so that further waiting is pointless.
     pub(super) fn is_finished(&self, candidates: &[NodeId], now: Instant) -> bool {
         let is_settled = |member| match self.latest.get(member) {
             None | Some(Attempt::Open) => false,
             Some(Attempt::Replied | Attempt::Failed { error: RequestError::Failed(_), .. }) => true,
             Some(Attempt::Failed { error, .. }) if is_unhandled(error) => is_not_listening(error),
-            // It may have been just another short-lived process, whose leaving is not known here yet.
+            // The member may be another short-lived process whose leave notice has not arrived yet.
             Some(Attempt::Failed { at, .. }) => now - *at >= PAUSE,
         };
         match self.goal {
@@ -103,7 +105,8 @@ impl Attempts {
         }
     }
 
-    /// The members whose reply is missing, and why; no error if it is still awaited.
+    /// Returns the members that have not replied, each with its error, or `None` if the attempt is still
+    /// open.
     pub(super) fn failures(&self, has_left: impl Fn(NodeId) -> bool) -> Vec<(NodeId, Option<&RequestError>)> {
         let is_all = matches!(self.goal, Goal::All { .. });
         if !is_all && self.replies() > 0 {
@@ -119,12 +122,12 @@ impl Attempts {
         failures.collect()
     }
 
-    /// Whether any member has or may have the request.
+    /// Returns whether any member has or may have received the request.
     pub(super) fn may_be_handled(&self) -> bool {
         self.count(|attempt| !matches!(attempt, Attempt::Failed { error, .. } if is_unhandled(error))) > 0
     }
 
-    /// Whether nobody was asked.
+    /// Returns whether no member has been asked yet.
     pub(super) fn is_empty(&self) -> bool {
         self.latest.is_empty()
     }
@@ -137,7 +140,7 @@ impl Attempts {
         if let Goal::All { replies_min } = self.goal { replies_min } else { 1 }
     }
 
-    /// Replies, and errors that an application sent instead.
+    /// Counts the replies, including application-level errors.
     fn answers(&self) -> usize {
         self.count(|attempt| {
             matches!(attempt, Attempt::Replied | Attempt::Failed { error: RequestError::Failed(_), .. })
@@ -153,12 +156,12 @@ impl Attempts {
     }
 }
 
-/// The member answers no requests in this channel.
+/// Returns whether `error` means that the member does not answer requests in this channel.
 const fn is_not_listening(error: &RequestError) -> bool {
     matches!(error, RequestError::NotTaken | RequestError::Unsupported)
 }
 
-/// The member's application certainly did not get the request.
+/// Returns whether `error` guarantees that the member's application did not receive the request.
 const fn is_unhandled(error: &RequestError) -> bool {
     is_not_listening(error)
         || matches!(error, RequestError::Busy | RequestError::Unreachable(_) | RequestError::Absent(_))

@@ -1,5 +1,5 @@
-//! `--cert` and `--key`: by what members know the directory that do not know its key. They are looked at
-//! as members' are, so that a renewed certificate needs no restart.
+//! `--cert` and `--key`: the certificate by which members identify the directory without knowing its key. The
+//! files are polled like a member's, so that a renewed certificate needs no restart.
 
 use std::future::pending;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use crate::args::ServeArgs;
 use crate::credential::warn_if_readable_by_others;
 use crate::failure::{Failure, with_causes};
 
-/// How often the files are looked at, as members do with theirs.
+/// Interval between checks of the files, the same as for members' certificates.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The files of a directory's certificate.
@@ -26,14 +26,14 @@ pub(super) struct Certificate {
 type Stamps = Vec<Option<(SystemTime, u64)>>;
 
 impl Certificate {
-    /// The one that was named, if any.
+    /// Returns the certificate files given on the command line, if any.
     pub(super) fn named(args: &ServeArgs) -> Option<Self> {
         let certificate = args.cert.clone()?;
         let key = args.key.clone().unwrap_or_else(|| certificate.clone());
         Some(Self { certificate, key, key_password_file: args.key_password_file.clone() })
     }
 
-    /// Has the directory show it. Returns the name by which it is known then.
+    /// Loads the certificate and installs it in the server. Returns the name that it certifies.
     pub(super) fn show(&self, server: &Server) -> Result<MemberName, Failure> {
         let chain =
             CertificateFiles::read_chain(&self.certificate, &self.key, self.key_password_file.as_deref())
@@ -55,7 +55,7 @@ impl Certificate {
         )
     }
 
-    /// Shows what is in the files from now on, when it changes; never ends.
+    /// Reinstalls the certificate whenever its files change. Never returns.
     pub(super) async fn follow(certificate: Option<&Self>, server: &Server) {
         let Some(files) = certificate else { return pending().await };
         let mut seen = files.stamps();

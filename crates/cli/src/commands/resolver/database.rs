@@ -9,23 +9,23 @@ use crate::credential;
 use crate::failure::{Failure, with_causes};
 use crate::output::tell;
 
-/// The directory's key, if no other file is named: there is no store that it could lie beside.
+/// The default key file with a database, which has no store file to place the key beside.
 ///
-/// Instances on several machines need a copy of one: clients know the directory by it.
+/// Instances on several machines need copies of the same key, because clients identify the directory by it.
 const KEY: &str = "peerchannel-directory.key";
 
-/// Where the key is, if the store is a database.
+/// Returns the default key file if `store` is a database.
 pub(super) fn key(store: &str) -> Option<PathBuf> {
     is_database(store).then(|| KEY.into())
 }
 
-/// Whatever looks like a URL names no file, and may hold a password: it is not repeated. An existing
-/// file remains the store even if its name looks like `host=…`.
+/// Returns whether `store` names a database. A URL is never treated as a path, so a password in it is not
+/// echoed. An existing file remains the store even if its name looks like `host=…`.
 fn is_database(store: &str) -> bool {
     store.contains("://") || (PostgresStore::is_connection_string(store) && !Path::new(store).is_file())
 }
 
-/// The database that was named as the store, if it is one. Nothing is connected yet.
+/// Returns the database that `--store` names, if any, without connecting to it.
 pub(super) fn named(args: &ServeArgs) -> Result<Option<PostgresStore>, Failure> {
     if !is_database(&args.store) {
         if PostgresStore::is_connection_string(&args.store) {

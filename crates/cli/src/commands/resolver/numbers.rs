@@ -1,4 +1,4 @@
-//! The directory's numbers: one table for `--report` and for `--metrics`.
+//! The directory's metrics: one table for `--report` and for `--metrics`.
 
 use std::time::Duration;
 
@@ -6,13 +6,13 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use peerchannel_resolver_service::{Metrics, Server};
 use serde_json::{Map, Value};
 
-/// How old the numbers may be that Prometheus gets.
+/// Interval between updates of the Prometheus metrics.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 struct Number {
-    /// As `--report` calls it.
+    /// The name in `--report` output.
     name: &'static str,
-    /// As Prometheus does: what only grows ends in `_total`.
+    /// The Prometheus name. Counters end in `_total`.
     metric: &'static str,
     about: &'static str,
     read: fn(&Metrics) -> u64,
@@ -27,7 +27,7 @@ const fn number(
     Number { name, metric, about, read }
 }
 
-/// All there are. A name is never given to something else: others have dashboards.
+/// All directory metrics. Never reuse a name for something else: users' dashboards depend on them.
 #[rustfmt::skip] // A table.
 const NUMBERS: &[Number] = &[
     number("clients", "peerchannel_directory_clients", |m| m.clients, "Connected clients"),
@@ -57,7 +57,7 @@ const NUMBERS: &[Number] = &[
     number("relay_throttled", "peerchannel_relay_throttled_total", |m| m.relay.throttled, "Times that a client was paused for exceeding its byte rate"),
 ];
 
-/// One line; for people without the numbers that are zero.
+/// Formats the metrics as one line. The text form omits zero values.
 pub(super) fn reported(metrics: &Metrics, as_json: bool) -> String {
     if as_json {
         let numbers = NUMBERS.iter().map(|number| (number.name.to_owned(), (number.read)(metrics).into()));
@@ -70,7 +70,7 @@ pub(super) fn reported(metrics: &Metrics, as_json: bool) -> String {
     if shown.is_empty() { "no activity yet".to_owned() } else { shown.join(", ") }
 }
 
-/// Keeps the recorder of this process told, for as long as it is awaited.
+/// Periodically copies the server's metrics to the process's recorder. Never returns.
 pub(super) async fn record(server: &Server) {
     for number in NUMBERS {
         if number.metric.ends_with("_total") {

@@ -1,4 +1,4 @@
-//! The output of `store` for people.
+//! The human-readable output of `store`.
 
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ pub(super) struct CursorFile {
 }
 
 impl CursorFile {
-    /// The error is a sentence about the file.
+    /// Locks the cursor file at `path`. The error message refers to the file as "it".
     pub(super) fn lock(path: &Path) -> Result<Self, String> {
         let lock = File::options().create(true).read(true).append(true).open(with_suffix(path, ".lock"));
         let lock = lock.map_err(|error| format!("cannot write it: {error}"))?;
@@ -28,7 +28,7 @@ impl CursorFile {
         }
     }
 
-    /// A process that is killed meanwhile leaves the old content.
+    /// Replaces the file's content atomically: a crash leaves the old content.
     pub(super) fn replace(&mut self, text: &str) -> io::Result<()> {
         let new = with_suffix(&self.path, ".new");
         let mut written = File::create(&new)?;

@@ -16,7 +16,7 @@ pub(super) enum Format {
 impl Format {
     pub(super) fn new(args: &SubscribeArgs, selections: &[Selection]) -> Self {
         if args.raw {
-            // A single message has no other to be separated from, and arrives as it was sent.
+            // A single message needs no delimiter, so it is written exactly as it was sent.
             let default = if args.count == Some(1) { "" } else { "\n" };
             Self::Raw { delimiter: args.delimiter.as_deref().unwrap_or(default).to_owned() }
         } else if args.json {
@@ -26,7 +26,7 @@ impl Format {
         }
     }
 
-    /// What stdout gets for an item, if anything.
+    /// Returns the bytes to write to stdout for an item, if any.
     pub(super) fn bytes(&self, incoming: Incoming) -> Option<Vec<u8>> {
         let mut line = match (self, incoming) {
             (Self::Raw { delimiter }, incoming) => {

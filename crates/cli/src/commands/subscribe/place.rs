@@ -1,4 +1,4 @@
-//! The file in which `subscribe --cursor` keeps its place.
+//! The saved cursors of `subscribe --cursor`, and their file format.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,34 +16,35 @@ use super::selection::Selection;
 use crate::failure::Failure;
 use crate::printable::printable;
 
-/// How often the place is written while messages come: what may come again after a crash.
+/// Interval between cursor saves while messages arrive. It bounds what is redelivered after a crash.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Several times the largest cursor.
+/// Maximum file size per selection, in bytes: several times the largest cursor.
 const FILE_BYTES_MAX: usize = 64 << 20;
 
-/// Stands for the cursor of a selection that has none yet, while another has.
+/// Placeholder for a selection that has no cursor yet while another has one.
 const NO_CURSOR: &str = "-";
 
-/// A place and its file, which has two lines for each selection: the cursor, and what it is a place in.
+/// The saved cursors and their file, which has two lines per selection: the cursor and a description of the
+/// selection.
 pub(super) struct Place {
     file: PathBuf,
     // Held until a save has ended, even if its caller was cancelled.
     writer: Arc<Mutex<CursorFile>>,
-    // A selection is in the file without a cursor.
+    // Whether the file lists a selection without a cursor.
     is_unfinished: bool,
     // Invariant: both have one entry for each selection.
     of: Vec<String>,
     kept: Vec<Option<Cursor>>,
     at: Instant,
-    // What is kept for a selection without a cursor; empty if nothing is.
+    // Fallback cursors to save for selections that have none yet; empty if there are no fallbacks.
     starts: Vec<Option<Cursor>>,
 }
 
 impl Place {
     /// Locks the file, and reads it if it exists.
     pub(super) fn read(file: PathBuf, mesh: &str, selections: &[Selection]) -> Result<Self, Failure> {
-        // The names of meshes ignore case.
+        // Mesh names are case-insensitive.
         let describe = |selection| format!("{selection} of mesh {:?}", mesh.to_lowercase());
         let of: Vec<String> = selections.iter().map(describe).collect();
         let fault = |why: String| Failure::runtime(format!("--cursor {}: {why}", file.display()));
@@ -56,7 +57,8 @@ impl Place {
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             Err(error) => return Err(fault(error.to_string())),
         };
-        // A channel belongs to the first selection that has it, so an added one would take it from its position.
+        // A channel belongs to the first selection that matches it, so a new overlapping selection would take
+        // the channel away from its saved cursor.
         for (index, added) in
             selections.iter().enumerate().filter(|(index, _)| !entries.contains_key(&of[*index]))
         {
@@ -74,8 +76,8 @@ impl Place {
         Ok(Self { file, writer, is_unfinished, of, kept, at: Instant::now(), starts: Vec::new() })
     }
 
-    /// Saves that selections without a cursor start now. The next run then skips nothing, even if this one finds
-    /// nobody or is killed.
+    /// Saves the current time as the start of each selection without a cursor. The next run then skips
+    /// nothing, even if this one finds no member or is killed.
     pub(super) async fn start_now(&mut self, selections: &[Selection]) -> Result<(), Failure> {
         if self.is_unfinished {
             return Err(Failure::runtime(format!(
@@ -86,22 +88,22 @@ impl Place {
         self.starts = selections.iter().map(Selection::cursor_at_now).collect();
         let resumed = self.kept.clone();
         self.keep(resumed.clone()).await?;
-        // This run can start more exactly than a time allows.
+        // This run can start more precisely than a time-based cursor allows.
         self.kept = resumed;
         Ok(())
     }
 
-    /// Where the last run ended in the selection with this index.
+    /// Returns the saved cursor of the selection at `index`.
     pub(super) fn cursor(&self, index: usize) -> Option<Cursor> {
         self.kept.get(index)?.clone()
     }
 
-    /// When it is to be written next.
+    /// Returns when the next save is due.
     pub(super) fn due(&self) -> Instant {
         self.at + PAUSE
     }
 
-    /// Writes a new place. Of a process that is killed meanwhile the old one stays.
+    /// Saves the cursors atomically if they have changed. A crash leaves the old ones.
     pub(super) async fn keep(&mut self, mut cursors: Vec<Option<Cursor>>) -> Result<(), Failure> {
         for (cursor, start) in cursors.iter_mut().zip(&self.starts).filter(|(cursor, _)| cursor.is_none()) {
             cursor.clone_from(start);
@@ -127,7 +129,8 @@ fn entry((of, cursor): (&String, &Option<Cursor>)) -> String {
     }
 }
 
-/// The cursors by selection. Selections may be added, but leaving one out would lose its position.
+/// Parses the cursors, keyed by selection. Selections may be added, but omitting one is an error, since its
+/// position would be lost.
 fn parse(text: &str, of: &[String]) -> Result<BTreeMap<String, Option<Cursor>>, String> {
     let lines: Vec<&str> = text.trim_end().split('\n').collect();
     let cursor = |line: &&str| match *line {
@@ -176,7 +179,7 @@ mod tests {
             let why = read(mesh, channel).err().unwrap().to_string();
             assert!(why.contains("\"chat\" of mesh \"kitchen\""), "{why}");
         }
-        // What an earlier version wrote says nothing of its channel.
+        // A file from an earlier version does not name its channel.
         write(&file, cursor.to_string()).unwrap();
         assert!(read("cellar", "chat").is_ok());
     }

@@ -1,8 +1,8 @@
-//! What `--channel` and `--match` select, and the merged subscriptions to it.
+//! The channel selections of `--channel` and `--match`, and their merged subscriptions.
 //!
-//! Each selection has a subscription of its own, with its own history and cursor. A channel that several
-//! select belongs to the first of them, and the others drop its messages. That prints each message once
-//! without remembering any, also across runs with a cursor.
+//! Each selection has its own subscription, history and cursor. A channel that several selections match
+//! belongs to the first, and the others drop its messages. This prints each message once without
+//! deduplication state, also across runs with a cursor.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,9 +27,9 @@ pub(super) enum Selection {
 }
 
 impl Selection {
-    /// The distinct selections, in an order that does not depend on the command line.
+    /// Returns the distinct selections, in an order that does not depend on the command line.
     ///
-    /// One that another covers comes before it, because its last N messages reach further back.
+    /// A narrower selection comes before one that covers it, because its last N messages reach further back.
     pub(super) fn list(channels: &[String], patterns: &[ChannelPattern]) -> Result<Vec<Self>, Failure> {
         let mut selections: Vec<Self> = patterns.iter().cloned().map(Self::Pattern).collect();
         for name in channels.iter().filter(|name| *name != "*") {
@@ -49,7 +49,7 @@ impl Selection {
         Ok(selections)
     }
 
-    /// A cursor at the present time, for a selection whose subscription has none yet.
+    /// Returns a cursor at the current time, for a selection whose subscription has none yet.
     pub(super) fn cursor_at_now(&self) -> Option<Cursor> {
         let channel = match self {
             Self::Channel(name) => name.clone(),
@@ -60,7 +60,7 @@ impl Selection {
         Some(Cursor { channel, since_ms, positions: BTreeMap::new() })
     }
 
-    /// The channels whose messages its subscription yields.
+    /// Returns the channels that this selection matches.
     pub(super) fn channels(&self) -> Channels {
         match self {
             Self::Channel(name) => Channels::named(name.clone()),
@@ -93,7 +93,7 @@ impl Selection {
     }
 }
 
-/// Part of the format of cursor files.
+/// This text is part of the cursor file format.
 impl fmt::Display for Selection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -104,11 +104,11 @@ impl fmt::Display for Selection {
     }
 }
 
-/// The subscriptions of all selections, read in turn.
+/// The subscriptions of all selections, polled round-robin.
 #[derive(Default)]
 pub(super) struct Merged {
     subscriptions: Vec<(Channels, Subscription)>,
-    // Polled first, so that a busy channel starves no other.
+    // Index of the subscription to poll first, so that a busy channel cannot starve the others.
     turn: usize,
 }
 
@@ -125,7 +125,7 @@ impl Merged {
         Ok(())
     }
 
-    /// The next item; `None` when all subscriptions have ended. Cancel safe.
+    /// Returns the next item, or `None` once all subscriptions have ended. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<Incoming> {
         loop {
             let (index, incoming) = poll_fn(|context| self.poll(context)).await?;
@@ -156,12 +156,12 @@ impl Merged {
         result
     }
 
-    /// Takes no new messages; those received so far are still yielded.
+    /// Stops accepting new messages. Those already received are still yielded.
     pub(super) fn close(&mut self) {
         self.subscriptions.iter_mut().for_each(|(_, subscription)| subscription.close());
     }
 
-    /// The cursor of each selection, if it has one yet.
+    /// Returns the cursor of each selection, or `None` for one that has none yet.
     pub(super) fn cursors(&self) -> Vec<Option<Cursor>> {
         self.subscriptions.iter().map(|(_, subscription)| subscription.cursor()).collect()
     }
