@@ -1,4 +1,4 @@
-//! The archives in a [`Topology`](crate::Topology), as its JSON has them (docs/dashboard.md).
+//! The archives in a [`Topology`](crate::Topology), in their JSON form (docs/dashboard.md).
 
 use std::fmt;
 
@@ -13,18 +13,18 @@ use crate::topology::{label, text};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Archive {
-    /// The id of its store. Archives of release 0.2.0 state none.
+    /// The id of the archive's store. Archives of release 0.2.0 do not report one.
     #[serde(serialize_with = "store_text")]
     pub store: Option<StoreId>,
-    /// The member that runs it, or last did.
+    /// The member that runs the archive, or last did.
     #[serde(serialize_with = "text")]
     pub node: NodeId,
-    /// That member's name.
+    /// The name of the member that runs the archive.
     #[serde(serialize_with = "text")]
     pub name: MemberName,
-    /// Its most serious problem.
+    /// The archive's most serious problem, if any.
     pub problem: Option<ArchiveProblem>,
-    /// Its latest report, which is out of date if it is absent or unreachable.
+    /// The latest report, which is stale if the archive is absent or unreachable.
     pub report: Option<ArchiveReport>,
 }
 
@@ -33,13 +33,13 @@ pub struct Archive {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum ArchiveProblem {
-    /// No active member runs its store.
+    /// No active member runs the archive's store.
     Absent,
-    /// Its member does not answer.
+    /// The archive's member does not answer.
     Unreachable,
-    /// It cannot write its store.
+    /// The archive cannot write to its store.
     Failing,
-    /// Data that it lost to damage is still missing.
+    /// Data lost to damage is still missing.
     Damaged,
 }
 
@@ -47,33 +47,33 @@ pub enum ArchiveProblem {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ArchiveReport {
-    /// Its first retention rules, in order.
+    /// The first retention rules, in order.
     pub rules: Vec<ArchiveRule>,
-    /// How many more rules it has.
+    /// Number of further rules omitted from `rules`.
     pub omitted_rules: u64,
-    /// Bytes that count against the limits of all its rules.
+    /// Bytes that count against the limits of all rules.
     pub bytes: u64,
-    /// The sum of those limits, in bytes.
+    /// The sum of the rules' limits, in bytes.
     pub bytes_max: u64,
-    /// Bytes of its files.
+    /// Size of the store's files, in bytes.
     pub disk_bytes: u64,
-    /// Free bytes on its file system, if known.
+    /// Free bytes on the store's file system, if known.
     pub free_bytes: Option<u64>,
-    /// Archived messages.
+    /// Number of archived messages.
     pub messages: u64,
-    /// Latest values, including deletions.
+    /// Number of latest values, including deletions.
     pub values: u64,
-    /// How many times it has found damage.
+    /// Number of times that damage was found.
     pub damage_count: u64,
     /// Messages lost to damage and still missing.
     pub damaged_messages: u64,
     /// Latest values lost to damage and still missing.
     pub damaged_values: u64,
-    /// Whether damage has destroyed records that it cannot identify.
+    /// Whether damage has destroyed records that cannot be identified.
     pub unidentified_loss: bool,
-    /// Why it cannot be written now; see [`ArchiveFailure::name`].
+    /// Why the store currently cannot be written; see [`ArchiveFailure::name`].
     pub failure: Option<&'static str>,
-    /// How long it has been catching up with other archives, in ms.
+    /// How long the archive has been catching up with other archives, in ms.
     pub lag_ms: u64,
 }
 
@@ -81,7 +81,7 @@ pub struct ArchiveReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ArchiveRule {
-    /// The channels that it keeps; `None` for all. Untrusted text.
+    /// The pattern of the channels that the rule retains; `None` for all. Untrusted text.
     pub pattern: Option<String>,
     /// Bytes that count against the limit.
     pub bytes: u64,
@@ -92,7 +92,7 @@ pub struct ArchiveRule {
 }
 
 impl Archive {
-    /// Its member's name, or short id if it has none. Untrusted text.
+    /// Returns the member's name, or its short id if it has none. Untrusted text.
     #[must_use]
     pub fn label(&self) -> String {
         label(&self.name, self.node)
@@ -103,7 +103,7 @@ impl Archive {
     }
 }
 
-/// What the page calls an archive: the id of its store, or else of its node.
+/// Returns the page's key for an archive: its store id, or else its node id.
 pub(crate) fn key(store: Option<StoreId>, node: NodeId) -> String {
     store.map_or_else(|| node.to_string(), |store| store.to_string())
 }

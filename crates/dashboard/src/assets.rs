@@ -1,8 +1,8 @@
 //! The files of the page, embedded as they are in `web/`.
 
-/// One file.
+/// An embedded file.
 pub(crate) struct Asset {
-    /// Below `web/`.
+    /// The path relative to `web/`.
     file: &'static str,
     pub(crate) body: &'static [u8],
 }
@@ -59,7 +59,7 @@ pub(crate) const ASSETS: &[Asset] = assets![
 ];
 
 impl Asset {
-    /// Its path below the token.
+    /// Returns the asset's URL path, relative to the token prefix.
     pub(crate) fn url_path(&self) -> &'static str {
         match self.file.trim_start_matches("src/") {
             "index.html" => "",

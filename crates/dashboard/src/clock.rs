@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Milliseconds since 1970.
+/// Returns the current time in milliseconds since 1970.
 pub(crate) fn unix_ms() -> u64 {
     millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
@@ -11,7 +11,7 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A rate, to one decimal.
+/// Returns the rate per second, rounded to one decimal.
 pub(crate) fn per_second(count: u64, elapsed: Duration) -> f64 {
     (count as f64 / elapsed.as_secs_f64().max(0.001) * 10.0).round() / 10.0
 }

@@ -11,13 +11,13 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-/// Most connections; further ones wait in the kernel. A browser opens up to six.
+/// Maximum number of connections. Further ones wait in the listen backlog. A browser opens up to six.
 const CONNECTIONS_MAX: usize = 128;
 
 /// How long a connection may take to send the head of its next request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Dropping the future closes the listener and every connection.
+/// Serves `router` forever. Dropping the future closes the listener and every connection.
 pub(crate) async fn serve(mut listener: TcpListener, router: Router) -> Infallible {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);

@@ -5,8 +5,9 @@ use peerchannel::{PathKind, Printable};
 use crate::topology::{Link, Member, ReportState, Topology};
 
 impl Topology {
-    /// An undirected Graphviz graph. Nodes are named by their ids, and names appear only as literal text in
-    /// labels. Punched links are dashed; relayed links and members without a report are dotted.
+    /// Renders the topology as an undirected Graphviz graph. Nodes are identified by their ids, and names
+    /// appear only as literal text in labels. Hole-punched links are dashed; relayed links and members
+    /// without a report are dotted.
     #[must_use]
     pub fn to_dot(&self) -> String {
         let mut lines = vec![
@@ -38,7 +39,8 @@ fn edge(link: &Link) -> String {
     format!("  \"{}\" -- \"{}\" [label=\"{:.1} ms\", style={style}];", link.a, link.b, link.rtt_ms)
 }
 
-/// A quoted label. Graphviz expands backslash sequences such as `\N` and HTML entities in it.
+/// Builds a quoted label, escaping the backslash sequences (such as `\N`) and HTML entities that Graphviz
+/// would expand.
 fn label(lines: &[&str]) -> String {
     let escape = |line: &&str| {
         Printable(line).to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('&', "&amp;")

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-/// A status, and a text that the page shows.
+/// An HTTP status and the error message that the page shows.
 pub(crate) struct Failure {
     status: StatusCode,
     text: String,

@@ -1,9 +1,9 @@
-//! Who may use the server, and the headers that keep a browser from helping anyone else.
+//! Access control for the server, and the security headers of its responses.
 //!
 //! * The token keeps out other users of the machine. It is the first segment of every path rather than a
 //!   cookie, because browsers send cookies to all ports of a host.
 //! * The `Host` check defeats DNS rebinding. Any port is accepted, so SSH port forwarding works.
-//! * The `Origin` check rejects requests that other pages make.
+//! * The `Origin` check rejects cross-origin requests.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ impl Token {
     }
 }
 
-/// Middleware around every route.
+/// Middleware that checks access and adds the security headers on every route.
 pub(crate) async fn guard(State(token): State<Token>, request: Request, next: Next) -> Response {
     let mut response = match check(&token, &request) {
         Ok(()) => next.run(request).await,

@@ -11,13 +11,14 @@ use tokio::time::timeout;
 use crate::failure::Failure;
 use crate::traffic::Preview;
 
-/// Most rows of a page: a few hundred kB of previews.
+/// Maximum number of rows per page: a few hundred kB of previews.
 const ROWS_MAX: usize = 500;
 
-/// Most distinct warnings of a page: more than there are reasons for an incomplete history.
+/// Maximum number of distinct warnings per page, which exceeds the number of reasons for an incomplete
+/// history.
 const WARNINGS_MAX: usize = 16;
 
-/// How long a page is read. It outlasts the 3 s that a replay gives silent sources, with its retries.
+/// Timeout for reading a page. It covers the 3 s that a replay allows an unresponsive source, with retries.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Deserialize)]
@@ -42,9 +43,9 @@ enum View {
 #[derive(Default, Serialize)]
 pub(crate) struct Page {
     rows: VecDeque<Row>,
-    /// Reports of possible loss that no gap can name.
+    /// Reports of possible loss that cannot be expressed as a gap.
     warnings: BTreeSet<String>,
-    /// There are more rows than fit.
+    /// Whether rows were omitted because of the row limit.
     truncated: bool,
     timed_out: bool,
     #[serde(skip)]
@@ -67,10 +68,10 @@ enum Row {
 }
 
 impl Page {
-    /// Dropping the future ends the subscription.
+    /// Reads the page that a query selects. Dropping the future ends the subscription.
     pub(crate) async fn read(mesh: &Mesh, Query { channel, view }: Query) -> Result<Self, Failure> {
         let history = match view {
-            // One more shows whether there are older ones.
+            // Request one extra row to detect whether older ones exist.
             View::Last => History::Last(ROWS_MAX as u32 + 1),
             View::Since { age_ms } => History::Since(Duration::from_millis(age_ms)),
             View::Values => History::Latest,

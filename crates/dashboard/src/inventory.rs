@@ -9,12 +9,13 @@ use crate::archive::{Archive, ArchiveProblem, ArchiveReport, key};
 use crate::readings::Readings;
 use crate::topology::ReportState;
 
-/// Most archives that are remembered: as many as members are shown. Absent ones make room for active ones.
+/// Maximum number of tracked archives, equal to the limit on displayed members. Absent archives are evicted
+/// before active ones.
 const ARCHIVES_MAX: usize = 512;
 
 #[derive(Default)]
 pub(crate) struct Inventory {
-    // By `Archive::key`.
+    // Keyed by `Archive::key`.
     entries: BTreeMap<String, Entry>,
 }
 
@@ -25,7 +26,7 @@ struct Entry {
 }
 
 impl Inventory {
-    /// `members` are the archives in the member table, whatever their status.
+    /// Updates the inventory. `members` are the archives in the member table, whatever their status.
     pub(crate) fn update(
         &mut self,
         now: Instant,
@@ -33,7 +34,8 @@ impl Inventory {
         readings: &BTreeMap<NodeId, Readings>,
         size: MeshSize,
     ) {
-        // A store that restarted under a new identity has several members. The last in this order runs it.
+        // A store that restarted under a new identity has several members. Sort so that its current one comes
+        // last.
         let reports = |member: &MemberInfo| {
             readings.get(&member.node).is_some_and(|readings| readings.report(now).is_some())
         };
@@ -53,7 +55,7 @@ impl Inventory {
             self.entries.insert(key, entry);
         }
 
-        // Without a store id, only the identity or the name tells that an archive has returned.
+        // An archive without a store id is recognized on its return only by its identity or name.
         let has_returned = |archive: &Archive| {
             members.iter().any(|member| {
                 is_active(member) && (member.node == archive.node || member.name == archive.name)

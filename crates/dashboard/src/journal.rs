@@ -1,7 +1,7 @@
 //! The event log of the page: joins, failures, partitions, slow members and losses.
 //!
-//! A partition shows in two ways. The observer may reach all members and find their links
-//! disconnected. More often it is on one side, and sees the members of the other fail together.
+//! A partition is detected in two ways. The observer may reach all members and find that their link graph is
+//! disconnected. More often it is on one side, and sees the members of the other side fail together.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,17 +14,17 @@ use crate::archive::{Archive, ArchiveProblem};
 use crate::clock::unix_ms;
 use crate::topology::{Topology, label};
 
-/// Events that are kept for a page that connects.
+/// Number of recent events retained for newly connected pages.
 const EVENTS_MAX: usize = 200;
 
-/// Failures or returns count as one incident until there has been none for this long.
+/// Quiet period that ends a burst of failures or recoveries, which is logged as one incident.
 const BURST_GAP: Duration = Duration::from_secs(4);
 
-/// Most losses, and most slow members, that are logged one by one in a second. They come in floods, which
+/// Maximum number of losses, and of slow members, logged individually per second. They come in bursts, which
 /// must not push failures out of the log.
 const DIGEST_MAX: usize = 3;
 
-/// Most joins that are remembered, to tell a member that was cut off from one that restarted.
+/// Maximum number of member epochs remembered, to distinguish a partitioned member from a restarted one.
 const EPOCHS_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Serialize)]
@@ -54,14 +54,15 @@ pub(crate) enum Kind {
 
 pub(crate) struct Journal {
     events: VecDeque<Event>,
-    // Until the first member table has arrived, a new member is not one that has just joined.
+    // Whether the first member table has arrived. Until then, a new member is not logged as having just
+    // joined.
     members_known: bool,
-    // Each member's join, and whether it has failed in it.
+    // Each member's epoch, and whether it has failed in that epoch.
     epochs: BTreeMap<NodeId, (Epoch, bool)>,
     failures: Burst,
     returns: Burst,
     losses: Digest,
-    // The number of partitions as logged, and in the last topology.
+    // The partition count last logged, and the count in the last topology.
     partitions: (usize, usize),
     // Whether each member was slow in the last topology, and its count of lost messages.
     members: BTreeMap<NodeId, (bool, Option<u64>)>,
@@ -70,7 +71,7 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// `members` is the member table, read after subscribing to events.
+    /// Creates a journal. `members` is the member table, read after subscribing to events.
     pub(crate) fn new(members: &[MemberInfo]) -> Self {
         Self {
             events: VecDeque::new(),
@@ -89,7 +90,7 @@ impl Journal {
         }
     }
 
-    /// The most recent events, oldest first.
+    /// Returns the most recent events, oldest first.
     pub(crate) fn events(&self) -> Vec<Event> {
         self.events.iter().cloned().collect()
     }
@@ -143,7 +144,7 @@ impl Journal {
         }
     }
 
-    /// Messages that the dashboard itself will never get.
+    /// Records a loss of messages in the dashboard's own subscription.
     pub(crate) fn loss(&mut self, publisher: Option<NodeId>, text: String) {
         self.losses.add(publisher, text);
     }
@@ -238,7 +239,7 @@ impl Digest {
     }
 }
 
-/// Events that follow each other closely: how many, and the time of the last.
+/// A run of closely spaced events: their count and the time of the last.
 #[derive(Default)]
 struct Burst(Option<(usize, Instant)>);
 
@@ -247,7 +248,7 @@ impl Burst {
         self.0 = Some((self.0.map_or(1, |(count, _)| count + 1), now));
     }
 
-    /// The size of a burst of several events that has just ended.
+    /// Ends the burst if its quiet period has passed, and returns its size if it had several events.
     fn end(&mut self, now: Instant) -> Option<usize> {
         let (count, _) = self.0.take_if(|(_, last)| now.duration_since(*last) >= BURST_GAP)?;
         (count > 1).then_some(count)

@@ -14,7 +14,7 @@ use crate::survey::Survey;
 use crate::topology::Topology;
 use crate::traffic::{Preview, Summary, Traffic};
 
-/// Everything that a page shows. `events` and `messages` overlap with those of earlier updates.
+/// A complete page update. `events` and `messages` overlap with those of earlier updates.
 #[derive(Debug)]
 pub(crate) struct Update {
     time: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Update {
     messages: Vec<Preview>,
 }
 
-/// The ids of the last event and the last message that a page has.
+/// The ids of the last event and the last message sent to a page.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     event: u64,
@@ -32,7 +32,7 @@ pub(crate) struct Seen {
 }
 
 impl Update {
-    /// The update as JSON, without the events and messages that the page has.
+    /// Serializes the update as JSON, omitting the events and messages that the page has already received.
     pub(crate) fn json_after(&self, seen: &mut Seen, demo: bool) -> serde_json::Result<String> {
         #[derive(Serialize)]
         struct Json<'a> {
@@ -53,7 +53,8 @@ impl Update {
     }
 }
 
-/// Runs until the mesh is left. The first update comes at once. `dismissals` has the keys of retired archives.
+/// Publishes updates, the first immediately, until the node leaves the mesh. `dismissals` carries the keys of
+/// retired archives.
 pub(crate) async fn monitor(
     mesh: Mesh,
     updates: watch::Sender<Option<Arc<Update>>>,

@@ -12,10 +12,11 @@ use crate::readings::Readings;
 /// How often members are polled and the page is updated.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest pause after failed requests, which each cost a dial or an admission.
+/// Maximum backoff after failed requests, each of which costs a dial or an admission.
 const BACKOFF_MAX: Duration = Duration::from_secs(16);
 
-/// A task that polls one member until this is dropped, or until the member says that it has no diagnostics.
+/// A task that polls one member until this handle is dropped or the member reports that it has no
+/// diagnostics.
 pub(crate) struct Poll {
     task: JoinHandle<()>,
     readings: watch::Receiver<Readings>,

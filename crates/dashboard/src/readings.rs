@@ -1,4 +1,4 @@
-//! The last two reports of one member, and what follows from them.
+//! The last two diagnostics reports of one member, and the state and rates derived from them.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::clock::per_second;
 use crate::topology::{Counters, Rates, ReportState};
 
-/// A member whose last report is older has missed two polls, and counts as unreachable.
+/// Maximum age of a current report. Beyond it, the member has missed two polls and counts as unreachable.
 const FRESH: Duration = Duration::from_millis(3500);
 
 /// The outcome of polling one member.
@@ -16,7 +16,7 @@ const FRESH: Duration = Duration::from_millis(3500);
 pub(crate) struct Readings {
     latest: Option<(Instant, Diagnostics)>,
     previous: Option<Diagnostics>,
-    // Of the last request, if that failed.
+    // The state implied by the last request's error, if it failed.
     failure: Option<ReportState>,
 }
 
@@ -24,7 +24,7 @@ impl Readings {
     pub(crate) fn record(&mut self, now: Instant, outcome: Result<Diagnostics, DiagnosticsError>) {
         self.failure = match outcome {
             Ok(report) => {
-                // Counters start again when the member does.
+                // Counters reset when the member restarts.
                 let previous = self.latest.take().map(|(_, previous)| previous);
                 self.previous = previous.filter(|previous| previous.uptime < report.uptime);
                 self.latest = Some((now, report));
@@ -46,12 +46,12 @@ impl Readings {
         }
     }
 
-    /// Whether more polls would add nothing to a snapshot.
+    /// Returns whether a snapshot needs no further polls: there are two reports or a failure.
     pub(crate) const fn is_settled(&self) -> bool {
         self.previous.is_some() || self.failure.is_some()
     }
 
-    /// The latest report, unless it is stale.
+    /// Returns the latest report, unless it is stale.
     pub(crate) fn report(&self, now: Instant) -> Option<&Diagnostics> {
         self.latest.as_ref().filter(|(at, _)| now.duration_since(*at) <= FRESH).map(|(_, report)| report)
     }
@@ -80,7 +80,7 @@ impl Readings {
         })
     }
 
-    /// Bytes per second sent and received on a link of the latest report.
+    /// Returns the bytes per second sent and received on a link of the latest report.
     pub(crate) fn link_rates(&self, link: &LinkDiagnostics) -> (Option<f64>, Option<f64>) {
         let rate = |counter: fn(&LinkDiagnostics) -> u64| {
             self.rate(|report| report.links.iter().find(|other| other.neighbor == link.neighbor).map(counter))
@@ -88,7 +88,7 @@ impl Readings {
         (rate(|link| link.bytes_out), rate(|link| link.bytes_in))
     }
 
-    /// Why the member's own reports make it slow.
+    /// Returns the reason if the member's own reports show that it is slow.
     pub(crate) fn slowness(&self, now: Instant) -> Option<&'static str> {
         let report = self.report(now)?;
         if self.rate(|report| Some(report.dropped)).is_some_and(|rate| rate > 0.0) {
@@ -98,7 +98,7 @@ impl Readings {
         }
     }
 
-    /// The growth of a counter per second, to one decimal; `None` if it was reset.
+    /// Returns a counter's increase per second, to one decimal, or `None` if it was reset.
     fn rate(&self, counter: impl Fn(&Diagnostics) -> Option<u64>) -> Option<f64> {
         let ((_, latest), previous) = (self.latest.as_ref()?, self.previous.as_ref()?);
         let growth = counter(latest)?.checked_sub(counter(previous)?)?;

@@ -27,16 +27,17 @@ use crate::guard::{Token, guard};
 use crate::history::{Page, Query};
 use crate::monitor::{Seen, Update, monitor};
 
-/// Most pages that receive updates at once. Each costs one serialization a second.
+/// Maximum number of pages that receive updates concurrently. Each costs one serialization per second.
 const PAGES_MAX: usize = 32;
 
-/// Most history requests at once: as many replays as a node runs in parallel.
+/// Maximum number of concurrent history requests, equal to the number of replays that a node runs in
+/// parallel.
 const READS_MAX: usize = 4;
 
-/// How long a publish from the page waits for room in the mesh, and then for a member to confirm it.
+/// Timeout for the mesh to accept a message from the page, and again for a member to acknowledge it.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A web server on loopback that shows one mesh. Whoever has its [URL](Self::url) can read every message and
+/// A web server on loopback that shows one mesh. Anyone with its [URL](Self::url) can read every message and
 /// publish.
 pub struct Dashboard {
     listener: TcpListener,
@@ -49,13 +50,13 @@ pub struct Dashboard {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct DemoRequest {
-    /// What to do.
+    /// The requested action.
     pub action: DemoAction,
-    /// Takes the outcome. The page shows the text of an error.
+    /// The channel for the result. The page displays the text of an error.
     pub reply: oneshot::Sender<Result<(), String>>,
 }
 
-/// What a demo control asks for.
+/// An action requested through a demo control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DemoAction {
     /// Stop this node as a crash would.
@@ -74,13 +75,14 @@ impl Dashboard {
         Ok(Self { address: listener.local_addr()?, listener, token: Token::generate(), demo: None })
     }
 
-    /// The page's URL, which contains a new secret token.
+    /// Returns the page's URL, which contains this server's secret token.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}/{}/", self.address, self.token.as_str())
     }
 
-    /// Adds buttons that kill and add nodes, for a program that runs those nodes and serves these requests.
+    /// Adds buttons that kill and add nodes, and returns the receiver of their requests. The caller runs the
+    /// nodes and handles the requests.
     pub fn demo_controls(&mut self) -> mpsc::Receiver<DemoRequest> {
         // Further requests wait in their connections.
         let (sender, requests) = mpsc::channel(1);
@@ -88,11 +90,12 @@ impl Dashboard {
         requests
     }
 
-    /// Serves the page until the mesh is left. Dropping the future stops the polling and closes all sockets.
+    /// Serves the page until the node leaves the mesh. Dropping the future stops the polling and closes all
+    /// sockets.
     ///
-    /// It subscribes to all channels. Join as [`Role::Transient`](peerchannel::Role::Transient), so that no
-    /// message is committed because the dashboard has it, and with [echo](peerchannel::Join::echo),
-    /// so that messages published from the page show in it.
+    /// The dashboard subscribes to all channels. Join as [`Role::Transient`](peerchannel::Role::Transient),
+    /// so that its acknowledgements do not commit messages, and with [echo](peerchannel::Join::echo), so that
+    /// messages published from the page appear on it.
     pub async fn serve(self, mesh: Mesh) {
         let (sender, updates) = watch::channel(None);
         let pages = Arc::new(Semaphore::new(PAGES_MAX));
@@ -144,7 +147,7 @@ fn router(token: Token, shared: Arc<Shared>) -> Router {
         .with_state(shared)
 }
 
-/// Server-sent events. A page that reads slowly skips updates.
+/// Streams updates as server-sent events. A slow page skips updates.
 async fn updates(State(shared): State<Arc<Shared>>) -> Result<impl IntoResponse, Failure> {
     let permit = shared.pages.clone().try_acquire_owned();
     let permit =

@@ -12,19 +12,20 @@ use crate::poll::{INTERVAL, Poll};
 use crate::readings::Readings;
 use crate::topology::{Link, Member, MemberState, ReportState, Topology};
 
-/// Most members that are polled. Each needs a connection, of which a node has 1,024.
+/// Maximum number of polled members. Each needs a connection, of which a node allows 1,024.
 const MEMBERS_MAX: usize = 512;
 
-/// The pause between the first requests to different members, so that their handshakes do not all
-/// compete for the processor.
+/// Delay between the first requests to different members, so that their handshakes do not all compete for the
+/// CPU.
 const STAGGER: Duration = Duration::from_millis(10);
 
 /// How long a departure, or a sign of slowness, stays visible.
 const LINGER: Duration = Duration::from_secs(5);
 
 impl Topology {
-    /// Polls every member until it has reported twice, which gives rates, or until `timeout`. That takes
-    /// a little over a second if all answer. Wait for [the members](Mesh::wait_members) first. Cancel safe.
+    /// Collects a snapshot by polling every member until it has reported twice, which gives rates, or until
+    /// `timeout`. This takes a little over a second if all answer. Wait for [the members](Mesh::wait_members)
+    /// first. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].
@@ -33,7 +34,8 @@ impl Topology {
         let mut topology = survey.refresh().await?;
         while began.elapsed() < timeout {
             sleep(INTERVAL / 10).await;
-            // A member that the refresh adds is not settled, and one that settles during it is in the next.
+            // Check before and after the refresh: it may add an unsettled member, or miss a report that
+            // arrives during it.
             let was_settled = survey.is_settled();
             topology = survey.refresh().await?;
             if was_settled && survey.is_settled() {
@@ -54,7 +56,7 @@ pub(crate) struct Survey {
 
 struct Watched {
     info: MemberInfo,
-    // `None` while it is suspended or gone.
+    // `None` while the member is suspended or gone.
     poll: Option<Poll>,
     last_alive: Instant,
     slow: Option<(Instant, &'static str)>,
@@ -65,7 +67,7 @@ impl Survey {
         Self { mesh, members: BTreeMap::new(), inventory: Inventory::default() }
     }
 
-    /// Follows the member table, and combines the reports that have arrived. Cancel safe.
+    /// Syncs with the member table, and combines the reports received so far into a topology. Cancel safe.
     pub(crate) async fn refresh(&mut self) -> Result<Topology, Left> {
         let (table, size) = (self.mesh.members().await?, self.mesh.size().await?);
         let now = Instant::now();
@@ -104,7 +106,8 @@ impl Survey {
         self.members.values().filter_map(|watched| watched.poll.as_ref()).all(Poll::is_settled)
     }
 
-    /// Returns whether there was room for every member.
+    /// Starts and stops polls to match the member table. Returns whether every live member fits within the
+    /// limit.
     fn follow(&mut self, now: Instant, mut table: Vec<MemberInfo>) -> bool {
         table.sort_by_key(|info| !info.own);
         let (mut before, mut all_watched) = (std::mem::take(&mut self.members), true);
@@ -185,7 +188,8 @@ impl Links {
                 let Some(other_end) = all.get(&link.neighbor).filter(|_| link.neighbor != *node) else {
                     continue;
                 };
-                // It has just opened or closed, or the reporter made it up.
+                // Skip a link that the other end does not report: it has just opened or closed, or is
+                // fabricated.
                 let lacks_it = |report: &Diagnostics| report.links.iter().all(|back| back.neighbor != *node);
                 if !other_end.report(now).is_some_and(lacks_it) {
                     links.add(*node, link, readings.link_rates(link));

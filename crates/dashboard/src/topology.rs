@@ -14,49 +14,50 @@ use crate::archive::Archive;
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Topology {
-    /// The mesh.
+    /// The name of the mesh.
     #[serde(serialize_with = "text")]
     pub mesh: MeshName,
-    /// The member that collected this.
+    /// The member that collected this snapshot.
     #[serde(serialize_with = "text")]
     pub observer: NodeId,
-    /// How many members the mesh has; an estimate for a very large one.
+    /// Number of members in the mesh; an estimate for a very large mesh.
     pub size: usize,
-    /// Whether `members` has all of them. It has at most 512.
+    /// Whether `members` lists every member. It holds at most 512.
     pub complete: bool,
-    /// How many groups of reporting members have no link between them; normally 1.
+    /// Number of groups of reporting members with no link between them; normally 1.
     pub partitions: usize,
-    /// The members, by node id.
+    /// The members, sorted by node id.
     pub members: Vec<Member>,
-    /// The links, by their ends. One is listed if an end reports it and the other does not contradict that.
+    /// The links, sorted by their ends. A link is listed if one end reports it and the other does not
+    /// contradict that.
     pub links: Vec<Link>,
     /// The archives, including absent ones that the observer knows of.
     pub archives: Vec<Archive>,
 }
 
-/// One member.
+/// One member of a topology.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Member {
-    /// Its id.
+    /// The member's node id.
     #[serde(serialize_with = "text")]
     pub node: NodeId,
-    /// Its name, which may be empty and need not be unique.
+    /// The member's name, which may be empty and need not be unique.
     #[serde(serialize_with = "text")]
     pub name: MemberName,
-    /// Whether it is still a member.
+    /// The member's state in the observer's member table.
     pub status: MemberState,
-    /// Whether it stores messages on disk.
+    /// Whether the member stores messages on disk.
     pub archive: bool,
-    /// The addresses that it advertises.
+    /// The addresses that the member advertises.
     pub addresses: Vec<SocketAddr>,
-    /// The index of its partition, where the observer's is 0; `None` without a report.
+    /// The index of the member's partition, where the observer's is 0; `None` without a report.
     pub partition: Option<usize>,
-    /// Whether it reports.
+    /// Whether the member answers diagnostics requests.
     pub data: ReportState,
-    /// Why it counts as slow, if it has within the last 5 s.
+    /// The reason, if the member has been slow within the last 5 s.
     pub slow: Option<&'static str>,
-    /// Its latest report, if `data` is [`ReportState::Ok`].
+    /// The member's latest report, if `data` is [`ReportState::Ok`].
     pub diagnostics: Option<Counters>,
 }
 
@@ -65,13 +66,13 @@ pub struct Member {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum MemberState {
-    /// It is a member.
+    /// The member is active.
     Alive,
-    /// It is a member that has closed its links for a while.
+    /// The member has deliberately closed its links for a while.
     Suspended,
-    /// It crashed or is cut off.
+    /// The member crashed or is partitioned away.
     Failed,
-    /// It left.
+    /// The member left the mesh.
     Left,
 }
 
@@ -80,39 +81,39 @@ pub enum MemberState {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum ReportState {
-    /// It does.
+    /// The member has a current report.
     Ok,
     /// The first request is under way, or the member serves too many other readers.
     Pending,
-    /// It runs a release without diagnostics.
+    /// The member runs a release without diagnostics.
     Unsupported,
-    /// It has turned them off.
+    /// The member has disabled diagnostics.
     Disabled,
-    /// It has not answered for some seconds.
+    /// The member has not answered for several seconds.
     Unreachable,
 }
 
-/// What a member reports; [`peerchannel::Diagnostics`] defines the counters.
+/// The counters that a member reports, as defined by [`peerchannel::Diagnostics`].
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Counters {
-    /// The version of its software.
+    /// The member's software version.
     pub version: String,
-    /// Messages that it published.
+    /// Number of messages published.
     pub published: u64,
-    /// Messages that it delivered.
+    /// Number of messages delivered.
     pub delivered: u64,
-    /// Messages that it reported as lost.
+    /// Number of messages reported as lost.
     pub gaps: u64,
-    /// Messages that its application read too slowly to get.
+    /// Number of messages dropped because the application read too slowly.
     pub dropped: u64,
-    /// Bytes that wait for its application.
+    /// Bytes waiting to be read by the application.
     pub backlog_bytes: u64,
-    /// Bytes that wait for its links.
+    /// Bytes in the send queues of all links.
     pub queue_bytes: u64,
-    /// Bytes that it retains for others.
+    /// Bytes of messages retained for other members.
     pub retained_bytes: u64,
-    /// Between its last two reports.
+    /// Traffic rates between the last two reports.
     pub rates: Option<Rates>,
 }
 
@@ -140,23 +141,23 @@ pub struct Link {
     /// The other end.
     #[serde(serialize_with = "text")]
     pub b: NodeId,
-    /// The round-trip time in ms: the lower of what its ends measure.
+    /// The round-trip time in ms: the lower of the two ends' measurements.
     pub rtt_ms: f64,
-    /// How packets travel.
+    /// Whether the link is direct, hole-punched or relayed.
     #[serde(serialize_with = "path_name")]
     pub path: PathKind,
     /// Bytes per second from `a` to `b`; `None` until an end has reported the link twice.
     pub a_to_b: Option<f64>,
-    /// Bytes per second in the other direction.
+    /// Bytes per second from `b` to `a`.
     pub b_to_a: Option<f64>,
-    /// Bytes that wait to be sent, at both ends together.
+    /// Bytes in the send queues of both ends.
     pub queue_bytes: u64,
     /// Whether a send queue at either end is above its high-water mark.
     pub congested: bool,
 }
 
 impl Member {
-    /// Its name, or its short id if it has none. Untrusted text.
+    /// Returns the member's name, or its short id if it has none. Untrusted text.
     #[must_use]
     pub fn label(&self) -> String {
         label(&self.name, self.node)
@@ -168,10 +169,10 @@ pub(crate) fn label(name: &MemberName, node: NodeId) -> String {
 }
 
 impl Topology {
-    /// Numbers the partitions, given every link that some member reports.
+    /// Numbers the partitions, given every link that any member reports.
     ///
-    /// Links between members that do not report are unknown, so all of those count as connected to each
-    /// other. A partition is then only shown when it is certain.
+    /// Links between non-reporting members are unknown, so those members all count as connected to each
+    /// other. A partition is thus shown only when it is certain.
     pub(crate) fn find_partitions(&mut self, links: impl IntoIterator<Item = (NodeId, NodeId)>) {
         let reports = |member: &Member| member.data == ReportState::Ok && member.status == MemberState::Alive;
         // `None` stands for all members that do not report.
@@ -225,7 +226,8 @@ pub(crate) mod tests {
         NodeId::from_bytes([number; 32])
     }
 
-    /// Members 0 to `count - 1`, of which 0 observes and `silent` do not report.
+    /// Builds a topology of members 0 to `count - 1`. Member 0 is the observer, and those in `silent` do not
+    /// report.
     pub(crate) fn topology(count: u8, silent: &[u8], links: &[(u8, u8)]) -> Topology {
         let member = |number| Member {
             node: node(number),

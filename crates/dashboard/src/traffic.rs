@@ -13,22 +13,22 @@ use tokio::time::Instant;
 
 use crate::clock::{millis, per_second, unix_ms};
 
-/// Most channels that are listed. When the list is full, idle channels make room.
+/// Maximum number of listed channels. When the list is full, idle channels are evicted.
 const CHANNELS_MAX: usize = 256;
 
-/// A channel or a publisher that was silent for this long is idle.
+/// Time without messages after which a channel or publisher is idle.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// Most publishers that are counted in one channel.
+/// Maximum number of publishers counted per channel.
 const PUBLISHERS_MAX: usize = 1024;
 
-/// Most messages of one channel that enter the tail in one interval.
+/// Maximum number of messages sampled for the tail, per channel and interval.
 const SAMPLE_MAX: usize = 20;
 
-/// Messages in the tail.
+/// Maximum number of messages in the tail.
 const TAIL_MAX: usize = 200;
 
-/// Bytes of a payload that are shown.
+/// Maximum number of payload bytes in a preview.
 const PREVIEW_MAX: usize = 512;
 
 #[derive(Debug, Clone, Serialize)]
@@ -86,15 +86,15 @@ struct Channel {
 struct Counts {
     messages: u64,
     bytes: u64,
-    // The newest.
+    // The newest messages.
     sample: VecDeque<Sampled>,
 }
 
 struct Sampled {
-    // Its place in the order of arrival.
+    // Index in arrival order.
     arrival: u64,
     size: usize,
-    // With no more of the payload than shows whether the preview is cut.
+    // The payload is cut to one byte more than a preview, which shows whether it was truncated.
     message: Message,
 }
 
@@ -129,7 +129,7 @@ impl Traffic {
         }
     }
 
-    /// The subscription dropped messages because they were counted too slowly.
+    /// Records messages that the subscription dropped because the dashboard read too slowly.
     pub(crate) const fn lagged(&mut self, missed: u64) {
         self.dropped = self.dropped.saturating_add(missed);
     }
@@ -162,7 +162,7 @@ impl Traffic {
         }
     }
 
-    /// The newest sampled messages, oldest first.
+    /// Returns the newest sampled messages, oldest first.
     pub(crate) fn tail(&self) -> Vec<Preview> {
         self.tail.iter().cloned().collect()
     }
@@ -202,7 +202,7 @@ impl Counts {
 }
 
 impl Preview {
-    /// A message from history, dated by its publisher.
+    /// Builds the preview of a history message, with the publisher's timestamp.
     pub(crate) fn of_history(id: u64, message: Message) -> Self {
         let time = millis(message.published.duration_since(UNIX_EPOCH).unwrap_or_default());
         Self { time, ..Self::new(&Sampled { arrival: id, size: message.payload.len(), message }) }
@@ -230,12 +230,12 @@ fn head(payload: &[u8]) -> &[u8] {
     &payload[..payload.len().min(PREVIEW_MAX)]
 }
 
-/// The start of a payload as printable lines; `None` if it is not text.
+/// Returns the start of a payload as printable lines, or `None` if it is not text.
 fn text_of(payload: &[u8]) -> Option<String> {
     let head = head(payload);
     let text = match str::from_utf8(head) {
         Ok(text) => text,
-        // The cut went through a character.
+        // The truncation split a multi-byte character.
         Err(error) if error.error_len().is_none() && head.len() < payload.len() => {
             str::from_utf8(&head[..error.valid_up_to()]).ok()?
         }

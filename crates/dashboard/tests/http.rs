@@ -1,4 +1,4 @@
-//! The server as a browser, or another user of the machine, reaches it.
+//! Tests the server over HTTP, as a browser or another local user would reach it.
 #![allow(clippy::unwrap_used)] // Helpers of tests.
 
 use std::time::Duration;
@@ -31,7 +31,7 @@ impl Server {
         Self { host: host.to_owned(), token: token.to_owned(), mesh }
     }
 
-    /// `TOKEN` and `HOST` stand for the right ones.
+    /// Sends a raw request, replacing `TOKEN` and `HOST` with the server's values.
     async fn send(&self, request: &str, headers: &str, body: &str) -> TcpStream {
         let head =
             format!("{request} HTTP/1.1\r\n{headers}Connection: close\r\nContent-Length: {}", body.len());

@@ -1,4 +1,4 @@
-//! The monitor on whole nodes in a simulated network, in virtual time.
+//! Tests the monitor against full nodes in a simulated network, in virtual time.
 
 mod archives;
 
